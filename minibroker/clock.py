@@ -47,10 +47,10 @@ def parse_duration(duration: Duration) -> int:
         return round(sum(float(number) * size for number, (_, size) in parts if number))
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
-        wanted = "seconds, text such as '30m' or a timedelta"
-        raise ValueError(f"{duration!r} is no duration: {wanted}")
+        wanted = "expected a number of seconds, a string such as '30m' or a timedelta"
+        raise ValueError(f"{duration!r} is not a duration: {wanted}")
     if not math.isfinite(seconds) or seconds < 0:
-        raise ValueError(f"{duration!r} is not a duration: time only goes forward")
+        raise ValueError(f"{duration!r} is not a duration: it must be finite and not negative")
     return round(seconds * 1000)
 
 
@@ -159,7 +159,9 @@ class ManualClock:
 
     def __init__(self, start: float = 1_767_225_600_000) -> None:
         if start < 0:
-            raise ValueError(f"the clock starts at {start}: no timestamp is before 1970")
+            raise ValueError(
+                f"start must not be negative, got {start}: AMQP has no timestamps before 1970"
+            )
         self._now = round(start)
         self.before: list[Callable[[], object]] = []
         """Hooks that `advance` calls before it moves the time, so that work in flight
@@ -220,8 +222,8 @@ class ManualClock:
         milliseconds = parse_duration(duration)
         if self.advancing == threading.get_ident():
             raise RuntimeError(
-                "ManualClock.advance was called from something that ManualClock.advance is "
-                "running: schedule it instead, or advance after the outer call returned"
+                "ManualClock.advance was called from code that ManualClock.advance is "
+                "running: schedule the call instead, or make it after the outer call returns"
             )
         with self._lock:
             self.advancing, self.drive = threading.get_ident(), drive

@@ -65,7 +65,7 @@ SOME = 256
 """The number of entries that a queue drops or delivers at a time before other threads
 get the lock.
 """
-CALLBACK = "a callback of on_close"
+CALLBACK = "an on_close callback"
 HIDDEN = {METADATA[0], QUEUE_EXPIRY, USER_LIMITS}
 """Parameter components that `Broker.parameters` omits, because they are shown with their object."""
 
@@ -473,7 +473,7 @@ class Broker:
         """
         said: dict[str, Any] = {}
         if description is not None:
-            check_text("the description of a vhost", description)
+            check_text("the vhost description", description)
             said["description"] = description
         if protected is not None:
             said[PROTECTED] = protected
@@ -481,7 +481,7 @@ class Broker:
             said["tags"] = list(_tags(tags))
         if default_queue_type is not None:
             if default_queue_type not in get_args(QueueKind):
-                raise ValueError(f"there is no queue type {default_queue_type!r}")
+                raise ValueError(f"unknown queue type {default_queue_type!r}")
             said["default_queue_type"] = default_queue_type
         with self._lock:
             self._ensure_open()
@@ -591,12 +591,12 @@ class Broker:
         """
         check_name("user name", name)
         if not name:
-            raise ValueError("a user's name must not be empty")
+            raise ValueError("the user name must not be empty")
         tags = _tags(tags)
         check_limit("connections", connections)
         check_limit("channels", channels)
         if password_hash is not None and not is_hash(password_hash):
-            raise ValueError(f"the password hash of {name!r} is none that RabbitMQ keeps")
+            raise ValueError(f"the password hash for {name!r} is not in RabbitMQ's format")
         hashed = password_hash if password is None else _hashed(password)
         with self._lock:
             self._ensure_open()
@@ -749,7 +749,7 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: A pattern is not a valid regular expression.
         """
-        for what, text in (("an exchange", exchange), ("write", write), ("read", read)):
+        for what, text in (("the exchange name", exchange), ("write", write), ("read", read)):
             check_text(what, text)
         topic = TopicPermissions(exchange, write, read)
         with self._lock:
@@ -834,12 +834,14 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: The pattern, the definition or `apply_to` is invalid.
         """
-        check_text("the name of a policy", name)
+        check_text("the policy name", name)
         check_text(f"policy {name!r}: the pattern", pattern)
         if not isinstance(priority, int):
-            raise TypeError(f"policy {name!r}: the priority is {priority!r}, not an integer")
+            raise TypeError(f"policy {name!r}: the priority must be an integer, not {priority!r}")
         if not isinstance(definition, Mapping):
-            raise TypeError(f"policy {name!r}: the definition is {definition!r}, not a mapping")
+            raise TypeError(
+                f"policy {name!r}: the definition must be a mapping, not {definition!r}"
+            )
         # Copy the definition, because the caller may modify it later.
         policy = Policy(name, pattern, copy_table(definition), priority, apply_to)
         fact = facts.policy_set(vhost, policy, operator)
@@ -896,8 +898,8 @@ class Broker:
             TypeError: The value has a type that cannot be stored.
             ValueError: The value cannot be stored, such as an integer of more than 64 bits.
         """
-        check_text("the component of a parameter", component)
-        check_text("the name of a parameter", name)
+        check_text("the parameter component", component)
+        check_text("the parameter name", name)
         with self._lock:
             self._ensure_open()
             if vhost is not None:
@@ -984,7 +986,7 @@ class Broker:
             self._durability.committer.keep_up()
 
     def _timer_failed(self, timer: Timer, error: Exception) -> None:
-        self.model.failed(f"a timer, {timer.purpose}, is set again: it", error)
+        self.model.failed(f"timer {timer.purpose} (will be retried)", error)
 
     # -- Storage
 
@@ -1026,7 +1028,9 @@ class Broker:
         """
         self._ensure_here()
         if self._durability is None:
-            raise ValueError("a broker without a log has nothing to copy: give it data=...")
+            raise ValueError(
+                "cannot take a snapshot of an in-memory broker: create it with data=..."
+            )
         self._durability.snapshot(path)
 
     def rehearsal(self) -> Broker:
@@ -1086,9 +1090,9 @@ class Broker:
         if self.directory is not None:
             serve += f" or `minibroker serve --data {self.directory}`"
         guard = ParentsGuard(
-            f"the broker {self.where} is in process {parent}, from which this one was forked: open "
-            f"it only after the fork, or let one process serve it by {serve}, and the others "
-            "connect to that by amqp:// or minibroker://"
+            f"the broker {self.where} belongs to the parent process {parent} and cannot be "
+            "used after a fork: open it after forking, or serve it from one process with "
+            f"{serve} and connect to it with an amqp:// or minibroker:// URL"
         )
         self.model.leave_to_parent(guard)
         self._lock = cast("threading.RLock", guard)
@@ -1176,5 +1180,5 @@ def _copied(topic: TopicPermissions) -> TopicPermissions:
     types.
     """
     if not isinstance(topic, TopicPermissions):
-        raise TypeError(f"{topic!r} is no TopicPermissions")
+        raise TypeError(f"expected TopicPermissions, got {topic!r}")
     return TopicPermissions(topic.exchange, topic.write, topic.read)

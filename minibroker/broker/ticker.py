@@ -55,7 +55,7 @@ class Ticker:
             try:
                 thread.start()
             except RuntimeError as error:  # The system cannot start another thread right now.
-                self._failed("starting the thread that keeps time", error)
+                self._failed("starting the timer thread", error)
                 return False
             self._thread = thread
         return True
@@ -79,7 +79,7 @@ class Ticker:
             try:
                 wait = self._run_due()
             except BaseException as error:  # noqa: BLE001 -- logged; the thread has no caller
-                self._failed("keeping time", error)
+                self._failed("running timers", error)
                 wait = RETRY
             if self._driver() is None:
                 return  # Check before waiting: the wakeup may have come before `clear`.

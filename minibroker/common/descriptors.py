@@ -55,7 +55,7 @@ def explained(error: Exception) -> str:
     """
     number = error.errno if isinstance(error, OSError) else None
     if number == errno.ENFILE:
-        return f"{error}: the whole system has so many; raise `sysctl fs.file-max`"
+        return f"{error}: the system-wide limit is reached; raise `sysctl fs.file-max`"
     if number != errno.EMFILE:
         return str(error)
     return f"{error}: the limit is {max_open_files()} (RLIMIT_NOFILE); raise it with `ulimit -n`"

@@ -12,5 +12,5 @@ AF_UNIX: int | None = getattr(socket, "AF_UNIX", None)
 def unix_socket() -> socket.socket:
     """Create a Unix stream socket. Raises `OSError` if the platform does not support them."""
     if AF_UNIX is None:
-        raise OSError(errno.EAFNOSUPPORT, "Python has no Unix sockets on this system")
+        raise OSError(errno.EAFNOSUPPORT, "Python does not support Unix sockets on this system")
     return socket.socket(AF_UNIX, socket.SOCK_STREAM)

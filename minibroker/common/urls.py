@@ -102,7 +102,7 @@ def read_url(url: str) -> BrokerURL:
     """
     scheme, colon, rest = url.strip().partition("://")
     if not colon or not _SCHEME.fullmatch(scheme):
-        raise ValueError(f"a broker URL is {FORM}, such as amqp://localhost")
+        raise ValueError(f"a broker URL must have the form {FORM}, such as amqp://localhost")
     scheme = scheme.lower()
     for character in "\r\n\t":  # Left over if part of the URL was read from a file.
         rest = rest.replace(character, "")
@@ -135,9 +135,9 @@ def _divided(scheme: str, rest: str) -> tuple[str, str]:
     there = [each for each in ESCAPES if each in rest[:last]]
     written = " and ".join(f"{ESCAPES[each]} for {each!r}" for each in there)
     raise ValueError(
-        f"this {scheme}:// URL has {' and '.join(map(repr, there))} in front of an '@': in a user "
-        f"name or password write {written} (urllib.parse.quote(password, safe='') does), in a "
-        "virtual host write %40 for '@'"
+        f"this {scheme}:// URL has {' and '.join(map(repr, there))} before an '@': in a user "
+        f"name or password, write {written} (use urllib.parse.quote(password, safe='')); in a "
+        "virtual host, write %40 for '@'"
     )
 
 
@@ -157,7 +157,7 @@ def _place(scheme: str, place: str) -> tuple[str, int | None]:
         host, _, port = place.partition(":")
     if port and not (port.isascii() and port.isdecimal() and int(port) < 1 << 16):
         raise ValueError(
-            f"this {scheme}:// URL has no port from 0 to 65535 after the ':' of its host: a URL is "
+            f"this {scheme}:// URL has an invalid port (expected 0 to 65535): use the form "
             f"{FORM}, with %2F, %3F and %23 for '/', '?' and '#' in the password"
         )
     return _unescaped(host, "host"), int(port) if port else None
@@ -169,11 +169,11 @@ def _query(scheme: str, path: str) -> tuple[str, list[tuple[str, str]]]:
     if scheme in NAMES and "=" not in query:
         return path, []
     if path.startswith("#"):
-        raise ValueError(f"this {scheme}:// URL has a '#' after its host: a URL is {FORM}")
+        raise ValueError(f"this {scheme}:// URL has a '#' after its host: use the form {FORM}")
     if any(each and "=" not in each for each in query.split("&")):
         raise ValueError(
-            f"this {scheme}:// URL has no name=value after its '?': for a '?' in a virtual host "
-            "write %3F"
+            f"this {scheme}:// URL has no name=value after its '?': in a virtual host, write "
+            "%3F for '?'"
         )
     return plain, parse_qsl(query)
 
@@ -182,8 +182,8 @@ def _unescaped(text: str, what: str) -> str:
     found = unquote(text)
     if found.count(_REPLACED) > text.count(_REPLACED):
         raise ValueError(
-            f"the {what} of a broker URL has a '%' with what is no UTF-8: write %25 for '%' "
-            "itself, and %C3%A4 for 'ä'"
+            f"the {what} of a broker URL has a percent escape that is not valid UTF-8: write "
+            "%25 for a literal '%' and, for example, %C3%A4 for 'ä'"
         )
     return found
 

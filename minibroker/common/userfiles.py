@@ -69,5 +69,5 @@ def decoded(data: bytes) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         wanted = (encoding or "utf-8").removesuffix("-sig").upper()
-        raise ValueError(f"line {line} is not in {wanted}: save the file as UTF-8") from None
+        raise ValueError(f"line {line} is not valid {wanted}: save the file as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")

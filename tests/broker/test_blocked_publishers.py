@@ -44,7 +44,7 @@ def test_the_timeout_of_the_broker_counts_where_publish_has_none(
     channel = broker.connect().channel()
     channel.declare_queue("q")
     channel.publish("", "q", b"")
-    with pytest.raises(PublisherBlocked, match="within 0 seconds"):
+    with pytest.raises(PublisherBlocked, match="still blocked after 0 seconds"):
         channel.publish("", "q", b"")
 
 
@@ -153,7 +153,10 @@ def test_the_reasons_of_the_gate_are_in_the_text_of_the_error() -> None:
     gate = Gate(waiting=threading.Condition(lock), timeout=60)
     gate.shut(BEHIND, lambda: "5 bytes wait")
     gate.shut(DISK, lambda: "it is full")
-    with lock, pytest.raises(PublisherBlocked, match="^low on disk: 5 bytes wait; it is full, and"):
+    with (
+        lock,
+        pytest.raises(PublisherBlocked, match="^low on disk: 5 bytes wait; it is full; publishing"),
+    ):
         gate.wait(0, lambda: False)
 
 

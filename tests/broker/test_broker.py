@@ -34,7 +34,7 @@ def test_without_a_clock_it_takes_the_system_s() -> None:
 
 
 def test_an_unknown_profile_is_named_with_those_there_are() -> None:
-    with pytest.raises(ValueError, match="no profile 'rabbitmq-1'.*rabbitmq-4.2"):
+    with pytest.raises(ValueError, match="unknown profile 'rabbitmq-1'.*rabbitmq-4.2"):
         Broker(profile="rabbitmq-1")
 
 

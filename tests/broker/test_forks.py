@@ -69,8 +69,10 @@ def test_every_call_of_a_child_says_where_the_broker_is_and_what_to_do(broker: B
         said = in_a_child(told_by(CALLS, broker, connection, channel)).split("\n")
         where = "in memory" if broker.directory is None else f"on {broker.directory}"
         for name, line in zip(CALLS, said, strict=True):
-            assert line.startswith(f"{name}: the broker {where} is in process {os.getpid()}, from")
-            assert "only after the fork" in line
+            assert line.startswith(
+                f"{name}: the broker {where} belongs to the parent process {os.getpid()} "
+            )
+            assert "open it after forking" in line
             assert "broker.listen()" in line
         assert connection.drain(timeout=1).message.body == b"parent"
         channel.ack(1)

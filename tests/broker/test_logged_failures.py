@@ -111,8 +111,8 @@ def test_one_timer_that_fails_does_not_stop_the_time_of_a_broker(told: Told) -> 
         channel.publish("", "q", b"m", Properties(expiration="1"))
         assert connection.drain(10) is not None
     [line] = told.lines
-    assert line.startswith("a timer, ")
-    assert line.endswith("fail, is set again: it failed: ZeroDivisionError: ")
+    assert line.startswith("timer ")
+    assert line.endswith("fail (will be retried) failed: ZeroDivisionError: ")
 
 
 def test_a_client_that_cannot_be_woken_does_not_disturb_who_publishes(told: Told) -> None:
@@ -150,6 +150,6 @@ def test_a_broker_closes_whatever_fails_in_that(
     broker.close()
     assert broker.closed
     assert called == [2, 1]
-    assert [line.split(" failed")[0] for line in told.lines] == ["a callback of on_close"]
+    assert [line.split(" failed")[0] for line in told.lines] == ["an on_close callback"]
     monkeypatch.undo()
     Broker(data=tmp_path).close()  # the directory is free

@@ -155,7 +155,7 @@ def test_in_memory_it_is_a_warning_each_time(anywhere: Broker, what: str) -> Non
         with warnings.catch_warnings(record=True, action="always") as told:
             channel.publish("", "q", b"", properties)
         [warning] = told
-        assert "only a broker in memory takes that" in str(warning.message)
+        assert "only an in-memory broker accepts this value" in str(warning.message)
         assert channel.get("q").entry.message.properties == properties
 
 

@@ -258,8 +258,8 @@ def test_a_publisher_that_waits_for_memory_gives_up_after_its_timeout(
     channel = broker.connect().channel()
     with pytest.raises(
         PublisherBlocked,
-        match=r"low on memory: the queues hold 600 bytes, the limit is 500, "
-        r"and that did not change within 0\.01 seconds",
+        match=r"low on memory: the queues hold 600 bytes, the limit is 500; "
+        r"publishing was still blocked after 0\.01 seconds",
     ):
         channel.publish("", "jobs", b"next", timeout=0.01)
     assert channel.declare_queue("jobs", passive=True).message_count == 0

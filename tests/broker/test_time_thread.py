@@ -140,7 +140,7 @@ def test_time_goes_on_after_its_driver_has_failed(monkeypatch: pytest.MonkeyPatc
     ticker = Ticker(work, FastClock(), lambda what, error: told.append(f"{what}: {error!r}"))
     ticker.earlier(900)
     assert work.idle.wait(PATIENCE)
-    assert told == ["keeping time: LookupError(1)", "keeping time: LookupError(0)"]
+    assert told == ["running timers: LookupError(1)", "running timers: LookupError(0)"]
     ticker.stop()
 
 
@@ -155,7 +155,7 @@ def test_a_thread_that_cannot_start_is_started_the_next_time(
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", fail)
         assert not ticker.earlier(900)
-    assert told == ["starting the thread that keeps time"]
+    assert told == ["starting the timer thread"]
     assert ticker.earlier(900)
     assert work.idle.wait(PATIENCE)
     ticker.stop()

@@ -21,7 +21,7 @@ def test_a_text_is_read_in_what_editors_save(encoding: str, end: str) -> None:
 
 
 def test_another_encoding_is_refused_with_the_line() -> None:
-    with pytest.raises(ValueError, match="line 2 is not in UTF-8: save the file as UTF-8"):
+    with pytest.raises(ValueError, match="line 2 is not valid UTF-8: save the file as UTF-8"):
         decoded(f"a = 1\n{TEXT}".encode("cp1252"))
     assert decoded(b"") == ""
 

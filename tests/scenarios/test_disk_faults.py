@@ -77,7 +77,7 @@ class Diary:
         try:
             self.broker.sync()
         except InternalError as error:
-            assert "the log cannot be written" in str(error)
+            assert "the data directory cannot be written" in str(error)
 
     def compare(self) -> None:
         """Close, open again, and see that nothing is different and nothing confirmed is lost."""

@@ -12,7 +12,7 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from story import PERSISTENT, SEGMENT, contents
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ def test_a_flipped_bit_changes_nothing_or_is_found(closed: bool, every: int) -> 
             with Broker(data=damaged, clock=ManualClock(), segment_size=SEGMENT) as broker:
                 broker._check()
                 found = {queue: contents(broker, queue) for queue in QUEUES}
-        except LogDamaged as error:
+        except LogCorrupt as error:
             assert error.file, f"{name}, {offset}"
             assert damaged.contents() == changed, "something was changed before it was refused"
             refused += 1

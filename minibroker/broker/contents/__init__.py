@@ -249,7 +249,7 @@ class Contents:
     ) -> MoveTarget:
         host = self._vhost(vhost)
         if (to is None) == (exchange is None):
-            raise ValueError("one target is wanted: a queue or an exchange")
+            raise ValueError("specify exactly one target: a queue or an exchange")
         with host.guard:
             if exchange is not None:
                 host.declarations.exchange(exchange)
@@ -258,9 +258,11 @@ class Contents:
                 return partial(to_exchange, host, exchange, routing_key)
             assert to is not None
             if routing_key is not None:
-                raise ValueError("a routing key is for an exchange, not for a queue")
+                raise ValueError(
+                    "a routing key can only be used with an exchange, not with a queue"
+                )
             if to == source:
-                raise ValueError(f"the messages of queue '{source}' are there already")
+                raise ValueError(f"queue '{source}' is both the source and the target")
             host.declarations.any_queue(to)
             return partial(to_queue, host, to)
 
@@ -275,12 +277,13 @@ class Contents:
     ) -> Moved:
         host = self._vhost(vhost)
         if limit is not None and limit < 1:
-            raise ValueError(f"the limit is at least one message, not {limit}")
+            raise ValueError(f"limit must be at least 1, not {limit}")
         with host.guard:
             queue = host.declarations.any_queue(name)
             if isinstance(queue, Stream) and not stays:
                 raise NotImplementedByBroker(
-                    f"{queue.declaration} keeps its messages: copy them instead"
+                    f"cannot remove messages from {queue.declaration}, which is a stream: "
+                    "copy them instead"
                 )
             move = Move(host, queue, target, numbers, limit, stays)
 
@@ -306,6 +309,6 @@ class Contents:
 
 def _check_page(count: int, truncate: int | None) -> None:
     if count < 1:
-        raise ValueError(f"a page has at least one message, not {count}")
+        raise ValueError(f"count must be at least 1, not {count}")
     if truncate is not None and truncate < 0:
-        raise ValueError(f"truncate is a number of bytes, not {truncate}")
+        raise ValueError(f"truncate must be a non-negative number of bytes, not {truncate}")

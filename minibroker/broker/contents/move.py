@@ -108,7 +108,7 @@ class Move:
         if numbers:
             sight = find(self.queue, numbers.popleft())
             if sight is None:
-                self._stay("it is not there any more, or a consumer has it")
+                self._stay("the message is no longer in the queue, or is unacked")
             else:
                 self._send(sight)
         return bool(numbers)
@@ -137,5 +137,5 @@ class Move:
     def _stay(self, why: str) -> None:
         left = self.moved.left
         if why not in left and len(left) >= REASONS:
-            why = "for other reasons"
+            why = "other reasons"
         left[why] = left.get(why, 0) + 1

@@ -153,7 +153,9 @@ def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Mark:
         return BEGINNING
     match = re.fullmatch(r"(?:(-?[0-9]{1,18})\.)?([0-9]{1,18})", str(after).strip())
     if match is None or isinstance(after, bool):
-        raise ValueError(f"{after!r} is neither the number of a message nor the `next` of a page")
+        raise ValueError(
+            f"after must be a message number or the `next` value of a page, not {after!r}"
+        )
     rank, number = match.groups()
     if rank is not None:
         return Mark(int(rank), int(number))

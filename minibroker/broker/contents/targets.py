@@ -63,7 +63,7 @@ def _straight(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove |
 def _routed(vhost: VHost, message: Message) -> PlannedMove | Why:
     exchange = vhost.exchanges.get(message.exchange)
     if exchange is None:
-        return f"there is no exchange '{message.exchange}'"
+        return f"exchange '{message.exchange}' does not exist"
     route = vhost.router.plan(exchange, message)
     for queue in route.queues:
         if queue.refuses(message):
@@ -80,7 +80,7 @@ def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | Why:
     """
     queue = vhost.queues.get(name)
     if queue is None:
-        return f"queue '{name}' is gone"
+        return f"queue '{name}' no longer exists"
     return _straight(vhost, copied(message), queue)
 
 
@@ -102,9 +102,9 @@ def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> 
     if only is not None and (origin is None or origin.queue != only):
         return NOT_MEANT
     if origin is None:
-        return "it never was dead-lettered, so nobody knows where it came from"
+        return "the message was never dead-lettered, so its origin is unknown"
     if origin.queue == source:
-        return "it died in this queue first"
+        return "the message was first dead-lettered from this queue"
     headers = without_deaths(message.headers)
     before = headers.get(REQUEUE_COUNT)
     headers[REQUEUED_FROM] = source
@@ -118,7 +118,7 @@ def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> 
     planned = _routed(vhost, sent)
     if isinstance(planned, PlannedMove):
         return planned
-    return f"queue '{origin.queue}' is gone, and {planned}"
+    return f"queue '{origin.queue}' no longer exists, and {planned}"
 
 
 def _addressed(

@@ -205,7 +205,9 @@ class Committer:
         """
         writer = self.writer
         if writer.process not in {os.getpid(), NOBODY} and not self.failed:
-            raise InternalError("the log belongs to the process that this one was forked from")
+            raise InternalError(
+                "the data directory belongs to the parent process and cannot be used after a fork"
+            )
         with self.lock:
             if self.failed and self.worker is None:
                 self.commit()
@@ -256,7 +258,7 @@ class Committer:
         broker lock held.
         """
         self.writer.gate.shut(
-            BEHIND, lambda: f"{self.journal.size} bytes wait for the log to be written"
+            BEHIND, lambda: f"{self.journal.size} bytes are waiting to be written to disk"
         )
         if self.worker is not None:
             self.worker.hurry()

@@ -93,7 +93,7 @@ class Durability:
                 try:
                     due = model.timers.run_next(now)
                 except Exception as error:  # noqa: BLE001 -- logged, and the timer is retried
-                    model.failed("what fell due while the log was closed is tried again: it", error)
+                    model.failed("running an overdue timer at startup (will be retried)", error)
                 self.committer.keep_up()
             on_failure.pop_all()
 
@@ -110,7 +110,9 @@ class Durability:
         """
         target = absolute(path).resolve()  # Do not replace a symlink.
         if target.exists() and any(target.iterdir()):
-            raise FileExistsError(f"{target} is not empty: a snapshot needs a directory of its own")
+            raise FileExistsError(
+                f"cannot write a snapshot to {target}: the directory is not empty"
+            )
         target.parent.mkdir(parents=True, exist_ok=True)
         begun = Path(mkdtemp(prefix=f"{target.name}.", suffix=".tmp", dir=target.parent))
         try:
@@ -144,9 +146,14 @@ class Durability:
         with self._writer.exclusively() as mine:
             taken = self.upkeep.write_and_capture() if mine else None
             if taken is None and not self._writer.failed:
-                raise LogError("no snapshot of a broker that is closed: copy its directory")
+                raise LogError(
+                    "cannot take a snapshot of a closed broker: copy its data directory instead"
+                )
             if taken is None:
-                raise LogError(f"no snapshot while the log cannot be written: {self._writer.error}")
+                raise LogError(
+                    "cannot take a snapshot while the data directory cannot be written: "
+                    f"{self._writer.error}"
+                )
             log.roll()
             opened = [
                 (each.name, each.size, stack.enter_context(closing(log.files.open(each.name))))
@@ -185,7 +192,10 @@ class Durability:
                         if not at_exit:
                             self._writer.process = NOBODY
                 elif self._writer.failed:  # The log was aborted, and the cause has been logged.
-                    raise LogError(f"nothing more could be written: {self._writer.error}")
+                    raise LogError(
+                        "the latest changes were not saved, because storage had failed: "
+                        f"{self._writer.error}"
+                    )
         finally:
             self._let_go()
 
@@ -209,8 +219,8 @@ class Durability:
             writer.reserve.release()
         if error is not None:
             raise LogError(
-                f"the last of what happened could not be written: {error}; what was confirmed is "
-                "there"
+                f"the latest changes could not be written: {error}; confirmed messages are "
+                "not affected"
             ) from error
 
 
@@ -243,7 +253,7 @@ def _close_all() -> None:
         except (LogError, OSError):
             pass
         except Exception as error:  # noqa: BLE001 -- logged; the remaining logs must be closed
-            each.clock.model.failed("closing a log at the end of the program", error)
+            each.clock.model.failed("closing a data directory at exit", error)
 
 
 _finalizers: list[Any] = []

@@ -58,4 +58,6 @@ class DurabilityOptions:
         if self.compress not in {None, "lz4"}:
             raise ValueError(f"compress must be 'lz4' or None, not {self.compress!r}")
         if not 4096 <= self.segment_size <= 1 << 31:
-            raise ValueError(f"segment_size must be 4096 to 2^31 bytes, not {self.segment_size}")
+            raise ValueError(
+                f"segment_size must be between 4096 and 2^31 bytes, not {self.segment_size}"
+            )

@@ -12,7 +12,7 @@ from itertools import chain
 
 from ...common.failures import reason_of
 from ...common.signals import raised_by_signal_handler
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from ..journal import checkpoint as checkpoints
 from ..journal.capture import capture, needed
 from ..journal.facts import Fact, fact
@@ -105,7 +105,7 @@ class Upkeep:
                 raise
             self._postpone()
             self._give_up()
-            self._tell("the log is not kept small for now: %s", error)
+            self._tell("compaction failed and will be retried: %s", error)
 
     def make_checkpoint(self) -> None:
         """Commit a batch and write a checkpoint of the resulting state.
@@ -123,7 +123,7 @@ class Upkeep:
             older = checkpoints.find(self.files)
             size = checkpoints.write(self.files, position, self.log.identity, facts)
         except OSError as error:
-            self._tell("no checkpoint could be written: %s", error)
+            self._tell("cannot write a checkpoint: %s", error)
             self._postpone()
             return
         self._told.clear()
@@ -174,7 +174,7 @@ class Upkeep:
     def _tell(self, what: str, error: Exception) -> None:
         if what not in self._told:
             self._told.add(what)
-            expected = isinstance(error, OSError | LogDamaged)
+            expected = isinstance(error, OSError | LogCorrupt)
             logger.warning(what, reason_of(error), exc_info=None if expected else error)
 
     # -- Reclaiming space
@@ -243,7 +243,7 @@ class Upkeep:
             try:
                 self.files.delete(name)
             except OSError as error:
-                self._tell(f"{name} cannot be deleted: %s", error)
+                self._tell(f"cannot delete {name}: %s", error)
                 kept.append(name)
         self._deletable = kept
 
@@ -253,10 +253,10 @@ class Upkeep:
             if self._rewrite is None and not self._begin_rewrite():
                 return 0
             return next(self._steps, 0) or self._finish_rewrite()
-        except (OSError, LogDamaged) as error:
+        except (OSError, LogCorrupt) as error:
             if raised_by_signal_handler(error):
                 raise
-            self._tell("segments cannot be rewritten: %s", error)
+            self._tell("cannot rewrite segments: %s", error)
             self._give_up()
             return 0
 

@@ -113,8 +113,8 @@ class LogWriter:
         """The ID of the only process that may write the log, or `NO_PROCESS`."""
         self.outage = Outage(
             logger,
-            "the log cannot be written, publishers have to wait: %s",
-            "the log is written again, publishers go on after %.1f seconds",
+            "the data directory cannot be written, so publishers are blocked: %s",
+            "the data directory is writable again; publishers were unblocked after %.1f seconds",
             now,
         )
 
@@ -170,7 +170,9 @@ class LogWriter:
         if self.error is not None:
             self.outage.begin(self.error)
         elif not self.reserve.held:
-            self.outage.begin(self.reserve.error or OSError(errno.ENOSPC, "there is no room"))
+            self.outage.begin(
+                self.reserve.error or OSError(errno.ENOSPC, "no space left on device")
+            )
         elif self.outage.since is not None:
             self.outage.end()
 
@@ -363,7 +365,10 @@ class LogWriter:
         if self.ended:
             return
         with suppress(Exception):  # An application's logging handler may raise.
-            logger.error("the log cannot be written any more", exc_info=error)
+            logger.error(
+                "storage has failed permanently; restart the broker to accept messages again",
+                exc_info=error,
+            )
         with self.lock:
             self.ended = True
             self.process = NOBODY
@@ -381,8 +386,8 @@ class LogWriter:
         """
         reason = None if self.error is None else reason_of(self.error)
         if self.ended:
-            return f"the log cannot be written until the broker is opened again: {reason}"
-        return f"the log cannot be written: {reason}"
+            return f"the data directory cannot be written until the broker is restarted: {reason}"
+        return f"the data directory cannot be written: {reason}"
 
 
 def _account(log: Log, batch: Batch) -> None:

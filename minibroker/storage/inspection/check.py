@@ -10,7 +10,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from threading import RLock
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from ...model.broker_model import BrokerModel
 from ..commit.committer import Committer
 from ..commit.options import DurabilityOptions
@@ -54,11 +54,11 @@ class Report:
         if self.torn is not None:
             name, offset = self.torn
             yield (
-                f"torn end: {name}, offset {offset}: as a write leaves it that was never finished; "
-                "a broker cuts it off"
+                f"torn write: {name}, offset {offset}: the last write was not completed; the "
+                "broker will truncate it"
             )
         if self.left_over:
-            yield f"left over, not needed: {', '.join(sorted(self.left_over))}"
+            yield f"obsolete files: {', '.join(sorted(self.left_over))}"
 
 
 def check(files: FileSystem) -> Report:
@@ -118,6 +118,6 @@ def _why_refused(files: FileSystem) -> Problem | None:
             clock = LogClock(storage, BrokerModel(lambda: 0, str))
             committer = Committer(storage, clock, RLock(), Reserve(files, 0), DurabilityOptions())
             restore(storage.state, committer.journal)
-    except LogDamaged as error:
+    except LogCorrupt as error:
         return Problem.of(error)
     return None

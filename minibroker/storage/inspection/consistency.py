@@ -27,7 +27,7 @@ def _vhosts(state: State) -> Iterator[str]:
     for vhost in wanted:
         if vhost not in state.vhosts:
             state.vhosts[vhost] = None
-            yield f"vhost {vhost!r} is not known, though something is in it"
+            yield f"vhost {vhost!r} contains objects, but its declaration is missing"
 
 
 def _same_names(state: State) -> Iterator[str]:
@@ -41,8 +41,8 @@ def _same_names(state: State) -> Iterator[str]:
             del state.queues[older]
             state.places.pop(older, None)
             yield (
-                f"queue {queue.name!r} in vhost {queue.vhost!r} was declared twice: it must have "
-                "been deleted in between"
+                f"queue {queue.name!r} in vhost {queue.vhost!r} was declared twice, so the "
+                "record of its deletion is missing"
             )
 
 
@@ -56,9 +56,9 @@ def _bindings(state: State) -> Iterator[str]:
                 state.unbind(key)
                 _, source, _, destination, routing_key, _ = key
                 yield (
-                    f"the binding from {source!r} to {destination!r} with {routing_key!r} in vhost "
-                    f"{vhost!r} refers to {'queue' if is_queue else 'exchange'} {name!r}, which is "
-                    "not known"
+                    f"the binding from {source!r} to {destination!r} with {routing_key!r} in "
+                    f"vhost {vhost!r} refers to unknown {'queue' if is_queue else 'exchange'} "
+                    f"{name!r}"
                 )
                 break
 
@@ -67,10 +67,10 @@ def _permissions(state: State) -> Iterator[str]:
     for name in list(state.passwords):
         if name not in state.users:
             del state.passwords[name]
-            yield f"user {name!r}, who has a password, is not known"
+            yield f"a password is set for unknown user {name!r}"
     for user, vhost in list(state.permissions):
         if vhost not in state.vhosts:
             del state.permissions[user, vhost]  # Older versions left these behind.
         elif user not in state.users:
             del state.permissions[user, vhost]
-            yield f"user {user!r}, who has permissions in vhost {vhost!r}, is not known"
+            yield f"permissions in vhost {vhost!r} are set for unknown user {user!r}"

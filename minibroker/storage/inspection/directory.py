@@ -35,10 +35,10 @@ def open_directory(path: str) -> Iterator[DiskFileSystem]:
     """
     directory = Path(path)
     if not directory.is_dir():
-        raise NotALog(f"{path} is {'no directory' if directory.exists() else 'not there'}")
+        raise NotALog(f"{path} {'is not a directory' if directory.exists() else 'does not exist'}")
     names = [entry.name for entry in directory.iterdir() if entry.is_file()]
     if not any(name == LOCK_FILE or is_segment(name) or is_checkpoint(name) for name in names):
-        raise NotALog(f"{path} is not the directory of a log: no segment and no checkpoint in it")
+        raise NotALog(f"{path} is not a data directory: it contains no segments or checkpoints")
     with DirectoryLock(directory):
         yield on_disk(directory)
 

@@ -75,7 +75,7 @@ def _record(item: Record, body_bytes: int) -> Fields:
     try:
         found.update(_fields(item, body_bytes))
     except NONSENSE as error:
-        found["damaged"] = f"the record makes no sense: {error}"
+        found["damaged"] = f"the record is invalid: {error}"
         found["payload"] = item.payload[:body_bytes]
     return {key: for_people(value, of_time=str) for key, value in found.items()}
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import NamedTuple
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from ...model.queues.paged import Page
 from ..journal import kinds
 from ..journal.messages import NONSENSE, decode, places_of
@@ -50,7 +50,7 @@ def stored_entries(state: State, number: int, log: Log) -> Iterator[StoredEntry]
     for entry in _unsettled(state.places[number]):
         try:
             ((kind, payload),) = log.read([entry.position])
-        except LogDamaged as error:
+        except LogCorrupt as error:
             yield entry._replace(problem=Problem.of(error))
         else:
             yield _checked(entry, (kind, payload), number, log, renumbers)
@@ -84,14 +84,14 @@ def _checked(
     """
     kind, payload = read
     try:
-        what = None if kind == kinds.MESSAGE else "the record is no message"
+        what = None if kind == kinds.MESSAGE else "the record is not a message"
         if what is None:
             message, seq, time = decode(payload, entry.position, number)
             entry = entry._replace(share=message.share, size=len(message.body), time=time)
             if seq != entry.seq and not entry.is_row and not (renumbers and seq < entry.seq):
-                what = f"the message is number {seq} of its place, not {entry.seq}"
+                what = f"the message has sequence number {seq}, expected {entry.seq}"
     except NONSENSE as error:
-        what = f"the record makes no sense: {error}"
+        what = f"the record is invalid: {error}"
     if what is None:
         return entry
     segment = log.find(entry.position)
@@ -119,7 +119,7 @@ def name_of_place(state: State, number: int) -> str:
     for (vhost, name), values in state.exchanges.items():
         if values[-1] == number:
             return f"exchange {name!r} in vhost {vhost!r}"
-    return f"place {number}, whose queue is not known"
+    return f"unknown queue with store ID {number}"
 
 
 def reindex(files: FileSystem, segment: Segment, state: State) -> int:

@@ -50,7 +50,7 @@ class Repair:
     def lines(self) -> list[str]:
         """Return the report as lines of text."""
         return [
-            *(f"damaged: {problem}" for problem in self.problems),
+            *(f"corrupt: {problem}" for problem in self.problems),
             *(f"lost: {what}" for what in self.lost),
             *(f"kept: {what}" for what in self.kept),
         ]
@@ -101,7 +101,7 @@ def repair(
     _delete(files, [name for name in files.list() if is_temporary(name) or name in names])
     rest = check(files).problems
     if rest:
-        raise LogError(f"the repaired log is not whole: {rest[0]}")
+        raise LogError(f"the repaired log is still corrupt: {rest[0]}")
     return done
 
 
@@ -147,21 +147,21 @@ def _what_is_lost(found: SalvagedLog) -> list[str]:
     lost: list[str] = []
     if found.checkpoint is None and found.unknown:
         lost.append(
-            "there is no checkpoint: queues that were declared before the log as it is begins "
-            "cannot be restored"
+            "there is no checkpoint, so queues that were declared before the oldest "
+            "remaining segment cannot be restored"
         )
     if found.unknown and found.problems:
         count = found.unknown.total()
         lost.append(
-            f"{count} messages of {len(found.unknown)} places that are not known: their queues "
-            "were deleted, or their declarations are lost"
+            f"{count} messages in {len(found.unknown)} unknown queues, which were deleted or "
+            "whose declarations are lost"
         )
     if found.checkpoint_damaged:
-        lost.append("what damaged records of the checkpoint said, but for what was found again")
+        lost.append("the corrupt records of the checkpoint, except for the data that was recovered")
     lost += found.found_again
     if found.damaged_after_checkpoint or found.scanner.recovery.has_gap:
         lost.append(
-            "whatever else damaged records said, such as acks: messages may be delivered again"
+            "any other changes in the corrupt records, such as acks: messages may be redelivered"
         )
     return lost
 
@@ -181,7 +181,7 @@ def _count_messages(state: State, left: dict[int, RemainingEntries], done: Repai
         if each.lost:
             done.lost.append(f"{name}: {_messages(each.lost)} lost")
         if moved := len(each.offsets):
-            done.lost.append(f"{name}: the {moved} oldest offsets move up to close the gap")
+            done.lost.append(f"{name}: the {moved} oldest offsets are renumbered to close the gap")
         done.kept.append(f"{name}: {_messages(len(each.entries))}")
 
 

@@ -55,7 +55,9 @@ class LogBeforeCheckpoint:
         for number, records in self.unplaced.items():
             if not self._declare(state, number):
                 continue
-            found.append(f"{name_of_place(state, number)}: found again in the log before")
+            found.append(
+                f"{name_of_place(state, number)}: recovered from the log before the checkpoint"
+            )
             for item in records:
                 with suppress(*NONSENSE):  # Any entries that are still missing are recovered below.
                     apply(state, item.kind, item.payload)
@@ -66,8 +68,9 @@ class LogBeforeCheckpoint:
             count = _add_missing(state.places[number], older)
             if count:
                 found.append(
-                    f"{name_of_place(state, number)}: {count} messages that the checkpoint did "
-                    "not tell of found again in the log before; some of them may have been acked"
+                    f"{name_of_place(state, number)}: {count} messages missing from the "
+                    "checkpoint were recovered from the earlier log; some of them may "
+                    "already have been acked"
                 )
         return found
 
@@ -238,7 +241,7 @@ def _read_checkpoint(
         except NONSENSE as error:
             found.problems.append(_nonsense(item, error))
     for number, items in older.unplaced.items():
-        what = f"the declaration of place {number} is missing"
+        what = f"the declaration for store ID {number} is missing"
         found.problems.append(Problem(name, items[0].offset, what))
     if not found.problems:
         return None
@@ -267,4 +270,4 @@ def _replay(found: SalvagedLog, state: State, item: Record) -> None:
 
 
 def _nonsense(item: Record, error: Exception) -> Problem:
-    return Problem(item.file, item.offset, f"the record makes no sense: {error}")
+    return Problem(item.file, item.offset, f"the record is invalid: {error}")

@@ -16,7 +16,7 @@ from itertools import pairwise
 from typing import NamedTuple, TypeAlias
 from zlib import crc32
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from ..journal import checkpoint, kinds
 from ..segments import frame, record
 from ..segments.filesystem import File, FileSystem
@@ -25,7 +25,7 @@ from ..segments.log import FRAME_END, FRAME_HEADER, Log
 from ..segments.recovery import Recovery
 from ..segments.segment import HEADER_SIZE, Segment
 
-UNFINISHED = "the checkpoint does not end where it should"
+UNFINISHED = "the checkpoint has no valid end record"
 
 
 class Problem(NamedTuple):
@@ -36,7 +36,7 @@ class Problem(NamedTuple):
     what: str
 
     @classmethod
-    def of(cls, error: LogDamaged) -> Problem:
+    def of(cls, error: LogCorrupt) -> Problem:
         """Create a problem from a `LogCorrupt` error."""
         return cls(error.file, error.offset, error.what)
 
@@ -95,7 +95,7 @@ def records_of(data: bytes, file: str, offset: int, position: int, search: bool)
         end = at + record.HEADER_SIZE
         if found is None:
             end, found = _behind(data, at, search)
-            what = "the record is damaged" if found is None else "the length of a record is damaged"
+            what = "the record is corrupt" if found is None else "the record length is corrupt"
             kind = data[at + 8] if len(data) - at >= record.HEADER_SIZE else 0
             there = data[at + record.HEADER_SIZE : end]
             yield DamagedRange(
@@ -153,7 +153,7 @@ def checkpoint_items(files: FileSystem, name: str) -> Iterator[Item]:
     start = checkpoint.HEADER_SIZE
     try:
         checkpoint.read(files, name)
-    except LogDamaged as error:
+    except LogCorrupt as error:
         yield DamagedRange(name, 0, start, error.what)
     with closing(files.open(name)) as file:
         data = file.read(start, files.list()[name])
@@ -179,7 +179,7 @@ def sparse_items(file: File, segment: Segment) -> Iterator[Item]:
     for position, (offset, end) in zip(segment.index.positions, spans, strict=True):
         found = record.parse(data, offset)
         if found is None:
-            yield DamagedRange(segment.name, offset, end, "the record is damaged")
+            yield DamagedRange(segment.name, offset, end, "the record is corrupt")
         else:
             yield Record(segment.name, offset, position, *found)
 
@@ -199,7 +199,7 @@ def dense_items(frames: Frames) -> Iterator[Item]:
             for first, data in frames:
                 yield from records_of(data, segment.name, segment.place(first), first, search=False)
             return
-        except LogDamaged as error:
+        except LogCorrupt as error:
             position = frames.end
             after = yield from _damaged_frame(frames, position, error.what)
         frames.start, frames.end, frames.torn = after, after, False
@@ -266,7 +266,7 @@ class LogScanner:
         self.recovery = Recovery(files, since, newest_identity(files), self._note)
         """The log's files and, once `items` is exhausted, where and how the log ends."""
 
-    def _note(self, error: LogDamaged) -> None:
+    def _note(self, error: LogCorrupt) -> None:
         self.problems.append(Problem.of(error))
 
     def items(self, start: int = 0) -> Iterator[Item]:
@@ -285,7 +285,7 @@ class LogScanner:
             with recovery.reading(segment, segment.base) as frames:
                 yield from dense_items(frames)
             if frames.limit is None and frames.end < recovery.since:
-                what = "the segment is shorter than it was"
+                what = "the segment is truncated"
                 self.problems.append(Problem(segment.name, min(segment.size, frames.size), what))
 
     def log(self) -> Log:
@@ -298,6 +298,6 @@ def newest_identity(files: FileSystem) -> bytes | None:
     for name in checkpoint.find(files):
         try:
             return checkpoint.read(files, name).identity
-        except LogDamaged:
+        except LogCorrupt:
             continue
     return None

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from ..segments import record
 from ..segments.filesystem import PIECE, TEMPORARY, FileSystem
 from ..segments.segment import is_numbered, pack_header, unpack_header
@@ -64,9 +64,9 @@ class Checkpoint:
             elif payload == _COUNT.pack(count) and at == len(self.data):
                 return
             else:
-                what = "the checkpoint does not end where it should"
-                raise LogDamaged(what, self.name, offset)
-        raise LogDamaged("the record is damaged", self.name, at)
+                what = "the checkpoint has no valid end record"
+                raise LogCorrupt(what, self.name, offset)
+        raise LogCorrupt("the record is corrupt", self.name, at)
 
 
 def read(files: FileSystem, name: str) -> Checkpoint:
@@ -81,7 +81,7 @@ def read(files: FileSystem, name: str) -> Checkpoint:
         data = file.read(0, files.list()[name])
     values = unpack_header(_FIELDS, MAGIC, VERSION, data, name)
     if values is None or checkpoint_name(values[0]) != name:
-        raise LogDamaged("the header of the checkpoint is damaged", name, 0)
+        raise LogCorrupt("the checkpoint header is corrupt", name, 0)
     position, identity = values
     return Checkpoint(name, position, identity, data)
 

@@ -37,7 +37,7 @@ def packed(values: object) -> bytes:
     try:
         data = msgpack.packb(values)
     except OverflowError:
-        raise ValueError(f"a number does not fit 64 bits: {values!r:.200}") from None
+        raise ValueError(f"an integer does not fit in 64 bits: {values!r:.200}") from None
     assert data is not None  # Only a streaming packer returns None.
     return bytes(data)
 
@@ -54,7 +54,7 @@ def values_of(kind: int, payload: bytes) -> list[Any]:
     payload.
     """
     if kind not in kinds.FIELDS:
-        raise ValueError(f"unknown kind of record: {kind}")
+        raise ValueError(f"unknown record kind: {kind}")
     if kind in {kinds.SETTLED, kinds.DELIVERED}:
         return [*NUMBER.unpack_from(payload), numbers(payload, NUMBER.size)]
     if kind == kinds.PAGES:

@@ -272,7 +272,7 @@ def find_place(payload: bytes, at: int, places: int, place: int) -> tuple[int, i
             _, seq, time = PLACE.unpack_from(payload, found)
             return seq, time
         found = payload.find(wanted, found + 1, end)
-    raise ValueError(f"the record has no place {place}")
+    raise ValueError(f"the record has no entry for store ID {place}")
 
 
 def places_of(payload: bytes) -> list[tuple[int, int, int, int]]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from ..segments.filesystem import FileSystem
 from ..segments.log import SEGMENT_SIZE, Log
 from ..segments.recovery import Recovery
@@ -76,7 +76,7 @@ def open_storage(
             where = "log", position
             records += replay(state, position, data)
     except NONSENSE as error:
-        raise LogDamaged(f"a record makes no sense: {error}", *where) from error
+        raise LogCorrupt(f"a record is invalid: {error}", *where) from error
     if sum(files.list().values()) <= VERIFIED:
         recovery.verify()
     recovery.superfluous += names[1:]

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar, cast
 
 from ...common.descriptors import explained
-from ...errors import InternalError, LogDamaged
+from ...errors import InternalError, LogCorrupt
 from ...model.message import Message, copied, spilled
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import HELD, Page
@@ -236,8 +236,8 @@ class QueuePlace(Place, Generic[QueueT]):
             # The page's sequence numbers override the records': see `restore._out_of_order`.
             for (message, _, time), seq in zip(read, page.seqs, strict=True):
                 entries.append(revive(message, seq, when(message.position, time)))
-        except (LogDamaged, OSError, ValueError) as error:
-            what = f"{self.queue!r} cannot be read from the log: {explained(error)}"
+        except (LogCorrupt, OSError, ValueError) as error:
+            what = f"{self.queue!r} cannot be read from the data directory: {explained(error)}"
             raise InternalError(what) from error
         return entries
 

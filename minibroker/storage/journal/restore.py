@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from ...model.access import Permissions, TopicPermissions
 from ...model.arguments import QueueDeclaration, restored_queue
 from ...model.broker_model import BrokerModel
@@ -169,8 +169,8 @@ def restore(state: State, journal: Journal) -> None:
     try:
         _restore(state, journal)
     except (LookupError, TypeError, ValueError) as error:
-        what = f"what the records say does not fit together: {error!r}"
-        raise LogDamaged(what, "log", 0) from error
+        what = f"the records are inconsistent: {error!r}"
+        raise LogCorrupt(what, "log", 0) from error
 
 
 def _restore(state: State, journal: Journal) -> None:

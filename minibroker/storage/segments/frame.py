@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from zlib import crc32
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from .filesystem import File
 from .segment import Segment
 
@@ -146,7 +146,7 @@ class Frames:
         header = parse(head)
         if header is None or header.position != self.end:
             if resembles(head, self.end, offset) and not self._is_cut(head, offset):
-                raise self._damaged("the header of the frame is damaged")
+                raise self._damaged("the frame header is corrupt")
             self._end_here("a frame is missing", torn=any(head))
             return None
         if self.may_end_before and self.limit is not None and header.end > self.limit:
@@ -160,8 +160,8 @@ class Frames:
             return records
         whole = len(data) == header.length + len(END)
         if whole and not is_torn(records, mark, offset + HEADER_SIZE):
-            raise self._damaged("the records of the frame are damaged")
-        self._end_here("the records of the frame are damaged", torn=True)
+            raise self._damaged("the frame's records are corrupt")
+        self._end_here("the frame's records are corrupt", torn=True)
         return None
 
     def _read(self, offset: int, size: int) -> bytes:
@@ -196,8 +196,8 @@ class Frames:
                 return True
         return False
 
-    def _damaged(self, what: str) -> LogDamaged:
-        return LogDamaged(what, self.segment.name, self.segment.place(self.end))
+    def _damaged(self, what: str) -> LogCorrupt:
+        return LogCorrupt(what, self.segment.name, self.segment.place(self.end))
 
 
 def frames_behind(file: File, segment: Segment, offset: int, size: int) -> Iterator[Header]:

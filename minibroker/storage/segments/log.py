@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from operator import attrgetter
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from . import frame, record
 from .filesystem import File, FileSystem
 from .segment import HEADER_SIZE, Segment, encode_header
@@ -89,7 +89,7 @@ def read_records(file: File, segment: Segment, positions: Sequence[int]) -> list
     for position in positions:
         offset = segment.offset(position)
         if offset is None:
-            raise LogDamaged(f"no record of position {position}", segment.name, 0)
+            raise LogCorrupt(f"no record at position {position}", segment.name, 0)
         end = start + len(window)
         if offset < start or offset + record.HEADER_SIZE > end:
             start, window = offset, file.read(offset, ahead)
@@ -100,7 +100,7 @@ def read_records(file: File, segment: Segment, positions: Sequence[int]) -> list
                 start, window = offset, file.read(offset, max(length, ahead))
         found = record.parse(window, offset - start)
         if found is None:
-            raise LogDamaged("the record is damaged", segment.name, offset)
+            raise LogCorrupt("the record is corrupt", segment.name, offset)
         records.append(found)
     return records
 
@@ -282,7 +282,7 @@ class Log:
         place = bisect_right(self.segments, position, key=attrgetter("base")) - 1
         if place >= 0 and position < self.segments[place].end:
             return self.segments[place]
-        raise LogDamaged(f"nothing is at position {position}", "log", position)
+        raise LogCorrupt(f"no segment contains position {position}", "log", position)
 
     def read(self, positions: Sequence[int]) -> list[tuple[int, bytes]]:
         """Return the kind and payload of the records at the given ascending positions.
@@ -375,10 +375,12 @@ class Log:
         position = 0
         for segment in self.segments:
             segment._check()
-            assert segment.base >= position, f"{segment!r} overlaps the one before it"
+            assert segment.base >= position, f"{segment!r} overlaps the previous segment"
             position = segment.end
         assert self.synced <= self.end, "synced beyond the end"
-        assert self.broken or not self.segments or position == self.end, "the end is off"
+        assert self.broken or not self.segments or position == self.end, (
+            "the last segment does not end at the end of the log"
+        )
 
 
 def cut(files: FileSystem, segment: Segment) -> None:

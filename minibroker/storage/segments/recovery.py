@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
-from ...errors import LogDamaged
+from ...errors import LogCorrupt
 from . import record
 from .filesystem import PIECE, File, FileSystem, is_temporary
 from .frame import Frames
@@ -26,7 +26,7 @@ from .segment import (
 )
 
 
-def refuse(error: LogDamaged) -> None:
+def refuse(error: LogCorrupt) -> None:
     """Raise the error. This is the default corruption handler, which brokers use."""
     raise error
 
@@ -45,7 +45,7 @@ class Recovery:
     files: FileSystem
     since: int = 0
     identity: bytes | None = None
-    damaged: Callable[[LogDamaged], None] = refuse
+    damaged: Callable[[LogCorrupt], None] = refuse
     """Called for each corrupt file. If it returns instead of raising, the remaining
     files are read.
     """
@@ -94,7 +94,7 @@ class Recovery:
             head = file.read(0, HEADER_SIZE)
             try:
                 segment, identity = parse_header(head, name, size)
-            except LogDamaged as error:
+            except LogCorrupt as error:
                 if last and _never_finished(file, name, head, size):
                     self.superfluous.append(name)
                     return None
@@ -103,13 +103,13 @@ class Recovery:
             if self.identity is None:
                 self.identity = identity
             if identity != self.identity:
-                what = "the segment belongs to the log of another broker"
-                self.damaged(LogDamaged(what, name, 0))
+                what = "the segment belongs to another broker's log"
+                self.damaged(LogCorrupt(what, name, 0))
                 return None
             try:
                 if segment.index is not None:
                     segment.index = read_index(file, segment)
-            except LogDamaged as error:
+            except LogCorrupt as error:
                 self.damaged(error)
                 self.unindexed.append(segment)
         return segment
@@ -122,14 +122,12 @@ class Recovery:
         position = self.since
         for segment in self._after_checkpoint():
             if segment.index is not None and segment.end > self.since:
-                what = (
-                    "the frames of the segment are gone, and so is the checkpoint that tells them"
-                )
-                self.damaged(LogDamaged(what, segment.name, 0))
+                what = "the segment was compacted, but the checkpoint that covers it is missing"
+                self.damaged(LogCorrupt(what, segment.name, 0))
             if segment.base > position:
                 self.has_gap = True
                 what = "the log has a gap: a segment is missing"
-                self.damaged(LogDamaged(what, segment_name(position), 0))
+                self.damaged(LogCorrupt(what, segment_name(position), 0))
             position = max(segment.end, position)
 
     # -- Reading the segments
@@ -142,7 +140,7 @@ class Recovery:
             if segment.index is None:
                 start, size = max(segment.base, self.since), self.sizes[segment.name]
                 if segment.place(start) > size:
-                    raise LogDamaged("the segment is shorter than it was", segment.name, size)
+                    raise LogCorrupt("the segment is truncated", segment.name, size)
                 with self.reading(segment, start) as frames:
                     yield from frames
 
@@ -201,7 +199,7 @@ class Recovery:
             data = file.read(0, segment.size)
         for offset in segment.index.offsets:
             if record.parse(data, offset) is None:
-                raise LogDamaged("the record is damaged", segment.name, offset)
+                raise LogCorrupt("the record is corrupt", segment.name, offset)
 
     # -- Resuming the log
 
@@ -249,7 +247,7 @@ def _never_finished(file: File, name: str, head: bytes, size: int) -> bool:
     frames = Frames(file, Segment(base, base, 0), base, size)
     try:
         list(frames)
-    except LogDamaged:  # A later frame shows that this data was on disk.
+    except LogCorrupt:  # A later frame shows that this data was on disk.
         return False
     return frames.end == base
 
@@ -260,7 +258,7 @@ def _guess_segment(file: File, name: str, size: int) -> Segment:
     """
     base = position_of(name)
     segment = Segment(base, base + max(size - HEADER_SIZE, 0), size)
-    with suppress(LogDamaged):
+    with suppress(LogCorrupt):
         segment.index = read_index(file, segment)
         segment.end = segment.index.positions[-1] + 1 if segment.index.positions else base
     return segment

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from zlib import crc32
 
-from ...errors import LogDamaged, LogVersionUnknown
+from ...errors import LogCorrupt, LogVersionUnknown
 from .filesystem import File
 from .record import numbers, to_bytes
 
@@ -69,7 +69,7 @@ class Index:
         """Decode an index that was read from file `name` at `offset`. Raises `LogCorrupt` if
         invalid.
         """
-        damaged = LogDamaged("the index is damaged", name, offset)
+        damaged = LogCorrupt("the index is corrupt", name, offset)
         if len(data) < _FOOTER.size:
             raise damaged
         count, crc, end = _FOOTER.unpack_from(data, len(data) - _FOOTER.size)
@@ -124,9 +124,11 @@ class Segment:
 
     def _check(self) -> None:
         assert self.base <= self.end, f"{self!r} ends before it begins"
-        assert (self.entries > 0) >= (self.weight > 0), f"{self!r} has weight without entries"
+        assert (self.entries > 0) >= (self.weight > 0), (
+            f"{self!r} has live bytes but no live entries"
+        )
         assert self.entries >= 0, f"{self!r}: {self.entries} entries"
-        assert self.weight >= 0, f"{self!r}: weight {self.weight}"
+        assert self.weight >= 0, f"{self!r}: {self.weight} live bytes"
 
 
 def read_index(file: File, segment: Segment) -> Index:
@@ -139,10 +141,10 @@ def read_index(file: File, segment: Segment) -> Index:
     end = max(segment.size - _FOOTER.size, 0)
     start = end - 12 * int.from_bytes(file.read(end, _FOOTER.size)[:8], "little")
     if start < HEADER_SIZE:
-        raise LogDamaged("the index is damaged", segment.name, end)
+        raise LogCorrupt("the index is corrupt", segment.name, end)
     index = Index.parse(file.read(start, segment.size - start), segment.name, start)
     if index.offsets and (max(index.offsets) >= start or min(index.offsets) < HEADER_SIZE):
-        raise LogDamaged("the index leads out of the segment", segment.name, start)
+        raise LogCorrupt("the index points outside the segment", segment.name, start)
     return index
 
 
@@ -165,7 +167,10 @@ def unpack_header(
         return None
     _, version, *values = layout.unpack(fields)
     if version > known:
-        raise LogVersionUnknown(f"{name} has format {version}, known is up to {known}")
+        raise LogVersionUnknown(
+            f"{name} has format version {version}, but this MiniBroker only supports versions up "
+            f"to {known}"
+        )
     return values
 
 
@@ -192,7 +197,7 @@ def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
             index = Index() if kind == SPARSE else None
             end = base + size - HEADER_SIZE if index is None else end
             return Segment(base, end, size, index, basis=basis), identity
-    raise LogDamaged("the header of the segment is damaged", name, 0)
+    raise LogCorrupt("the segment header is corrupt", name, 0)
 
 
 def was_written(data: bytes, name: str) -> bool:

@@ -104,7 +104,7 @@ def test_chosen_messages_leave_the_others_as_they_are(
     chosen = [1, 2, PAGE, 3 * PAGE + 5, 3 * PAGE + 6, count - 1, count, count + 1]
     moved = world.broker.contents.move("from", "to", numbers=[*chosen, 2])
     assert moved.count == len(chosen) - 1
-    assert moved.left == {"it is not there any more, or a consumer has it": 1}
+    assert moved.left == {"the message is no longer in the queue, or is unacked": 1}
     world.broker._check()
     world.checkpoint()
     broker = restart()
@@ -328,8 +328,9 @@ def test_dead_letters_of_a_queue_that_is_gone_take_the_way_they_came(
     assert bodies(broker, "work2") == ["1"]
     assert moved.count == 1
     assert moved.left == {
-        "queue 'work' is gone, and the default exchange has no queue for the routing key 'work'": 1,
-        "it never was dead-lettered, so nobody knows where it came from": 1,
+        "queue 'work' no longer exists, and the default exchange has no queue for the routing "
+        "key 'work'": 1,
+        "the message was never dead-lettered, so its origin is unknown": 1,
     }
 
 
@@ -373,9 +374,9 @@ def test_a_consumer_of_the_target_gets_what_moves(broker: Broker, channel: Chann
     [
         ({}, ValueError, "one target"),
         ({"to": "b", "exchange": "x"}, ValueError, "one target"),
-        ({"to": "a"}, ValueError, "there already"),
-        ({"to": "b", "routing_key": "k"}, ValueError, "for an exchange"),
-        ({"to": "b", "limit": 0}, ValueError, "at least one"),
+        ({"to": "a"}, ValueError, "both the source and the target"),
+        ({"to": "b", "routing_key": "k"}, ValueError, "only be used with an exchange"),
+        ({"to": "b", "limit": 0}, ValueError, "at least 1"),
         ({"to": "c"}, NotFound, "no queue 'c'"),
         ({"exchange": "x"}, NotFound, "no exchange 'x'"),
     ],

@@ -137,7 +137,7 @@ def test_a_checkpoint_that_cannot_be_written_is_no_error_and_is_tried_later(
     world.files.fail(kinds={kind}, code=errno.EIO)
     with caplog.at_level(logging.WARNING):
         world.checkpoint()
-    assert "no checkpoint could be written" in caplog.text
+    assert "cannot write a checkpoint" in caplog.text
     assert not world.committer.failed
     assert checkpoints.find(world.files) == []
     assert world.upkeep._checkpoint_due == world.committer.log.end + 1024
@@ -222,7 +222,7 @@ def test_a_file_that_cannot_be_deleted_is_deleted_later(
     world.files.fail(kinds={"delete"}, code=errno.EIO, times=3)
     with caplog.at_level(logging.WARNING):
         world.tidy()
-    assert "cannot be deleted" in caplog.text
+    assert "cannot delete" in caplog.text
     world.upkeep._next_step = 0
     world.tidy()
     names = [name for name in world.files.list() if name.endswith(".segment")]
@@ -326,7 +326,7 @@ def test_a_rewriting_that_fails_is_given_up_and_begun_again_later(
     world.files.fail(kinds={kind}, code=errno.EIO)
     with caplog.at_level(logging.WARNING), world.writer.exclusively():
         world.upkeep.tidy()
-    assert "segments cannot be rewritten" in caplog.text
+    assert "cannot rewrite segments" in caplog.text
     assert not any(name.endswith(TEMPORARY) for name in world.files.list())
     assert world.committer.log.size == before
     assert world.upkeep._rewrite is None

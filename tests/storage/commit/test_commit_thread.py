@@ -141,9 +141,9 @@ def test_publishers_wait_while_it_fails_and_go_on_when_it_does_not(
     files.fail(kinds={"sync"}, code=errno.EIO, times=None)
     channel.publish("", "q", b"m", PERSISTENT)
     assert next_of(connection) == Blocked("low on disk")
-    with pytest.raises(PublisherBlocked, match="the log cannot be written"):
+    with pytest.raises(PublisherBlocked, match="the data directory cannot be written"):
         channel.publish("", "q", b"m", PERSISTENT, timeout=0)
-    with pytest.raises(InternalError, match="the log cannot be written"):
+    with pytest.raises(InternalError, match="the data directory cannot be written"):
         threaded.sync()
     files.heal()
     channel.publish("", "q", b"m", PERSISTENT)

@@ -134,7 +134,7 @@ def test_a_forked_child_commits_nothing(
         assert not world.committer.commit()
         with world.writer.exclusively() as mine:
             assert not mine
-        with pytest.raises(InternalError, match="belongs to the process"):
+        with pytest.raises(InternalError, match="belongs to the parent process"):
             world.broker.sync()
         world.committer.assist()
     assert (events(channel), world.files.count) == ([], before)
@@ -270,7 +270,7 @@ def test_where_there_is_a_worker_it_is_told_to_hurry(world: Restarts, channel: C
     committer.journal.most = committer.journal.room = 500
     publish(channel, "x" * 600)
     assert hurried == ["now"]
-    with pytest.raises(PublisherBlocked, match="bytes wait for the log to be written"):
+    with pytest.raises(PublisherBlocked, match="bytes are waiting to be written to disk"):
         publish(channel, "y", timeout=0)
     committer.make_room()
     assert committer.journal.has_work

@@ -57,7 +57,7 @@ def test_a_publisher_is_told_why_it_waits(world: Restarts, channel: Channel) -> 
     publish(channel, "a")
     world.committer.commit()
     with pytest.raises(
-        PublisherBlocked, match=r"low on disk: the log cannot be written: \[Errno 5"
+        PublisherBlocked, match=r"low on disk: the data directory cannot be written: \[Errno 5"
     ):
         publish(channel, "b", timeout=0)
     world.files.heal()
@@ -106,9 +106,9 @@ def test_sync_and_commits_of_transactions_say_that_it_failed(
     other.tx_select()
     publish(other, "a")
     fail(world, times=None)
-    with pytest.raises(InternalError, match="the log cannot be written"):
+    with pytest.raises(InternalError, match="the data directory cannot be written"):
         other.tx_commit()
-    with pytest.raises(InternalError, match="the log cannot be written"):
+    with pytest.raises(InternalError, match="the data directory cannot be written"):
         world.broker.sync()
     world.files.heal()
     world.broker.sync()
@@ -215,7 +215,7 @@ def test_when_the_log_has_ended_publishers_hear_it_at_once_and_consumers_go_on(
     world.committer.commit()
     assert Confirmed(channel, 1001, True, False) in events(channel)
     for _ in range(3):
-        with pytest.raises(PublisherRefused, match="opened again: ZeroDivisionError: a bug"):
+        with pytest.raises(PublisherRefused, match="is restarted: ZeroDivisionError: a bug"):
             publish(channel, "refused", timeout=LONG)
     assert "ZeroDivisionError: a bug" in str(world.broker.blocked)
     [line] = [each for each in caplog.records if each.levelno == logging.ERROR]
@@ -257,8 +257,10 @@ def test_that_the_log_cannot_be_written_is_logged_when_it_begins_and_when_it_end
     for _ in range(5):
         world.committer.commit()
     begin, end = [record.getMessage() for record in caplog.records]
-    assert begin.startswith("the log cannot be written, publishers have to wait: [Errno 5]")
-    assert end.startswith("the log is written again")
+    assert begin.startswith(
+        "the data directory cannot be written, so publishers are blocked: [Errno 5]"
+    )
+    assert end.startswith("the data directory is writable again")
 
 
 # -- a full disk

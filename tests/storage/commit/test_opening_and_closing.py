@@ -13,7 +13,7 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker import Broker
-from minibroker.errors import ConnectionForced, InternalError, LogDamaged, LogError, LogLocked
+from minibroker.errors import ConnectionForced, InternalError, LogCorrupt, LogError, LogLocked
 from minibroker.model.timers import Timers
 from minibroker.storage.commit import DurabilityOptions
 from minibroker.storage.journal import checkpoint as checkpoints
@@ -44,8 +44,8 @@ def channel(world: Restarts) -> Channel:
     [
         ({"fsync": "sometimes"}, "fsync must be .* not 'sometimes'"),
         ({"compress": "zip"}, "compress must be 'lz4' or None, not 'zip'"),
-        ({"segment_size": 4095}, "segment_size must be 4096 to .* not 4095"),
-        ({"segment_size": (1 << 31) + 1}, "segment_size must be 4096"),
+        ({"segment_size": 4095}, "segment_size must be between 4096 and .* not 4095"),
+        ({"segment_size": (1 << 31) + 1}, "segment_size must be between 4096"),
     ],
 )
 def test_an_invalid_setting_is_refused_before_anything_is_opened(
@@ -90,7 +90,7 @@ def test_a_directory_that_cannot_be_opened_is_free_afterwards(
     whole = (tmp_path / name).read_bytes()
     (tmp_path / name).write_bytes(whole[:-1])
     for _ in range(2):
-        with pytest.raises(LogDamaged, match=name):
+        with pytest.raises(LogCorrupt, match=name):
             Broker(data=tmp_path, clock=clock)
     (tmp_path / name).write_bytes(whole)
     Broker(data=tmp_path, clock=clock).close()
@@ -118,11 +118,11 @@ def test_a_ctrl_c_while_what_fell_due_is_done_leaves_the_directory_free_and_whol
 
 def test_a_broker_that_could_not_be_opened_keeps_no_time(clock: ManualClock) -> None:
     files = FaultyFiles({checkpoints.checkpoint_name(0): b"nonsense"})
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         Broker(data=files, clock=clock)
     assert clock._drivers == []
     before = threading.active_count()
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         Broker(data=files)
     assert threading.active_count() == before
 
@@ -187,7 +187,7 @@ def test_closing_what_cannot_be_written_says_so_and_the_directory_is_free(
     channel.publish("", "q", b"lost", PERSISTENT)
     world.files.fail(kinds={"sync"}, times=None)
     broker = world.broker
-    with pytest.raises(LogError, match="what was confirmed is there"):
+    with pytest.raises(LogError, match="confirmed messages are not affected"):
         broker.close()
     assert broker.closed
     assert not world.files.opened
@@ -213,7 +213,7 @@ def test_without_a_log_sync_returns_and_there_is_nothing_to_copy(
     broker: Broker, tmp_path: Path
 ) -> None:
     broker.sync()
-    with pytest.raises(ValueError, match="nothing to copy"):
+    with pytest.raises(ValueError, match="snapshot of an in-memory broker"):
         broker.snapshot(tmp_path / "copy")
 
 
@@ -236,7 +236,7 @@ def test_with_the_clock_of_the_system_a_thread_commits_and_ends_with_the_broker(
 
 def test_sync_says_when_it_could_not_be_written(world: Restarts, channel: Channel) -> None:
     world.files.fail(kinds={"sync"}, code=errno.EIO)
-    with pytest.raises(InternalError, match="the log cannot be written"):
+    with pytest.raises(InternalError, match="the data directory cannot be written"):
         world.broker.sync()
     world.broker.sync()
 
@@ -256,7 +256,7 @@ channel.publish("", "q", b"last words", Properties(delivery_mode=2))
 
 def test_closing_says_that_nothing_was_written_any_more(world: Restarts, channel: Channel) -> None:
     world.writer.give_up(ValueError("a bug"))
-    with pytest.raises(LogError, match="nothing more could be written: ValueError: a bug"):
+    with pytest.raises(LogError, match="because storage had failed: ValueError: a bug"):
         world.broker.close()
 
 
@@ -330,7 +330,7 @@ def test_a_broker_that_is_closed_leaves_the_directory_to_the_next_one(tmp_path: 
     with Broker(data=data) as second:
         second.connect().channel().publish("", "q", b"confirmed", PERSISTENT)
         second.sync()
-        with pytest.raises(LogError, match="no snapshot of a broker that is closed"):
+        with pytest.raises(LogError, match="cannot take a snapshot of a closed broker"):
             first.snapshot(tmp_path / "copy")
     with Broker(data=data) as third:
         assert third.connect().channel().get("q").entry.message.body == b"confirmed"

@@ -97,7 +97,7 @@ def test_while_the_log_cannot_be_written_there_is_none(
     world.broker.sync()
     channel.publish("", "c", b"m", PERSISTENT)
     world.files.fail(kinds={"sync", "create"}, times=None)
-    with pytest.raises(LogError, match="no snapshot while the log cannot be written"):
+    with pytest.raises(LogError, match="snapshot while the data directory cannot be written"):
         world.broker.snapshot(tmp_path / "copy")
     assert not (tmp_path / "copy").exists()
     world.files.heal()

@@ -114,7 +114,7 @@ def test_get_says_that_it_cannot_be_read_and_then_goes_on(world: Restarts) -> No
         answer = channel.get("q", no_ack=True)
         assert answer is not None
         assert answer.entry.message.body == str(each).encode()
-    with pytest.raises(InternalError, match="cannot be read from the log"):
+    with pytest.raises(InternalError, match="cannot be read from the data directory"):
         channel.get("q", no_ack=True)
     assert world.count("q") == NUMBER - PAGE
     world.files.heal()

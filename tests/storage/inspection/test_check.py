@@ -7,7 +7,7 @@ from itertools import combinations_with_replacement
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.inspection import check
 from minibroker.storage.journal.checkpoint import checkpoint_name
 from minibroker.storage.segments.segment import HEADER_SIZE, Segment, encode_header
@@ -44,7 +44,7 @@ def test_every_flipped_bit_is_found_wherever_a_broker_finds_one(
             problems = check(files).problems
             try:
                 counted(files)
-            except LogDamaged:
+            except LogCorrupt:
                 assert problems, f"{name}, offset {offset}: a broker refuses it"
             else:
                 assert not problems, f"{name}, offset {offset}: a broker opens it: {problems}"
@@ -61,7 +61,7 @@ def test_whatever_files_are_missing_a_check_says_what_opening_would_say(
         problems = check(FaultyFiles(left)).problems
         try:
             counted(FaultyFiles(left))
-        except LogDamaged as error:
+        except LogCorrupt as error:
             refused += 1
             assert problems, f"without {missing}: {error}"
         else:
@@ -71,7 +71,7 @@ def test_whatever_files_are_missing_a_check_says_what_opening_would_say(
 
 def test_a_log_whose_checkpoint_is_missing_is_damaged(whole: Contents) -> None:
     left = {name: data for name, data in whole.items() if name != checkpoint_of(whole)}
-    with pytest.raises(LogDamaged) as refused:
+    with pytest.raises(LogCorrupt) as refused:
         counted(FaultyFiles(left))
     assert str(refused.value) in map(str, check(FaultyFiles(left)).problems)
 
@@ -91,7 +91,7 @@ def test_all_problems_are_reported_with_file_and_offset(whole: Contents) -> None
     contents = damaged(contents, first, 9)
     problems = check(FaultyFiles(contents)).problems
     assert {problem.file for problem in problems} >= {first, second, checkpoint_of(whole)}
-    assert f"{first}, offset 0: the header of the segment is damaged" in map(str, problems)
+    assert f"{first}, offset 0: the segment header is corrupt" in map(str, problems)
 
 
 def test_a_torn_end_is_no_damage(running: Contents) -> None:
@@ -101,7 +101,7 @@ def test_a_torn_end_is_no_damage(running: Contents) -> None:
     assert report.problems == []
     assert report.torn is not None
     assert report.torn[0] == last
-    assert any(line.startswith(f"torn end: {last}, offset ") for line in report.summary())
+    assert any(line.startswith(f"torn write: {last}, offset ") for line in report.summary())
 
 
 def test_a_missing_segment_behind_the_checkpoint_is_a_gap() -> None:
@@ -121,7 +121,7 @@ def test_a_missing_segment_before_the_checkpoint_is_told_by_its_entries(whole: C
     contents = {each: data for each, data in whole.items() if each != name}
     problems = check(FaultyFiles(contents)).problems
     assert problems
-    assert all("nothing is at position" in problem.what for problem in problems)
+    assert all("no segment contains position" in problem.what for problem in problems)
     assert all("'jobs' in vhost '/'" in problem.what for problem in problems)
 
 
@@ -131,7 +131,7 @@ def test_a_segment_of_another_broker_is_told(whole: Contents) -> None:
     header = encode_header(Segment(base, base, HEADER_SIZE), b"another broker's")
     contents = {**whole, name: header + whole[name][HEADER_SIZE:]}
     whats = {problem.what for problem in check(FaultyFiles(contents)).problems}
-    assert "the segment belongs to the log of another broker" in whats
+    assert "the segment belongs to another broker's log" in whats
 
 
 def test_files_that_a_broker_would_delete_are_no_damage(whole: Contents) -> None:
@@ -139,7 +139,7 @@ def test_files_that_a_broker_would_delete_are_no_damage(whole: Contents) -> None
     report = check(FaultyFiles(contents))
     assert report.problems == []
     assert list(report.summary())[-1] == (
-        f"left over, not needed: 00000000000000000000.segment.tmp, {checkpoint_name(1)}"
+        f"obsolete files: 00000000000000000000.segment.tmp, {checkpoint_name(1)}"
     )
 
 
@@ -149,5 +149,5 @@ def test_a_newer_version_is_nothing_to_look_at(whole: Contents) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("minibroker.storage.segments.segment.VERSION", 99)
         header = encode_header(Segment(base, base, HEADER_SIZE), bytes(16))
-    with pytest.raises(LogVersionUnknown, match="format 99"):
+    with pytest.raises(LogVersionUnknown, match="format version 99"):
         check(FaultyFiles({**whole, name: header}))

@@ -30,7 +30,7 @@ def state(*names: str, seqs: tuple[int, ...] = ()) -> State:
 
 def hole(kind: int, payload: bytes = b"") -> DamagedRange:
     """A damaged record of a checkpoint."""
-    return DamagedRange("1.checkpoint", 50, 60, "the record is damaged", kind, payload)
+    return DamagedRange("1.checkpoint", 50, 60, "the record is corrupt", kind, payload)
 
 
 def test_entries_that_the_checkpoint_lacks_are_added_in_order_and_said() -> None:
@@ -41,8 +41,8 @@ def test_entries_that_the_checkpoint_lacks_are_added_in_order_and_said() -> None
     older.state.places[1].settled = {1}
     older.holes = [hole(kinds.LOOSE, facts.loose(1, 0, [(3, 300, 3)])[1])]
     assert older.complete(now) == [
-        "queue 'jobs' in vhost '/': 2 messages that the checkpoint did not tell of found again in "
-        "the log before; some of them may have been acked"
+        "queue 'jobs' in vhost '/': 2 messages missing from the checkpoint were recovered from "
+        "the earlier log; some of them may already have been acked"
     ]
     assert now.places[1].levels[0].seqs.tolist() == [2, 3, 4, 5]
     assert now.places[1].levels[0].positions.tolist() == [200, 300, 400, 500]
@@ -72,7 +72,9 @@ def test_a_declaration_that_is_missing_is_taken_from_the_log() -> None:
     told = facts.loose(1, 0, [(2, 200, 2)])
     older.unplaced = {1: [Record("1.checkpoint", 9, 0, *told)]}
     older.holes = [hole(kinds.QUEUE_ADDED)]
-    assert older.complete(now) == ["queue 'jobs' in vhost '/': found again in the log before"]
+    assert older.complete(now) == [
+        "queue 'jobs' in vhost '/': recovered from the log before the checkpoint"
+    ]
     assert now.places[1].levels[0].seqs.tolist() == [2]
 
 

@@ -28,7 +28,7 @@ def test_a_directory_is_locked_while_it_is_open(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["1.checkpoint", "2.segment", "lock"])
 def test_a_log_is_known_by_any_of_its_files(tmp_path: Path, name: str) -> None:
-    with pytest.raises(NotALog, match="no segment and no checkpoint"):
+    with pytest.raises(NotALog, match="no segments or checkpoints"):
         open_directory(str(tmp_path)).__enter__()
     (tmp_path / name).write_bytes(b"")
     with open_directory(str(tmp_path)) as files:

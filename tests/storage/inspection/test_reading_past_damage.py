@@ -171,7 +171,7 @@ def test_every_segment_with_a_damaged_header_is_read_all_the_same(whole: Content
         contents = damaged(contents, name, 10)
     scanner = LogScanner(FaultyFiles(contents), since)
     assert [problem.what for problem in scanner.problems] == [
-        "the header of the segment is damaged"
+        "the segment header is corrupt"
     ] * len(segments_of(whole))
     assert list(scanner.items()) == before
 

@@ -8,7 +8,7 @@ import pytest
 
 from faulty import FaultyFiles, PowerCut
 from minibroker import Broker, ManualClock
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.model.queues import Stream
 from minibroker.storage.inspection import check, dump, repair
 from minibroker.storage.inspection.repair import Repair
@@ -147,7 +147,7 @@ def test_without_checkpoint_and_beginning_the_unknown_queues_are_told(whole: Con
         {name: data for name, data in whole.items() if name != checkpoint_of(whole)}
     )
     assert any("cannot be restored" in what for what in done.lost)
-    assert any("places that are not known" in what for what in done.lost)
+    assert any("unknown queues" in what for what in done.lost)
     assert counted(files) == {}
 
 
@@ -180,7 +180,8 @@ def test_offsets_of_a_stream_move_up_where_one_is_lost(whole: Contents) -> None:
     done, files = repaired(damaged(whole, file, offset + 50))
     assert "stream 'events' in vhost '/': 1 message lost" in done.lost
     assert (
-        "stream 'events' in vhost '/': the 2 oldest offsets move up to close the gap" in done.lost
+        "stream 'events' in vhost '/': the 2 oldest offsets are renumbered to close the gap"
+        in done.lost
     )
     with Broker(data=files, clock=ManualClock()) as broker:
         broker._check()
@@ -345,7 +346,7 @@ def test_a_newer_version_is_not_touched(whole: Contents) -> None:
 
 
 def test_a_broker_refuses_what_is_repaired_here(whole: Contents) -> None:
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         counted(FaultyFiles(damaged(whole, sparse_of(whole), 100)))
 
 

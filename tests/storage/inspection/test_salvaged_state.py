@@ -46,7 +46,7 @@ def test_a_checkpoint_that_was_cut_at_any_place_does_not_end(whole: Contents, ev
         files = FaultyFiles({name: whole[name][:size]})
         *_, last = checkpoint_items(files, name)
         assert isinstance(last, DamagedRange)
-        assert last.what == "the checkpoint does not end where it should"
+        assert last.what == "the checkpoint has no valid end record"
 
 
 def test_a_damaged_message_is_suspected_of_having_been_in_its_queue(running: Contents) -> None:
@@ -88,7 +88,7 @@ def test_a_state_that_fits_together_stays_as_it_is() -> None:
 def test_a_vhost_that_something_is_in_is_there_again() -> None:
     state = State()
     with_queue(state, 1, "lost")
-    assert mend(state) == ["vhost 'lost' is not known, though something is in it"]
+    assert mend(state) == ["vhost 'lost' contains objects, but its declaration is missing"]
     assert list(state.vhosts) == ["/", "lost"]
 
 
@@ -112,9 +112,9 @@ def test_a_binding_with_an_end_that_is_not_there_is_left_out() -> None:
     ):
         state.bind(key)
     assert [what.rpartition("refers to ")[2] for what in mend(state)] == [
-        "queue 'gone', which is not known",
-        "exchange 'gone', which is not known",
-        "exchange 'gone', which is not known",
+        "unknown queue 'gone'",
+        "unknown exchange 'gone'",
+        "unknown exchange 'gone'",
     ]
     assert state.bindings == {}
 
@@ -122,5 +122,5 @@ def test_a_binding_with_an_end_that_is_not_there_is_left_out() -> None:
 def test_permissions_of_a_user_who_is_not_known_make_no_user() -> None:
     state = State()
     state.permissions["me", "/"] = ["me", "/", ["", "", ""], []]
-    assert mend(state) == ["user 'me', who has permissions in vhost '/', is not known"]
+    assert mend(state) == ["permissions in vhost '/' are set for unknown user 'me'"]
     assert (state.permissions, state.users) == ({}, {})

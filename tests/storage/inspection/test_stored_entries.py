@@ -50,7 +50,7 @@ def test_an_entry_whose_record_is_damaged_is_named_and_the_others_are_not(whole:
     problems = [each.problem for each in stored_entries(found.state, number, log)]
     log.close()
     (problem,) = (each for each in problems if each is not None)
-    assert (problem.file, problem.what) == (sparse_of(whole), "the record is damaged")
+    assert (problem.file, problem.what) == (sparse_of(whole), "the record is corrupt")
     assert len(problems) > 20
 
 
@@ -66,7 +66,7 @@ def test_an_entry_of_another_place_or_number_is_a_problem(whole: Contents) -> No
         level.seqs = array("Q", [seq + 1000 for seq in level.seqs])
     whats = {each.problem.what for each in stored_entries(found.state, number, log) if each.problem}
     log.close()
-    assert any(what.startswith("the message is number ") for what in whats)
+    assert any(what.startswith("the message has sequence number ") for what in whats)
 
 
 def test_places_are_named_by_their_queues_and_exchanges(whole: Contents) -> None:
@@ -78,7 +78,7 @@ def test_places_are_named_by_their_queues_and_exchanges(whole: Contents) -> None
         "queue 'votes' in vhost '/'",
         "stream 'events' in vhost '/'",
         "exchange 'later' in vhost '/'",
-        "place 77, whose queue is not known",
+        "unknown queue with store ID 77",
     }
 
 

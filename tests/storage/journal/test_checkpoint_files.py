@@ -9,7 +9,7 @@ from zlib import crc32
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.journal import checkpoint as module
 from minibroker.storage.journal.checkpoint import checkpoint_name, find, is_checkpoint, read, write
 
@@ -89,7 +89,7 @@ def test_every_byte_counts(files: FaultyFiles) -> None:
     whole = files.contents()[NAME]
     for offset in range(len(whole)):
         flipped = whole[:offset] + bytes([whole[offset] ^ 1]) + whole[offset + 1 :]
-        with pytest.raises((LogDamaged, LogVersionUnknown)) as caught:
+        with pytest.raises((LogCorrupt, LogVersionUnknown)) as caught:
             contents(FaultyFiles({NAME: flipped}))
         assert NAME in str(caught.value)
 
@@ -97,9 +97,9 @@ def test_every_byte_counts(files: FaultyFiles) -> None:
 def test_every_missing_or_superfluous_byte_is_noticed(files: FaultyFiles) -> None:
     whole = files.contents()[NAME]
     for size in range(len(whole)):
-        with pytest.raises(LogDamaged):
+        with pytest.raises(LogCorrupt):
             contents(FaultyFiles({NAME: whole[:size]}))
-    with pytest.raises(LogDamaged, match="does not end where it should"):
+    with pytest.raises(LogCorrupt, match="has no valid end record"):
         contents(FaultyFiles({NAME: whole + b"\0"}))
 
 
@@ -108,13 +108,13 @@ def test_a_newer_version_is_refused_by_its_number(files: FaultyFiles) -> None:
     fields = bytearray(whole[: module.HEADER_SIZE - 4])
     struct.pack_into("<H", fields, 8, module.VERSION + 1)
     newer = bytes(fields) + struct.pack("<I", crc32(fields)) + whole[module.HEADER_SIZE :]
-    with pytest.raises(LogVersionUnknown, match=f"{NAME} has format {module.VERSION + 1}"):
+    with pytest.raises(LogVersionUnknown, match=f"{NAME} has format version {module.VERSION + 1}"):
         read(FaultyFiles({NAME: newer}), NAME)
 
 
 def test_one_under_the_name_of_another_is_damaged(files: FaultyFiles) -> None:
     other = checkpoint_name(78)
-    with pytest.raises(LogDamaged, match="the header of the checkpoint is damaged"):
+    with pytest.raises(LogCorrupt, match="the checkpoint header is corrupt"):
         read(FaultyFiles({other: files.contents()[NAME]}), other)
 
 

@@ -147,7 +147,7 @@ def test_what_the_places_of_a_message_share_is_what_its_record_takes() -> None:
 
 def test_a_record_without_the_place_that_is_asked_for_is_refused() -> None:
     (payload,) = records(item(1, 1))
-    with pytest.raises(ValueError, match="no place 2"):
+    with pytest.raises(ValueError, match="no entry for store ID 2"):
         decode(payload, 0, 2)
 
 

@@ -114,9 +114,9 @@ def test_pages_are_taken_over_with_and_without_gaps(state: State) -> None:
 
 
 def test_an_unknown_kind_is_refused(state: State) -> None:
-    with pytest.raises(ValueError, match="unknown kind of record: 99"):
+    with pytest.raises(ValueError, match="unknown record kind: 99"):
         apply(state, 99, b"")
-    with pytest.raises(ValueError, match="unknown kind of record: 99"):
+    with pytest.raises(ValueError, match="unknown record kind: 99"):
         replay(state, 0, record.encode(99, b""))
 
 

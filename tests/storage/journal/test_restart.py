@@ -9,7 +9,7 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker import Broker
-from minibroker.errors import LogDamaged
+from minibroker.errors import LogCorrupt
 from minibroker.model.access import TopicPermissions
 from minibroker.model.profile import PROFILES
 from minibroker.model.queues import Queue, QuorumQueue
@@ -244,5 +244,5 @@ def test_a_record_that_a_queue_needs_and_that_is_not_there_is_damage(world: Rest
     world.checkpoint()
     contents = world.files.after_kill().contents()
     contents[segment.name] = contents[segment.name][:150]
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         Broker(data=FaultyFiles(contents), clock=world.clock)

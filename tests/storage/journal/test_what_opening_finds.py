@@ -9,7 +9,7 @@ from zlib import crc32
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.journal import checkpoint as checkpoints
 from minibroker.storage.journal import facts, kinds
 from minibroker.storage.journal.opening import open_storage
@@ -119,7 +119,7 @@ def test_the_log_of_another_broker_is_refused(world: Restarts, channel: Channel)
     content = foreign.contents()[checkpoints.checkpoint_name(position)]
     files = FaultyFiles({**world.files.after_kill().contents(), name: content})
     before = files.contents()
-    with pytest.raises(LogDamaged, match="belongs to the log of another broker"):
+    with pytest.raises(LogCorrupt, match="belongs to another broker's log"):
         opened(files)
     assert files.contents() == before
 
@@ -136,13 +136,13 @@ def test_a_newer_format_is_refused(world: Restarts) -> None:
 
 
 def test_records_that_make_no_sense_are_damage_with_a_place() -> None:
-    with pytest.raises(LogDamaged, match=r"a record makes no sense: unknown kind of record: 99"):
+    with pytest.raises(LogCorrupt, match=r"a record is invalid: unknown record kind: 99"):
         opened(log_of((99, b"")))
-    with pytest.raises(LogDamaged, match=r"a record makes no sense"):
+    with pytest.raises(LogCorrupt, match=r"a record is invalid"):
         opened(log_of((kinds.QUEUE_ADDED, facts.fact(kinds.VHOST_ADDED, "v")[1])))
-    with pytest.raises(LogDamaged, match=r"a record makes no sense"):
+    with pytest.raises(LogCorrupt, match=r"a record is invalid"):
         opened(log_of((kinds.MESSAGE, b"x")))
-    with pytest.raises(LogDamaged, match=r"a record makes no sense"):
+    with pytest.raises(LogCorrupt, match=r"a record is invalid"):
         opened(log_of((kinds.MESSAGE, bytes(11))))
 
 
@@ -162,7 +162,7 @@ def test_a_checkpoint_that_makes_no_sense_is_damage_with_a_place(fact: Fact) -> 
     files = FaultyFiles()
     checkpoints.write(files, 0, IDENTITY, [facts.fact(kinds.VHOST_ADDED, "v"), fact])
     name = checkpoints.checkpoint_name(0)
-    with pytest.raises(LogDamaged, match=f"{name}, offset [0-9]+: a record makes no sense"):
+    with pytest.raises(LogCorrupt, match=f"{name}, offset [0-9]+: a record is invalid"):
         opened(files)
 
 
@@ -196,7 +196,7 @@ def test_a_small_log_is_read_as_a_whole_and_a_large_one_only_behind_the_checkpoi
     first = files.open(world.committer.log.segments[0].name)
     first.write(200, b"damaged")
     first.close()
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         opened(files.after_kill())
     monkeypatch.setattr("minibroker.storage.journal.opening.VERIFIED", 0)
     assert opened(files).records == 0

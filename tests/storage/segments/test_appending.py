@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged
+from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import record
 from minibroker.storage.segments.log import FRAME_END, FRAME_HEADER, LEAST_ROOM, Log
 from minibroker.storage.segments.reclaim import Rewrite
@@ -144,15 +144,15 @@ def test_a_log_that_was_opened_goes_on_in_its_last_segment() -> None:
 
 def test_nothing_is_at_a_position_beyond_the_log_or_in_what_is_gone() -> None:
     _, log = create(segment_size=300)
-    with pytest.raises(LogDamaged, match="nothing is at position 0"):
+    with pytest.raises(LogCorrupt, match="no segment contains position 0"):
         log.find(0)
     positions = fill(log, 100, 100, 100)
     log.sync()
     assert [log.find(position) for position in positions] == log.segments
-    with pytest.raises(LogDamaged, match=f"nothing is at position {log.end}"):
+    with pytest.raises(LogCorrupt, match=f"no segment contains position {log.end}"):
         log.read([log.end])
     log.segments.pop(1)
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         log.read([positions[1]])
     assert len(log.read([positions[0], positions[2]])) == 2
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.segments import record
 from minibroker.storage.segments.reclaim import Rewrite
 from small_logs import body, create, open_log, read_all
@@ -84,7 +84,7 @@ def outcomes(sample: Sample, name: str, every: int) -> Iterator[tuple[int, int, 
         offset, bit = divmod(place, 8)
         try:
             yield offset, bit, sample.changed(name, offset, 1 << bit)
-        except LogDamaged as error:
+        except LogCorrupt as error:
             assert error.file == name, f"byte {offset}, bit {bit}: {error}"
             assert 0 <= error.offset <= len(sample.contents[name])
         except LogVersionUnknown as error:

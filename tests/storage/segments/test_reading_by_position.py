@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged
+from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import log, record
 from minibroker.storage.segments.segment import HEADER_SIZE, Index, Segment
 
@@ -100,12 +100,12 @@ def test_a_position_that_a_sparse_segment_does_not_have_is_damage() -> None:
         array("Q", [7, positions[0]]), array("I", [HEADER_SIZE + 14, HEADER_SIZE])
     )
     assert log.read_records(file, segment, [7, positions[0]]) == records[::-1]
-    with pytest.raises(LogDamaged, match=f"no record of position {positions[1]}"):
+    with pytest.raises(LogCorrupt, match=f"no record at position {positions[1]}"):
         log.read_records(file, segment, [positions[1]])
 
 
 def check_damaged(file: Watched, segment: Segment, positions: Sequence[int]) -> None:
-    with pytest.raises(LogDamaged, match="the record is damaged") as caught:
+    with pytest.raises(LogCorrupt, match="the record is corrupt") as caught:
         log.read_records(file, segment, positions)
     assert caught.value.file == segment.name
     assert caught.value.offset == segment.offset(positions[-1])

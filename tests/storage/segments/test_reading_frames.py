@@ -7,7 +7,7 @@ from zlib import crc32
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged
+from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import frame, record
 from minibroker.storage.segments.segment import HEADER_SIZE, Segment, encode_header
 from small_logs import IDENTITY
@@ -66,13 +66,13 @@ def test_frames_that_are_missing_before_the_next_segment_are_damage() -> None:
     end = BASE + len(content) - HEADER_SIZE
     for wrong in (content, content[:-40], content + bytes(100)):
         frames = frames_of(wrong, limit=end + 50)
-        with pytest.raises(LogDamaged, match="frames are missing before the next segment"):
+        with pytest.raises(LogCorrupt, match="frames are missing before the next segment"):
             list(frames)
 
 
 def test_a_next_segment_that_begins_within_a_frame_is_damage() -> None:
     content, expected = made(0, 0)
-    with pytest.raises(LogDamaged, match="frames are missing"):
+    with pytest.raises(LogCorrupt, match="frames are missing"):
         list(frames_of(content, limit=expected[1][0]))
 
 
@@ -87,7 +87,7 @@ def test_room_behind_the_end_is_not_torn_and_anything_else_is() -> None:
 def test_a_frame_of_another_place_is_damage() -> None:
     content, _ = made(0, 0)
     for other in (BASE, 7):
-        with pytest.raises(LogDamaged, match="header of the frame"):
+        with pytest.raises(LogCorrupt, match="frame header"):
             list(frames_of(content + frame.encode(other, other, b"")))
 
 
@@ -97,7 +97,7 @@ def test_a_header_that_was_changed_is_damage() -> None:
     for offset in range(place, place + frame.HEADER_SIZE):
         wrong = bytearray(content)
         wrong[offset] ^= 8
-        with pytest.raises(LogDamaged, match="header of the frame") as caught:
+        with pytest.raises(LogCorrupt, match="frame header") as caught:
             list(frames_of(bytes(wrong)))
         assert caught.value.offset == place
 
@@ -109,7 +109,7 @@ def test_a_header_whose_checksum_ends_in_a_zero_is_damaged_if_anything_follows_i
     content += frame.encode(BASE, BASE, bytes(wanted))
     wrong = bytearray(content)
     wrong[position + 20] ^= 1
-    with pytest.raises(LogDamaged, match="header of the frame"):
+    with pytest.raises(LogCorrupt, match="frame header"):
         list(frames_of(bytes(wrong)))
     end = position + frame.HEADER_SIZE
     cut = frames_of(bytes(wrong[:end]) + bytes(wanted + 4))
@@ -121,7 +121,7 @@ def test_records_that_were_changed_are_damage_and_records_that_were_torn_are_the
     content, expected = made(0, 0, size=600)
     changed = bytearray(content)
     changed[-100] ^= 1
-    with pytest.raises(LogDamaged, match="records of the frame"):
+    with pytest.raises(LogCorrupt, match="frame's records"):
         list(frames_of(bytes(changed)))
     for torn in (content[:-100], content[:-100] + bytes(100), content[:-100] + bytes(2000)):
         frames = frames_of(torn)
@@ -133,9 +133,9 @@ def test_a_torn_frame_is_damage_if_a_later_one_knew_that_it_was_synced() -> None
     content, expected = made(0, 0, 2, 2)
     second = expected[1][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
     third = expected[2][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
-    for start, what in ((second, "a frame is missing"), (second + 32, "the records of the frame")):
+    for start, what in ((second, "a frame is missing"), (second + 32, "the frame's records")):
         holed = content[:start] + bytes(third - start) + content[third:]
-        with pytest.raises(LogDamaged, match=what) as caught:
+        with pytest.raises(LogCorrupt, match=what) as caught:
             list(frames_of(holed))
         assert caught.value.offset == second
     fourth = expected[3][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
@@ -172,7 +172,7 @@ def test_the_last_frame_is_found_across_the_pieces_that_are_read(
         after = frame.frames_behind(frames.file, frames.segment, len(content), frames.size)
         assert list(after) == []
         holed = frames_of(content[:second] + bytes(50) + content[second + 50 :] + bytes(room))
-        with pytest.raises(LogDamaged):
+        with pytest.raises(LogCorrupt):
             list(holed)
 
 

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from faulty import FaultyFiles, PowerCut
-from minibroker.errors import LogDamaged
+from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import reclaim, record
 from minibroker.storage.segments.filesystem import TEMPORARY
 from minibroker.storage.segments.log import Log
@@ -156,7 +156,7 @@ def test_what_is_needed_is_read_as_before_and_the_rest_is_gone() -> None:
     assert new.weight == new.basis == sum(segment.weight for segment in old)
     assert needed.files.list()[new.name] == new.size
     assert len(needed.files.list()) == len(needed.log.segments) == 3
-    with pytest.raises(LogDamaged, match=f"no record of position {positions[1]}"):
+    with pytest.raises(LogCorrupt, match=f"no record at position {positions[1]}"):
         needed.log.read([positions[1]])
 
 
@@ -198,7 +198,7 @@ def test_rewriting_stops_at_what_is_damaged() -> None:
     file = needed.files.open(needed.log.segments[0].name)
     file.write(needed.log.segments[0].size - 30, b"\xff" * 3)
     file.close()
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         list(needed.begin(needed.log.segments[:2]))
 
 

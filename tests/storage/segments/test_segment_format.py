@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.segments import record, segment
 from minibroker.storage.segments.segment import HEADER_SIZE, Index, Segment
 from small_logs import IDENTITY
@@ -53,7 +53,7 @@ def test_a_header_with_a_changed_bit_is_damaged_and_was_written_once() -> None:
     for bit in range(8 * HEADER_SIZE):
         head = bytearray(whole)
         head[bit // 8] ^= 1 << bit % 8
-        with pytest.raises(LogDamaged, match="offset 0: the header of the segment") as caught:
+        with pytest.raises(LogCorrupt, match="offset 0: the segment header") as caught:
             segment.parse_header(bytes(head), made.name, 500)
         assert caught.value.file == made.name
         assert segment.was_written(bytes(head), made.name)
@@ -61,7 +61,7 @@ def test_a_header_with_a_changed_bit_is_damaged_and_was_written_once() -> None:
 
 def test_a_header_under_another_name_is_damaged() -> None:
     head = segment.encode_header(Segment(100, 100, HEADER_SIZE), IDENTITY)
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         segment.parse_header(head, segment.segment_name(101), 500)
 
 
@@ -70,7 +70,7 @@ def test_a_header_that_is_not_all_there_was_never_written() -> None:
     head = segment.encode_header(made, IDENTITY)
     for part in (b"", head[:-1], head[:-4] + bytes(4), bytes(HEADER_SIZE)):
         assert not segment.was_written(part, made.name)
-        with pytest.raises(LogDamaged):
+        with pytest.raises(LogCorrupt):
             segment.parse_header(part, made.name, len(part))
     assert not segment.was_written(b"?" * HEADER_SIZE, made.name)
 
@@ -80,7 +80,7 @@ def test_a_newer_format_is_named() -> None:
     fields = bytearray(segment.encode_header(made, IDENTITY)[:-4])
     fields[8] = segment.VERSION + 1
     head = bytes(fields) + crc32(fields).to_bytes(4, "little")
-    versions = f"format {segment.VERSION + 1}, known is up to {segment.VERSION}"
+    versions = f"format version {segment.VERSION + 1}, .* up to {segment.VERSION}"
     with pytest.raises(LogVersionUnknown, match=f"{made.name} has {versions}"):
         segment.parse_header(head, made.name, 500)
 
@@ -138,14 +138,14 @@ def test_an_index_with_a_changed_bit_is_damaged() -> None:
     for bit in range(8 * len(encoded)):
         changed = bytearray(encoded)
         changed[bit // 8] ^= 1 << bit % 8
-        with pytest.raises(LogDamaged, match="a file, offset 7: the index is damaged"):
+        with pytest.raises(LogCorrupt, match="a file, offset 7: the index is corrupt"):
             Index.parse(bytes(changed), "a file", 7)
 
 
 def test_an_index_that_is_cut_is_damaged() -> None:
     encoded = index(p1=2).encode()
     for size in range(len(encoded)):
-        with pytest.raises(LogDamaged):
+        with pytest.raises(LogCorrupt):
             Index.parse(encoded[:size], "a file", 0)
 
 

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged
+from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import record
 from minibroker.storage.segments.segment import HEADER_SIZE
 from small_logs import SEGMENT, body, create, open_log
@@ -140,7 +140,7 @@ def test_a_hole_below_what_a_later_frame_knew_to_be_synced_is_damage() -> None:
     ((name, content),) = files.contents().items()
     for start, stop in zip([HEADER_SIZE, *ends], ends, strict=False):
         holed = content[:start] + bytes(stop - start) + content[stop:]
-        with pytest.raises(LogDamaged) as caught:
+        with pytest.raises(LogCorrupt) as caught:
             open_log(FaultyFiles({name: holed}))
         assert (caught.value.file, caught.value.offset) == (name, start)
 

@@ -8,7 +8,7 @@ from zlib import crc32
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.errors import LogDamaged, LogVersionUnknown
+from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.segments import record
 from minibroker.storage.segments.reclaim import Rewrite
 from minibroker.storage.segments.recovery import Recovery
@@ -36,7 +36,7 @@ def filled(count: int, segment_size: int = 300) -> tuple[FaultyFiles, list[int]]
 
 def check_damaged(files: FaultyFiles, file: str, what: str, since: int = 0) -> None:
     before = files.contents()
-    with pytest.raises(LogDamaged, match=what) as caught:
+    with pytest.raises(LogCorrupt, match=what) as caught:
         open_log(files, since)
     assert caught.value.file == file
     assert files.contents() == before, "nothing is changed"
@@ -85,10 +85,10 @@ def test_all_segments_carry_the_same_identity() -> None:
     contents = files.contents()
     first, second = sorted(contents)
     contents[first] = other + contents[first][HEADER_SIZE:]
-    check_damaged(FaultyFiles(contents), second, "belongs to the log of another broker")
+    check_damaged(FaultyFiles(contents), second, "belongs to another broker's log")
     recovery = Recovery(files, 0, IDENTITY)
     assert recovery.identity == IDENTITY
-    with pytest.raises(LogDamaged):
+    with pytest.raises(LogCorrupt):
         Recovery(files, 0, b"o" * 16)
 
 
@@ -126,7 +126,7 @@ def test_a_segment_that_was_shortened_is_damaged_unless_it_is_the_last() -> None
     check_damaged(FaultyFiles(contents), gap, "a segment is missing")
     contents = files.contents()
     contents[last] = contents[last][: HEADER_SIZE + 10]
-    check_damaged(FaultyFiles(contents), last, "shorter than it was", since=positions[5] - 32)
+    check_damaged(FaultyFiles(contents), last, "the segment is truncated", since=positions[5] - 32)
     assert len(open_log(FaultyFiles(contents)).found) == 4
 
 
@@ -151,7 +151,7 @@ def test_a_damaged_header_of_a_last_segment_with_frames_is_damage() -> None:
     changed = b"\x88" + contents[last][1:HEADER_SIZE]
     for head in (bytes(HEADER_SIZE), b"?" * HEADER_SIZE, changed):
         wrong = FaultyFiles({**contents, last: head + contents[last][HEADER_SIZE:]})
-        check_damaged(wrong, last, "the header of the segment is damaged")
+        check_damaged(wrong, last, "the segment header is corrupt")
 
 
 def test_a_last_segment_of_which_a_frame_knew_that_it_was_synced_is_not_given_up() -> None:
@@ -161,7 +161,7 @@ def test_a_last_segment_of_which_a_frame_knew_that_it_was_synced_is_not_given_up
         log.sync()
     ((name, content),) = files.contents().items()
     torn = FaultyFiles({name: bytes(512) + content[512:]})
-    check_damaged(torn, name, "the header of the segment is damaged")
+    check_damaged(torn, name, "the segment header is corrupt")
 
 
 def test_a_segment_that_was_given_up_ends_where_the_next_one_begins() -> None:
@@ -203,8 +203,8 @@ def test_segments_that_were_merged_into_another_one_are_deleted() -> None:
 
 def test_frames_of_a_sparse_segment_cannot_be_asked_for() -> None:
     files, positions, _ = rewritten()
-    check_damaged(files, segment_name(0), "the frames of the segment are gone")
-    check_damaged(files, segment_name(0), "the frames of the segment are gone", positions[1] - 32)
+    check_damaged(files, segment_name(0), "the segment was compacted")
+    check_damaged(files, segment_name(0), "the segment was compacted", positions[1] - 32)
 
 
 def test_a_sparse_segment_may_be_the_last_one() -> None:
@@ -225,7 +225,7 @@ def test_a_damaged_index_is_found_when_it_is_opened() -> None:
     name = segment_name(0)
     for size in (HEADER_SIZE, HEADER_SIZE + 5, HEADER_SIZE + 16, len(contents[name]) - 1):
         cut = FaultyFiles({**contents, name: contents[name][:size]})
-        check_damaged(cut, name, "the index is damaged", since)
+        check_damaged(cut, name, "the index is corrupt", since)
 
 
 def test_verifying_finds_what_was_changed_below_the_position() -> None:
@@ -237,7 +237,7 @@ def test_verifying_finds_what_was_changed_below_the_position() -> None:
         wrong = FaultyFiles({**contents, name: bytes(changed)})
         recovery = Recovery(wrong, positions[6] - 32)
         list(recovery.frames())
-        with pytest.raises(LogDamaged) as caught:
+        with pytest.raises(LogCorrupt) as caught:
             recovery.verify()
         assert caught.value.file == name
         assert wrong.opened == []
@@ -247,7 +247,7 @@ def test_a_sparse_segment_of_zeros_is_found_damaged() -> None:
     index = Index(array("Q", [9]), array("I", [HEADER_SIZE]))
     sparse = Segment(0, 500, HEADER_SIZE, index)
     content = encode_header(sparse, IDENTITY) + bytes(50) + index.encode()
-    check_damaged(FaultyFiles({sparse.name: content}), sparse.name, "the record is damaged", 500)
+    check_damaged(FaultyFiles({sparse.name: content}), sparse.name, "the record is corrupt", 500)
 
 
 # -- finishing
