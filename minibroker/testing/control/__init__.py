@@ -18,7 +18,7 @@ __all__ = ["BorrowedServer", "Endpoint", "HttpError", "Target", "routes", "serve
 
 def routes() -> Table:
     """Return the router with all routes of the control API."""
-    index = Route("GET", "/", _index, "what there is")
+    index = Route("GET", "/", _index, "list all routes")
     return Table([index, *CLOCK, *BROKER, *QUESTIONS, *FAULTS, *SNAPSHOTS])
 
 

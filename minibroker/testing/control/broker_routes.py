@@ -106,7 +106,7 @@ def _publish(target: Target, request: Request) -> object:
     except (AMQPError, PublisherBlocked) as error:
         raise HttpError(409, getattr(error, "reply_text", str(error))) from None
     except (TypeError, ValueError) as error:
-        raise HttpError(400, f"this cannot be published: {error}") from None
+        raise HttpError(400, f"cannot publish the message: {error}") from None
 
 
 def _properties(request: Request) -> Properties:
@@ -117,17 +117,20 @@ def _properties(request: Request) -> Properties:
     for name, value in said.items():
         if name not in FIELDS or name == "headers":
             known = ", ".join(each for each in FIELDS if each != "headers")
-            raise HttpError(400, f"a message has no property {name!r}; it has {known}")
+            raise HttpError(400, f"unknown message property {name!r}; valid properties: {known}")
         wanted = int if name in {"delivery_mode", "priority", "timestamp"} else str
         if not isinstance(value, wanted) or isinstance(value, bool):
-            what = "a text" if wanted is str else "a whole number"
-            raise HttpError(400, f"property {name!r} is {value!r}: {what} is wanted")
+            what = "a string" if wanted is str else "an integer"
+            raise HttpError(400, f"property {name!r} must be {what}, got {value!r}")
     if "timestamp" in said:
         seconds = said["timestamp"]
         try:
             said["timestamp"] = datetime.fromtimestamp(seconds, UTC)
         except (OverflowError, ValueError, OSError):
-            raise HttpError(400, f"property 'timestamp' is {seconds}: seconds since 1970") from None
+            raise HttpError(
+                400,
+                f"property 'timestamp' must be a valid time in seconds since 1970, got {seconds}",
+            ) from None
     return Properties(headers=headers or None, **said)
 
 
@@ -151,48 +154,88 @@ def _vhost_view(target: Target, name: str) -> dict[str, str]:
 def _add_vhost(target: Target, request: Request) -> object:
     name = request.text("name") if request.has("name") else target.fresh_name()
     if name in target.broker.vhosts:
-        raise HttpError(409, f"virtual host {name!r} is there already")
+        raise HttpError(409, f"virtual host {name!r} already exists")
     try:
         target.add_vhost(name)
     except AMQPError as error:
-        raise HttpError(400, f"'name': {error}") from None
+        raise HttpError(400, f"invalid field 'name': {error}") from None
     return _vhost_view(target, name)
 
 
 def _delete_vhost(target: Target, request: Request) -> object:
     if request.name == "/":
-        raise HttpError(409, "virtual host '/' stays: POST /reset empties it")
+        raise HttpError(409, "cannot delete virtual host '/'; use POST /reset to empty it")
     target.at(request.name).close()
     return {"deleted": request.name}
 
 
 BROKER = (
-    Route("GET", "/queues", _queues, "the queues of a virtual host: arguments, `ready`, "
-          "`unacked`, `consumers`", ("vhost",)),
-    Route("GET", "/queues/{name}", _queue, "a queue with its consumers", ("vhost",)),
-    Route("GET", "/queues/{name}/messages", _messages, "`messages` that are ready and "
-          "`unacked` ones; they stay there. A body is text if it is UTF-8, and `body_base64`",
-          ("vhost", "limit")),
+    Route(
+        "GET",
+        "/queues",
+        _queues,
+        "list the queues of a virtual host with their arguments and their `ready`, `unacked` and "
+        "`consumers` counts",
+        ("vhost",),
+    ),
+    Route("GET", "/queues/{name}", _queue, "show a queue and its consumers", ("vhost",)),
+    Route(
+        "GET",
+        "/queues/{name}/messages",
+        _messages,
+        "list the ready `messages` and the `unacked` ones without removing them. `body` is set "
+        "if the body is valid UTF-8; `body_base64` is always set",
+        ("vhost", "limit"),
+    ),
     Route("DELETE", "/queues/{name}/messages", _purge, "purge a queue", ("vhost",)),
-    Route("GET", "/exchanges", _exchanges, "the exchanges of a virtual host", ("vhost",)),
-    Route("GET", "/bindings", _bindings, "its bindings, but for the default exchange", ("vhost",)),
-    Route("GET", "/connections", _connections, "the connections with their channels and consumers",
-          ("vhost",)),
-    Route("DELETE", "/connections/{name}", _close_connection, "close a connection, by its name or "
-          "number, with 320, as an administrator would"),
-    Route("POST", "/publish", _publish, "publish a message, and say what came of it",
-          ("vhost", "exchange", "routing_key", *BODIES, "properties", "headers", "mandatory",
-           "user")),
-    Route("POST", "/reset", _reset, "close all connections, delete everything, forget what "
-          "happened; time stays where it is. `never_happened` has the faults that were asked for "
-          "in vain"),
-    Route("GET", "/vhosts", _vhosts, "the virtual hosts with their addresses"),
-    Route("POST", "/vhosts", _add_vhost, "make a virtual host, without a name a fresh one; "
-          "the answer has its `url`",
-          ("name",)),
-    Route("DELETE", "/vhosts/{name}", _delete_vhost, "delete a virtual host and close its "
-          "connections"),
-)  # fmt: skip
+    Route("GET", "/exchanges", _exchanges, "list the exchanges of a virtual host", ("vhost",)),
+    Route(
+        "GET",
+        "/bindings",
+        _bindings,
+        "list the bindings of a virtual host, except those of the default exchange",
+        ("vhost",),
+    ),
+    Route(
+        "GET",
+        "/connections",
+        _connections,
+        "list the connections with their channels and consumers",
+        ("vhost",),
+    ),
+    Route(
+        "DELETE",
+        "/connections/{name}",
+        _close_connection,
+        "close a connection, given by name or number, with reply code 320, as an administrator "
+        "would",
+    ),
+    Route(
+        "POST",
+        "/publish",
+        _publish,
+        "publish a message and report how it was routed",
+        ("vhost", "exchange", "routing_key", *BODIES, "properties", "headers", "mandatory", "user"),
+    ),
+    Route(
+        "POST",
+        "/reset",
+        _reset,
+        "close all connections, delete all contents and clear the history; the clock is not "
+        "reset. `never_happened` lists the faults that never fired",
+    ),
+    Route("GET", "/vhosts", _vhosts, "list the virtual hosts with their URLs"),
+    Route(
+        "POST",
+        "/vhosts",
+        _add_vhost,
+        "create a virtual host and return its `url`; without a `name`, an unused one is generated",
+        ("name",),
+    ),
+    Route(
+        "DELETE", "/vhosts/{name}", _delete_vhost, "delete a virtual host and close its connections"
+    ),
+)
 
 
 # -- Snapshots
@@ -230,13 +273,16 @@ def _delete_snapshot(target: Target, request: Request) -> object:
 
 
 SNAPSHOTS = (
-    Route("GET", "/snapshots", _snapshots, "what was saved"),
-    Route("POST", "/snapshots", _save, "save everything that is in the broker under a name",
-          ("name",)),
-    Route("POST", "/snapshots/{name}/restore", _restore, "close all connections, and let the "
-          "broker have again what was saved; 409 with `--data`"),
-    Route("DELETE", "/snapshots/{name}", _delete_snapshot, "forget what was saved"),
-)  # fmt: skip
+    Route("GET", "/snapshots", _snapshots, "list the saved snapshots"),
+    Route("POST", "/snapshots", _save, "save the broker's entire state under a name", ("name",)),
+    Route(
+        "POST",
+        "/snapshots/{name}/restore",
+        _restore,
+        "close all connections and restore a snapshot; 409 if the broker runs with `--data`",
+    ),
+    Route("DELETE", "/snapshots/{name}", _delete_snapshot, "delete a snapshot"),
+)
 
 
 # -- Clock
@@ -259,8 +305,8 @@ def _time(target: Target, _: Request) -> object:
 def _advance(target: Target, request: Request) -> object:
     by = request.fields.get("by")
     if not isinstance(by, str | int | float) or isinstance(by, bool):
-        wanted = "'30m', '1h30m', '250ms' or a number of seconds is wanted"
-        raise HttpError(400, f"'by' is {by!r}: {wanted}")
+        wanted = "a duration such as '30m', '1h30m' or '250ms', or a number of seconds"
+        raise HttpError(400, f"field 'by' must be {wanted}, got {by!r}")
     return _advance_by(target, request, by)
 
 
@@ -268,7 +314,7 @@ def _advance_to_next(target: Target, request: Request) -> object:
     clock = target.manual_clock()
     deadline = target.deadline
     if deadline is None:
-        raise HttpError(409, "nothing falls due: time could pass for ever")
+        raise HttpError(409, "there is no next deadline to advance to: no timer is pending")
     return _advance_by(target, request, f"{max(deadline - clock.now(), 0)}ms")
 
 
@@ -277,12 +323,12 @@ def _advance_by(target: Target, request: Request, by: str | float) -> object:
     clock = target.manual_clock()
     try:
         if clock.now() + parse_duration(by) > END_OF_TIME:
-            raise ValueError(f"{by!r} leads beyond the year 9999")
+            raise ValueError(f"{by!r} would advance the clock beyond the year 9999")
         target.broker.excuses = not heartbeats
         with nullcontext() if heartbeats else excused(target.server):
             clock.advance(by)
     except ValueError as error:
-        raise HttpError(400, f"'by': {error}") from None
+        raise HttpError(400, f"invalid field 'by': {error}") from None
     finally:
         target.broker.excuses = True
     if target.moved is not None:
@@ -291,12 +337,28 @@ def _advance_by(target: Target, request: Request, by: str | float) -> object:
 
 
 CLOCK = (
-    Route("GET", "/clock", _time, "what time it is (`now` in milliseconds since 1970, "
-          "`iso`), and when something falls due: `next_deadline`"),
-    Route("POST", "/clock/advance", _advance, "let time pass, with everything that falls due, in "
-          "order: 30m, 1h30m, 250ms, or seconds. With `heartbeats`, clients that sent none "
-          "meanwhile are gone", ("by", "heartbeats")),
-    Route("POST", "/clock/advance_to_next", _advance_to_next, "let time pass until something falls "
-          "due, which while deliveries are unacked is within a minute; 409 if nothing ever does",
-          ("heartbeats",)),
-)  # fmt: skip
+    Route(
+        "GET",
+        "/clock",
+        _time,
+        "show the current time (`now` in milliseconds since 1970, and `iso`) and the time of the "
+        "next timer (`next_deadline`)",
+    ),
+    Route(
+        "POST",
+        "/clock/advance",
+        _advance,
+        "advance the clock `by` a duration (30m, 1h30m, 250ms, or a number of seconds) and fire "
+        "all due timers in order. With `heartbeats`, clients that miss their heartbeats in that "
+        "time are disconnected",
+        ("by", "heartbeats"),
+    ),
+    Route(
+        "POST",
+        "/clock/advance_to_next",
+        _advance_to_next,
+        "advance the clock to the next timer, which is at most a minute away while deliveries "
+        "are unacked; 409 if no timer is pending",
+        ("heartbeats",),
+    ),
+)

@@ -80,7 +80,7 @@ class Endpoint(ThreadingHTTPServer):
             try:
                 self.handle_request()  # returns after `timeout` if no request arrives
             except Exception as error:  # noqa: BLE001 -- logged, and the server keeps running
-                self._failures.tell("the endpoint", error)
+                self._failures.tell("the control API", error)
                 time.sleep(POLL)
 
     def close(self) -> None:
@@ -103,7 +103,7 @@ class Endpoint(ThreadingHTTPServer):
         try:
             return super().get_request()
         except OSError as error:
-            self._failures.tell("taking a request", error)
+            self._failures.tell("accepting a request", error)
             time.sleep(POLL)
             raise
 
@@ -115,7 +115,7 @@ class Endpoint(ThreadingHTTPServer):
         if isinstance(error, ConnectionError | TimeoutError) or error is None:
             logger.debug("%s", client_address, exc_info=True)  # noqa: LOG014 -- in a handler
         else:
-            self._failures.tell("answering a request", error)
+            self._failures.tell("handling a request", error)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -133,8 +133,10 @@ class _Handler(BaseHTTPRequestHandler):
         except HttpError as error:
             self._send(error.status, {"error": str(error), **error.more})
         except Exception as error:
-            logger.exception("%s %s: an error of the broker", self.command, self.path)
-            self._send(500, {"error": f"an error of the broker, see its log: {error!r}"})
+            logger.exception("%s %s: internal error", self.command, self.path)
+            self._send(
+                500, {"error": f"internal error, see the broker's log for details: {error!r}"}
+            )
         else:
             self._send(200, answer)
 
@@ -145,36 +147,38 @@ class _Handler(BaseHTTPRequestHandler):
         hosts = self.headers.get_all("Host", [])
         if len(hosts) != 1 or hosts[0].lower() not in [f"{name}:{port}" for name in OWN_NAMES]:
             self.close_connection = True
-            raise HttpError(403, f"Host is {hosts}: localhost:{port} is wanted")
+            raise HttpError(403, f"the Host header must be localhost:{port}, got {hosts}")
         if "Origin" in self.headers:
             self.close_connection = True
-            raise HttpError(403, "this is for programs, and not for pages in a browser (Origin)")
+            raise HttpError(403, "requests from browsers (with an Origin header) are not allowed")
 
     def _fields(self) -> dict[str, object]:
         content = self._content()
         query = parse_qsl(urlsplit(self.path).query, keep_blank_values=True)
         if content and self.command != "POST":
-            raise HttpError(400, f"a {self.command} has no body: put it into the query")
+            raise HttpError(
+                400, f"a {self.command} request cannot have a body; pass the fields in the query"
+            )
         for name, count in Counter(name for name, _ in query).items():
             if count > 1:
-                raise HttpError(400, f"{name!r} is in the query more than once")
+                raise HttpError(400, f"field {name!r} appears more than once in the query")
             if name in content:
-                raise HttpError(400, f"{name!r} is in the query and in the body")
+                raise HttpError(400, f"field {name!r} appears in both the query and the body")
         return {**dict(query), **content}
 
     def _content(self) -> dict[str, object]:
         """Parse the JSON body. It is read even if invalid, so the connection stays usable."""
         body = self._body()
         if self.command == "POST" and self.headers.get_content_type() != "application/json":
-            raise HttpError(415, "Content-Type: application/json is wanted")
+            raise HttpError(415, "Content-Type must be application/json")
         try:
             content = json.loads(body or b"{}")
         except (ValueError, RecursionError) as error:
-            raise HttpError(400, f"the body is no JSON: {error}") from None
+            raise HttpError(400, f"the request body is not valid JSON: {error}") from None
         if content is None:  # Go encodes a nil map as null
             return {}
         if not isinstance(content, dict):
-            raise HttpError(400, "the body has to be an object: {...}")
+            raise HttpError(400, "the request body must be a JSON object: {...}")
         return cast("dict[str, object]", content)
 
     def _body(self) -> bytes:
@@ -182,10 +186,13 @@ class _Handler(BaseHTTPRequestHandler):
         length = lengths[0].strip()
         if "Transfer-Encoding" in self.headers or len(lengths) > 1 or not _is_number(length):
             self.close_connection = True
-            raise HttpError(411, "one Content-Length is wanted, and no Transfer-Encoding")
+            raise HttpError(
+                411,
+                "exactly one Content-Length is required, and Transfer-Encoding is not supported",
+            )
         if int(length) > MAX_BODY:
             self.close_connection = True
-            raise HttpError(413, f"the body has {length} bytes; {MAX_BODY} are the most")
+            raise HttpError(413, f"the request body has {length} bytes; the limit is {MAX_BODY}")
         return self.rfile.read(int(length))
 
     def _send(self, status: int, content: object) -> None:
@@ -204,7 +211,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Send `http.server`'s own error responses as JSON."""
         self.close_connection = True
         if code == HTTPStatus.NOT_IMPLEMENTED:
-            code, message = 405, f"{self.command} is not known: GET, POST, DELETE are"
+            code, message = 405, f"method {self.command} is not supported; use GET, POST or DELETE"
         self._send(code, {"error": message or HTTPStatus(code).phrase})
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- inherited name

@@ -24,13 +24,17 @@ def _duration(request: Request) -> str | float | None:
     duration = request.fields.get("duration")
     if duration is None or (isinstance(duration, str | int | float) and duration is not True):
         return duration
-    raise HttpError(400, f"'duration' is {duration!r}: '5s', '250ms' or a number of seconds")
+    raise HttpError(
+        400,
+        "field 'duration' must be a duration such as '5s' or '250ms', or a number of seconds, "
+        f"got {duration!r}",
+    )
 
 
 def _required_duration(request: Request) -> str | float:
     duration = _duration(request)
     if duration is None:
-        raise HttpError(400, "'duration' is wanted: for how long")
+        raise HttpError(400, "field 'duration' is required for this action")
     return duration
 
 
@@ -61,7 +65,9 @@ def _wanted_actions(request: Request, known: tuple[str, ...]) -> list[str]:
     names = said if isinstance(said, list) else [said]
     for name in names or [None]:
         if name not in known:
-            raise HttpError(400, f"'do' is {said!r}: one or several of {', '.join(known)}")
+            raise HttpError(
+                400, f"field 'do' must be one or more of {', '.join(known)}, got {said!r}"
+            )
     return cast("list[str]", names)
 
 
@@ -107,7 +113,7 @@ def _filters(request: Request) -> dict[str, Any]:
 def _now(target: Target, request: Request) -> object:
     (name, *more) = _wanted_actions(request, AT_ONCE)
     if more:
-        raise HttpError(400, f"'do' is {request.fields['do']!r}: one thing at a time")
+        raise HttpError(400, f"field 'do' must be a single action, got {request.fields['do']!r}")
     faults = target.broker.faults
     with faults.guard:
         before, now = faults.count, faults.now(**_filters(request))
@@ -192,29 +198,61 @@ def _restart(target: Target, request: Request) -> object:
     try:
         target.broker.restart()
     except OSError as error:
-        raise HttpError(409, f"the broker cannot listen where it did: {error}") from None
+        raise HttpError(409, f"the broker cannot listen on its previous ports: {error}") from None
     return _faults(target, request)
 
 
 FAULTS = (
-    Route("POST", "/faults", _add, "let something go wrong `at` a publish, delivery, ack, get, "
-          "declare, requeue or connect: the first, or that with this `number` from now on; with "
-          "`every` true its multiples, too; so many `times` in a row, or each with a `chance` from "
-          "0 to 1. `do` is one action or a list", (*WHEN, *FILTERS, *HOW)),
-    Route("POST", "/faults/now", _now, "close, cut or freeze a connection, or all, at once: `do` "
-          "is close_connection, abort or half_open",
-          ("connection", "do", "code", "text")),
-    Route("POST", "/faults/block", _block, "let publishers wait, for a `duration` of the clock or "
-          "until they are released", ("duration",)),
-    Route("POST", "/faults/release", _release, "send late confirms, and let publishers go on"),
-    Route("POST", "/faults/refuse_logins", _refuse_logins, "refuse logins, so many `times` or all",
-          ("times", "user")),
-    Route("POST", "/faults/split_writes", _split_writes, "write to sockets in pieces, of `size` "
-          "bytes or at places that `seed` says", ("size", "seed")),
-    Route("GET", "/faults", _faults, "what may still go wrong, and what has"),
-    Route("DELETE", "/faults", _clear, "take all faults back, and forget what happened"),
-    Route("POST", "/kill", _kill, "end as a killed process does, and refuse connections; with "
-          "`keep` false only virtual hosts and users are left",
-          ("keep",)),
-    Route("POST", "/restart", _restart, "listen again on the same ports, after a kill"),
-)  # fmt: skip
+    Route(
+        "POST",
+        "/faults",
+        _add,
+        "inject a fault `at` a publish, delivery, ack, get, declare, requeue or connect. It "
+        "fires at the next such event, or at the event with this `number`, counted from now; "
+        "with `every`, at each multiple of `number`. It can also fire several `times` in a row, "
+        "or randomly with a `chance` from 0 to 1. `do` is one action or a list of actions",
+        (*WHEN, *FILTERS, *HOW),
+    ),
+    Route(
+        "POST",
+        "/faults/now",
+        _now,
+        "immediately close, drop or freeze one connection or all connections: `do` is "
+        "close_connection, abort or half_open",
+        ("connection", "do", "code", "text"),
+    ),
+    Route(
+        "POST",
+        "/faults/block",
+        _block,
+        "block publishers for a `duration` on the broker's clock, or until they are released",
+        ("duration",),
+    ),
+    Route("POST", "/faults/release", _release, "send delayed confirms and unblock publishers"),
+    Route(
+        "POST",
+        "/faults/refuse_logins",
+        _refuse_logins,
+        "reject the next `times` logins, or all logins",
+        ("times", "user"),
+    ),
+    Route(
+        "POST",
+        "/faults/split_writes",
+        _split_writes,
+        "split socket writes into chunks of `size` bytes, or at random positions derived from "
+        "`seed`",
+        ("size", "seed"),
+    ),
+    Route("GET", "/faults", _faults, "list the pending faults and the faults that have fired"),
+    Route("DELETE", "/faults", _clear, "remove all faults and clear their history"),
+    Route(
+        "POST",
+        "/kill",
+        _kill,
+        "simulate killing the broker's process, and refuse connections afterward; if `keep` is "
+        "false, only virtual hosts and users survive",
+        ("keep",),
+    ),
+    Route("POST", "/restart", _restart, "restart the broker on the same ports after a kill"),
+)

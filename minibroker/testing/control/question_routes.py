@@ -85,7 +85,7 @@ def _assert_queue(target: Target, request: Request) -> object:
     numbers = request.counts("ready", "unacked", "consumers")
     bodies = request.fields.get("bodies", ANYTHING)
     if bodies is not ANYTHING and not isinstance(bodies, list):
-        raise HttpError(400, f"'bodies' is {bodies!r}: a list is wanted")
+        raise HttpError(400, f"field 'bodies' must be a list, got {bodies!r}")
     where.assert_queue(name, bodies=bodies, within=request.number("within", 0.0), **numbers)
     return {"queue": name}
 
@@ -151,29 +151,87 @@ def _lint(target: Target, request: Request) -> object:
 
 
 QUESTIONS = (
-    Route("GET", "/published", _published, "what was published, oldest first", PUBLISHED),
-    Route("GET", "/dead_letters", _dead_letters, "what queues gave up, oldest first", DEAD),
-    Route("POST", "/assert/published", _assert_published, "409 with what was published instead",
-          (*PUBLISHED, "times", "within")),
-    Route("POST", "/assert/not_published", _assert_not_published, "409 with what was published",
-          PUBLISHED),
-    Route("POST", "/assert/dead_lettered", _assert_dead_lettered, "409 with what was given up "
-          "instead", (*DEAD, "times", "within")),
-    Route("POST", "/assert/queue", _assert_queue, "409 with what is there instead", QUEUE),
-    Route("POST", "/settle", _settle, "answer when nothing is in flight any more; 409 with who "
-          "`holds` what after `timeout` seconds (5). Without `vhost` in all of them; "
-          "`consumed` are queues that somebody has to consume, with commas between them",
-          ("vhost", "timeout", "consumed")),
-    Route("POST", "/empty", _empty, "remove all messages, take faults back and forget what "
-          "happened, while clients stay connected; 409 with who holds what after `timeout` seconds "
-          "(5)",
-          ("vhost", "timeout")),
-    Route("GET", "/errors", _errors, "the errors that clients got: `code`, `text`, `to`",
-          ("vhost", "code")),
-    Route("POST", "/explain", _explain, "where a message would go, and why",
-          ("vhost", "exchange", "routing_key", "headers")),
-    Route("GET", "/journey", _journey, "what became of a message, step by step",
-          ("vhost", "message_id", "correlation_id", "app_id", "type")),
-    Route("GET", "/lint", _lint, "what is wrong with the topology and its use; `ignore` and `also` "
-          "are codes with commas between them", ("vhost", "ignore", "also")),
-)  # fmt: skip
+    Route("GET", "/published", _published, "list the published messages, oldest first", PUBLISHED),
+    Route(
+        "GET",
+        "/dead_letters",
+        _dead_letters,
+        "list the messages that queues dead-lettered or dropped, oldest first",
+        DEAD,
+    ),
+    Route(
+        "POST",
+        "/assert/published",
+        _assert_published,
+        "assert that a matching message was published; otherwise 409 with the published messages",
+        (*PUBLISHED, "times", "within"),
+    ),
+    Route(
+        "POST",
+        "/assert/not_published",
+        _assert_not_published,
+        "assert that no matching message was published; otherwise 409 with the matches",
+        PUBLISHED,
+    ),
+    Route(
+        "POST",
+        "/assert/dead_lettered",
+        _assert_dead_lettered,
+        "assert that a matching message was dead-lettered; otherwise 409 with the actual dead "
+        "letters",
+        (*DEAD, "times", "within"),
+    ),
+    Route(
+        "POST",
+        "/assert/queue",
+        _assert_queue,
+        "assert a queue's counts and bodies; otherwise 409 with its actual state",
+        QUEUE,
+    ),
+    Route(
+        "POST",
+        "/settle",
+        _settle,
+        "wait until nothing is in flight, in `vhost` or else in all virtual hosts. After "
+        "`timeout` seconds (default 5), 409 with the reasons in `holds`. `consumed` is a "
+        "comma-separated list of queues that must have a consumer",
+        ("vhost", "timeout", "consumed"),
+    ),
+    Route(
+        "POST",
+        "/empty",
+        _empty,
+        "remove all messages and faults and clear the history, while clients stay connected. "
+        "After `timeout` seconds (default 5), 409 with the reasons in `holds`",
+        ("vhost", "timeout"),
+    ),
+    Route(
+        "GET",
+        "/errors",
+        _errors,
+        "list the errors that were sent to clients: `code`, `text`, `to`",
+        ("vhost", "code"),
+    ),
+    Route(
+        "POST",
+        "/explain",
+        _explain,
+        "explain where a message would be routed, and why",
+        ("vhost", "exchange", "routing_key", "headers"),
+    ),
+    Route(
+        "GET",
+        "/journey",
+        _journey,
+        "show the history of a message, step by step",
+        ("vhost", "message_id", "correlation_id", "app_id", "type"),
+    ),
+    Route(
+        "GET",
+        "/lint",
+        _lint,
+        "list the lint findings for the topology and its use; `ignore` and `also` are "
+        "comma-separated lists of rule codes",
+        ("vhost", "ignore", "also"),
+    ),
+)

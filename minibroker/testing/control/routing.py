@@ -43,7 +43,7 @@ class Request:
         """Return a string field. Without a default, the field is required."""
         value = self._value(name, default)
         if not isinstance(value, str):
-            raise _wrong(name, value, "a text")
+            raise _wrong(name, value, "a string")
         return value
 
     def number(self, name: str, default: float | None = None) -> float:
@@ -55,14 +55,14 @@ class Request:
         if isinstance(value, bool) or not isinstance(value, int | float):
             raise _wrong(name, value, "a number")
         if not 0 <= value <= sys.float_info.max:
-            raise _wrong(name, value, "a number from 0 on")
+            raise _wrong(name, value, "a non-negative number")
         return value
 
     def count(self, name: str, default: int | None = None) -> int:
         """Return a non-negative integer field."""
         value = self.number(name, default)
         if value != int(value):
-            raise _wrong(name, value, "a whole number")
+            raise _wrong(name, value, "an integer")
         return int(value)
 
     def flag(self, name: str, default: bool = False) -> bool:
@@ -78,7 +78,7 @@ class Request:
         """Return a JSON object field, or an empty dict if it is missing."""
         value = self._value(name, {})
         if isinstance(value, str):
-            raise _wrong(name, value, "an object, in the body")
+            raise _wrong(name, value, "an object in the request body")
         if not isinstance(value, dict):
             raise _wrong(name, value, "an object")
         return value
@@ -98,7 +98,7 @@ class Request:
         """
         said = [name for name in BODIES if name in self.fields]
         if len(said) > 1:
-            raise HttpError(400, f"{' and '.join(said)} are both there: one of them is wanted")
+            raise HttpError(400, f"only one body field is allowed, got {' and '.join(said)}")
         if not said:
             return None
         if said == ["body_json"]:
@@ -108,19 +108,19 @@ class Request:
         try:
             return base64.b64decode(self.text("body_base64"), validate=True)
         except ValueError as error:
-            raise HttpError(400, f"'body_base64' is no base64: {error}") from None
+            raise HttpError(400, f"field 'body_base64' is not valid base64: {error}") from None
 
     def _value(self, name: str, default: object) -> object:
         value = self.fields.get(name)
         if value is not None:
             return value
         if default is None:
-            raise HttpError(400, f"{name!r} is wanted")
+            raise HttpError(400, f"field {name!r} is required")
         return default
 
 
 def _wrong(name: str, value: object, wanted: str) -> HttpError:
-    return HttpError(400, f"{name!r} is {value!r}: {wanted} is wanted")
+    return HttpError(400, f"field {name!r} must be {wanted}, got {value!r}")
 
 
 @dataclass(slots=True)
@@ -155,7 +155,9 @@ class Table:
         for name in fields:
             if name not in route.fields:
                 has = ", ".join(route.fields) or "none"
-                raise HttpError(400, f"{method} {route.path} has no field {name!r}; it has {has}")
+                raise HttpError(
+                    400, f"unknown field {name!r} for {method} {route.path}; valid fields: {has}"
+                )
         return route.answer(target, Request(named, fields))
 
     def _find(self, method: str, path: str) -> tuple[Route, str]:
@@ -167,7 +169,7 @@ class Table:
                     return route, unquote("".join(match.groups()))
                 allowed.append(route.method)
         if allowed:
-            raise HttpError(405, f"{path} takes {' and '.join(allowed)}, not {method}")
+            raise HttpError(405, f"{path} does not support {method}; use {' or '.join(allowed)}")
         near = difflib.get_close_matches(path, [route.path for route in self.routes], 1)
-        hint = f", did you mean {near[0]}?" if near else ""
-        raise HttpError(404, f"there is no {path} here{hint}; GET / lists what there is")
+        hint = f" (did you mean {near[0]}?)" if near else ""
+        raise HttpError(404, f"unknown path {path}{hint}; GET / lists all routes")

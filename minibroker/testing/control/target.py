@@ -89,7 +89,9 @@ class Target:
         """
         clock = self.broker.clock
         if not isinstance(clock, ManualClock):
-            raise HttpError(409, "the clock is the system's: start the broker with --clock manual")
+            raise HttpError(
+                409, "cannot advance the system clock; start the broker with --clock manual"
+            )
         return clock
 
     @property
@@ -178,7 +180,7 @@ def _look_up(what: str, name: str, known: Mapping[str, T], where: str = "") -> T
         return found
     names = sorted(known)
     hint = meant(name, names)
-    raise HttpError(404, f"there is no {what} {name!r}{where}{hint}", {"known": names[:100]})
+    raise HttpError(404, f"{what} {name!r} does not exist{where}{hint}", {"known": names[:100]})
 
 
 class BorrowedServer(HostedServer):

@@ -87,7 +87,7 @@ def test_unknown_name_is_404_with_the_known_names(ask: Caller, channel: Any) -> 
     ):
         assert "did you mean 'orders'?" in ask.refused(method, path, 404)
     for path in ("/queues", "/exchanges", "/bindings", "/connections", "/queues/q/messages"):
-        assert "no virtual host 'v'" in ask.refused("GET", path, 404, vhost="v")
+        assert "virtual host 'v' does not exist" in ask.refused("GET", path, 404, vhost="v")
     ask.refused("DELETE", "/connections/99", 404)
     ask.refused("DELETE", "/vhosts/v", 404)
     ask.refused("GET", "/queues/orders/messages", 400, limit="x")
@@ -146,16 +146,16 @@ def test_consumer_receives_a_message_published_over_http(ask: Caller, channel: A
         ({"exchange": "amq.rabbitmq.trace"}, 409, "ACCESS_REFUSED"),
         ({"routing_key": "x" * 256}, 409, ""),
         ({"properties": {"expiration": "soon"}}, 409, "PRECONDITION_FAILED - "),
-        ({"properties": {"colour": "red"}}, 400, "a message has no property 'colour'; it has con"),
-        ({"properties": {"headers": {}}}, 400, "a message has no property 'headers'"),
-        ({"properties": {"priority": "3"}}, 400, "property 'priority' is '3': a whole number"),
-        ({"properties": {"priority": True}}, 400, "property 'priority' is True"),
-        ({"properties": {"type": 3}}, 400, "property 'type' is 3: a text"),
-        ({"properties": {"timestamp": 1 << 60}}, 400, "property 'timestamp' is"),
-        ({"properties": []}, 400, "'properties' is []: an object"),
-        ({"vhost": "none"}, 404, "no virtual host 'none'"),
-        ({"body": 1}, 400, "'body' is 1: a text is wanted"),
-        ({"queue": "q"}, 400, "POST /publish has no field 'queue'"),
+        ({"properties": {"colour": "red"}}, 400, "property 'colour'; valid properties: con"),
+        ({"properties": {"headers": {}}}, 400, "unknown message property 'headers'"),
+        ({"properties": {"priority": "3"}}, 400, "property 'priority' must be an integer, got '3'"),
+        ({"properties": {"priority": True}}, 400, "'priority' must be an integer, got True"),
+        ({"properties": {"type": 3}}, 400, "property 'type' must be a string, got 3"),
+        ({"properties": {"timestamp": 1 << 60}}, 400, "'timestamp' must be a valid time"),
+        ({"properties": []}, 400, "'properties' must be an object, got []"),
+        ({"vhost": "none"}, 404, "virtual host 'none' does not exist"),
+        ({"body": 1}, 400, "'body' must be a string, got 1"),
+        ({"queue": "q"}, 400, "unknown field 'queue' for POST /publish"),
     ],
 )
 def test_invalid_publish_reports_the_reason(
@@ -182,7 +182,7 @@ def test_reset_keeps_only_the_initial_virtual_hosts(
     ask.post("/vhosts", name="other")
     names = [each["name"] for each in ask.post("/reset")["vhosts"]]
     assert names == ["/", "shop"]
-    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="reset by its test"):
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="reset by the test"):
         channel.connection.process_data_events(20)
     assert ask.get("/queues")["queues"] == []
     assert "e" not in [each["name"] for each in ask.get("/exchanges")["exchanges"]]
@@ -205,9 +205,9 @@ def test_every_test_can_have_a_virtual_host_of_its_own(ask: Caller, broker: Test
 
 
 def test_invalid_virtual_host_creation_or_deletion_reports_the_reason(ask: Caller) -> None:
-    assert "'/' is there already" in ask.refused("POST", "/vhosts", 409, name="/")
+    assert "'/' already exists" in ask.refused("POST", "/vhosts", 409, name="/")
     assert "255 bytes" in ask.refused("POST", "/vhosts", 400, name="x" * 256)
-    assert "POST /reset empties it" in ask.refused("DELETE", "/vhosts/%2F", 409)
+    assert "use POST /reset to empty it" in ask.refused("DELETE", "/vhosts/%2F", 409)
 
 
 def test_concurrent_requests_are_handled(ask: Caller, broker: TestBroker, channel: Any) -> None:

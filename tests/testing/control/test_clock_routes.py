@@ -62,7 +62,9 @@ def test_clock_advances_to_the_next_deadline(ask: Caller, broker: TestBroker) ->
         assert ask.post("/clock/advance_to_next")["now"] == START + 5 * 60_000
         assert list(broker.vhosts["/"].queues) == ["q20"]
         assert ask.post("/clock/advance_to_next")["now"] == START + 20 * 60_000
-        assert ask.refused("POST", "/clock/advance_to_next", 409).startswith("nothing falls due")
+        assert ask.refused("POST", "/clock/advance_to_next", 409).startswith(
+            "there is no next deadline"
+        )
         assert ask.get("/clock")["now"] == START + 20 * 60_000
 
 
@@ -82,7 +84,7 @@ def test_invalid_duration_is_rejected_and_the_clock_is_unchanged(ask: Caller) ->
     for by in wrong:
         assert "'by'" in ask.refused("POST", "/clock/advance", 400, by=by)
     assert "beyond the year 9999" in ask.refused("POST", "/clock/advance", 400, by="9000000d")
-    assert "has no field 'for'" in ask.refused("POST", "/clock/advance", 400, **{"for": "1m"})
+    assert "unknown field 'for'" in ask.refused("POST", "/clock/advance", 400, **{"for": "1m"})
     assert ask.get("/clock")["now"] == START
 
 

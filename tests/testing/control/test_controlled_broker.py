@@ -20,13 +20,13 @@ def test_failed_lookup_lists_the_known_names(target: Target) -> None:
     with target.broker.connect() as connection:
         connection.channel().declare_queue("orders")
         with pytest.raises(
-            HttpError, match="no queue 'order' in virtual host '/'; did you mean 'or"
+            HttpError, match="queue 'order' does not exist in virtual host '/'; did you mean 'or"
         ):
             target.queue("/", "order")
-        with pytest.raises(HttpError, match="no connection 'connection 77'") as caught:
+        with pytest.raises(HttpError, match="connection 'connection 77' does not exist") as caught:
             target.connection("connection 77")
         assert (caught.value.status, caught.value.more) == (404, {"known": [connection.name]})
-        with pytest.raises(HttpError, match="no virtual host 'shop'") as caught:
+        with pytest.raises(HttpError, match="virtual host 'shop' does not exist") as caught:
             target.at("shop")
         assert caught.value.more == {"known": ["/"]}
         assert "shop" not in target.broker.vhosts
@@ -40,7 +40,7 @@ def test_only_a_manual_clock_can_be_advanced(target: Target) -> None:
     with (
         TestBroker(clock=SystemClock()) as broker,
         pytest.raises(
-            HttpError, match="the clock is the system's: start the broker with"
+            HttpError, match="cannot advance the system clock; start the broker with"
         ) as caught,
     ):
         Target(broker, broker.server).manual_clock()
@@ -95,7 +95,7 @@ def test_settle_without_a_virtual_host_waits_for_all_of_them(target: Target, ask
         assert ask.post("/settle", vhost="/", timeout=0)["settled"]
         status, said = ask.call("POST", "/settle", timeout=0)
         assert status == 409
-        assert "holds 1 unacked of queue 'q': b'held'" in said["error"]
+        assert "holds 1 unacked from queue 'q': b'held'" in said["error"]
 
 
 # -- a server that somebody else runs

@@ -83,20 +83,20 @@ def test_fault_can_repeat_fire_randomly_and_have_several_actions(ask: Caller, ch
 
 def test_invalid_fault_is_rejected_and_not_registered(ask: Caller, broker: TestBroker) -> None:
     for fields, said in (
-        ({"do": "nack"}, "'at' is wanted"),
-        ({"at": "publish"}, "'do' is None: one or several of close_connection"),
-        ({"at": "publish", "do": []}, r"'do' is []: one or several of"),
-        ({"at": "publish", "do": ["nack", "burn"]}, "'burn']: one or several of"),
-        ({"at": "publishes", "do": "nack"}, "'publishes' is nothing that a fault can be at"),
-        ({"at": "delivery", "do": "nack"}, "nack() cannot be at a delivery"),
-        ({"at": "publish", "do": "close_channel"}, "'code' is wanted"),
+        ({"do": "nack"}, "'at' is required"),
+        ({"at": "publish"}, "'do' must be one or more of close_connection"),
+        ({"at": "publish", "do": []}, "out_of_order, got []"),
+        ({"at": "publish", "do": ["nack", "burn"]}, "out_of_order, got ['nack', 'burn']"),
+        ({"at": "publishes", "do": "nack"}, "unknown kind of event 'publishes'"),
+        ({"at": "delivery", "do": "nack"}, "nack() does not apply to delivery events"),
+        ({"at": "publish", "do": "close_channel"}, "'code' is required"),
         ({"at": "publish", "do": "close_channel", "code": 320}, "closes a connection, not a"),
-        ({"at": "publish", "do": "block"}, "'duration' is wanted"),
-        ({"at": "publish", "do": "block", "duration": True}, "'duration' is True"),
+        ({"at": "publish", "do": "block"}, "'duration' is required"),
+        ({"at": "publish", "do": "block", "duration": True}, "number of seconds, got True"),
         ({"at": "publish", "do": "delay_confirm", "duration": "soon"}, "'soon' is not a duration"),
         ({"at": "publish", "do": "nack", "times": 0}, "times(0)"),
-        ({"at": "publish", "do": "nack", "number": 0}, "the first one is number 1"),
-        ({"at": "connect", "do": "abort", "queue": "q"}, "a connect has no queue"),
+        ({"at": "publish", "do": "nack", "number": 0}, "events are numbered from 1"),
+        ({"at": "connect", "do": "abort", "queue": "q"}, "filter does not apply to connect"),
     ):
         assert said in ask.refused("POST", "/faults", 400, **fields), fields
     assert not any(broker.faults.at.values())
@@ -108,11 +108,11 @@ def test_connections_are_closed_or_aborted_immediately(ask: Caller, channel: Any
     assert happened["text"] == f"abort() of {shown['name']}"
     with pytest.raises(pika.exceptions.StreamLostError):
         channel.connection.process_data_events(20)
-    assert "no connection 'x'" in ask.refused(
+    assert "no open connection matches 'x'" in ask.refused(
         "POST", "/faults/now", 404, connection="x", do="abort"
     )
-    assert "one or several of" in ask.refused("POST", "/faults/now", 400, do="nack")
-    assert "one thing at a time" in ask.refused(
+    assert "one or more of" in ask.refused("POST", "/faults/now", 400, do="nack")
+    assert "must be a single action" in ask.refused(
         "POST", "/faults/now", 400, do=["abort", "half_open"]
     )
     assert "closes a channel" in ask.refused(
@@ -122,7 +122,7 @@ def test_connections_are_closed_or_aborted_immediately(ask: Caller, channel: Any
 
 def test_publishers_are_blocked_and_released(ask: Caller, broker: TestBroker) -> None:
     ask.post("/faults/block", duration="5s")
-    assert "a fault of the test blocks" in ask.refused("POST", "/publish", 409, routing_key="q")
+    assert "blocked by an injected fault" in ask.refused("POST", "/publish", 409, routing_key="q")
     ask.post("/clock/advance", by="5s")
     ask.post("/publish", routing_key="q")
     ask.post("/faults/block")
@@ -137,13 +137,13 @@ def test_logins_are_refused(ask: Caller, broker: TestBroker) -> None:
     with pytest.raises(pika.exceptions.ProbableAuthenticationError):
         pika.BlockingConnection(url)
     pika.BlockingConnection(url).close()
-    assert "at least one" in ask.refused("POST", "/faults/refuse_logins", 400, times=0)
+    assert "must be at least 1" in ask.refused("POST", "/faults/refuse_logins", 400, times=0)
 
 
 def test_all_faults_can_be_removed(ask: Caller, broker: TestBroker, channel: Any) -> None:
     ask.post("/faults", at="publish", do="nack")
     ask.post("/faults/split_writes", size=1)
-    assert "a size in bytes, or a seed" in ask.refused("POST", "/faults/split_writes", 400)
+    assert "size (in bytes) and seed" in ask.refused("POST", "/faults/split_writes", 400)
     ask.post("/faults/refuse_logins")
     ask.post("/faults/now", do="half_open")
     assert ask.done("DELETE", "/faults") == {"killed": False, "waiting": [], "happened": []}
@@ -158,8 +158,8 @@ def test_reset_reports_the_faults_that_never_fired(ask: Caller, channel: Any) ->
     ask.refused("POST", "/faults", 400, at="publish", do="close_channel", code=320)
     channel.basic_publish("", "q", b"x")
     assert ask.post("/reset")["never_happened"] == [
-        "faults.after(publish=1, queue='qq').nack() never happened: no publish was of queue 'qq': "
-        "there was 'q'"
+        "faults.after(publish=1, queue='qq').nack() never fired: no publish matched queue 'qq' "
+        "(seen: 'q')"
     ]
     assert ask.post("/reset")["never_happened"] == []
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
@@ -185,5 +185,7 @@ def test_kill_without_keep_is_rejected_with_a_data_directory(tmp_path: Path) -> 
     with TestBroker(data=tmp_path) as broker:
         endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:
-            assert "kill(keep=False) with a log" in ask.refused("POST", "/kill", 409, keep=False)
+            assert "not supported with a data directory" in ask.refused(
+                "POST", "/kill", 409, keep=False
+            )
         endpoint.close()

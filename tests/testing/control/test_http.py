@@ -92,17 +92,17 @@ def test_every_loopback_host_name_is_accepted(endpoint: Endpoint) -> None:
 @pytest.mark.parametrize(
     ("method", "path", "body", "headers", "status", "said"),
     [
-        ("POST", "/a", b"{}", {}, 415, "Content-Type: application/json is wanted"),
+        ("POST", "/a", b"{}", {}, 415, "Content-Type must be application/json"),
         ("POST", "/a", b"x=1", {"Content-Type": "text/plain"}, 415, "application/json"),
-        ("POST", "/a", b"{", JSON, 400, "the body is no JSON: "),
-        ("POST", "/a", b"[" * 100_000, JSON, 400, "the body is no JSON: "),
-        ("POST", "/a", b"\xff", JSON, 400, "the body is no JSON: "),
-        ("POST", "/a", b"[]", JSON, 400, "the body has to be an object"),
-        ("POST", "/a?x=1", b'{"x": 1}', JSON, 400, "'x' is in the query and in the body"),
-        ("GET", "/a?x=1&x=2", None, {}, 400, "'x' is in the query more than once"),
-        ("GET", "/a", b'{"x": 1}', JSON, 400, "a GET has no body"),
-        ("PUT", "/a", None, {}, 405, "PUT is not known: GET, POST, DELETE are"),
-        ("OPTIONS", "/a", None, {}, 405, "OPTIONS is not known"),
+        ("POST", "/a", b"{", JSON, 400, "the request body is not valid JSON: "),
+        ("POST", "/a", b"[" * 100_000, JSON, 400, "the request body is not valid JSON: "),
+        ("POST", "/a", b"\xff", JSON, 400, "the request body is not valid JSON: "),
+        ("POST", "/a", b"[]", JSON, 400, "the request body must be a JSON object"),
+        ("POST", "/a?x=1", b'{"x": 1}', JSON, 400, "'x' appears in both the query and the body"),
+        ("GET", "/a?x=1&x=2", None, {}, 400, "'x' appears more than once in the query"),
+        ("GET", "/a", b'{"x": 1}', JSON, 400, "a GET request cannot have a body"),
+        ("PUT", "/a", None, {}, 405, "PUT is not supported; use GET, POST or DELETE"),
+        ("OPTIONS", "/a", None, {}, 405, "OPTIONS is not supported"),
     ],
 )
 def test_malformed_request_reports_the_reason(
@@ -234,7 +234,7 @@ def test_request_is_answered_once_a_file_descriptor_is_available(
     with Caller(endpoint.url) as caller:
         assert caller.get("/a")["path"] == "/a"
     [line] = caplog.records
-    assert line.getMessage().startswith("taking a request failed: [Errno 24] none")
+    assert line.getMessage().startswith("accepting a request failed: [Errno 24] none")
 
 
 def test_endpoint_keeps_running_after_an_error_in_its_thread(
@@ -252,4 +252,4 @@ def test_endpoint_keeps_running_after_an_error_in_its_thread(
     with Caller(endpoint.url) as caller:
         assert caller.get("/a")["path"] == "/a"
     [line] = caplog.records
-    assert line.getMessage() == "the endpoint failed: ZeroDivisionError: on purpose"
+    assert line.getMessage() == "the control API failed: ZeroDivisionError: on purpose"

@@ -48,8 +48,8 @@ def test_published_messages_are_filtered_by_their_fields(
     assert ask.get("/published", exchange="other")["published"] == []
     assert len(ask.get("/published", exchange="")["published"]) == 2
     assert len(ask.get("/published", mandatory="false")["published"]) == 2
-    assert "no virtual host" in ask.refused("GET", "/published", 404, vhost="v")
-    assert "has no field 'colour'" in ask.refused("GET", "/published", 400, colour="red")
+    assert "virtual host 'v' does not exist" in ask.refused("GET", "/published", 404, vhost="v")
+    assert "unknown field 'colour'" in ask.refused("GET", "/published", 400, colour="red")
     assert "'headers'" in ask.refused("GET", "/published", 400, headers="a")
 
 
@@ -65,10 +65,10 @@ def test_published_messages_are_asserted(ask: Caller, connection: LocalConnectio
     assert "1 message was published" in ask.refused(
         "POST", "/assert/published", 409, routing_key="orders", times=2
     )
-    assert "a message was published" in ask.refused(
+    assert "a message was unexpectedly published" in ask.refused(
         "POST", "/assert/not_published", 409, headers={"b": 2}
     )
-    assert "a message was published" in ask.refused(
+    assert "a message was unexpectedly published" in ask.refused(
         "POST", "/assert/published", 409, routing_key="orders", times=0
     )
     assert ask.post("/assert/published", routing_key="invoices", times=0) == {"published": None}
@@ -84,7 +84,9 @@ def test_dead_letters_are_listed_and_asserted(ask: Caller, connection: LocalConn
     assert (dead["body"], dead["to"]) == ("bad", ["dead"])
     assert ask.get("/dead_letters", reason="expired")["dead_letters"] == []
     for method, path in (("GET", "/dead_letters"), ("POST", "/assert/dead_lettered")):
-        assert "'expird' is no reason" in ask.refused(method, path, 400, reason="expird")
+        assert "unknown dead-letter reason 'expird'" in ask.refused(
+            method, path, 400, reason="expird"
+        )
     found = ask.post("/assert/dead_lettered", reason="rejected", body="bad", times=1)
     assert found["dead_lettered"]["queue"] == "orders"
     assert ask.post("/assert/dead_lettered", reason="expired", times=0) == {"dead_lettered": None}
@@ -97,12 +99,16 @@ def test_a_queue_is_asserted(ask: Caller, connection: LocalConnection) -> None:
     publish(connection, b"one")
     ask.post("/assert/queue", name="orders", ready=1, unacked=0, consumers=0, bodies=["one"])
     said = ask.refused("POST", "/assert/queue", 409, name="orders", ready=0, bodies=["two"])
-    assert "ready: 1, not 0" in said
+    assert "ready: 1, expected 0" in said
     assert "'one'" in said
     assert "did you mean 'orders'?" in ask.refused("POST", "/assert/queue", 409, name="order")
-    assert "'name' is wanted" in ask.refused("POST", "/assert/queue", 400)
-    assert "'bodies' is 'x'" in ask.refused("POST", "/assert/queue", 400, name="orders", bodies="x")
-    assert "'ready' is 'x'" in ask.refused("POST", "/assert/queue", 400, name="orders", ready="x")
+    assert "'name' is required" in ask.refused("POST", "/assert/queue", 400)
+    assert "'bodies' must be a list, got 'x'" in ask.refused(
+        "POST", "/assert/queue", 400, name="orders", bodies="x"
+    )
+    assert "'ready' must be a number, got 'x'" in ask.refused(
+        "POST", "/assert/queue", 400, name="orders", ready="x"
+    )
 
 
 def test_settle_names_the_holder_of_unacked_messages(
@@ -116,12 +122,12 @@ def test_settle_names_the_holder_of_unacked_messages(
         status, answer = ask.call("POST", "/settle", timeout=0)
         assert status == 409
         assert answer["error"].startswith("not settled within 0 seconds:")
-        assert "holds 1 unacked of queue 'orders': b'held'" in answer["holds"][0]
-        assert "no virtual host 'v'" in ask.refused("POST", "/settle", 404, vhost="v")
+        assert "holds 1 unacked from queue 'orders': b'held'" in answer["holds"][0]
+        assert "virtual host 'v' does not exist" in ask.refused("POST", "/settle", 404, vhost="v")
         channel.basic_ack(got.delivery_tag)
         assert ask.post("/settle")["settled"]
         said = ask.refused("POST", "/settle", 409, consumed="orders,dead", timeout=0)
-        assert "nobody consumes queue 'orders'" in said
+        assert "queue 'orders' has no consumer" in said
         assert ask.post("/settle", vhost="/", timeout=0)["settled"]
 
 
@@ -130,7 +136,7 @@ def test_empty_clears_the_broker_while_clients_stay_connected(
 ) -> None:
     publish(connection, b"old")
     ask.post("/faults", at="publish", queue="ordres", do="nack")
-    assert "never happened" in ask.post("/empty")["never_happened"][0]
+    assert "never fired" in ask.post("/empty")["never_happened"][0]
     assert ask.get("/published")["published"] == []
     assert ask.post("/assert/queue", name="orders", ready=0)
     assert not connection.closed
@@ -168,8 +174,8 @@ def test_journey_lists_the_steps_of_a_message(ask: Caller, connection: LocalConn
     assert said["steps"][2]["queue"] == "orders"
     assert "expired in queue 'orders'" in said["text"]
     assert ask.get("/journey", correlation_id="c") == said
-    assert "known are: '7'" in ask.refused("GET", "/journey", 404, message_id="8")
-    assert "'message_id' is wanted" in ask.refused("GET", "/journey", 400)
+    assert "known message IDs: '7'" in ask.refused("GET", "/journey", 404, message_id="8")
+    assert "'message_id' is required" in ask.refused("GET", "/journey", 400)
 
 
 def test_lint_reports_topology_findings(ask: Caller, connection: LocalConnection) -> None:
@@ -178,7 +184,7 @@ def test_lint_reports_topology_findings(ask: Caller, connection: LocalConnection
     assert "unread-queue" in codes
     left = ask.get("/lint", ignore=",".join(codes))["findings"]
     assert left == []
-    assert "there is no rule 'x'" in ask.refused("GET", "/lint", 400, ignore="x")
+    assert "unknown lint rule 'x'" in ask.refused("GET", "/lint", 400, ignore="x")
 
 
 @pytest.mark.parametrize("form", ["{},{}", " {}, {} ", "{},,{},"])

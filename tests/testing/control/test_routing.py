@@ -36,12 +36,18 @@ def test_names_in_a_path_are_decoded_after_it_was_split() -> None:
 @pytest.mark.parametrize(
     ("method", "path", "fields", "status", "said"),
     [
-        ("GET", "/queue", {}, 404, "there is no /queue here, did you mean /queues?; GET / lists"),
-        ("GET", "/x/y/z", {}, 404, "there is no /x/y/z here; GET / lists"),
-        ("GET", "/", {}, 405, "/ takes POST, not GET"),
-        ("POST", "/queues/q", {}, 405, "/queues/q takes GET and DELETE, not POST"),
-        ("GET", "/queues", {"host": "v"}, 400, "GET /queues has no field 'host'; it has vhost"),
-        ("POST", "/", {"a": 1}, 400, "POST / has no field 'a'; it has none"),
+        ("GET", "/queue", {}, 404, "unknown path /queue (did you mean /queues?); GET / lists"),
+        ("GET", "/x/y/z", {}, 404, "unknown path /x/y/z; GET / lists"),
+        ("GET", "/", {}, 405, "/ does not support GET; use POST"),
+        ("POST", "/queues/q", {}, 405, "/queues/q does not support POST; use GET or DELETE"),
+        (
+            "GET",
+            "/queues",
+            {"host": "v"},
+            400,
+            "unknown field 'host' for GET /queues; valid fields: vhost",
+        ),
+        ("POST", "/", {"a": 1}, 400, "unknown field 'a' for POST /; valid fields: none"),
     ],
 )
 def test_unknown_path_method_or_field_is_named(
@@ -63,7 +69,7 @@ def test_index_lists_all_routes(ask: Caller) -> None:
     assert listed["GET", "/"] == {
         "method": "GET",
         "path": "/",
-        "does": "what there is",
+        "does": "list all routes",
         "fields": [],
     }
     assert listed["POST", "/clock/advance"]["fields"] == ["by", "heartbeats"]

@@ -33,10 +33,10 @@ def test_snapshot_can_be_restored_repeatedly(ask: Caller, broker: TestBroker) ->
 
 
 def test_unknown_snapshot_error_lists_the_saved_ones(ask: Caller) -> None:
-    assert "'name' is wanted" in ask.refused("POST", "/snapshots", 400)
+    assert "'name' is required" in ask.refused("POST", "/snapshots", 400)
     ask.post("/snapshots", name="a/b")
     text = ask.refused("POST", "/snapshots/a%2Fbc/restore", 404)
-    assert text == "there is no snapshot 'a/bc'; did you mean 'a/b'?"
+    assert text == "snapshot 'a/bc' does not exist; did you mean 'a/b'?"
     ask.refused("DELETE", "/snapshots/x", 404)
     assert ask.done("DELETE", "/snapshots/a%2Fb") == {"deleted": "a/b"}
     assert ask.get("/snapshots") == {"snapshots": []}
@@ -47,5 +47,5 @@ def test_broker_with_a_data_directory_cannot_be_restored(tmp_path: Path) -> None
         endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:
             ask.post("/snapshots", name="s")
-            assert "cannot be set back" in ask.refused("POST", "/snapshots/s/restore", 409)
+            assert "cannot restore a snapshot" in ask.refused("POST", "/snapshots/s/restore", 409)
         endpoint.close()
