@@ -63,12 +63,14 @@ def first_difference(expected: Sequence[Json], found: Sequence[Json]) -> Differe
 
 def describe(program: Program, difference: Difference) -> str:
     """Format a program and its first difference as text."""
-    lines = [f"program of seed {program.seed}:"]
+    lines = [f"program with seed {program.seed}:"]
     for index, operation in enumerate(program.operations):
         mark = ">" if index == difference.at else " "
         lines.append(f" {mark} {index}: {operation}")
     if difference.at >= len(program.operations):
-        lines.append(" > the end: one connection after the other closes, the queues are emptied")
+        lines.append(
+            " > cleanup: the connections are closed one by one, then the queues are drained"
+        )
     for name, observed in (("expected", difference.expected), ("found", difference.found)):
         lines.append(f"  {name}:")
         lines += [f"    {line}" for line in _lines(observed)]

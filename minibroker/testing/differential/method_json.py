@@ -28,7 +28,7 @@ def method_called(name: str) -> type[spec.MethodRecord]:
     try:
         return _RECORDS[name]
     except KeyError:
-        raise ValueError(f"no method {name!r}") from None
+        raise ValueError(f"unknown AMQP method {name!r}") from None
 
 
 def reply_of(name: str) -> str | None:

@@ -64,12 +64,14 @@ class Operation:
             method = shown["do"]
             known = {"on", "do", *_DEFAULTS}
             if not known.issuperset(shown):
-                raise ValueError(f"operation {shown!r} has other fields than {sorted(known)}")
+                raise ValueError(
+                    f"operation {shown!r} has unknown fields; valid fields: {sorted(known)}"
+                )
             rest = {name: shown[name] for name in _DEFAULTS if name in shown}
             for name in rest.keys() & {"arguments", "properties"}:
                 rest[name] = _upgraded(rest[name])
         except (AttributeError, KeyError, TypeError) as error:
-            raise ValueError(f"no operation: {shown!r}: {error}") from None
+            raise ValueError(f"invalid operation {shown!r}: {error}") from None
         return cls(connection, channel, method, **rest)
 
     def __str__(self) -> str:
@@ -99,7 +101,7 @@ class Program:
     def from_json(cls, shown: Json) -> Program:
         """Parse a program from JSON. Raises `ValueError` if it is invalid."""
         if not isinstance(shown, dict) or not isinstance(shown.get("operations"), list):
-            raise ValueError("no program: it has no list of operations")
+            raise ValueError("invalid program: expected an object with a list of operations")
         operations = [Operation.from_json(each) for each in shown["operations"]]
         return cls(operations, shown.get("seed", 0))
 

@@ -52,10 +52,12 @@ class Address(NamedTuple):
             ValueError: The URL is not an `amqp://` URL with a host.
         """
         if "://" not in url:
-            raise ValueError("what has no scheme is not amqp://host")
+            raise ValueError("expected a URL of the form amqp://host, but the scheme is missing")
         parts = read_url(url)
         if parts.scheme != "amqp" or not parts.host:
-            raise ValueError(f"{parts.scheme}://{parts.host} is not amqp://host")
+            raise ValueError(
+                f"expected a URL of the form amqp://host, got {parts.scheme}://{parts.host}"
+            )
         user, password = parts.user or "guest", parts.password or "guest"
         return cls(parts.host, parts.port or 5672, user, password, parts.vhost or "/")
 
@@ -107,8 +109,8 @@ class RawConnection:
         for incoming in self.receive(monotonic() + TIMEOUT):
             if isinstance(incoming.method, kind):
                 return incoming.method
-            raise OSError(f"{incoming.method} instead of {kind.__name__}")
-        raise OSError("no answer")
+            raise OSError(f"expected {kind.__name__}, received {incoming.method}")
+        raise OSError("the server did not respond")
 
     def send(self, channel: int, method: spec.MethodRecord) -> None:
         """Send a method without content."""

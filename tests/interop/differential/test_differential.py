@@ -32,7 +32,7 @@ def count_equal(server: AmqpServer, capsys: Capture, *options: str) -> int:
     status = main(["differential", "--against", server.url, *options])
     printed = capsys.readouterr().out
     assert status == 0, printed
-    assert f"the profile rabbitmq-{server.version}\n" in printed
+    assert f"with profile rabbitmq-{server.version}\n" in printed
     equal = re.search(r"(\d+) equal", printed)
     assert equal is not None
     return int(equal[1])

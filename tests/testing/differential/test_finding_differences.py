@@ -176,7 +176,7 @@ def test_first_difference_contains_only_the_differing_keys() -> None:
 def test_difference_is_described_as_text() -> None:
     difference = Difference(1, {"0.1": [{"method": "tx.commit-ok"}]}, {})
     assert describe(DESCRIBED, difference).splitlines() == [
-        "program of seed 3:",
+        "program with seed 3:",
         "   0: 0.1 tx.select()",
         " > 1: 0.1 tx.commit()",
         "  expected:",
@@ -185,5 +185,5 @@ def test_difference_is_described_as_text() -> None:
         "    nothing",
     ]
     ended = describe(DESCRIBED, Difference(2, {}, {"queues": {"~q": [1, 0]}}))
-    assert " > the end: one connection after the other closes" in ended
+    assert " > cleanup: the connections are closed one by one" in ended
     assert '    queues: {"~q": [1, 0]}' in ended

@@ -56,7 +56,9 @@ def test_program_in_the_older_saved_format_is_equal() -> None:
     ],
 )
 def test_invalid_program_is_rejected(shown: object) -> None:
-    with pytest.raises(ValueError, match=r"no program|no operation|other fields|unpack"):
+    with pytest.raises(
+        ValueError, match=r"invalid program|invalid operation|unknown fields|unpack"
+    ):
         Program.from_json(shown)
 
 

@@ -82,7 +82,7 @@ def test_silent_server_raises_cannot_connect(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr("minibroker.testing.differential.raw_connection.TIMEOUT", 0.05)
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
-        pytest.raises(CannotConnect, match="no answer"),
+        pytest.raises(CannotConnect, match="did not respond"),
     ):
         RawConnection(Address("127.0.0.1", silent.getsockname()[1], "guest", "guest", "/"))
 
@@ -102,7 +102,7 @@ def test_missing_address_parts_have_rabbitmqs_defaults() -> None:
 
 @pytest.mark.parametrize("url", ["http://localhost", "amqp://", "localhost:5672", ""])
 def test_other_addresses_are_refused(url: str) -> None:
-    with pytest.raises(ValueError, match="is not amqp://host"):
+    with pytest.raises(ValueError, match="expected a URL of the form amqp://host"):
         Address.parse(url)
 
 
@@ -114,7 +114,7 @@ def test_methods_have_names() -> None:
     assert method_called("basic.recover-async") is spec.BasicRecoverAsync
     assert reply_of("basic.get") == "basic.get-ok"
     assert reply_of("basic.publish") is None
-    with pytest.raises(ValueError, match=r"no method 'basic\.push'"):
+    with pytest.raises(ValueError, match=r"unknown AMQP method 'basic\.push'"):
         method_called("basic.push")
 
 
