@@ -128,21 +128,21 @@ def test_suite_passes_skips_and_fails_as_expected(
     result.assert_outcomes(passed=5, skipped=3, failed=2)
     result.stdout.fnmatch_lines(
         [
-            f"minibroker: the tests run on RabbitMQ {amqp_server.version}.*",
+            f"minibroker: running tests on RabbitMQ {amqp_server.version}.*",
             "E * queue 'orders' is not as expected",
-            "E *  ready: 0, not 1",
-            "*what broker saw*",
+            "E *  ready: 0, expected 1",
+            "*broker activity*",
             "E * not settled within 0.1 seconds:",
-            "E *  channel 1 of connection 1 holds 1 unacked of queue 'orders': b'1'",
-            "SKIPPED * queue *: it is exclusive, and only its own connection may look into it *",
-            "SKIPPED * broker_clock.advance: the clock of a real broker cannot be moved *",
-            "SKIPPED * broker.faults: a real broker does not go wrong on purpose *",
+            "E *  channel 1 of connection 1 holds 1 unacked from queue 'orders': b'1'",
+            "SKIPPED * queue *: the queue is exclusive, so only its own connection *",
+            "SKIPPED * broker_clock.advance: the clock of a real broker cannot be advanced *",
+            "SKIPPED * broker.faults: faults cannot be injected into a real broker *",
         ]
     )
 
 
 ROOT = Path(__file__).resolve().parents[2]
-SKIPPED = "broker_clock.advance: the clock of a real broker cannot be moved"
+SKIPPED = "broker_clock.advance: the clock of a real broker cannot be advanced"
 
 
 @pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)

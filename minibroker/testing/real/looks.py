@@ -47,7 +47,7 @@ class Looks:
         __tracebackhide__ = True
         traffic, control = self._traffic, self._control
         if traffic.kind(queue) == "stream":
-            skip(f"messages of stream {queue!r}", "nothing is fetched from a stream")
+            skip(f"messages of stream {queue!r}", "a stream does not support basic.get")
         is_quorum = traffic.kind(queue) == "quorum"
         if is_quorum and (last := self._last.get(queue)) and self._still_holds(queue, last):
             return list(last.there)
@@ -59,7 +59,10 @@ class Looks:
         counts = (each.requeued or 0 for each in there)
         is_used_up = is_quorum and isinstance(limit, int) and 0 <= limit <= max(counts, default=-1)
         if is_used_up and control.state(queue).message_count < len(there):
-            skip(f"queue {queue!r}", "to look at its messages has used up their delivery limit")
+            skip(
+                f"queue {queue!r}",
+                "inspecting the queue used up the delivery limit of its messages",
+            )
         return list(there)
 
     def _still_holds(self, queue: str, last: _Look) -> bool:

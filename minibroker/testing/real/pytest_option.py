@@ -35,7 +35,7 @@ def begin(config: pytest.Config) -> None:
 def header(config: pytest.Config) -> str:
     """Return the line in pytest's report header that names the broker."""
     server = _server(config)
-    return f"minibroker: the tests run on {server.product}, {server.url}"
+    return f"minibroker: running tests on {server.product}, {server.url}"
 
 
 def _server(config: pytest.Config) -> RealServer:
@@ -67,7 +67,10 @@ def fresh_broker(
     """Create the broker for one test, or skip the test if its markers need MiniBroker."""
     settings = marked(request)
     for name in settings.keys() - HARMLESS:
-        skip(f"@pytest.mark.broker({name}={settings[name]!r})", "a real broker is as it is")
+        skip(
+            f"@pytest.mark.broker({name}={settings[name]!r})",
+            "a test cannot configure a real broker",
+        )
     _refuse_lint(request)
     with _broker(request.config) as made:
         if topology is not None:
@@ -85,7 +88,10 @@ def fresh_vhost(
 ) -> AbstractContextManager[RealBroker]:
     """Emulate a fresh virtual host by using the configured one and cleaning up after the test."""
     if "broker" in request.fixturenames:
-        skip("broker_vhost beside broker", "both are the same virtual host of a real broker")
+        skip(
+            "broker_vhost together with broker",
+            "on a real broker, both fixtures are the same virtual host",
+        )
     _refuse_lint(request)
     return _broker(request.config)
 

@@ -101,12 +101,15 @@ class RealBroker(Assertions):
         try:
             return ask(queue)
         except NotFound:
-            these = "the queues that this test declared or consumed are"
+            these = "this test's declared or consumed queues"
             raise AssertionError(no_queue(queue, self._traffic.queues, these)) from None
         except ChannelException as error:
-            locked = "it is exclusive, and only its own connection may look into it"
+            locked = "the queue is exclusive, so only its own connection can inspect it"
             is_locked = isinstance(error, ResourceLocked) and "exclusive" in str(error)
-            skip(f"queue {queue!r}", locked if is_locked else f"the broker says {error}")
+            skip(
+                f"queue {queue!r}",
+                locked if is_locked else f"the broker rejected the request: {error}",
+            )
 
     def _summary(self) -> str:
         self._proxy.catch_up()
@@ -121,7 +124,7 @@ class RealBroker(Assertions):
             lines += section("queues", queues)
         lines += section("in flight", traffic.in_flight())
         preexisting = self._proxy.preexisting
-        lines += section("there before the test, and not deleted behind it", preexisting)
+        lines += section("existed before the test and will not be deleted", preexisting)
         return "\n".join(lines)
 
     def _catch_up_with(self, holds: Callable[[], bool]) -> None:
@@ -189,9 +192,9 @@ class RealBroker(Assertions):
             if state.message_count and state.consumer_count
         ]
         unconsumed = self._proxy.unconsumed(a_list("consumed", consumed))
-        reasons += [f"nobody consumes queue {name!r}" for name in unconsumed]
+        reasons += [f"queue {name!r} has no consumer" for name in unconsumed]
         if not reasons and self._traffic.idle() < QUIET:
-            return ["something new happens all the time"]
+            return ["new activity keeps occurring"]
         return reasons
 
     def consumers(self) -> Consumers:
@@ -223,7 +226,7 @@ class RealBroker(Assertions):
         __tracebackhide__ = True
         what = f"broker.{name}"
         if name.startswith("_") or not (name in FIELDS or hasattr(TestBroker, name)):
-            raise AttributeError(f"a broker of the tests has no attribute {name!r}")
+            raise AttributeError(f"the test broker has no attribute {name!r}")
         skip(what)
 
     # -- Closing

@@ -12,31 +12,31 @@ from ...wire.properties import STREAM_OFFSET
 from ..watching.messages import QueuedMessage
 
 OPTION = "--minibroker-real"
-ELSEWHERE = "a real broker runs in another process, where this is out of reach"
-TOPOLOGY = "a real broker does not tell its exchanges and bindings"
-STATE = "the state of a real broker cannot be taken out of it, nor put into it"
+ELSEWHERE = "not available on a real broker, which runs in another process"
+TOPOLOGY = "a real broker does not expose its exchanges and bindings over AMQP"
+STATE = "the state of a real broker cannot be saved or restored"
 REASONS = {
-    "broker_clock.advance": "the clock of a real broker cannot be moved",
-    "broker.at": "another virtual host is another URL for the option",
-    "broker.connect": "a real broker is reached by its URL only: take broker_url",
+    "broker_clock.advance": "the clock of a real broker cannot be advanced",
+    "broker.at": "only the virtual host in the option's URL is available",
+    "broker.connect": "a real broker can only be reached by URL; use broker_url",
     "broker.explain": TOPOLOGY,
-    "broker.faults": "a real broker does not go wrong on purpose",
+    "broker.faults": "faults cannot be injected into a real broker",
     "broker.fork": STATE,
-    "broker.fresh_vhost": "another virtual host is another URL for the option",
-    "broker.instead_of": "a real broker is where it is: take broker_url",
-    "broker.journey": "nobody sees what becomes of a message within a real broker",
-    "broker.kill": "a real broker is not the test's to end",
+    "broker.fresh_vhost": "only the virtual host in the option's URL is available",
+    "broker.instead_of": "connections cannot be redirected to a real broker; use broker_url",
+    "broker.journey": "messages cannot be traced inside a real broker",
+    "broker.kill": "a test cannot kill a real broker",
     "broker.lint": TOPOLOGY,
-    "broker.native_url": "a real broker speaks AMQP only",
-    "broker.reset": "a real broker is put in order behind each test, not during one",
-    "broker.restart": "a real broker is not the test's to end",
+    "broker.native_url": "a real broker does not support the native protocol",
+    "broker.reset": "a real broker is cleaned up after each test, not during one",
+    "broker.restart": "a test cannot restart a real broker",
     "broker.restore": STATE,
     "broker.save": STATE,
     "broker_lint": TOPOLOGY,
-    "QueuedMessage.expires": "a real broker does not tell when a message expires",
-    "PublishedMessage.queues": "a real broker does not tell where a message went",
-    "PublishedMessage.refused": "a real broker does not tell where a message went",
-    "PublishedMessage.unroutable": "a real broker does not tell where a message went",
+    "QueuedMessage.expires": "a real broker does not report when a message expires",
+    "PublishedMessage.queues": "a real broker does not report how a message was routed",
+    "PublishedMessage.refused": "a real broker does not report how a message was routed",
+    "PublishedMessage.unroutable": "a real broker does not report how a message was routed",
 }
 """Skip reasons by feature. Any other feature gets `DEFAULT_REASON`."""
 
@@ -55,7 +55,7 @@ class RealClock(SystemClock):
     def __getattr__(self, name: str) -> NoReturn:
         __tracebackhide__ = True
         if name.startswith("_") or not hasattr(ManualClock, name):
-            raise AttributeError(f"a clock has no attribute {name!r}")
+            raise AttributeError(f"the clock has no attribute {name!r}")
         skip(f"broker_clock.{name}")
 
 

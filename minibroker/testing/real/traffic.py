@@ -232,10 +232,10 @@ def _open_on(channel: _Channel) -> Iterator[str]:
     for (tag, queue), held in groups.items():
         who = f"consumer {tag!r} on {channel.name}" if tag else channel.name
         bodies = samples([each.body for each in held])
-        yield f"{who} holds {len(held)} unacked of queue {queue!r}{bodies}"
+        yield f"{who} holds {len(held)} unacked from queue {queue!r}{bodies}"
     if channel.unconfirmed:
         waiting = list(channel.unconfirmed.values())
         bodies = samples([each.body for each in waiting])
-        yield f"{channel.name} waits for {len(waiting)} confirms{bodies}"
+        yield f"{channel.name} is waiting for {len(waiting)} confirms{bodies}"
     if channel.transaction:
         yield f"{channel.name} has not committed {len(channel.transaction)} publishes and acks"

@@ -86,4 +86,4 @@ def test_wrong_counts_fail_even_where_a_peek_would_skip(
     for bodies in ({}, {"bodies": [b"1"]}):
         with pytest.raises((AssertionError, pytest.skip.Exception)) as raised:
             broker.assert_queue("q", consumers=1, **bodies)
-        assert "consumers: 0, not 1" in str(raised.value)
+        assert "consumers: 0, expected 1" in str(raised.value)

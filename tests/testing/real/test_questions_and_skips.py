@@ -78,7 +78,7 @@ def test_published_messages_are_asserted_and_reported(either: RealBroker | TestB
     assert [each.body for each in either.published()] == [{"n": 1}, {"n": 2}]
     either.assert_not_published(routing_key="other")
     assert failure(either.assert_published, body={"n": 1}, times=2) == (
-        "1 message was published with body={'n': 1}, not 2:\n"
+        "1 message was published with body={'n': 1}, expected 2:\n"
         "  1. default exchange, routing key 'orders': {'n': 1}"
     )
 
@@ -89,14 +89,14 @@ def test_queue_contents_are_asserted_and_reported(either: RealBroker | TestBroke
     assert [each.body for each in either.messages("orders")] == [{"n": 1}, {"n": 2}]
     assert failure(either.assert_queue, "orders", ready=3, consumers=0) == (
         "queue 'orders' is not as expected\n"
-        "  ready: 2, not 3\n"
-        "ready in 'orders', 2:\n"
+        "  ready: 2, expected 3\n"
+        "ready messages in 'orders' (2):\n"
         "  1. default exchange, routing key 'orders': {'n': 1}\n"
         "  2. default exchange, routing key 'orders': {'n': 2}"
     )
     text = failure(either.assert_queue, "oders", ready=3)
-    assert text.startswith("there is no queue 'oders'; did you mean 'orders'?\n")
-    assert text.endswith(" are: 'dead', 'orders'")
+    assert text.startswith("queue 'oders' does not exist; did you mean 'orders'?\n")
+    assert text.endswith(" queues: 'dead', 'orders'")
 
 
 def test_dead_letters_are_asserted_and_reported(either: RealBroker | TestBroker, raw: Any) -> None:
@@ -109,7 +109,7 @@ def test_dead_letters_are_asserted_and_reported(either: RealBroker | TestBroker,
     assert len(either.dead_letters()) == 1
     assert failure(either.assert_dead_lettered, "orders", reason="expired") == (
         "no message was dead-lettered with queue='orders' and reason='expired'\n"
-        "given up were:\n"
+        "dead-lettered or dropped messages:\n"
         "  1. queue 'orders' (rejected, dead-lettered to 'dead'): {'n': 1}"
     )
 
@@ -145,7 +145,7 @@ def test_every_test_broker_attribute_is_supported_or_skips(broker: RealBroker) -
 
 
 def test_a_connection_that_is_given_the_broker_itself_skips_the_test(broker: RealBroker) -> None:
-    with pytest.raises(pytest.skip.Exception, match="take broker_url"):
+    with pytest.raises(pytest.skip.Exception, match="use broker_url"):
         Connection(broker)
 
 
@@ -157,7 +157,7 @@ def test_unknown_attribute_raises_attribute_error(broker: RealBroker) -> None:
 def test_exclusive_queue_skips_the_test(broker: RealBroker, connect: Connect) -> None:
     raw = connect().channel().raw
     raw.call(QueueDeclare("mine", exclusive=True))
-    with pytest.raises(pytest.skip.Exception, match="^queue 'mine': it is exclusive"):
+    with pytest.raises(pytest.skip.Exception, match="^queue 'mine': the queue is exclusive"):
         broker.assert_queue("mine", ready=0)
     stream = {"x-queue-type": "stream"}
     raw.call(QueueDeclare("log", durable=True, arguments=stream))
@@ -199,13 +199,13 @@ def test_summary_lists_published_messages_and_queues(broker: RealBroker, connect
     raw.get("q")
     lines = broker._summary().splitlines()
     assert lines[:3] == [
-        "published, 12:",
-        "  ... 2 before these:",
+        "published (12):",
+        "  ... 2 earlier messages omitted",
         "  default exchange, routing key 'q': b'2'",
     ]
     assert lines[12:] == [
         "queues:",
         "  'q': 11 ready, 1 unacked, 0 consumers",
         "in flight:",
-        "  channel 1 of connection 1 holds 1 unacked of queue 'q': b'0'",
+        "  channel 1 of connection 1 holds 1 unacked from queue 'q': b'0'",
     ]

@@ -95,7 +95,7 @@ def test_topology_is_declared_before_each_test_and_not_in_its_history(
     result.assert_outcomes(passed=2)
     assert result.stdout.str().count("once\n") == 2
     where = there_url.partition("@")[2]
-    result.stdout.fnmatch_lines([f"minibroker: the tests run on RabbitMQ *, amqp://{where}"])
+    result.stdout.fnmatch_lines([f"minibroker: running tests on RabbitMQ *, amqp://{where}"])
     assert not there.vhosts["/"].queues
 
 
@@ -137,16 +137,16 @@ def test_skip_reasons_and_failures_never_show_the_password(
     result = run(project, there_url, OTHERS, "--showlocals", "--tb=long", "-vv")
     result.assert_outcomes(skipped=6, failed=1)
     result.stdout.fnmatch_lines(
-        ["E * queue 'q' is not as expected", "E *  ready: 1, not 2", "*what broker saw*"]
+        ["E * queue 'q' is not as expected", "E *  ready: 1, expected 2", "*broker activity*"]
     )
     assert "hunter22" not in result.stdout.str() + result.stderr.str()
     result.stdout.fnmatch_lines_random(
         [
-            "SKIPPED * broker_clock.advance: the clock of a real broker cannot be moved *",
-            "SKIPPED * broker.connect: a real broker is reached by its URL only: take broker_url *",
-            "SKIPPED * @pytest.mark.broker(memory_limit=1000): a real broker is as it is *",
+            "SKIPPED * broker_clock.advance: the clock of a real broker cannot be advanced *",
+            "SKIPPED * broker.connect: a real broker can only be reached by URL; use broker_url *",
+            "SKIPPED * @pytest.mark.broker(memory_limit=1000): a test cannot configure *",
             "SKIPPED * broker_lint: *",
-            "SKIPPED * broker_vhost beside broker: *",
+            "SKIPPED * broker_vhost together with broker: *",
         ]
     )
 
@@ -179,8 +179,8 @@ def test_celery_tests_are_skipped_with_a_reason(project: Project, there_url: str
     result.assert_outcomes(skipped=2)
     result.stdout.fnmatch_lines_random(
         [
-            "SKIPPED * broker.connect: a real broker is reached by its URL only: take broker_url *",
-            "SKIPPED * broker_clock.advance: the clock of a real broker cannot be moved *",
+            "SKIPPED * broker.connect: a real broker can only be reached by URL; use broker_url *",
+            "SKIPPED * broker_clock.advance: the clock of a real broker cannot be advanced *",
         ]
     )
 

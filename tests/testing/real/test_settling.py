@@ -69,7 +69,7 @@ def test_timeout_reports_the_holders_of_unacked_messages(
     raw.get("q")
     expected = (
         r"^not settled within 0.1 seconds:\n"
-        r"  channel 1 of connection 1 holds 1 unacked of queue 'q': b'1'$"
+        r"  channel 1 of connection 1 holds 1 unacked from queue 'q': b'1'$"
     )
     with pytest.raises(NotSettled, match=expected):
         broker.settle(0.1)
@@ -102,16 +102,16 @@ def test_queue_without_a_consumer_is_named(broker: RealBroker, connect: Connect)
     raw = connect().channel().raw
     raw.call(QueueDeclare("q"))
     for name in ("q", "other"):
-        with pytest.raises(NotSettled, match=f"nobody consumes queue '{name}'"):
+        with pytest.raises(NotSettled, match=f"queue '{name}' has no consumer"):
             broker.settle(0.1, consumed=[name])
     raw.consume("q", lambda _: None)
     broker.settle(consumed=["q"])
 
 
 def test_single_string_is_rejected_where_a_list_is_expected(broker: RealBroker) -> None:
-    with pytest.raises(TypeError, match="one text where a list is wanted"):
+    with pytest.raises(TypeError, match="must be a list, not a single string"):
         broker.settle(0, consumed="jobs")
-    with pytest.raises(TypeError, match="one text where a list is wanted"):
+    with pytest.raises(TypeError, match="must be a list, not a single string"):
         asyncio.run(broker.settle_async(0, consumed="jobs"))
 
 

@@ -18,9 +18,9 @@ from minibroker.testing.real.traffic import SentMessage
 def test_reason_names_the_feature_and_the_option() -> None:
     with pytest.raises(pytest.skip.Exception) as skipped:
         skip("broker_clock.advance")
-    text = "broker_clock.advance: the clock of a real broker cannot be moved (--minibroker-real)"
+    text = "broker_clock.advance: the clock of a real broker cannot be advanced (--minibroker-real)"
     assert skipped.value.msg == text
-    with pytest.raises(pytest.skip.Exception, match="broker.x: a real broker runs in another"):
+    with pytest.raises(pytest.skip.Exception, match="broker.x: not available on a real broker"):
         skip("broker.x")
     with pytest.raises(pytest.skip.Exception, match="x: because "):
         skip("x", "because")

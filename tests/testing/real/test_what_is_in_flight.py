@@ -65,8 +65,8 @@ def test_a_delivery_is_unacked_until_it_is_settled(seen: Traffic, tell: Tell) ->
     assert [each.body for each in seen.unacked("q")] == [b"1", b"2", b"3", b"4", b"5", b"7"]
     assert seen.unacked("r") == []
     assert seen.in_flight() == [
-        f"consumer 't' on {ON} holds 5 unacked of queue 'q': b'1', b'2', b'3', ...",
-        f"{ON} holds 1 unacked of queue 'q': b'7'",
+        f"consumer 't' on {ON} holds 5 unacked from queue 'q': b'1', b'2', b'3', ...",
+        f"{ON} holds 1 unacked from queue 'q': b'7'",
     ]
     tell(Settled, 2, False, "ack", False)
     assert [each.body for each in seen.unacked("q")] == [b"1", b"3", b"4", b"5", b"7"]
@@ -80,7 +80,7 @@ def test_publish_is_in_flight_until_it_is_confirmed(seen: Traffic, tell: Tell) -
     publish(tell, b"0")
     publish(tell, b"1", 1)
     publish(tell, b"2", 2)
-    assert seen.in_flight() == [f"{ON} waits for 2 confirms: b'1', b'2'"]
+    assert seen.in_flight() == [f"{ON} is waiting for 2 confirms: b'1', b'2'"]
     tell(Confirmed, 2, True, True)
     assert seen.in_flight() == []
     assert [each.message.body for each in seen.published] == [b"0", b"1", b"2"]
@@ -114,7 +114,7 @@ def test_transactional_operations_apply_at_commit(seen: Traffic, tell: Tell) -> 
     tell(Settled, 1, False, "ack", False)
     assert seen.published == []
     assert seen.in_flight() == [
-        f"consumer 't' on {ON} holds 1 unacked of queue 'q': b'1'",
+        f"consumer 't' on {ON} holds 1 unacked from queue 'q': b'1'",
         f"{ON} has not committed 2 publishes and acks",
     ]
     tell(Transacted, "commit")
