@@ -112,7 +112,7 @@ class Brokers:
     def _disconnect(self, name: str, keep: Broker | None) -> None:
         for connection in list(self._connections):
             if connection.broker_name == name and connection.broker is not keep:
-                why = f"another broker is now behind the name {name!r}"
+                why = f"the name {name!r} now refers to another broker"
                 connection.replace(ConnectionForced(why))
 
     def reset(self) -> None:
@@ -201,7 +201,7 @@ def use(broker: BrokerT, name: str = "") -> Iterator[BrokerT]:
     """
     # With `--minibroker-real`, reading `connect` on the `RealBroker` skips the test.
     if not callable(getattr(broker, "connect", None)):
-        raise TypeError(f"use({broker!r}): a Broker is wanted")
+        raise TypeError(f"use() expects a Broker, got {broker!r}")
     brokers.lend(name, broker)
     try:
         yield broker

@@ -152,7 +152,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         if not answered:
             raise connection.why_closed() if connection.inner.closed else already_closed("channel")
         if not answer[0]:
-            text = f"message {tag} of channel {self.channel_id} was refused"
+            text = f"the broker rejected message {tag} on channel {self.channel_id}"
             raise exceptions.MessageNacked(text)
 
     def confirm_select(self, nowait: bool = False) -> None:
@@ -263,7 +263,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     ) -> str:
         """Start a consumer and return its tag. `drain_events` passes each message to `callback`."""
         if nowait and not consumer_tag:
-            raise ValueError("a consumer that is started with nowait needs a consumer tag")
+            raise ValueError("a consumer tag is required with nowait=True")
         with self.inner.guard:  # no delivery may be handled before the callback is registered
             tag = self.call(
                 spec.BasicConsume,
@@ -311,7 +311,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         if callback is not None:
             callback(self._received(entry, {"consumer_tag": consumer.tag}))
             return
-        logger.warning("nobody takes deliveries of consumer %r any more: %r", consumer.tag, entry)
+        logger.warning(
+            "received a delivery for consumer %r, which has no callback: %r", consumer.tag, entry
+        )
         if not consumer.no_ack:
             self.basic_reject(entry.tag, requeue=True)
 

@@ -60,9 +60,9 @@ class SharedNames:
 def why_not_here(parent: int) -> str:
     """Return the error message for using a parent process's broker in a forked child."""
     return (
-        f"the broker is in the memory of process {parent}, from which this one ({os.getpid()}) was "
-        "forked: let processes share a broker by serving it, server = broker.listen(port=0), and "
-        "connect to server.url"
+        f"the broker is in the memory of process {parent}, from which this process "
+        f"({os.getpid()}) was forked. To share a broker between processes, start a server "
+        "with server = broker.listen(port=0) and connect to server.url"
     )
 
 

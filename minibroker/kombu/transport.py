@@ -55,7 +55,7 @@ def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
     for name in options:
         like = None if name in OPTIONS else nearest(name, OPTIONS)
         if like is not None:
-            warn_user(f"no transport reads the option {name!r}; did you mean {like!r}?")
+            warn_user(f"unknown transport option {name!r}; did you mean {like!r}?")
 
 
 class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hints

@@ -142,7 +142,7 @@ class ConnectionRecorder:
                 self._take(sender, command)
         except Unreadable as error:
             self.stop()
-            logger.warning("connection %d: it is not recorded any more: %s", self.number, error)
+            logger.warning("connection %d: recording stopped: %s", self.number, error)
             self._emit(NotRecorded(*self._origin(0, sender), str(error)))
 
     def stop(self) -> None:

@@ -56,13 +56,13 @@ class Upstream:
     @classmethod
     def parse(cls, url: str) -> Self:
         """Parse an `amqp://` or `amqps://` URL. A `ValueError` never contains the password."""
-        wrong = "the upstream is not amqp://host or amqps://host"
+        wrong = "the upstream URL must have the form amqp://host or amqps://host"
         try:
             parts = read_url(url)
         except ValueError as error:
             raise ValueError(f"{wrong}: {error}") from None
         if parts.scheme not in PORTS or not parts.host:
-            raise ValueError(f"{wrong}: it has scheme {parts.scheme!r}, host {parts.host!r}")
+            raise ValueError(f"{wrong}: got scheme {parts.scheme!r}, host {parts.host!r}")
         login = quote(parts.user or "", safe="")
         if parts.password:
             login += f":{quote(parts.password, safe='')}"
@@ -218,7 +218,7 @@ class RecordingProxy:
                     upstream.host, upstream.port, limit=PIECE, ssl=self._tls
                 )
         except TimeoutError:
-            raise OSError(f"{upstream.url} does not answer in {CONNECTING:g} s") from None
+            raise OSError(f"{upstream.url} did not respond within {CONNECTING:g} s") from None
         except OSError as error:
             raise OSError(f"{upstream.url} cannot be reached: {error}") from error
 
@@ -282,7 +282,7 @@ class RecordingProxy:
             yield
             self._settings.turn_ended()
         except Exception:
-            logger.exception("connection %d: it is not recorded any more", recorder.number)
+            logger.exception("connection %d: recording stopped", recorder.number)
             recorder.stop()
 
 

@@ -87,12 +87,12 @@ class Header:
         except (ValueError, RecursionError):
             found = None
         if not isinstance(found, dict) or found.get("format") != FORMAT:
-            raise ValueError(f"it does not begin with format {FORMAT!r} in UTF-8: it is no trace")
+            raise ValueError(f"not a trace: the first line is not a {FORMAT!r} header in UTF-8")
         version = found.get("version")
         if version != VERSION:
             raise ValueError(
-                f"it is of version {version!r} and this reads version {VERSION}: a newer "
-                "MiniBroker reads it"
+                f"unsupported trace version {version!r} (this MiniBroker reads version "
+                f"{VERSION}); upgrade MiniBroker to read it"
             )
         return cls(str(found.get("upstream", "")), str(found.get("created", "")), VERSION)
 
@@ -169,11 +169,11 @@ def event_of(line: bytes) -> Event:
     """Decode one line of a trace, ignoring unknown keys. Raises `ValueError` if it is invalid."""
     found = json.loads(line)
     if not isinstance(found, dict):
-        raise ValueError(f"{found!r} is no event")
+        raise ValueError(f"expected an event object, got {found!r}")
     name = found.get("event")
     kind = KINDS.get(name) if isinstance(name, str) else None
     if kind is None:
-        raise ValueError(f"there is no event {name!r}")
+        raise ValueError(f"unknown event {name!r}")
     try:
         return kind(**{each.name: _field(kind, each, found) for each in fields(kind)})
     except TypeError as error:
@@ -189,7 +189,7 @@ def _field(kind: type[Event], field: Field[Any], found: dict[str, Json]) -> Any:
     if name not in found:
         if field.default is not MISSING:
             return field.default
-        raise ValueError(f"the event {found['event']!r} has no {name!r}")
+        raise ValueError(f"event {found['event']!r} is missing the field {name!r}")
     value = found[name]
     if name == "arguments":
         return table_from_json(value)
@@ -197,7 +197,7 @@ def _field(kind: type[Event], field: Field[Any], found: dict[str, Json]) -> Any:
         return properties_from_json(value)
     types = TYPES.get(str(field.type), (str,))
     if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
-        raise ValueError(f"{name!r} is {value!r}")
+        raise ValueError(f"invalid value for {name!r}: {value!r}")
     return value
 
 
@@ -208,7 +208,7 @@ def _read_body(found: dict[str, Json]) -> bytes | None:
     if body is None:
         return None
     if not isinstance(body, str):
-        raise ValueError(f"'body' is {body!r}")
+        raise ValueError(f"invalid value for 'body': {body!r}")
     return body.encode()
 
 
@@ -310,11 +310,13 @@ class Trace:
         """After an iteration, the number of the last line if it was incomplete, or else `None`."""
         with self.path.open("rb") as file:
             if not file.seekable():
-                raise TraceError(f"{self.path} is a pipe: a trace is read twice, so save it first")
+                raise TraceError(
+                    f"{self.path} is a pipe, but a trace is read twice; save it to a file first"
+                )
             first = file.readline()
         if not first.endswith(b"\n"):
             raise TraceError(
-                f"{self.path} has no whole line: nothing was recorded, or it is no trace"
+                f"{self.path} has no complete line: nothing was recorded, or it is not a trace"
             )
         try:
             self.header = Header.parse(first)

@@ -108,7 +108,7 @@ def test_consumer_gets_an_error_when_the_broker_is_replaced() -> None:
     with kombu.Connection("minibroker://") as connection:
         kombu.Consumer(connection, [kombu.Queue("q")], callbacks=[print]).consume()
         with Broker() as other, minibroker.kombu.use(other):
-            with pytest.raises(exceptions.ConnectionForced, match="another broker is now behind"):
+            with pytest.raises(exceptions.ConnectionForced, match="now refers to another broker"):
                 connection.drain_events(timeout=5)
             assert not connection.connected
 

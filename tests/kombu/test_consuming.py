@@ -134,7 +134,7 @@ def test_delivery_without_a_callback_is_requeued(
     channel.basic_consume("q", consumer_tag="c")
     with caplog.at_level(logging.WARNING):
         connection.drain_events(timeout=0)
-    assert "nobody takes deliveries of consumer 'c'" in caplog.text
+    assert "delivery for consumer 'c', which has no callback" in caplog.text
     channel.basic_cancel("c")
     assert channel.queue_declare("q", passive=True).message_count == 1
 

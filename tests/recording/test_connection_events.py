@@ -79,9 +79,9 @@ def test_unreadable_data_stops_the_recording_once(
     talk.recorder.received("server", b"\x09" * 8)
     talk.publish("e", "k")
     talk.recorder.ended("client", "gone")
-    reason = "there is no frame of type 9 in AMQP 0-9-1"
+    reason = "unknown AMQP 0-9-1 frame type 9"
     assert talk.events[1:] == [NotRecorded(1, 0, "client", 1.0, "/", reason)]
-    assert caplog.messages == [f"connection 1: it is not recorded any more: {reason}"]
+    assert caplog.messages == [f"connection 1: recording stopped: {reason}"]
 
 
 def test_the_frame_size_is_limited_as_it_was_negotiated() -> None:
@@ -89,7 +89,7 @@ def test_the_frame_size_is_limited_as_it_was_negotiated() -> None:
     talk.recorder.received(
         "client", content(spec.BasicPublish("e", "k"), bytes(5000), frame_max=8192)
     )
-    assert "5008 bytes, over the limit of 4096" in talk.last(NotRecorded).reason
+    assert "5008 bytes exceeds the limit of 4096" in talk.last(NotRecorded).reason
 
 
 @pytest.mark.parametrize(

@@ -234,7 +234,7 @@ def test_a_listener_that_fails_ends_the_recording_and_nothing_else(
         assert len(told) == 1
 
     run(main)
-    assert caplog.messages == ["connection 1: it is not recorded any more"]
+    assert caplog.messages == ["connection 1: recording stopped"]
     assert "it is broken" in caplog.text
 
 
@@ -289,7 +289,7 @@ def test_connecting_to_an_unresponsive_broker_times_out(monkeypatch: pytest.Monk
     monkeypatch.setattr(proxy, "CONNECTING", 0.0)
 
     async def main() -> None:
-        with pytest.raises(OSError, match="does not answer in 0 s"):
+        with pytest.raises(OSError, match="did not respond within 0 s"):
             await RecordingProxy("amqp://127.0.0.1:1", print).check()
 
     run(main)
@@ -353,6 +353,8 @@ def test_a_url_has_its_parts_and_is_shown_without_a_password(
     "url", ["", "host", "http://u:secret@host", "amqp://", "amqp://u:secret@host:port", "amqp://["]
 )
 def test_invalid_url_is_rejected_without_the_password(url: str) -> None:
-    with pytest.raises(ValueError, match="the upstream is not amqp://host or amqps://host") as seen:
+    with pytest.raises(
+        ValueError, match="the upstream URL must have the form amqp://host or amqps://host"
+    ) as seen:
         Upstream.parse(url)
     assert "secret" not in str(seen.value)

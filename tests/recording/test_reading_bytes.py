@@ -96,9 +96,9 @@ def test_credentials_do_not_appear_in_errors(login: bytes) -> None:
     ("data", "said"),
     [
         (b"GET / HTTP/1.1\r\n", "the client does not speak AMQP 0-9-1"),
-        (PROTOCOL_HEADER + b"\x07" + bytes(7), "there is no frame of type 7"),
-        (PROTOCOL_HEADER + HEARTBEAT_FRAME[:-1] + b"x", "does not end as one"),
-        (PROTOCOL_HEADER + b"\x01\x00\x01\x7f\xff\xff\xff\x00", "over the limit of 1048576"),
+        (PROTOCOL_HEADER + b"\x07" + bytes(7), "unknown AMQP 0-9-1 frame type 7"),
+        (PROTOCOL_HEADER + HEARTBEAT_FRAME[:-1] + b"x", "invalid end marker"),
+        (PROTOCOL_HEADER + b"\x01\x00\x01\x7f\xff\xff\xff\x00", "exceeds the limit of 1048576"),
         (PROTOCOL_HEADER + b"\x01\x00\x01\x00\x00\x00\x02\x00\x0a\xce", "is too short"),
         (
             PROTOCOL_HEADER + b"\x01\x00\x01\x00\x00\x00\x04\x00\x0a\x00\x63\xce",
@@ -119,7 +119,7 @@ def test_credentials_do_not_appear_in_errors(login: bytes) -> None:
         ),
         (
             PROTOCOL_HEADER + method_frame(1, PUBLISH) + b"\x03\x00\x01\x00\x00\x00\x01x\xce",
-            "longer than its header says",
+            "longer than its header announced",
         ),
     ],
 )
@@ -140,7 +140,7 @@ def test_earlier_commands_are_yielded_before_an_error() -> None:
 def test_frame_size_limit_is_the_negotiated_one() -> None:
     data = content(PUBLISH, bytes(3_000_000), frame_max=0)
     stream = Stream(from_client=False)
-    with pytest.raises(Unreadable, match="over the limit"):
+    with pytest.raises(Unreadable, match="exceeds the limit"):
         list(stream.feed(data))
     stream = Stream(from_client=False)
     stream.limit(0)

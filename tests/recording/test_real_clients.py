@@ -219,7 +219,7 @@ def test_plain_clients_reach_a_tls_broker(tmp_path: Path) -> None:
 def test_proxy_does_not_start_without_a_broker() -> None:
     with pytest.raises(OSError, match="amqp://127.0.0.1:1 cannot be reached"):
         HostedProxy("amqp://guest:guest@127.0.0.1:1", print)
-    with pytest.raises(ValueError, match="is not amqp://host"):
+    with pytest.raises(ValueError, match="must have the form amqp://host"):
         HostedProxy("http://host", print)
 
 

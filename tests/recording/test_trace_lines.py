@@ -109,13 +109,13 @@ GOOD = json.loads(line_of(published()))
 @pytest.mark.parametrize(
     ("change", "said"),
     [
-        ({"event": "burnt"}, "there is no event 'burnt'"),
-        ({"event": ["published"]}, "there is no event"),
-        ({"exchange": None}, "'exchange' is None"),
-        ({"number": True}, "'number' is True"),
-        ({"number": 1.5}, "'number' is 1.5"),
-        ({"mandatory": 1}, "'mandatory' is 1"),
-        ({"properties": {"colour": 1}}, "'colour' is no property"),
+        ({"event": "burnt"}, "unknown event 'burnt'"),
+        ({"event": ["published"]}, "unknown event"),
+        ({"exchange": None}, "invalid value for 'exchange': None"),
+        ({"number": True}, "invalid value for 'number': True"),
+        ({"number": 1.5}, "invalid value for 'number': 1.5"),
+        ({"mandatory": 1}, "invalid value for 'mandatory': 1"),
+        ({"properties": {"colour": 1}}, "'colour' is not a message property"),
         ({"body64": "?"}, "is not base64"),
         ({"body64": 1}, "is not base64"),
     ],
@@ -126,9 +126,9 @@ def test_invalid_line_reports_the_reason(change: dict[str, Any], said: str) -> N
 
 
 def test_missing_field_is_named() -> None:
-    with pytest.raises(ValueError, match="the event 'published' has no 'exchange'"):
+    with pytest.raises(ValueError, match="event 'published' is missing the field 'exchange'"):
         event_of(json.dumps({**GOOD, "exchange": 1} | {}).replace('"exchange": 1, ', "").encode())
-    with pytest.raises(ValueError, match="is no event"):
+    with pytest.raises(ValueError, match="expected an event object"):
         event_of(b"[]")
 
 
@@ -143,12 +143,15 @@ def test_header_starts_with_the_format_and_version() -> None:
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        (b"", "it is no trace"),
-        (b"\xff", "it is no trace"),
-        (b"[]", "it is no trace"),
-        (b'{"format": "har"}', "it is no trace"),
-        (b'{"format": "minibroker-trace", "version": 2}', "of version 2 and this reads version 1"),
-        (b'{"format": "minibroker-trace"}', "of version None"),
+        (b"", "not a trace"),
+        (b"\xff", "not a trace"),
+        (b"[]", "not a trace"),
+        (b'{"format": "har"}', "not a trace"),
+        (
+            b'{"format": "minibroker-trace", "version": 2}',
+            "version 2 .this MiniBroker reads version 1",
+        ),
+        (b'{"format": "minibroker-trace"}', "unsupported trace version None"),
     ],
 )
 def test_invalid_header_is_rejected(line: bytes, said: str) -> None:
