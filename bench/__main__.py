@@ -30,19 +30,19 @@ def main() -> int:
     """Run the benchmarks selected on the command line."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument(
-        "words", nargs="*", help="run only what has one of these words in its name: client, log …"
+        "words",
+        nargs="*",
+        help="run only benchmarks whose name contains one of these words, such as client or log",
     )
     parser.add_argument(
         "--against",
         metavar="COMMIT",
-        help="compare with this commit of the project, instead of with other libraries",
+        help="compare with this commit of the project instead of with other libraries",
     )
-    parser.add_argument(
-        "--list", action="store_true", help="name what there is to run, and run nothing"
-    )
+    parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
     given = parser.parse_args()
     if given.list:
-        print("With --against:", *(f"  {case}" for case in CASES), "With others:", sep="\n")
+        print("With --against:", *(f"  {case}" for case in CASES), "Without --against:", sep="\n")
         for module, name in _benchmarks():
             print(f"  {module}: {name}")
         return 0

@@ -78,7 +78,7 @@ class Brokers:
 def require_rabbitmq() -> None:
     """Skip the benchmark if RabbitMQ is not installed."""
     if not SERVERS.rabbitmq_command().exists():
-        _missing("there is no RabbitMQ: apt-get install rabbitmq-server")
+        _missing("RabbitMQ is not installed: apt-get install rabbitmq-server")
 
 
 def _missing(reason: str) -> None:

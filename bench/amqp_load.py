@@ -148,7 +148,9 @@ class Line:
             if whole > acked and not self.no_ack:
                 acked = whole
                 self.consumer.send(spec.BasicAck(self.tag + acked, multiple=True))
-        assert got == wanted, f"{got - wanted} bytes more than {number} deliveries have"
+        assert got == wanted, (
+            f"received {got - wanted} bytes more than expected for {number} deliveries"
+        )
         if not self.no_ack and acked < number:
             self.consumer.send(spec.BasicAck(self.tag + number, multiple=True))
         self.tag += number

@@ -141,5 +141,5 @@ def bench_amqp_1(run_race: RunRace, sized: Sized, named: bool) -> None:
             channel.declare_queue(queue)
         ours = Contender("AMQP 1.0", amqp_1(broker, ids), number)
         theirs = Contender("AMQP 0-9-1", amqp_0_9_1(broker, ids), number)
-        case = "messages with an id of their own" if named else "messages that are alike"
-        run_race(Race(f"bytes to bytes, {case}", ours, (theirs, at_most(4))), ROUNDS)
+        case = "messages with unique ids" if named else "identical messages"
+        run_race(Race(f"server without sockets, {case}", ours, (theirs, at_most(4))), ROUNDS)

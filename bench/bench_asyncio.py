@@ -117,7 +117,7 @@ def bench_asyncio_long_backlog(
         benchmark.pedantic(both, rounds=1)  # type: ignore[no-untyped-call]  # untyped
         runner.run(end.close())
     report([
-        Finding(f"{work} {number:,} messages, longest work of the loop in ms",
+        Finding(f"{work} {number:,} messages, longest event-loop pause in CPU ms",
                 Spread.of([longest * 1000]), at_most(20))
         for work, longest in zip(("publish", "consume"), pauses, strict=True)
     ])  # fmt: skip

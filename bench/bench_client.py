@@ -61,7 +61,7 @@ def bench_bytes_with_content_type(run_race: RunRace, open_client: OpenClient, si
     number = sized(MESSAGES)
     content = {"content_type": "application/data", "content_encoding": "binary"}
     work = _one_by_one(number, **content)
-    run_race(_race("bytes, type given", number, _consuming(open_client), work, TARGET))
+    run_race(_race("bytes, explicit content type", number, _consuming(open_client), work, TARGET))
 
 
 def bench_bytes_to_an_exchange(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -71,7 +71,7 @@ def bench_bytes_to_an_exchange(run_race: RunRace, open_client: OpenClient, sized
     def work(client: Client) -> None:
         client.one_by_one(number, BODY, exchange=client.name, routing_key="key")
 
-    run_race(_race("bytes, exchange named", number, _consuming(open_client), work, TARGET))
+    run_race(_race("bytes, explicit exchange", number, _consuming(open_client), work, TARGET))
 
 
 def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -147,7 +147,7 @@ def bench_priorities(run_race: RunRace, open_client: OpenClient, sized: Sized) -
     """Publish messages with a priority to a queue that has no priorities."""
     number = sized(MESSAGES)
     work = _one_by_one(number, priority=5)
-    run_race(_race("bytes, priority given", number, _consuming(open_client), work, None))
+    run_race(_race("bytes, with priority", number, _consuming(open_client), work, None))
 
 
 def bench_get(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -200,5 +200,5 @@ def bench_publishing_from_8_threads(run_race: RunRace, sized: Sized, shared: boo
 
         eight = Contender("8 threads", by_eight, number, empty)
         one = Contender("one thread", by_one, number, empty)
-        case = "client, 8 threads, " + ("one broker" if shared else "a broker for each")
+        case = "client, 8 threads, " + ("one broker" if shared else "one broker per thread")
         run_race(Race(case, eight, (one, at_least(1) if shared else None)))

@@ -65,8 +65,8 @@ class _Case:
         """
         snapshot = self.snapshot
         ours = Contender("fork", lambda: _forked(snapshot), 1)
-        peer = Contender("declaring anew", self.anew, 1)
-        return Race(f"a fork of {self.name}", ours, (peer, None))
+        peer = Contender("redeclaring", self.anew, 1)
+        return Race(f"fork, {self.name}", ours, (peer, None))
 
 
 def _run(case: _Case, run_race: RunRace, report: Report, target: Target | None) -> None:
@@ -74,7 +74,7 @@ def _run(case: _Case, run_race: RunRace, report: Report, target: Target | None) 
     run_race(race, rounds=ROUNDS)
     if race.ours.seconds:
         spread = Spread.of([seconds * 1000 for seconds in race.ours.seconds])
-        report([Finding(f"milliseconds of a fork of {case.name}", spread, target)])
+        report([Finding(f"ms per fork, {case.name}", spread, target)])
 
 
 def bench_a_fork_of_100_empty_queues(run_race: RunRace, report: Report) -> None:
@@ -87,7 +87,7 @@ def bench_a_fork_of_100_queues(run_race: RunRace, report: Report) -> None:
 
 
 def bench_a_fork_of_100_queues_with_deadlines(run_race: RunRace, report: Report) -> None:
-    case = _Case("100 queues with 3 messages that expire each", 100, 3, WORK)
+    case = _Case("100 queues with 3 expiring messages each", 100, 3, WORK)
     _run(case, run_race, report, None)
 
 

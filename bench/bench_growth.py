@@ -333,7 +333,9 @@ def bench_growth(
         return small, seconds(prepare, 10 * number, on_a_log)
 
     small, large = benchmark.pedantic(grow, rounds=1)
-    where = ", on a log" if on_a_log else ""
+    where = ", on disk" if on_a_log else ""
     case = f"growth, {prepare.__name__.replace('_', ' ')}{where}"
     growth = Spread.of([large / small])
-    report([Finding(case, growth, LINEAR, "a tenth of it", large / number / 10, small / number)])
+    report(
+        [Finding(case, growth, LINEAR, "a tenth of the size", large / number / 10, small / number)]
+    )

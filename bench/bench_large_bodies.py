@@ -56,5 +56,5 @@ def bench_peak_of_large_bodies_on_redis(
 
         repeat(benchmark, consume, fill, rounds=1)
     peak = max(peaks)
-    report([Finding("MiB at most while 500 x 1 MiB are consumed, Redis",
+    report([Finding("peak MiB while consuming 500 x 1 MiB, Redis",
                     Spread(peak, peak, peak), at_most(40))])  # fmt: skip

@@ -84,11 +84,11 @@ def bench_a_backlog(
     filled = _in_a_child("fill", directory, messages)
     opened = _rounds(benchmark, lambda: _in_a_child("reopen", directory, messages), rounds=5)
     seconds = Spread.of([each["seconds"] for each in opened])
-    case = f"seconds to the first delivery of {number:,}"
+    case = f"seconds to first delivery, backlog of {number:,}"
     findings = [Finding(case, seconds, at_most(0.5))]
     if number == 1_000_000:
         growth = filled["growth"] / MEBIBYTE
-        findings.append(_one("MiB of memory for 1,000,000 of 1 KiB", growth, 64))
+        findings.append(_one("MiB of memory for 1,000,000 messages of 1 KiB", growth, 64))
     report(findings)
 
 
@@ -105,7 +105,7 @@ def bench_after_a_kill(
     report(
         [
             Finding(
-                "thousand records a second, after a kill",
+                "thousand records per second, after a kill",
                 Spread.of([0.001 / each for each in opening]),
                 at_least(250),
             ),
@@ -140,7 +140,7 @@ def bench_fan_out_on_the_disk(
 
     sizes: list[float] = []
     repeat(benchmark, lambda: sizes.append(published(10) / published(1)), lambda: None, rounds=1)
-    report([_one("bytes on the disk, 10 queues against one", sizes[0], 1.5)])
+    report([_one("disk usage, 10 queues relative to one", sizes[0], 1.5)])
 
 
 class Churn:
@@ -205,8 +205,8 @@ def bench_room_after_churn(
     after, most = sizes[-1], max(sizes[:-1])
     report(
         [
-            _one("room after churn, of what is allowed", after, 1),
-            Finding("room while churning", Spread.of([most]), None),
+            _one("disk usage after churn, relative to the limit", after, 1),
+            Finding("peak disk usage during churn, relative to the limit", Spread.of([most]), None),
         ]
     )
 

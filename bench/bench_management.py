@@ -81,7 +81,7 @@ def bench_page(
 
     ask(PAGES[order])
     repeat(benchmark, work, lambda: None, 31)
-    case = f"milliseconds for a page of 100 of {number:,} queues, {order}"
+    case = f"ms per page of 100 out of {number:,} queues, {order}"
     report([Finding(case, Spread.of(milliseconds), at_most(50))])
 
 
@@ -121,5 +121,5 @@ def bench_flow_with_the_api(
                 each.turn(time.thread_time)
 
         repeat(benchmark, turns, lambda: None, 41)
-        race = Race("messages with the HTTP API on", ours, (peer, at_least(0.97)))
+        race = Race("message throughput with the HTTP API enabled", ours, (peer, at_least(0.97)))
         report(race.finish())

@@ -102,4 +102,4 @@ def bench_idle_devices(
     before = resident(server.pid)
     benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     each = (resident(server.pid) - before) / number
-    report([Finding("bytes per idle device of MQTT", Spread.of([each]), at_most(40 << 10))])
+    report([Finding("bytes per idle MQTT client", Spread.of([each]), at_most(40 << 10))])

@@ -244,5 +244,5 @@ def bench_pauses(
             return found
 
     whole, collecting = benchmark.pedantic(longest, rounds=1)
-    case = f"pause in seconds, {prepare.__name__.replace('_', ' ')}"
-    report([Finding(case, Spread.of([whole]), SHORT, "the collector", whole, collecting)])
+    case = f"longest lock hold in seconds, {prepare.__name__.replace('_', ' ')}"
+    report([Finding(case, Spread.of([whole]), SHORT, "garbage collection", whole, collecting)])

@@ -119,7 +119,7 @@ def bench_declaring_10000_queues(run_race: RunRace, sized: Sized) -> None:
     first, last = Declaring(0, step), Declaring(sized(QUEUES) - step, step)
     race = Race(
         "declare and bind, last 1,000 of 10,000",
-        Contender("the last", last.declare, step, last.prepare),
+        Contender("the last 1,000", last.declare, step, last.prepare),
         (Contender("the first 1,000", first.declare, step, first.prepare), at_most(2)),
     )
     run_race(race, rounds=11)

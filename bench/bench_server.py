@@ -118,7 +118,7 @@ def bench_backlog_first(
 
     ours = contender("MiniBroker", brokers.minibroker(loop).port)
     theirs = contender("RabbitMQ", brokers.rabbitmq().port)
-    run_race(Race(f"backlog first, drained after, {loop}", ours, (theirs, at_least(5))), ROUNDS)
+    run_race(Race(f"publish a backlog, then drain it, {loop}", ours, (theirs, at_least(5))), ROUNDS)
 
 
 @pytest.mark.parametrize("loop", LOOPS)
@@ -285,4 +285,6 @@ def bench_idle_connections(
             link.close()
 
     benchmark.pedantic(turn, rounds=1)  # type: ignore[no-untyped-call]  # untyped
-    report([Finding(f"KiB each of {number} idle connections", Spread.of(found), at_most(40))])
+    report(
+        [Finding(f"KiB per idle connection, {number} connections", Spread.of(found), at_most(40))]
+    )

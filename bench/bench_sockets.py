@@ -75,7 +75,14 @@ class Way:
 
 WAYS = [
     Way("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika", at_least(10)),
-    Way("the same, in a window", "minibroker", "window", "pika on RabbitMQ", "pika", at_least(10)),
+    Way(
+        "minibroker://, confirm window",
+        "minibroker",
+        "window",
+        "pika on RabbitMQ",
+        "pika",
+        at_least(10),
+    ),
     Way("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika", at_least(3)),
     Way(
         "minibroker://, requests",
@@ -119,7 +126,7 @@ def bench_whose_time(
     before = {name: processor_time(pid) for name, pid in processes.items()}
     benchmark.pedantic(made.through, (number,), rounds=1)
     report([
-        Finding(f"us a message, {name}, {part}",
+        Finding(f"CPU us per message, {name}, {part}",
                 Spread.of([(seconds - before[name][part]) / number * 1e6]))
         for name, pid in processes.items()
         for part, seconds in processor_time(pid).items()
@@ -143,7 +150,7 @@ def bench_large_bodies(
     pump = Pump()
     closing.callback(pump.close)
     ours = Contender("native", lambda: made.through(number, MIB), number)
-    theirs = Contender("socket pump", lambda: pump.through(number, MIB), number)
+    theirs = Contender("socket relay", lambda: pump.through(number, MIB), number)
     run_race(Race("1 MiB bodies, end to end", ours, (theirs, at_least(0.7))), ROUNDS)
 
 

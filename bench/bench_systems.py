@@ -104,7 +104,7 @@ class Sides:
         windowed, their_window = self._windowed.publishing, self._their_window.publishing
         window = f"publish, {WINDOW} confirms outstanding"
         consume = f"consume and ack, prefetch {PREFETCH}"
-        together = f"{consume}, {WINDOW} acks together"
+        together = f"{consume}, acks in batches of {WINDOW}"
         return [
             self._finding("publish", ours.publishing, theirs.publishing, system.publish),
             self._finding(window, windowed, their_window, system.window),

@@ -71,7 +71,7 @@ class _TimesItself(Contender):
 
 def _in_milliseconds(case: str, seconds: list[float], limit: float) -> Finding:
     spread = Spread.of([each * 1000 for each in seconds])
-    return Finding(f"ms of {case}", spread, at_most(limit))
+    return Finding(f"ms for {case}", spread, at_most(limit))
 
 
 # -- Absolute times
@@ -107,7 +107,7 @@ def timed(benchmark: BenchmarkFixture, report: Report, sized: Sized) -> Timed:
 
 
 def bench_a_fresh_broker(timed: Timed) -> None:
-    case = "a fresh broker, made and closed"
+    case = "creating and closing a broker"
     timed(case, lambda: TestBroker().close(), 200, 0.2, time.process_time)
 
 
@@ -116,7 +116,7 @@ def bench_a_fresh_broker_with_a_connection(timed: Timed) -> None:
         with TestBroker() as broker:
             connect(broker.url)
 
-    timed("a fresh broker and a connection of pika", work, 20, 15)
+    timed("a new broker and a pika connection", work, 20, 15)
 
 
 def bench_a_fresh_virtual_host(timed: Timed) -> None:
@@ -126,7 +126,7 @@ def bench_a_fresh_virtual_host(timed: Timed) -> None:
             with broker.fresh_vhost():
                 pass
 
-        timed("a fresh virtual host, made and deleted", work, 200, 5, time.process_time)
+        timed("creating and deleting a virtual host", work, 200, 5, time.process_time)
 
 
 def bench_a_fresh_virtual_host_with_a_connection(timed: Timed) -> None:
@@ -136,7 +136,7 @@ def bench_a_fresh_virtual_host_with_a_connection(timed: Timed) -> None:
             with broker.fresh_vhost() as vhost:
                 connect(vhost.url)
 
-        timed("a fresh virtual host and a connection of pika", work, 20, 5)
+        timed("a new virtual host and a pika connection", work, 20, 5)
 
 
 def bench_the_plugin_where_it_is_not_used(
@@ -158,7 +158,7 @@ def bench_the_plugin_where_it_is_not_used(
     peer = _TimesItself("an empty plugin", lambda: collect("empty"), 1)
     run_race(Race("pytest --collect-only", ours, (peer, None)), ROUNDS)
     costs = [one - other for one, other in zip(ours.seconds, peer.seconds, strict=True)]
-    report([_in_milliseconds("the plugin in a run that does not use it", costs, 20)])
+    report([_in_milliseconds("loading the plugin in a run that does not use it", costs, 20)])
 
 
 # -- Compared with RabbitMQ
@@ -223,9 +223,9 @@ def bench_setting_up_and_tearing_down(
         rabbitmq.ctl("list_queues", "name")
 
     ours = Contender("MiniBroker", with_a_broker, brokers)
-    fresh = Contender("RabbitMQ, a virtual host", with_a_virtual_host, hosts)
-    cleared = Contender("RabbitMQ, rabbitmqctl lists", with_the_command, 1)
-    race = Race("a test's set-up and tear-down", ours, (fresh, None), (cleared, None))
+    fresh = Contender("RabbitMQ, new virtual host", with_a_virtual_host, hosts)
+    cleared = Contender("RabbitMQ, listing with rabbitmqctl", with_the_command, 1)
+    race = Race("test setup and teardown", ours, (fresh, None), (cleared, None))
     run_race(race, rounds=5)
 
 
@@ -262,4 +262,4 @@ def bench_start(benchmark: BenchmarkFixture, report: Report, disk: Path) -> None
 
 def _start(name: str, ours: list[float], theirs: list[float]) -> Finding:
     spread = Spread.of([their / our for their, our in zip(theirs, ours, strict=True)])
-    return Finding(f"start of {name}", spread, None, "RabbitMQ", median(ours), median(theirs))
+    return Finding(f"startup of {name}", spread, None, "RabbitMQ", median(ours), median(theirs))

@@ -139,6 +139,6 @@ def bench_waits(
                 queue.delete()
 
     benchmark.pedantic(once, rounds=ROUNDS)
-    where = ", on a log" if durable else ""
-    case = f"wait in seconds, {prepare.__name__.replace('_', ' ')}{where}"
+    where = ", on disk" if durable else ""
+    case = f"longest wait in seconds, {prepare.__name__.replace('_', ' ')}{where}"
     report([Finding(case, Spread.of(waits), at_most(0.05))])

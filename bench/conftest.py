@@ -148,5 +148,5 @@ def pytest_terminal_summary(
     for line in table(findings):
         terminalreporter.write_line(line)
     terminalreporter.write_line(
-        "value: times as fast as the peer; with a target `at most`, times its cost, or bytes"
+        "value: speedup over the peer; with an `at most` target, relative cost or an absolute value"
     )

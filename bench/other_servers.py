@@ -34,7 +34,7 @@ class OtherServer:
         beside = Path(sys.executable).parent / f"{kind}-server"
         command = str(beside) if beside.exists() else shutil.which(f"{kind}-server")
         if command is None:
-            pytest.skip(f"there is no {kind}-server")
+            pytest.skip(f"{kind}-server is not installed")
         options = {
             "redis": ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly",
                       "no", "--dir", str(directory)],
@@ -49,7 +49,7 @@ class OtherServer:
             try:
                 socket.create_connection(("127.0.0.1", port), 1).close()
             except OSError:
-                assert time.monotonic() < end, f"{kind}-server does not answer"
+                assert time.monotonic() < end, f"{kind}-server did not start listening"
                 time.sleep(0.02)
             else:
                 return

@@ -34,7 +34,7 @@ class ProcessLine:
             child.stdin.flush()
         for child in (self._publisher, self._consumer):
             assert child.stdout is not None
-            assert child.stdout.readline(), "a child has ended"
+            assert child.stdout.readline(), "a child process exited unexpectedly"
 
     def close(self) -> None:
         """Stop both processes."""

@@ -41,7 +41,7 @@ class Version:
         self._child.stdin.write(f"{case} {number}\n")
         self._child.stdin.flush()
         if not self._child.stdout.readline():
-            raise RuntimeError(f"{case}: the process has ended")
+            raise RuntimeError(f"{case}: the child process exited unexpectedly")
 
     def close(self) -> None:
         """Stop the subprocess."""
