@@ -1,4 +1,4 @@
-"""The brokers of the tests of `broker`, a queue, and a queue for dead letters."""
+"""Fixtures: the brokers shared with the broker tests, a queue and a dead-letter queue."""
 
 from __future__ import annotations
 

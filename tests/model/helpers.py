@@ -1,4 +1,4 @@
-"""What a connection was told, and what is ready, in short."""
+"""Helpers that summarize a connection's deliveries and events, and a queue's ready messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Connections and their channels: the outbox, and how they end."""
+"""Connections and channels: the delivery queue, backpressure and closing."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def tags(connection: LocalConnection) -> list[str]:
 # -- channels
 
 
-def test_channels_get_the_next_number_or_the_one_that_is_asked_for(
+def test_channels_get_the_next_or_the_requested_number(
     connection: LocalConnection,
 ) -> None:
     numbers = [connection.channel().number, connection.channel(7).number]
@@ -42,7 +42,7 @@ def test_channels_get_the_next_number_or_the_one_that_is_asked_for(
     assert [channel.number for channel in connection.channels] == [1, 7, 3]
 
 
-def test_a_connection_knows_its_user_and_virtual_host(broker: Broker) -> None:
+def test_a_connection_stores_its_user_and_virtual_host(broker: Broker) -> None:
     broker.add_vhost("v")
     connection = broker.connect("v", "bob")
     assert (connection.vhost.name, connection.user, connection.impersonates) == ("v", "bob", False)
@@ -51,7 +51,7 @@ def test_a_connection_knows_its_user_and_virtual_host(broker: Broker) -> None:
 # -- the outbox
 
 
-def test_events_and_deliveries_lie_in_the_outbox_in_order(
+def test_events_and_deliveries_are_queued_in_order(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q")
@@ -64,7 +64,7 @@ def test_events_and_deliveries_lie_in_the_outbox_in_order(
     assert isinstance(entry, Entry)
 
 
-def test_whoever_waits_is_woken_by_events_and_deliveries(
+def test_the_owner_is_woken_by_events_and_deliveries(
     connection: LocalConnection, channel: Channel
 ) -> None:
     woken: list[int] = []
@@ -78,7 +78,7 @@ def test_whoever_waits_is_woken_by_events_and_deliveries(
     assert len(woken) == 3
 
 
-def test_withdrawing_leaves_all_else_in_order(connection: LocalConnection) -> None:
+def test_discarding_pending_deliveries_keeps_the_rest_in_order(connection: LocalConnection) -> None:
     first, second = connection.channel(), connection.channel()
     first.declare_queue("q")
     first.consume("q", tag="A")
@@ -104,7 +104,7 @@ def test_withdrawing_leaves_all_else_in_order(connection: LocalConnection) -> No
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_what_nobody_saw_is_put_back_in_order_and_not_counted(
+def test_unseen_deliveries_are_requeued_in_order_and_not_counted(
     connection: LocalConnection, kind: str
 ) -> None:
     channel = connection.channel()
@@ -127,7 +127,7 @@ def test_what_nobody_saw_is_put_back_in_order_and_not_counted(
 
 
 @pytest.mark.parametrize("no_ack", [True, False])
-def test_without_room_the_consumers_of_a_connection_get_nothing_more(
+def test_consumers_of_a_congested_connection_get_nothing_more(
     broker: Broker, connection: LocalConnection, channel: Channel, no_ack: bool
 ) -> None:
     channel.declare_queue("q", durable=True)
@@ -149,7 +149,7 @@ def test_without_room_the_consumers_of_a_connection_get_nothing_more(
     broker._check()
 
 
-def test_what_a_connection_has_no_room_for_goes_to_the_others(
+def test_messages_bypass_a_congested_connection_for_other_consumers(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", durable=True)
@@ -167,7 +167,7 @@ def test_what_a_connection_has_no_room_for_goes_to_the_others(
     assert sorted(delivered_bodies(connection) + delivered_bodies(other)) == [b"x", b"y"]
 
 
-def test_acks_bring_nothing_to_a_connection_without_room(
+def test_acks_do_not_resume_a_congested_connection(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", durable=True)
@@ -184,7 +184,7 @@ def test_acks_bring_nothing_to_a_connection_without_room(
     assert delivered_bodies(connection) == [b"\x02", b"\x03"]
 
 
-def test_a_consumer_that_comes_while_there_is_no_room_waits_too(
+def test_a_new_consumer_on_a_congested_connection_is_paused_too(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", durable=True)
@@ -197,7 +197,7 @@ def test_a_consumer_that_comes_while_there_is_no_room_waits_too(
     assert delivered_bodies(connection) == [b"m"]
 
 
-def test_replies_are_not_kept_and_go_through_without_room(
+def test_direct_replies_are_delivered_to_a_congested_connection(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.consume("amq.rabbitmq.reply-to", no_ack=True)
@@ -208,7 +208,7 @@ def test_replies_are_not_kept_and_go_through_without_room(
     broker._check()
 
 
-def test_a_connection_without_room_may_end(
+def test_a_congested_connection_can_be_closed(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", durable=True)
@@ -247,7 +247,7 @@ def test_closing_closes_channels_and_deletes_exclusive_queues(
         connection.channel()
 
 
-def test_nothing_goes_back_to_a_connection_that_is_closing(
+def test_requeued_messages_are_not_redelivered_to_a_closing_connection(
     broker: Broker, connection: LocalConnection
 ) -> None:
     asking = broker.connect().channel()
@@ -273,7 +273,7 @@ def test_nothing_goes_back_to_a_connection_that_is_closing(
     assert counts == [1, 1, 1, None]
 
 
-def test_the_check_finds_a_queue_that_is_not_the_connections(
+def test_the_invariant_check_detects_a_wrong_exclusive_queue(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("mine", exclusive=True)
@@ -299,14 +299,18 @@ def q(channel: Channel) -> Channel:
     return channel
 
 
-def test_the_broker_says_why_it_closes_a_channel(connection: LocalConnection, q: Channel) -> None:
+def test_the_broker_reports_why_it_closes_a_channel(
+    connection: LocalConnection, q: Channel
+) -> None:
     error = ResourceError("enough")
     q.end(error)
     assert list(connection.outbox) == [ChannelClosed(q, error)]
     assert q.closed
 
 
-def test_closing_ends_everything_the_channel_has(connection: LocalConnection, q: Channel) -> None:
+def test_closing_releases_all_of_the_channels_state(
+    connection: LocalConnection, q: Channel
+) -> None:
     other = connection.channel()
     q.consume("amq.rabbitmq.reply-to", no_ack=True)
     q.get("q")
@@ -324,7 +328,7 @@ def test_closing_ends_everything_the_channel_has(connection: LocalConnection, q:
     assert other.declare_queue("q", passive=True) == ("q", 3, 0)
 
 
-def test_what_goes_back_is_delivered_to_other_channels(
+def test_requeued_messages_are_delivered_to_other_channels(
     connection: LocalConnection, q: Channel
 ) -> None:
     q.consume("q", tag="A")

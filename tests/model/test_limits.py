@@ -1,4 +1,4 @@
-"""How many there may be (46)."""
+"""Limits on queues, exchanges and connections (rule 46)."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ def test_connections_may_be_limited_for_a_user(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(46)
-def test_what_is_there_when_a_limit_is_set_stays(broker: Broker, channel: Channel) -> None:
+def test_existing_objects_remain_when_a_limit_is_set(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q")
     broker.set_limits(queues=0, exchanges=0, connections=0)
     assert channel.declare_queue("q").queue == "q"

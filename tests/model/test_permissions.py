@@ -1,4 +1,4 @@
-"""What a connection may do: permissions, topic permissions, and the texts of refusals."""
+"""Permissions, topic permissions and their error texts."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_the_default_exchange_is_checked_as_amq_default() -> None:
         Access("ann", "/", NEW, Permissions("", "^$|^x$", "")).check("write", "exchange", "")
 
 
-def test_without_permissions_in_the_virtual_host_everything_is_refused() -> None:
+def test_without_permissions_in_the_virtual_host_everything_is_denied() -> None:
     with pytest.raises(AccessRefused):
         Access("ann", "/", NEW, None).check("read", "queue", "q")
 
@@ -77,7 +77,7 @@ def test_without_permissions_in_the_virtual_host_everything_is_refused() -> None
     ],
     ids=["3.10", "4.2"],
 )
-def test_newer_profiles_name_the_verb_in_a_refusal(profile: Profile, text: str) -> None:
+def test_newer_profiles_name_the_permission_in_the_error(profile: Profile, text: str) -> None:
     with pytest.raises(AccessRefused) as caught:
         Access("ann", "v", profile, None).check("read", "queue", "q")
     assert str(caught.value) == text
@@ -97,7 +97,7 @@ def test_a_passive_declare_needs_one_of_three_permissions_in_the_newest_profile(
 
 
 @pytest.mark.semantics(119)
-def test_topic_permissions_bind_only_the_exchange_they_name() -> None:
+def test_topic_permissions_restrict_only_the_exchange_they_name() -> None:
     topics = [TopicPermissions("events", write="^app\\.", read="^(app|log)\\.")]
     access = Access("ann", "/", NEW, Permissions(".*", ".*", ".*"), topics)
     for _ in range(2):
@@ -130,7 +130,7 @@ def test_topic_patterns_expand_user_virtual_host_and_client_id_literally() -> No
         Access("a.n", "v", NEW, None, topics).check_topic("write", "events", "v-a.n-c+1")
 
 
-def test_what_was_allowed_is_remembered_within_bounds() -> None:
+def test_the_cache_of_successful_checks_is_bounded() -> None:
     access = Access("ann", "/", NEW, Permissions(".*", ".*", ".*"))
     for number in range(MEMO_SIZE + 10):
         access.check("write", "exchange", f"x{number}")
@@ -139,7 +139,7 @@ def test_what_was_allowed_is_remembered_within_bounds() -> None:
     assert len(access._allowed) == 11
 
 
-def test_a_pattern_that_is_no_regular_expression_is_named() -> None:
+def test_an_invalid_regular_expression_is_named_in_the_error() -> None:
     with pytest.raises(
         ValueError, match=r"write permission '\(' is not a valid regular expression"
     ):
@@ -236,7 +236,7 @@ def test_dead_letter_and_alternate_exchanges_need_read_and_write_when_declared(
 
 @pytest.mark.semantics(119)
 @pytest.mark.parametrize("header", ["CC", "BCC"])
-def test_topic_permissions_are_for_further_routing_keys_too(broker: Broker, header: str) -> None:
+def test_topic_permissions_apply_to_cc_and_bcc_keys_too(broker: Broker, header: str) -> None:
     user = ann(broker, write=".*", topics=[TopicPermissions("amq.topic", write="^ann", read="")])
     user.publish("amq.topic", "ann.1", b"", Properties(headers={header: ["ann.2"]}))
     copied = Properties(headers={header: ["ann.2", "bob.1"]})

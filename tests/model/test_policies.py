@@ -1,4 +1,4 @@
-"""Policies: which one applies, and what wins over what."""
+"""Policies: matching, validation and precedence."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def settings(kind: QueueKind = "classic", /, **arguments: FieldValue) -> QueueSe
         ({"max-age": 7}, "7 is not a valid max-age"),
     ],
 )
-def test_a_policy_with_an_unknown_key_or_a_bad_value_is_refused_by_name(
+def test_an_unknown_key_or_invalid_value_is_rejected_by_name(
     definition: dict[str, FieldValue], words: str
 ) -> None:
     with pytest.raises(ValueError, match="policy 'mine'") as caught:
@@ -67,7 +67,7 @@ def test_a_policy_needs_a_regular_expression_and_a_known_target() -> None:
         Policy("mine", "", {}, apply_to="topics")  # type: ignore[arg-type]  # the point
 
 
-def test_settings_for_clusters_are_taken_and_mean_nothing() -> None:
+def test_cluster_settings_are_accepted_and_have_no_effect() -> None:
     plain = settings()
     assert effective(plain, policy(ha_mode="all", queue_mode="lazy")) is plain
 
@@ -84,7 +84,7 @@ def test_settings_for_clusters_are_taken_and_mean_nothing() -> None:
         ("exchanges", set(), True),
     ],
 )
-def test_a_policy_applies_to_what_it_says(
+def test_a_policy_applies_to_its_declared_targets(
     apply_to: ApplyTo, kinds: set[str], exchanges: bool
 ) -> None:
     policies = PolicySet()
@@ -98,7 +98,7 @@ def test_a_policy_applies_to_what_it_says(
 
 
 @pytest.mark.semantics(121)
-def test_of_the_policies_that_match_only_the_one_with_the_highest_priority_applies() -> None:
+def test_only_the_matching_policy_with_the_highest_priority_applies() -> None:
     policies = PolicySet()
     policies.set(Policy("low", ".*", {"message-ttl": 1, "expires": 1}, priority=1))
     policies.set(Policy("high", "^q", {"message-ttl": 2}, priority=5))
@@ -107,7 +107,7 @@ def test_of_the_policies_that_match_only_the_one_with_the_highest_priority_appli
     assert (merged.message_ttl, merged.expires) == (2, None)
 
 
-def test_of_equal_priorities_the_first_by_name_applies() -> None:
+def test_equal_priorities_are_resolved_by_name() -> None:
     policies = PolicySet()
     for name in ("b", "a", "c"):
         policies.set(Policy(name, ".*", {}))
@@ -161,7 +161,7 @@ def test_without_policies_a_queue_has_the_settings_of_its_arguments() -> None:
 @pytest.mark.parametrize(
     ("argument", "of_policy", "counts"), [(5, 9, 5), (9, 5, 5), (None, 5, 5), (5, None, 5)]
 )
-def test_of_a_limit_the_lower_of_argument_and_policy_counts(
+def test_the_lower_limit_of_argument_and_policy_wins(
     name: str, argument: int | None, of_policy: int | None, counts: int
 ) -> None:
     mine = settings() if argument is None else settings(**{name: argument})
@@ -177,7 +177,7 @@ def test_of_a_limit_the_lower_of_argument_and_policy_counts(
         ("overflow", "drop-head", "reject-publish"),
     ],
 )
-def test_of_the_rest_the_argument_wins(
+def test_the_argument_wins_for_other_settings(
     name: str, argument: FieldValue, of_policy: FieldValue
 ) -> None:
     assert getattr(effective(settings(**{name: argument}), policy(**{name: of_policy})), name) == (
@@ -213,7 +213,7 @@ def test_a_delivery_limit_of_a_policy_replaces_the_default_and_lowers_the_argume
     assert merged.delivery_limit == limit
 
 
-def test_a_policy_says_nothing_about_what_a_kind_of_queue_does_not_have() -> None:
+def test_a_policy_sets_nothing_that_the_queue_type_does_not_support() -> None:
     mixed = policy(delivery_limit=1, max_age="1h", message_ttl=5, alternate_exchange="ae")
     assert effective(settings(), mixed) == QueueSettings(message_ttl=5)
     stream = effective(settings("stream"), mixed)
@@ -231,14 +231,14 @@ def test_a_policy_says_nothing_about_what_a_kind_of_queue_does_not_have() -> Non
         ("quorum", "overflow", "reject-publish", "drop-head"),
     ],
 )
-def test_of_what_a_stream_has_and_the_overflow_of_a_quorum_queue_the_policy_wins(
+def test_the_policy_wins_for_stream_settings_and_quorum_overflow(
     kind: QueueKind, name: str, argument: FieldValue, of_policy: FieldValue
 ) -> None:
     merged = effective(settings(kind, **{name: argument}), policy(**{name: of_policy}))
     assert getattr(merged, name) == of_policy
 
 
-def test_the_age_of_a_stream_is_that_of_its_policy() -> None:
+def test_a_streams_max_age_comes_from_its_policy() -> None:
     assert effective(settings("stream", max_age="1h"), policy(max_age="1D")).max_age == 86_400_000
     assert effective(settings("stream", max_age="1D"), policy(max_age="1h")).max_age == 3_600_000
 
@@ -254,7 +254,7 @@ def test_the_age_of_a_stream_is_that_of_its_policy() -> None:
         ({"consumer-timeout": 5, "queue-version": 2}, {"classic", "quorum", "stream"}),
     ],
 )
-def test_a_policy_with_a_key_that_a_kind_of_queue_does_not_have_leaves_it_to_others(
+def test_a_policy_with_an_unsupported_key_yields_to_other_policies(
     definition: dict[str, FieldValue], kinds: set[str]
 ) -> None:
     policies = PolicySet()
@@ -275,7 +275,7 @@ def test_a_policy_with_a_key_that_a_kind_of_queue_does_not_have_leaves_it_to_oth
         ({"delayed-retry-min": 5, "delayed-retry-max": 4}, "delayed-retry-max 4 is below"),
     ],
 )
-def test_a_policy_for_delayed_retries_has_to_say_how_long(
+def test_a_delayed_retry_policy_must_specify_the_delay(
     definition: dict[str, FieldValue], words: str
 ) -> None:
     with pytest.raises(ValueError, match="policy 'p'") as caught:
@@ -293,7 +293,7 @@ def test_a_policy_for_delayed_retries_has_to_say_how_long(
         ("initial-cluster-size", -1),
     ],
 )
-def test_what_means_nothing_is_checked_when_it_is_set_and_not_when_a_log_has_it(
+def test_keys_without_effect_are_validated_when_set_but_not_on_recovery(
     key: str, value: FieldValue
 ) -> None:
     kept = Policy("p", ".*", {key: value})
@@ -301,7 +301,7 @@ def test_what_means_nothing_is_checked_when_it_is_set_and_not_when_a_log_has_it(
         kept.check(V4_2, operator=False)
 
 
-def test_operator_policies_have_no_settings_for_clusters_but_the_size_of_a_group() -> None:
+def test_the_only_cluster_setting_of_operator_policies_is_the_group_size() -> None:
     Policy("p", ".*", {"target-group-size": 3, "max-in-memory-length": 5}).check(
         V4_2, operator=True
     )
@@ -345,7 +345,7 @@ def test_merging_leaves_the_settings_of_the_arguments_as_they_were() -> None:
     assert merged.given == mine.given
 
 
-def test_the_alternate_exchange_of_an_argument_wins_over_that_of_a_policy() -> None:
+def test_the_alternate_exchange_argument_wins_over_the_policy() -> None:
     policies = PolicySet()
     assert policies.alternate_exchange("x", None) is None
     policies.set(policy(message_ttl=1))
@@ -356,7 +356,7 @@ def test_the_alternate_exchange_of_an_argument_wins_over_that_of_a_policy() -> N
 
 
 @given(*[st.none() | st.integers(0, 9)] * 3)
-def test_of_three_limits_the_lowest_that_is_there_counts(
+def test_the_lowest_of_three_limits_wins(
     argument: int | None, of_policy: int | None, of_operator: int | None
 ) -> None:
     mine = settings() if argument is None else settings(max_length=argument)
@@ -369,7 +369,7 @@ def test_of_three_limits_the_lowest_that_is_there_counts(
     assert merged.max_length == min(present, default=None)
 
 
-def test_a_copy_has_the_same_policies_and_goes_ways_of_its_own() -> None:
+def test_a_copy_has_the_same_policies_and_is_independent() -> None:
     policies = PolicySet()
     policies.set(policy(max_length=1))
     policies.set(policy(max_length=2), operator=True)
@@ -406,7 +406,7 @@ def set_policy(broker: Broker, key: str, value: FieldValue) -> None:
 @LOWER
 @BOTH_KINDS
 @pytest.mark.parametrize("policy_first", [True, False])
-def test_of_message_ttl_the_lower_counts(
+def test_the_lower_message_ttl_wins(
     clock: ManualClock,
     broker: Broker,
     channel: Channel,
@@ -431,7 +431,7 @@ def test_of_message_ttl_the_lower_counts(
 @pytest.mark.semantics(111)
 @LOWER
 @BOTH_KINDS
-def test_of_expires_the_lower_counts(
+def test_the_lower_expires_wins(
     clock: ManualClock,
     broker: Broker,
     channel: Channel,
@@ -451,7 +451,7 @@ def test_of_expires_the_lower_counts(
 @LOWER
 @BOTH_KINDS
 @pytest.mark.parametrize("limit", ["max-length", "max-length-bytes"])
-def test_of_length_limits_the_lower_counts(
+def test_the_lower_length_limit_wins(
     broker: Broker,
     channel: Channel,
     kind: str,
@@ -468,7 +468,7 @@ def test_of_length_limits_the_lower_counts(
 
 @pytest.mark.semantics(111)
 @LOWER
-def test_of_delivery_limits_the_lower_counts(
+def test_the_lower_delivery_limit_wins(
     broker: Broker, channel: Channel, argument: int | None, policy: int | None
 ) -> None:
     declare(channel, "quorum", delivery_limit=argument)
@@ -499,7 +499,7 @@ def test_a_dead_letter_exchange_of_the_arguments_wins(
 
 @pytest.mark.semantics(111)
 @BOTH_KINDS
-def test_a_dead_letter_exchange_and_key_of_a_policy_count_where_no_argument_says(
+def test_a_policys_dead_letter_exchange_and_key_apply_without_arguments(
     broker: Broker, channel: Channel, kind: str
 ) -> None:
     channel.declare_queue("dead")
@@ -541,7 +541,7 @@ def test_a_dead_letter_routing_key_of_the_arguments_wins(broker: Broker, channel
         ("quorum", None, b"a"),
     ],
 )
-def test_an_overflow_of_the_arguments_wins_and_for_a_quorum_queue_that_of_the_policy(
+def test_the_overflow_argument_wins_except_in_a_quorum_queue(
     broker: Broker, channel: Channel, kind: str, argument: str | None, kept: bytes
 ) -> None:
     declare(channel, kind, max_length=1, overflow=argument)
@@ -555,7 +555,7 @@ def test_an_overflow_of_the_arguments_wins_and_for_a_quorum_queue_that_of_the_po
 
 
 @pytest.mark.semantics(111)
-def test_an_operator_policy_lowers_what_argument_and_policy_say(
+def test_an_operator_policy_lowers_argument_and_policy_limits(
     broker: Broker, channel: Channel
 ) -> None:
     declare(channel, max_length=10)
@@ -571,9 +571,7 @@ def test_an_operator_policy_lowers_what_argument_and_policy_say(
 
 
 @pytest.mark.semantics(111)
-def test_a_policy_counts_for_queues_that_are_declared_later(
-    broker: Broker, channel: Channel
-) -> None:
+def test_a_policy_applies_to_queues_declared_later(broker: Broker, channel: Channel) -> None:
     broker.set_policy("p", "^q", {"max-length": 1})
     declare(channel)
     channel.declare_queue("other")
@@ -583,7 +581,7 @@ def test_a_policy_counts_for_queues_that_are_declared_later(
     assert (ready(channel), ready(channel, "other")) == (1, 2)
 
 
-def test_a_policy_applies_to_what_is_there_and_to_what_comes(
+def test_a_policy_applies_to_existing_and_new_objects(
     broker: Broker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("old")
@@ -601,7 +599,7 @@ def test_a_policy_applies_to_what_is_there_and_to_what_comes(
 
 
 @pytest.mark.parametrize(("profile", "left"), [("rabbitmq-3.13", 2), ("rabbitmq-4.2", 1)])
-def test_up_to_3_13_a_policy_with_a_leader_locator_is_for_no_classic_queue(
+def test_up_to_3_13_a_policy_with_a_leader_locator_skips_classic_queues(
     make_broker: Callable[..., Broker], profile: str, left: int
 ) -> None:
     broker = make_broker(profile=profile)
@@ -614,7 +612,7 @@ def test_up_to_3_13_a_policy_with_a_leader_locator_is_for_no_classic_queue(
 
 
 @pytest.mark.parametrize("change", [{"pattern": "^other$"}, {"apply_to": "streams"}])
-def test_what_a_policy_does_not_match_any_more_gets_the_next_one(broker, channel, change):
+def test_the_next_policy_applies_when_a_policy_stops_matching(broker, channel, change):
     queue = broker.vhosts["/"].queues[channel.declare_queue("name").queue]
     channel.declare_exchange("name")
     exchange = broker.vhosts["/"].exchanges["name"]

@@ -1,4 +1,4 @@
-"""The table of what differs between RabbitMQ versions."""
+"""Profiles: the table of differences between RabbitMQ versions."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def test_there_are_four_profiles_and_4_2_is_the_default() -> None:
     assert get_profile().name == DEFAULT == "rabbitmq-4.2"
 
 
-def test_a_profile_is_found_by_name_and_a_profile_is_its_own() -> None:
+def test_get_profile_accepts_a_name_or_a_profile() -> None:
     assert get_profile("rabbitmq-3.10") is PROFILES["rabbitmq-3.10"]
     mine = replace(PROFILES["rabbitmq-4.2"], max_message_size=10)
     assert get_profile(mine) is mine
 
 
-def test_an_unknown_profile_is_refused_with_the_names_there_are() -> None:
+def test_an_unknown_profile_is_rejected_with_the_valid_names() -> None:
     with pytest.raises(ValueError, match="unknown profile 'rabbitmq-9'") as caught:
         get_profile("rabbitmq-9")
     for name in ORDER:
@@ -123,7 +123,7 @@ def test_the_versions_differ_as_the_semantics_page_says(
         (refusing, []),
     ],
 )
-def test_a_refusal_notes_the_newest_profile_that_takes_it(
+def test_an_error_notes_the_newest_profile_that_would_accept_it(
     takes: Callable[[Profile], object], note: list[str]
 ) -> None:
     error = noted(PreconditionFailed("no"), takes)

@@ -1,4 +1,4 @@
-"""What only random programs on a live RabbitMQ 3.10.8 showed, across all subjects."""
+"""Behaviour found by running random programs against a live RabbitMQ 3.10.8."""
 
 from __future__ import annotations
 
@@ -40,9 +40,7 @@ def publish(channel: Channel, letters: str, queue: str = "q", **properties: obje
 
 
 @pytest.mark.semantics(40)
-def test_a_binding_is_checked_before_it_is_asked_whose_queue_it_is(
-    broker: Broker, channel: Channel
-) -> None:
+def test_a_binding_is_validated_before_queue_ownership(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q", exclusive=True)
     other = broker.connect().channel()
     with pytest.raises(PreconditionFailed, match="Invalid x-match"):
@@ -52,14 +50,14 @@ def test_a_binding_is_checked_before_it_is_asked_whose_queue_it_is(
 
 
 @pytest.mark.semantics(87)
-def test_a_timeout_of_ones_own_is_not_known_yet(channel: Channel) -> None:
+def test_x_consumer_timeout_is_ignored(channel: Channel) -> None:
     channel.declare_queue("q", arguments={"x-consumer-timeout": -1})
     channel.consume("q", arguments={"x-consumer-timeout": "soon"})
     channel.declare_queue("q")
 
 
 @pytest.mark.semantics(74)
-def test_a_delivery_limit_that_is_none_is_passed_over(channel: Channel) -> None:
+def test_a_non_integer_delivery_limit_is_ignored(channel: Channel) -> None:
     channel.declare_queue("q", durable=True, arguments={**QUORUM, "x-delivery-limit": "1"})
     channel.publish("", "q", b"m")
     for _ in range(3):
@@ -72,7 +70,7 @@ def test_a_delivery_limit_that_is_none_is_passed_over(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(56)
-def test_who_publishes_is_asked_before_most_of_what(channel: Channel) -> None:
+def test_user_id_is_checked_after_reply_to_and_before_other_properties(channel: Channel) -> None:
     bad = Properties(user_id="nobody", expiration="abc", headers={"CC": 1})
     with pytest.raises(PreconditionFailed, match="^user_id"):
         channel.publish("", "q", b"", bad)
@@ -81,7 +79,7 @@ def test_who_publishes_is_asked_before_most_of_what(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(52)
-def test_the_default_exchange_is_no_alternate(channel: Channel) -> None:
+def test_the_default_exchange_does_not_work_as_an_alternate(channel: Channel) -> None:
     channel.declare_queue("q")
     channel.declare_exchange("x", arguments={"alternate-exchange": ""})
     channel.publish("x", "q", b"")
@@ -89,7 +87,7 @@ def test_the_default_exchange_is_no_alternate(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(117)
-def test_a_reply_goes_out_at_once_and_comes_back_if_it_is_mandatory(
+def test_a_reply_is_delivered_immediately_and_also_returned_if_mandatory(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.consume(REPLY_TO, no_ack=True)
@@ -109,7 +107,7 @@ def test_a_reply_goes_out_at_once_and_comes_back_if_it_is_mandatory(
 
 
 @pytest.mark.semantics(89, 112)
-def test_what_expires_at_once_stays_if_only_its_priority_brought_it_to_the_head(
+def test_a_ttl_0_message_that_reaches_the_head_by_priority_stays(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-priority": 9})
@@ -126,7 +124,7 @@ def test_what_expires_at_once_stays_if_only_its_priority_brought_it_to_the_head(
 
 
 @pytest.mark.semantics(73)
-def test_headers_stand_by_name_where_a_delivery_count_is_among_them(channel: Channel) -> None:
+def test_headers_are_sorted_by_name_when_a_delivery_count_is_added(channel: Channel) -> None:
     channel.declare_queue("q", durable=True, arguments=QUORUM)
     channel.publish("", "q", b"", Properties(headers={"z": 1, "a": 1}))
     answer = channel.get("q")
@@ -138,7 +136,7 @@ def test_headers_stand_by_name_where_a_delivery_count_is_among_them(channel: Cha
 
 
 @pytest.mark.semantics(86, 71)
-def test_who_takes_over_gets_first_what_the_one_before_gives_back(
+def test_the_new_active_consumer_first_gets_its_predecessors_messages(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", arguments={"x-single-active-consumer": True})
@@ -153,7 +151,7 @@ def test_who_takes_over_gets_first_what_the_one_before_gives_back(
 
 
 @pytest.mark.semantics(35)
-def test_whoever_holds_something_of_a_quorum_queue_counts_as_its_consumer(
+def test_quorum_queues_count_holders_of_unacked_messages_as_consumers(
     broker: Broker, channel: Channel
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=QUORUM)
@@ -180,13 +178,13 @@ def test_whoever_holds_something_of_a_quorum_queue_counts_as_its_consumer(
 
 
 @pytest.mark.semantics(115)
-def test_the_arguments_of_a_direct_reply_are_not_looked_at(channel: Channel) -> None:
+def test_the_arguments_of_a_direct_reply_consumer_are_ignored(channel: Channel) -> None:
     channel.consume(REPLY_TO, no_ack=True, arguments={"x-priority": "1"})
     assert channel.reply is not None
 
 
 @pytest.mark.semantics(101)
-def test_a_letter_comes_behind_what_it_was_published_with(channel: Channel) -> None:
+def test_a_dead_letter_is_queued_after_the_other_copies_of_its_message(channel: Channel) -> None:
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     channel.declare_queue("a", arguments=letters)
     channel.declare_queue("q")
@@ -197,7 +195,7 @@ def test_a_letter_comes_behind_what_it_was_published_with(channel: Channel) -> N
 
 
 @pytest.mark.semantics(86)
-def test_in_a_quorum_queue_who_came_first_takes_over(
+def test_in_a_quorum_queue_the_oldest_consumer_takes_over(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", durable=True, arguments={**QUORUM, "x-single-active-consumer": True})

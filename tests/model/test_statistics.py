@@ -1,4 +1,4 @@
-"""What is counted of messages, and who is told of each entry."""
+"""Message statistics and queue listeners."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def publish(channel, count, key="q"):
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_deliveries_are_counted_by_how_they_were_taken(broker, channel, kind):
+def test_deliveries_are_counted_by_method_and_ack_mode(broker, channel, kind):
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
     publish(channel, 9)
     for _ in range(2):
@@ -51,7 +51,7 @@ def test_deliveries_are_counted_by_how_they_were_taken(broker, channel, kind):
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_what_comes_back_is_redelivered_when_it_goes_out_again(broker, channel, kind):
+def test_a_requeued_message_counts_as_redelivered_on_its_next_delivery(broker, channel, kind):
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
     publish(channel, 2)
     channel.get("q")
@@ -62,7 +62,7 @@ def test_what_comes_back_is_redelivered_when_it_goes_out_again(broker, channel, 
     assert counts(broker)["redeliver"] == 1
 
 
-def test_what_leaves_without_a_delivery_is_none(broker, channel):
+def test_messages_removed_without_a_delivery_are_not_counted_as_delivered(broker, channel):
     channel.declare_queue("q", arguments={"x-max-length": 3, "x-message-ttl": 1000})
     publish(channel, 5)
     channel.get("q")
@@ -73,7 +73,7 @@ def test_what_leaves_without_a_delivery_is_none(broker, channel):
     assert counts(broker) == {"get": 1, "deliver_get": 1}
 
 
-def test_a_stream_counts_what_each_reader_got(broker, channel):
+def test_a_stream_counts_the_deliveries_to_each_consumer(broker, channel):
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "stream"})
     publish(channel, 2)
     for _ in range(2):
@@ -84,7 +84,7 @@ def test_a_stream_counts_what_each_reader_got(broker, channel):
     assert broker.vhosts["/"].queues["q"].entered == 2
 
 
-def test_an_exchange_counts_what_came_in_and_went_out(broker, channel):
+def test_an_exchange_counts_messages_in_and_out(broker, channel):
     for name in ("a", "b"):
         channel.declare_queue(name)
         channel.bind_queue(name, "amq.fanout")
@@ -95,7 +95,7 @@ def test_an_exchange_counts_what_came_in_and_went_out(broker, channel):
     assert exchange_counts(exchanges["amq.direct"]) == {"publish_in": 1, "publish_out": 0}
 
 
-def test_a_channel_counts_answers_to_its_publishes(channel):
+def test_a_channel_counts_the_outcomes_of_its_publishes(channel):
     channel.confirm_select()
     channel.declare_queue("q")
     publish(channel, 2)
@@ -113,7 +113,7 @@ def test_a_channel_counts_answers_to_its_publishes(channel):
     }
 
 
-def test_a_channel_tells_deliveries_apart_unless_only_some_of_its_consumers_ack(channel):
+def test_a_channel_splits_deliveries_by_ack_mode_unless_it_has_both(channel):
     channel.declare_queue("q")
     publish(channel, 5)
     channel.get("q")
@@ -130,7 +130,7 @@ def test_a_channel_tells_deliveries_apart_unless_only_some_of_its_consumers_ack(
     assert {"deliver", "deliver_no_ack"}.isdisjoint(channel_counts(channel))
 
 
-def test_what_is_gone_still_counts(broker, channel):
+def test_deleted_objects_still_count(broker, channel):
     channel.declare_exchange("e")
     channel.declare_queue("q")
     channel.bind_queue("q", "e", "")
@@ -175,14 +175,14 @@ class Told:
         self.heard.append((self.name, "left"))
 
 
-def test_where_there_is_one_it_is_that_one_and_where_there_is_none_none() -> None:
+def test_combining_fewer_than_two_listeners_needs_no_wrapper() -> None:
     ledger = Told("a", [])
     assert both(ledger, None) is ledger
     assert both(None, ledger) is ledger
     assert both(None, None) is None
 
 
-def test_both_are_told_and_of_an_entry_that_enters_the_second_first() -> None:
+def test_both_listeners_are_notified_and_the_second_goes_first_on_enqueue() -> None:
     heard: list[tuple[str, str]] = []
     ledger = both(Told("counts", heard), Told("keeps", heard))
     assert ledger is not None

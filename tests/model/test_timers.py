@@ -1,4 +1,4 @@
-"""Deadlines run in order, cost little and survive what their callbacks do."""
+"""Timers: ordering, cost, and callbacks that raise or modify timers."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_setting_again_replaces_the_deadline_and_goes_to_the_end_of_equal_ones()
     assert log == [("other", 10), ("moved", 10)]
 
 
-def test_setting_the_same_deadline_again_keeps_the_place() -> None:
+def test_setting_the_same_deadline_again_keeps_the_order() -> None:
     timers, log = Timers(), list[tuple[str, int]]()
     first, second = timers.new(named(log, "first")), timers.new(named(log, "second"))
     first.set(10)
@@ -81,7 +81,7 @@ def test_next_is_the_earliest_deadline() -> None:
     assert timers.next == 10
 
 
-def test_what_a_callback_sets_for_now_or_earlier_runs_in_the_same_call() -> None:
+def test_a_timer_set_by_a_callback_for_now_or_earlier_runs_in_the_same_call() -> None:
     timers, log = Timers(), list[tuple[str, int]]()
     past, present = timers.new(named(log, "past")), timers.new(named(log, "present"))
     future = timers.new(named(log, "future"))
@@ -162,7 +162,7 @@ def test_a_callback_that_raises_keeps_the_deadline_that_it_has_set() -> None:
     assert timer.when == 15
 
 
-def test_who_wants_to_know_is_told_what_a_callback_raised_and_nobody_else_hears_of_it() -> None:
+def test_on_error_receives_the_exception_instead_of_the_caller() -> None:
     told: list[tuple[Timer, Exception]] = []
     timers = Timers(on_error=lambda timer, error: told.append((timer, error)))
     timer = timers.new(failing(1, []))
@@ -186,7 +186,7 @@ def test_an_interrupt_goes_to_the_caller_and_the_callback_is_called_again() -> N
     assert timer.when == 10 + RETRY
 
 
-def test_on_earlier_tells_only_of_deadlines_before_all_others() -> None:
+def test_on_earlier_is_called_only_for_a_new_earliest_deadline() -> None:
     told: list[int] = []
     timers = Timers(lambda deadline: told.append(deadline) is None)
     first = timers.new(lambda _: None)
@@ -197,7 +197,7 @@ def test_on_earlier_tells_only_of_deadlines_before_all_others() -> None:
     assert told == [100, 50]
 
 
-def test_where_nobody_could_be_woken_the_earliest_deadline_is_told_again() -> None:
+def test_on_earlier_is_called_again_after_it_returned_false() -> None:
     told: list[int] = []
     timers = Timers(lambda deadline: told.append(deadline) is None and len(told) > 1)
     timers.new(print).set(100)
@@ -206,7 +206,7 @@ def test_where_nobody_could_be_woken_the_earliest_deadline_is_told_again() -> No
     assert told == [100, 100]
 
 
-def test_a_timer_shows_its_deadline_and_what_it_is_for() -> None:
+def test_a_timer_shows_its_deadline_and_its_callback() -> None:
     timer = Timers().new(print)
     timer.set(7)
     assert repr(timer).startswith("<Timer at 7 for ")
@@ -263,7 +263,7 @@ def test_timers_behave_like_a_list_that_is_sorted_every_time(
         assert timers.next == min((deadline for deadline, _ in model), default=None)
 
 
-def test_those_that_are_set_are_told_in_the_order_in_which_they_run() -> None:
+def test_iteration_yields_set_timers_in_firing_order() -> None:
     timers = Timers()
     late, first, second, cleared = (timers.new(print) for _ in range(4))
     for timer, when in ((late, 30), (first, 10), (second, 10), (cleared, 5)):

@@ -1,4 +1,4 @@
-"""Who may connect, as what, and how passwords are kept."""
+"""Users, logins and password hashes."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from minibroker.model.users import Users
 PROFILE = get_profile()
 
 
-def test_while_there_are_no_users_everybody_may_do_everything() -> None:
+def test_without_users_all_access_is_allowed() -> None:
     assert Users().access("anybody", "/", PROFILE) is UNRESTRICTED
 
 
-def test_once_there_are_users_others_are_refused() -> None:
+def test_once_there_are_users_unknown_ones_are_rejected() -> None:
     users = Users()
     users.add("ann")
     with pytest.raises(NotAllowed, match="access to vhost '/' refused for user 'bob'"):
         users.access("bob", "/", PROFILE)
 
 
-def test_a_user_without_permissions_in_a_vhost_is_refused_there() -> None:
+def test_a_user_without_permissions_in_a_vhost_is_rejected_there() -> None:
     users = Users()
     users.add("ann")
     users.get("ann").permissions["mine"] = Permissions(".*", ".*", ".*")
@@ -38,7 +38,7 @@ def test_a_user_without_permissions_in_a_vhost_is_refused_there() -> None:
     users.access("ann", "mine", PROFILE).check("read", "queue", "q")
 
 
-def test_the_permissions_of_a_vhost_are_those_of_the_connection() -> None:
+def test_a_connection_gets_the_permissions_of_its_vhost() -> None:
     users = Users()
     users.add("ann")
     ann = users.get("ann")
@@ -53,7 +53,7 @@ def test_the_permissions_of_a_vhost_are_those_of_the_connection() -> None:
         access.check_topic("write", "x", "b")
 
 
-def test_only_an_impersonator_publishes_in_other_names() -> None:
+def test_only_an_impersonator_may_publish_as_another_user() -> None:
     users = Users()
     users.add("ann")
     users.add("proxy", ["impersonator", "monitoring"])
@@ -73,12 +73,12 @@ def test_adding_a_user_again_changes_its_tags_and_keeps_its_permissions() -> Non
     assert list(ann.permissions) == ["/"]
 
 
-def test_an_unknown_user_is_named() -> None:
+def test_an_unknown_user_is_named_in_the_error() -> None:
     with pytest.raises(KeyError, match="no user 'ann'"):
         Users().get("ann")
 
 
-def test_while_there_are_no_users_guest_logs_in_as_guest_and_nobody_else() -> None:
+def test_without_users_only_guest_can_log_in() -> None:
     users = Users()
     assert users.verify("guest", b"guest")
     assert not users.verify("guest", b"other")
@@ -98,7 +98,7 @@ def test_once_there_are_users_only_their_passwords_count() -> None:
     assert not users.verify("ann", b"guest")
 
 
-def test_a_user_who_is_removed_is_unknown() -> None:
+def test_a_removed_user_is_unknown() -> None:
     users = Users()
     users.add("ann")
     users.remove("ann")
@@ -124,7 +124,7 @@ def test_a_copy_of_a_user_has_permissions_of_its_own() -> None:
 # -- passwords
 
 
-def test_a_password_is_kept_as_rabbitmq_keeps_it() -> None:
+def test_a_password_is_hashed_as_in_rabbitmq() -> None:
     # the example of RabbitMQ's documentation, "Credentials and Passwords"
     kept = hash_password("test12", bytes.fromhex("908DC60A"))
     assert kept == "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
@@ -147,7 +147,7 @@ def test_a_password_that_rabbitmq_hashed_by_any_algorithm_matches(algorithm: str
     assert not matches(b"Secret", kept)
 
 
-def test_an_empty_password_and_a_salt_of_another_size_are_refused() -> None:
+def test_an_empty_password_and_a_wrong_salt_size_are_rejected() -> None:
     with pytest.raises(ValueError, match="must not be empty"):
         hash_password("", bytes(4))
     with pytest.raises(ValueError, match="a salt must be 4 bytes long, not 3"):
@@ -157,5 +157,5 @@ def test_an_empty_password_and_a_salt_of_another_size_are_refused() -> None:
 @pytest.mark.parametrize(
     "text", ["", "x", "AAAA", "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2PO!"]
 )
-def test_other_texts_are_no_hashes(text: str) -> None:
+def test_other_strings_are_not_hashes(text: str) -> None:
     assert not is_hash(text)

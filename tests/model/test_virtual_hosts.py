@@ -1,4 +1,4 @@
-"""Virtual hosts, with a broker around them and without one."""
+"""Virtual hosts, with and without a `Broker`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:
     connection.vhost._check()
 
 
-def test_no_guard_lets_everybody_in() -> None:
+def test_the_null_lock_never_blocks() -> None:
     guard = NoGuard()
     assert guard.acquire()
     guard.release()
@@ -51,7 +51,7 @@ DELAYED = {"x-delayed-type": "fanout"}
 # -- the end
 
 
-def test_a_virtual_host_that_is_deleted_takes_everything_along(broker: Broker) -> None:
+def test_deleting_a_virtual_host_deletes_its_contents(broker: Broker) -> None:
     broker.add_vhost("v")
     connection = broker.connect("v")
     channel = connection.channel()

@@ -1,7 +1,7 @@
-"""Run the simulation by hand: `python -m tests.simulation --seconds 600`.
+"""Run the simulation manually: `python -m tests.simulation --seconds 600`.
 
-Each run has a seed of its own, which is printed with its last steps when something is wrong;
-`--seed` repeats it.
+Each run has its own seed. On failure, the seed and the last steps are printed, and `--seed` repeats
+the run.
 """
 
 from __future__ import annotations

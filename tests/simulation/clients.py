@@ -1,6 +1,6 @@
-"""What clients do: one random step after another, each of them told to the model.
+"""Simulated clients, which perform random steps and report each one to the reference model.
 
-A step may fail while the disk does; what then became of it is seen by the model's next look.
+A step may fail during a disk fault. The model's next check then determines its outcome.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""What must hold of a broker, whatever its disk, its threads and its clients do.
+"""The reference model: invariants that must hold for any disk, thread and client behaviour.
 
-A message is a number. `Model.look` is called after every step and compares what is in the queues
-with what was there before: nothing comes that nobody sent, nothing goes without a reason, and what
-goes out goes out at the head. `Model.restart` does the same after a crash: what is there then is
-what was there when one of the batches was taken that could be the last one on the disk.
+Each message is a number. `Model.look` runs after every step and compares the queues with their
+previous contents: no message appears unless it was sent, none disappears without a reason, and
+deliveries come from the head. `Model.restart` does the same after a crash. The contents must then
+match the state at one of the batches that could be the last one on disk.
 """
 
 from __future__ import annotations

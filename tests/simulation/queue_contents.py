@@ -1,4 +1,4 @@
-"""What is in the queues of a broker, without changing anything there: see `model.Contents`."""
+"""Reads the contents of a broker's queues without changing them; see `model.Contents`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One seed, and what to read when it finds something."""
+"""Runs one seed and builds the failure report."""
 
 from __future__ import annotations
 

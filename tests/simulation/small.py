@@ -1,4 +1,4 @@
-"""A broker for which a few messages are a backlog: pages of three, of which it holds few."""
+"""Shrinks the broker's limits, so that a few messages trigger paging (three entries per page)."""
 
 from __future__ import annotations
 

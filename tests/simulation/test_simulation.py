@@ -1,6 +1,6 @@
-"""A broker with faults that come and go, compared with a small model after each step.
+"""Runs a broker under intermittent faults and checks it against a reference model at each step.
 
-`python -m tests.simulation` goes on with other seeds.
+`python -m tests.simulation` runs further seeds.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ PARTS = [0, 1, *(pytest.param(part, marks=pytest.mark.integration) for part in r
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_what_was_promised_holds_whatever_the_disk_the_clock_and_the_threads_do(part):
+def test_guarantees_hold_under_disk_faults_clock_jumps_and_any_thread_order(part):
     for seed in range(part * RUNS, (part + 1) * RUNS):
         found = run(seed)
         if found is not None:

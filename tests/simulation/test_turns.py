@@ -1,4 +1,4 @@
-"""Threads that take turns drawn from a seed."""
+"""The deterministic, seeded thread scheduler of the simulation."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_the_order_of_threads_follows_from_the_seed():
     assert len({str(said) for said, _ in orders}) > 1
 
 
-def test_time_passes_only_while_all_wait():
+def test_time_passes_only_while_all_threads_wait():
     assert told(1)[1] == pytest.approx(1003.3, abs=0.5)
 
 
@@ -61,14 +61,14 @@ def test_a_run_repeats_exactly_however_long_it_really_takes(monkeypatch):
     assert stories[0] == stories[1]
 
 
-def test_a_seed_that_finds_something_says_how_to_repeat_it(monkeypatch):
+def test_a_failing_seed_reports_how_to_repeat_it(monkeypatch):
     monkeypatch.setattr(World, "live", lambda _: 1 / 0)
     found = run(5)
     assert "ZeroDivisionError" in found
     assert "python -m tests.simulation --seed 5" in found
 
 
-def test_a_thread_that_writes_the_log_while_another_one_does_ends_the_run():
+def test_two_threads_writing_the_log_at_once_fail_the_run():
     world = World(3)
     write = world.alone(lambda: None)
     write()

@@ -1,4 +1,4 @@
-"""The queues and exchanges of the simulation, and what their rules are."""
+"""The simulation's queues and exchanges, and their settings."""
 
 from __future__ import annotations
 

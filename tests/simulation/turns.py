@@ -1,9 +1,9 @@
-"""Threads of which one runs at a time, and time that passes only when all of them wait.
+"""A deterministic scheduler: one thread runs at a time, and time passes only while all wait.
 
-`Turns` has the names of the module `threading` that the broker uses. Put in its place (see
-`in_place`), it decides who goes on wherever the real one could: before a lock is taken, while
-somebody waits, and wherever `maybe_switch` is called. It draws that from a seed, so that a run
-repeats exactly. Below it are real threads, each of which waits until it is its turn.
+`Turns` provides the parts of `threading` that the broker uses, and `in_place` substitutes it. It
+picks the next thread wherever a real switch could occur: before a lock is acquired, during a wait,
+and at each `maybe_switch`. The choice comes from a seed, so a run repeats exactly. Underneath are
+real threads, each of which blocks until it is scheduled.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One run: a broker that lives, dies and lives again on one disk, all from one seed."""
+"""One simulation run: a broker that starts, crashes and restarts on one disk, from one seed."""
 
 from __future__ import annotations
 

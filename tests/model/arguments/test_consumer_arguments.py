@@ -1,4 +1,4 @@
-"""From a consumer's arguments to its settings."""
+"""Parsing of consumer arguments into settings."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ def test_a_priority_is_any_integer(priority: int) -> None:
     [("1", "longstr"), ({}, "table"), ([], "array"), (None, "void"), (1.0, "double"),
      (True, "bool")],
 )  # fmt: skip
-def test_a_priority_of_another_type_is_refused(value: FieldValue, name: str) -> None:
+def test_a_non_integer_priority_is_rejected(value: FieldValue, name: str) -> None:
     assert refusal("x-priority", value) == (
         f"invalid arg 'x-priority' for queue 'q' in vhost '/': \"expected integer, got {name}\""
     )
 
 
 @pytest.mark.semantics(87)
-def test_a_consumer_of_a_quorum_queue_may_have_a_timeout_of_its_own_from_4_3_on() -> None:
+def test_quorum_consumers_accept_their_own_timeout_from_4_3_on() -> None:
     own: Table = {"x-consumer-timeout": 60_000}
     assert parse(own, kind="quorum", profile=V4_3).timeout == 60_000
     assert parse(own, kind="quorum").timeout is None
@@ -80,7 +80,7 @@ def test_a_consumer_of_a_quorum_queue_may_have_a_timeout_of_its_own_from_4_3_on(
         ("7D", timedelta(days=7)),
     ],
 )
-def test_a_stream_is_read_from_a_name_a_number_a_time_or_so_long_ago(
+def test_a_stream_offset_is_a_name_a_number_a_timestamp_or_an_age(
     value: FieldValue, offset: object
 ) -> None:
     settings = parse({"x-stream-offset": value}, kind="stream")
@@ -91,7 +91,7 @@ def test_a_stream_is_read_from_a_name_a_number_a_time_or_so_long_ago(
     ("value", "term"),
     [("5x", '{longstr,<<"5x">>}'), ("0m", '{longstr,<<"0m">>}')],
 )
-def test_an_offset_that_is_no_age_is_refused(value: FieldValue, term: str) -> None:
+def test_an_offset_that_is_an_invalid_age_is_rejected(value: FieldValue, term: str) -> None:
     assert refusal("x-stream-offset", value, "stream") == (
         "invalid arg 'x-stream-offset' for queue 'q' in vhost '/': "
         f"{{invalid_stream_offset_arg,{term}}}"
@@ -115,7 +115,7 @@ def test_an_offset_without_a_number_ends_the_connection_as_in_rabbitmq(value: Fi
         ("quorum", "x-stream-filter", "a"),
     ],
 )
-def test_an_argument_for_another_kind_of_queue_is_refused(
+def test_an_argument_for_another_queue_type_is_rejected(
     kind: QueueKind, key: str, value: FieldValue
 ) -> None:
     assert refusal(key, value, kind) == (
@@ -127,7 +127,7 @@ def test_an_argument_for_another_kind_of_queue_is_refused(
 @pytest.mark.parametrize(
     ("kind", "value", "said"), [("classic", 1, "unacceptable_type"), ("quorum", True, "queue type")]
 )
-def test_whether_a_consumer_fails_over_is_looked_at_up_to_3_13(
+def test_cancel_on_ha_failover_is_validated_up_to_3_13(
     kind: QueueKind, value: FieldValue, said: str
 ) -> None:
     with pytest.raises(PreconditionFailed, match=said):
@@ -135,16 +135,16 @@ def test_whether_a_consumer_fails_over_is_looked_at_up_to_3_13(
     parse({"x-cancel-on-ha-failover": value}, kind)
 
 
-def test_3_13_passes_over_a_filter_where_there_is_no_stream() -> None:
+def test_3_13_ignores_a_stream_filter_on_other_queue_types() -> None:
     assert parse({"x-stream-filter": "a"}, profile=get_profile("rabbitmq-3.13")) == parse(None)
 
 
-def test_every_consumer_may_name_its_credit() -> None:
+def test_x_credit_is_accepted_for_every_queue_type() -> None:
     credit: Table = {"x-credit": {"credit": 1, "drain": False}}
     parse(credit, kind="quorum", profile=get_profile("rabbitmq-3.13"))
     parse(credit, kind="quorum")
 
 
-def test_settings_of_another_virtual_host_say_so() -> None:
+def test_errors_name_the_virtual_host() -> None:
     with pytest.raises(PreconditionFailed, match="queue 'q' in vhost 'v'"):
         parse_consumer({"x-priority": "1"}, "q", "v", "classic", V4_2)

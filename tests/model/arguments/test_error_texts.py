@@ -1,4 +1,4 @@
-"""Values as Erlang prints them, since RabbitMQ's errors show them so."""
+"""Formatting of values as Erlang terms, for error texts that imitate RabbitMQ's."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_value_is_printed_as_an_erlang_term(value: object, term: str) -> None:
     assert erlang_term(value) == term
 
 
-def test_what_is_no_field_value_is_not_printed() -> None:
+def test_a_non_field_value_raises_type_error() -> None:
     with pytest.raises(TypeError, match="not a valid AMQP field value"):
         erlang_term({1, 2})
 

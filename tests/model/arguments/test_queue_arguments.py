@@ -1,4 +1,4 @@
-"""From a queue's declaration to its settings."""
+"""Validation and parsing of queue declarations."""
 
 from __future__ import annotations
 
@@ -99,25 +99,25 @@ def test_every_argument_of_a_stream_is_parsed() -> None:
     ],
 )
 @pytest.mark.parametrize("profile", ALL, ids=PROFILES)
-def test_a_bad_value_is_refused_by_name(
+def test_an_invalid_value_is_rejected_with_the_argument_name(
     profile: Profile, key: str, value: FieldValue, reason: str
 ) -> None:
     text = refusal(profile, **{key.replace("-", "_"): value})
     assert text == f"invalid arg '{key}' for queue 'q' in vhost '/': {reason}"
 
 
-def test_a_dead_letter_exchange_of_the_wrong_type_is_refused_in_words_of_its_own() -> None:
+def test_a_dead_letter_exchange_of_the_wrong_type_has_its_own_error_text() -> None:
     assert refusal(x_dead_letter_exchange=5, x_queue_type="fast") == (
         "invalid type 'signedint' for arg 'x-dead-letter-exchange' in queue 'q' in vhost '/'"
     )
 
 
-def test_of_two_bad_values_the_one_that_rabbitmq_looks_at_first_is_reported() -> None:
+def test_two_invalid_values_are_reported_in_rabbitmqs_order() -> None:
     assert "x-expires" in refusal(x_max_length=-1, x_message_ttl=-1, x_expires=-1)
     assert "x-queue-type" in refusal(x_expires=-1, x_queue_type="fast")
 
 
-def test_an_unknown_argument_is_not_looked_at() -> None:
+def test_an_unknown_argument_is_ignored() -> None:
     assert parse(x_mine={"a": 1}, ours=5) == QueueSettings()
 
 
@@ -138,7 +138,7 @@ def test_an_unknown_argument_is_not_looked_at() -> None:
         ("stream", "x-max-length", 5),
     ],
 )
-def test_an_argument_of_another_kind_of_queue_is_refused(
+def test_an_argument_of_another_queue_type_is_rejected(
     kind: str, key: str, value: FieldValue
 ) -> None:
     text = refusal(**{"x_queue_type": kind, key.replace("-", "_"): value})
@@ -162,7 +162,7 @@ def test_an_argument_of_another_kind_of_queue_is_refused(
         ),
     ],
 )
-def test_a_replicated_queue_is_durable_shared_lasting_and_named(
+def test_a_replicated_queue_must_be_durable_named_not_exclusive_not_auto_delete(
     kind: str, changes: dict[str, object], text: str
 ) -> None:
     whole = QueueDeclaration("q", durable=True, arguments={"x-queue-type": kind})
@@ -230,7 +230,7 @@ def test_the_newest_profile_denies_queues_neither_durable_nor_exclusive() -> Non
 
 
 @pytest.mark.semantics(44)
-def test_the_newest_profile_refuses_the_mode_and_version_1() -> None:
+def test_the_newest_profile_rejects_queue_mode_and_version_1() -> None:
     assert "unsupported queue mode 'lazy'" in refusal(V4_3, x_queue_mode="lazy")
     assert "unsupported queue version '1'" in refusal(V4_3, x_queue_version=1)
     parse(V4_3, x_queue_version=2)
@@ -252,7 +252,7 @@ def test_delayed_retry_is_unknown_where_the_profile_does_not_have_it() -> None:
 
 
 @pytest.mark.semantics("113b")
-def test_the_type_of_a_delayed_retry_is_any_text_and_needs_no_delay() -> None:
+def test_the_delayed_retry_type_is_any_string_and_needs_no_delay() -> None:
     for kind in ("all", "some", "disabled"):
         assert parse(V4_3, x_queue_type="quorum", x_delayed_retry_type=kind).delayed_retry_type == (
             kind
@@ -260,29 +260,29 @@ def test_the_type_of_a_delayed_retry_is_any_text_and_needs_no_delay() -> None:
     assert "rabbit_classic_queue" in refusal(V4_3, x_delayed_retry_type="all")
 
 
-def test_up_to_3_13_only_replicated_queues_say_where_their_leader_is() -> None:
+def test_up_to_3_13_only_replicated_queues_accept_a_leader_locator() -> None:
     parse(V4_2, x_queue_leader_locator="balanced")
     assert "rabbit_classic_queue" in refusal(V3_10, x_queue_leader_locator="balanced")
     parse(V3_10, x_queue_type="quorum", x_queue_leader_locator="balanced")
 
 
 @pytest.mark.parametrize("profile", [V3_10, V4_2], ids=["3.10", "4.2"])
-def test_only_streams_look_at_the_size_of_a_filter(profile: Profile) -> None:
+def test_only_streams_validate_the_filter_size(profile: Profile) -> None:
     parse(profile, x_stream_filter_size_bytes="a")
 
 
-def test_from_4_0_on_the_locator_of_a_master_may_be_anything() -> None:
+def test_from_4_0_on_the_master_locator_may_have_any_value() -> None:
     parse(V4_2, x_queue_master_locator=1)
 
 
-def test_a_delivery_limit_that_is_no_integer_is_none() -> None:
+def test_a_non_integer_delivery_limit_means_no_limit() -> None:
     for limit in ("a", 1.5, -1):
         assert parse(V4_2, x_queue_type="quorum", x_delivery_limit=limit).delivery_limit is None
     assert parse(V4_2, x_queue_type="quorum").delivery_limit == 20
 
 
 @pytest.mark.semantics(44)
-def test_the_locator_of_mirrored_queues_is_refused_where_it_is_deprecated() -> None:
+def test_the_master_locator_is_rejected_where_it_is_deprecated() -> None:
     arguments: dict[str, FieldValue] = {"x-queue-master-locator": "client-local"}
     declaration = QueueDeclaration("q", durable=True, arguments=arguments)
     parse_queue(declaration, V4_2)
@@ -319,7 +319,7 @@ VALUES = st.none() | st.booleans() | st.integers(-2, 300) | st.text(max_size=3) 
     st.dictionaries(st.sampled_from(sorted(QUEUE_ARGUMENTS)), VALUES, max_size=4),
     st.sampled_from(ALL),
 )
-def test_any_arguments_give_settings_or_a_refusal(
+def test_arbitrary_arguments_give_settings_or_an_amqp_error(
     arguments: dict[str, FieldValue], profile: Profile
 ) -> None:
     declaration = QueueDeclaration("q", durable=True, arguments=arguments)
@@ -335,7 +335,7 @@ def test_any_arguments_give_settings_or_a_refusal(
 # -- the declaration itself
 
 
-def test_a_declaration_without_more_is_transient_shared_and_without_arguments() -> None:
+def test_a_default_declaration_is_transient_non_exclusive_and_without_arguments() -> None:
     declaration = QueueDeclaration("q")
     assert not declaration.durable
     assert not declaration.exclusive
@@ -346,13 +346,13 @@ def test_a_declaration_without_more_is_transient_shared_and_without_arguments() 
 
 
 @pytest.mark.semantics(33)
-def test_a_durable_queue_that_is_exclusive_does_not_outlive_the_broker() -> None:
+def test_a_durable_exclusive_queue_does_not_survive_a_restart() -> None:
     assert QueueDeclaration("q", durable=True).lasting
     assert not QueueDeclaration("q", durable=True, exclusive=True).lasting
     assert not QueueDeclaration("q").lasting
 
 
-def test_a_declaration_is_called_what_errors_call_it() -> None:
+def test_str_of_a_declaration_is_its_label_in_errors() -> None:
     assert str(QueueDeclaration("jobs", vhost="v")) == "queue 'jobs' in vhost 'v'"
 
 

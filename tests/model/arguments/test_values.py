@@ -1,4 +1,4 @@
-"""One check per argument: what it refuses, in RabbitMQ's words."""
+"""The validator of each argument, and the RabbitMQ error texts that it produces."""
 
 from __future__ import annotations
 
@@ -43,18 +43,18 @@ TEXTS = [
         ({}, "table"), (Decimal(1), "decimal"),
     ],
 )  # fmt: skip
-def test_an_integer_argument_refuses_every_other_type(value: FieldValue, name: str) -> None:
+def test_an_integer_argument_rejects_every_other_type(value: FieldValue, name: str) -> None:
     said = {key: QUEUE_ARGUMENTS[key].check(value) for key in INTEGERS}
     assert said == dict.fromkeys(INTEGERS, f'"expected integer, got {name}"')
 
 
 @pytest.mark.semantics(32)
 @pytest.mark.parametrize("key", TEXTS)
-def test_a_text_argument_refuses_every_other_type(key: str) -> None:
+def test_a_string_argument_rejects_every_other_type(key: str) -> None:
     assert QUEUE_ARGUMENTS[key].check(5) == "{unacceptable_type,signedint}"
 
 
-def test_every_argument_has_been_looked_at_here() -> None:
+def test_every_argument_is_covered_by_this_module() -> None:
     assert {key for key, each in QUEUE_ARGUMENTS.items() if each.check} == {
         *INTEGERS,
         *TEXTS,
@@ -106,7 +106,7 @@ def test_every_argument_has_been_looked_at_here() -> None:
         ("x-delayed-retry-type", "some", None),
     ],
 )
-def test_a_value_is_taken_or_refused_with_a_reason(
+def test_a_value_is_accepted_or_rejected_with_a_reason(
     key: str, value: FieldValue, reason: str | None
 ) -> None:
     assert QUEUE_ARGUMENTS[key].check(value) == reason
@@ -121,7 +121,7 @@ def test_a_dead_letter_routing_key_needs_a_dead_letter_exchange(channel: Channel
 
 
 @pytest.mark.semantics(44)
-def test_where_lazy_queues_are_gone_the_mode_is_refused_and_so_is_version_1() -> None:
+def test_profiles_without_lazy_queues_reject_queue_mode_and_version_1() -> None:
     assert refuse_queue_mode("lazy") == "\"unsupported queue mode 'lazy'\""
     assert refuse_queue_mode(1) == "{unacceptable_type,signedint}"
     assert refuse_queue_version_1(1) == "\"unsupported queue version '1'\""
@@ -153,6 +153,6 @@ def test_an_age_is_a_number_and_one_unit(text: str, milliseconds: int | None) ->
 
 
 @given(st.text(max_size=6))
-def test_any_text_is_an_age_or_not_but_never_an_error(text: str) -> None:
+def test_parse_age_never_raises(text: str) -> None:
     age = parse_age(text)
     assert age is None or age > 0

@@ -1,4 +1,4 @@
-"""Deliveries that are never acked (87)."""
+"""Delivery acknowledgement timeouts (rule 87)."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_a_channel_is_closed_half_an_hour_after_a_delivery_that_is_not_acked(
 
 
 @pytest.mark.parametrize("way", ["ack", "nack", "reject"])
-def test_a_delivery_that_is_settled_in_time_is_in_time(
+def test_a_delivery_settled_in_time_does_not_time_out(
     connection: LocalConnection, channel: Channel, clock: ManualClock, way: str
 ) -> None:
     channel.declare_queue("q")
@@ -102,7 +102,7 @@ def test_each_delivery_has_its_own_half_hour(
     assert "timed out" in closing(connection)
 
 
-def test_a_settled_delivery_in_front_hides_no_other(
+def test_settling_an_earlier_delivery_does_not_hide_an_overdue_one(
     connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
     consuming(channel, messages=3)
@@ -114,7 +114,7 @@ def test_a_settled_delivery_in_front_hides_no_other(
     assert ready(connection) == 1
 
 
-def test_get_is_a_delivery_and_one_without_acks_is_none(
+def test_get_deliveries_time_out_and_auto_ack_deliveries_do_not(
     connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
     other = connection.channel()
@@ -157,7 +157,7 @@ def test_a_queue_may_have_a_timeout_for_its_consumers(
     assert "Timeout value used: 60000 ms." in closing(connection)
 
 
-def test_a_queue_that_was_empty_at_first_has_its_timeout_all_the_same(
+def test_the_queue_timeout_applies_after_an_empty_first_get(
     connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", arguments={"x-consumer-timeout": 60_000})
@@ -181,7 +181,7 @@ def test_a_policy_may_give_queues_a_timeout(
     assert "Timeout value used: 60000 ms." in closing(connection)
 
 
-def test_the_timeout_of_a_consumer_goes_before_that_of_its_queue(
+def test_the_consumer_timeout_overrides_the_queue_timeout(
     newest: Channel, clock: ManualClock
 ) -> None:
     arguments = {**QUORUM, "x-consumer-timeout": 60_000}
@@ -208,7 +208,7 @@ def test_the_timeout_of_all_consumers_can_be_set(
     assert "Timeout value used: 1000 ms." in closing(connection)
 
 
-def test_a_shorter_timeout_that_comes_later_is_looked_after(
+def test_a_shorter_timeout_added_later_is_enforced(
     connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
     consuming(channel)
@@ -220,7 +220,7 @@ def test_a_shorter_timeout_that_comes_later_is_looked_after(
     assert "Timeout value used: 1000 ms." in closing(connection)
 
 
-def test_other_channels_live_on(connection: LocalConnection, clock: ManualClock) -> None:
+def test_other_channels_stay_open(connection: LocalConnection, clock: ManualClock) -> None:
     slow, other = connection.channel(), connection.channel()
     consuming(slow)
     clock.advance("31m")
@@ -229,7 +229,7 @@ def test_other_channels_live_on(connection: LocalConnection, clock: ManualClock)
     assert other.get("q") is not None
 
 
-def test_settling_in_a_transaction_is_settling(
+def test_an_uncommitted_ack_stops_the_timeout_until_a_rollback(
     connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
     channel.tx_select()
@@ -295,7 +295,7 @@ def test_rabbitmq_4_3_passes_the_messages_to_another_consumer(
     assert entry.redelivered
 
 
-def test_rabbitmq_4_3_lets_consumers_of_classic_queues_take_their_time(
+def test_rabbitmq_4_3_has_no_timeout_for_classic_queues(
     newest: Channel, clock: ManualClock
 ) -> None:
     newest.consume("c")
@@ -321,7 +321,7 @@ def q(channel: Channel) -> Channel:
     return channel
 
 
-def test_the_watch_goes_on_as_long_as_something_is_unacked(q: Channel, clock: ManualClock) -> None:
+def test_checks_continue_while_any_delivery_is_unacked(q: Channel, clock: ManualClock) -> None:
     q.get("q")
     clock.advance("20m")
     q.get("q")
@@ -338,7 +338,9 @@ def test_the_watch_goes_on_as_long_as_something_is_unacked(q: Channel, clock: Ma
     assert q.closed
 
 
-def test_what_a_rollback_brings_back_is_watched_again(q: Channel, clock: ManualClock) -> None:
+def test_deliveries_restored_by_a_rollback_are_checked_again(
+    q: Channel, clock: ManualClock
+) -> None:
     q.tx_select()
     q.get("q")
     q.ack(1)
@@ -423,7 +425,7 @@ def watched() -> Watch:
     return Watch()
 
 
-def test_the_first_delivery_starts_the_watch(watched: Watch) -> None:
+def test_the_first_delivery_starts_the_checks(watched: Watch) -> None:
     assert not watched.timeouts.running
     watched.watch(1000, 1)
     assert watched.timeouts.running
@@ -434,7 +436,7 @@ def test_the_first_delivery_starts_the_watch(watched: Watch) -> None:
     assert watched.checked == [1000 + STEP]
 
 
-def test_a_shorter_timeout_is_looked_at_more_often_and_a_longer_one_no_less(
+def test_a_shorter_timeout_shortens_the_interval_and_a_longer_one_does_not(
     watched: Watch,
 ) -> None:
     watched.watch(1000, 1)
@@ -444,12 +446,12 @@ def test_a_shorter_timeout_is_looked_at_more_often_and_a_longer_one_no_less(
     assert watched.timers.next == 1002 + STEP // 2
 
 
-def test_the_shortest_step_is_a_millisecond(watched: Watch) -> None:
+def test_the_shortest_interval_is_a_millisecond(watched: Watch) -> None:
     watched.watch(1000, 1, 0)
     assert watched.timers.next == 1001
 
 
-def test_a_delivery_is_as_old_as_the_first_note_that_includes_it(
+def test_a_delivery_is_as_old_as_the_first_sample_that_includes_it(
     watched: Watch, deliveries: dict[int, Entry]
 ) -> None:
     watched.watch(1000, 1)
@@ -474,7 +476,7 @@ def test_a_delivery_is_as_old_as_the_first_note_that_includes_it(
     assert list(watched.timeouts.notes) == [(1000, 1), (1010, 2), (1030, 4)]
 
 
-def test_deliveries_without_a_timeout_are_passed_over(
+def test_deliveries_without_a_timeout_are_skipped(
     watched: Watch, deliveries: dict[int, Entry]
 ) -> None:
     watched.watch(1000, 5)
@@ -487,7 +489,7 @@ def test_deliveries_without_a_timeout_are_passed_over(
     assert found == (deliveries[3], TIMEOUT)
 
 
-def test_notes_of_settled_deliveries_are_forgotten(watched: Watch) -> None:
+def test_samples_of_settled_deliveries_are_dropped(watched: Watch) -> None:
     watched.watch(1000, 1)
     watched.timeouts.note(1010, 2, 1)
     watched.timeouts.note(1020, 9, 3)
@@ -495,7 +497,7 @@ def test_notes_of_settled_deliveries_are_forgotten(watched: Watch) -> None:
     assert watched.timers.next == 1020 + STEP
 
 
-def test_stopping_forgets_everything(watched: Watch) -> None:
+def test_stop_clears_all_state(watched: Watch) -> None:
     watched.timeouts.stop()
     watched.watch(1000, 1)
     watched.timeouts.stop()

@@ -1,4 +1,4 @@
-"""Consumers: their turns, tags, exclusivity, and their end (80 to 83, 85, 86)."""
+"""Consumers: round-robin order, tags, exclusivity and cancellation (rules 80 to 83, 85, 86)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ SINGLE_ACTIVE = {"x-single-active-consumer": True}
 
 
 @pytest.mark.semantics(80)
-def test_consumers_take_turns(broker: Broker, connection: LocalConnection, q: Channel) -> None:
+def test_consumers_are_served_round_robin(
+    broker: Broker, connection: LocalConnection, q: Channel
+) -> None:
     for tag in "XYZ":
         connection.channel().consume("q", tag=tag)
     publish(q, 7)
@@ -58,7 +60,7 @@ def test_a_higher_priority_gets_everything_until_its_prefetch_is_full(
 
 
 @pytest.mark.semantics(80)
-def test_credit_that_comes_back_to_several_goes_to_the_highest_priority_first(
+def test_the_highest_priority_is_served_first_when_several_regain_credit(
     connection: LocalConnection, q: Channel
 ) -> None:
     q.qos(1)
@@ -71,7 +73,7 @@ def test_credit_that_comes_back_to_several_goes_to_the_highest_priority_first(
 
 
 @pytest.mark.semantics(81)
-def test_the_broker_makes_a_tag_where_there_is_none(q: Channel) -> None:
+def test_the_broker_generates_a_missing_tag(q: Channel) -> None:
     tags = {q.consume("q"), q.consume("q", tag="")}
     assert len(tags) == 2
     assert all(tag.startswith("amq.ctag-") for tag in tags)
@@ -100,7 +102,7 @@ IN_USE = "queue 'q' in vhost '/' in exclusive use"
 
 
 @pytest.mark.semantics(82)
-def test_an_exclusive_consumer_is_alone_from_the_beginning(
+def test_an_exclusive_consumer_requires_a_queue_without_consumers(
     connection: LocalConnection, q: Channel
 ) -> None:
     tag = q.consume("q")
@@ -114,7 +116,7 @@ def test_an_exclusive_consumer_is_alone_from_the_beginning(
 
 @pytest.mark.semantics(82)
 @pytest.mark.parametrize("exclusive", [True, False])
-def test_an_exclusive_consumer_stays_alone(
+def test_an_exclusive_consumer_locks_out_later_consumers(
     connection: LocalConnection, q: Channel, exclusive: bool
 ) -> None:
     q.consume("q", tag="A", exclusive=True)
@@ -163,7 +165,7 @@ def test_own_messages_are_delivered(connection: LocalConnection, q: Channel) -> 
 
 
 @pytest.mark.semantics(85)
-def test_consumers_are_told_when_their_queue_is_deleted(
+def test_consumers_are_cancelled_when_their_queue_is_deleted(
     broker: Broker, connection: LocalConnection, q: Channel
 ) -> None:
     q.consume("q", tag="A")
@@ -184,7 +186,7 @@ def test_consumers_are_told_when_their_queue_is_deleted(
 
 
 @pytest.mark.semantics(85)
-def test_what_goes_back_to_a_deleted_queue_is_gone(q: Channel) -> None:
+def test_messages_requeued_to_a_deleted_queue_are_dropped(q: Channel) -> None:
     publish(q, 2)
     q.get("q")
     q.get("q")
@@ -207,7 +209,7 @@ def single(request: pytest.FixtureRequest, channel: Channel) -> Channel:
 
 
 @pytest.mark.semantics(86)
-def test_the_first_consumer_gets_all_and_the_others_wait(
+def test_the_first_consumer_is_active_and_the_rest_stand_by(
     connection: LocalConnection, single: Channel
 ) -> None:
     single.qos(2)
@@ -251,7 +253,7 @@ def test_the_highest_priority_takes_over(connection: LocalConnection, single: Ch
 
 @pytest.mark.semantics(86)
 @pytest.mark.parametrize(("kind", "expected"), [("classic", "AA"), ("quorum", "BA")])
-def test_in_a_quorum_queue_a_higher_priority_takes_over_as_it_comes(
+def test_in_a_quorum_queue_a_higher_priority_takes_over_on_subscribing(
     channel: Channel, kind: str, expected: str
 ) -> None:
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind, **SINGLE_ACTIVE})
@@ -276,7 +278,7 @@ def test_in_a_quorum_queue_a_higher_priority_takes_over_as_it_comes(
         pytest.param(lambda channel: (channel.cancel("B"), channel.ack(2)), "A", id="back"),
     ],
 )
-def test_who_has_to_make_way_gets_nothing_more_and_is_waited_for(
+def test_a_preempted_consumer_gets_nothing_more_and_must_settle_first(
     channel: Channel, last: Callable[[Channel], object], expected: str
 ) -> None:
     channel.declare_queue("q", durable=True, arguments={**QUORUM, **SINGLE_ACTIVE})
@@ -304,7 +306,7 @@ def newcomer(broker: Broker) -> Channel:
     ("cause", "requeue", "expected"),
     [("ack", False, "B"), ("reject", False, "B"), ("nack", True, "BB")],
 )
-def test_who_is_granted_credit_makes_way_whether_or_not_some_is_left(
+def test_a_credit_based_consumer_is_preempted_with_or_without_credit_left(
     channel: Channel, newcomer: Channel, granted: int, cause: str, *, requeue: bool, expected: str
 ) -> None:
     consumer = channel.consumers[channel.consume("q", credited=True)]
@@ -321,7 +323,7 @@ def test_who_is_granted_credit_makes_way_whether_or_not_some_is_left(
 
 @pytest.mark.semantics(86)
 @pytest.mark.parametrize(("shared", "multiple"), [(0, False), (0, True), (5, False)])
-def test_who_does_not_read_its_socket_makes_way_all_the_same(
+def test_a_consumer_on_a_congested_connection_is_still_preempted(
     channel: Channel, newcomer: Channel, shared: int, *, multiple: bool
 ) -> None:
     channel.consume("q")
@@ -335,7 +337,7 @@ def test_who_does_not_read_its_socket_makes_way_all_the_same(
 
 
 @pytest.mark.semantics(86)
-def test_who_takes_over_gets_first_what_a_transaction_gives_back(
+def test_the_new_active_consumer_first_gets_messages_requeued_by_a_commit(
     channel: Channel, newcomer: Channel
 ) -> None:
     channel.consume("q")
@@ -350,7 +352,7 @@ def test_who_takes_over_gets_first_what_a_transaction_gives_back(
 
 
 @pytest.mark.semantics(86)
-def test_the_end_of_a_channel_passes_on_what_it_held(
+def test_closing_a_channel_passes_its_unacked_messages_to_the_next_consumer(
     connection: LocalConnection, single: Channel
 ) -> None:
     active = connection.channel()
@@ -407,7 +409,7 @@ def test_get_is_locked_on_a_quorum_queue_with_a_single_active_consumer(
 # -- what a channel keeps of a consumer, and `get`
 
 
-def test_a_consumer_keeps_what_it_was_started_with(connection: LocalConnection, q: Channel) -> None:
+def test_a_consumer_stores_its_consume_parameters(connection: LocalConnection, q: Channel) -> None:
     def callback(entry: Entry) -> None:
         raise AssertionError(f"{entry} is for whoever drains the outbox")
 
@@ -431,7 +433,7 @@ REFUSED: list[tuple[type[Exception], Callable[[Channel], object]]] = [
 ]
 
 
-def test_a_refused_consumer_leaves_nothing_behind(q: Channel) -> None:
+def test_a_rejected_consume_leaves_no_state_behind(q: Channel) -> None:
     q.consume("q", tag="x")
     for error, call in REFUSED:
         with pytest.raises(error):
@@ -450,7 +452,7 @@ def test_cancelling_passes_the_turn_on(connection: LocalConnection, q: Channel) 
     assert turns(connection) == "BB"
 
 
-def test_get_takes_the_head_or_nothing(q: Channel) -> None:
+def test_get_returns_the_head_or_none(q: Channel) -> None:
     assert q.get("q") is None
     publish(q, 3)
     first, second = q.get("q"), q.get("q", no_ack=True)
@@ -462,7 +464,7 @@ def test_get_takes_the_head_or_nothing(q: Channel) -> None:
     assert list(q.unacked) == [1]
 
 
-def test_get_asks_for_the_queue_that_has_the_name_now(q: Channel) -> None:
+def test_get_follows_a_deleted_and_redeclared_queue(q: Channel) -> None:
     publish(q, 1)
     q.get("q", no_ack=True)
     q.delete_queue("q")
@@ -473,7 +475,7 @@ def test_get_asks_for_the_queue_that_has_the_name_now(q: Channel) -> None:
     assert q.get("q") is not None
 
 
-def test_who_may_not_read_any_more_gets_nothing(broker: Broker) -> None:
+def test_get_is_rejected_after_read_permission_is_revoked(broker: Broker) -> None:
     broker.add_user("bob")
     broker.set_permissions("bob")
     connection = broker.connect(user="bob")
@@ -487,7 +489,7 @@ def test_who_may_not_read_any_more_gets_nothing(broker: Broker) -> None:
         channel.get("q")
 
 
-def test_what_get_takes_without_ack_frees_its_memory(
+def test_an_auto_ack_get_frees_the_messages_memory(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(memory_limit=10_000)
@@ -500,7 +502,7 @@ def test_what_get_takes_without_ack_frees_its_memory(
     assert broker.memory_used == 0
 
 
-def test_consumers_of_a_queue_that_goes_away_are_told_and_forgotten(
+def test_consumers_of_a_deleted_queue_are_notified_and_removed(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q")

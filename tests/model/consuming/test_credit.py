@@ -1,4 +1,4 @@
-"""Consumers that say how many deliveries they want, and get nothing for an ack."""
+"""Credit-based consumers, which get credit from grants and not from acks."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def tags(channel: Channel) -> list[int]:
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_a_grant_is_all_that_lets_deliveries_come(channel: Channel, kind: str) -> None:
+def test_only_a_grant_allows_deliveries(channel: Channel, kind: str) -> None:
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
     for _ in range(6):
         channel.publish("", "q", b"")
@@ -53,7 +53,7 @@ def test_a_grant_is_all_that_lets_deliveries_come(channel: Channel, kind: str) -
     assert tags(channel) == []
 
 
-def test_what_goes_back_is_delivered_only_to_who_has_credit(channel: Channel) -> None:
+def test_requeued_messages_go_only_to_consumers_with_credit(channel: Channel) -> None:
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", b"")
     one, other = (channel.consumers[channel.consume("q", credited=True)] for _ in range(2))
@@ -66,7 +66,7 @@ def test_what_goes_back_is_delivered_only_to_who_has_credit(channel: Channel) ->
     assert channel.unacked[2].consumer is other
 
 
-def test_much_that_is_settled_adds_nothing_to_a_later_grant(channel: Channel) -> None:
+def test_a_batched_settlement_adds_no_credit_to_a_later_grant(channel: Channel) -> None:
     channel.declare_queue("q", durable=True)
     for _ in range(9):
         channel.publish("", "q", b"")

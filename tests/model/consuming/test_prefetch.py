@@ -1,4 +1,4 @@
-"""How many deliveries a consumer may hold, and what get answers (76 to 79)."""
+"""Prefetch limits, and the message count of `basic.get` (rules 76 to 79)."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_a_prefetch_limit_is_for_each_consumer_started_afterwards(
 
 
 @pytest.mark.semantics(77)
-def test_a_prefetch_limit_is_of_its_own_channel(connection: LocalConnection, q: Channel) -> None:
+def test_a_prefetch_limit_affects_only_its_channel(connection: LocalConnection, q: Channel) -> None:
     q.qos(1)
     other = connection.channel()
     other.consume("q", tag="A")
@@ -65,7 +65,7 @@ def test_a_prefetch_limit_is_of_its_own_channel(connection: LocalConnection, q: 
 
 @pytest.mark.semantics(77)
 @pytest.mark.parametrize("profile", GLOBAL_QOS)
-def test_a_global_limit_is_one_for_all_consumers_besides_their_own(
+def test_a_global_limit_is_shared_and_applies_on_top_of_per_consumer_limits(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     connection = make_broker(profile=profile).connect()
@@ -86,7 +86,7 @@ def test_a_global_limit_is_one_for_all_consumers_besides_their_own(
 
 
 @pytest.mark.semantics(77)
-def test_a_global_limit_also_holds_for_consumers_who_are_there(
+def test_a_global_limit_also_applies_to_existing_consumers(
     connection: LocalConnection, q: Channel
 ) -> None:
     publish(q, 4)
@@ -129,7 +129,7 @@ def test_consumers_share_a_global_limit_by_priority(
 
 @pytest.mark.semantics(77)
 @pytest.mark.parametrize("lift", [{"global_": True}, {"global_": False}])
-def test_a_global_limit_ends_with_limit_0_or_with_a_limit_for_each(
+def test_a_global_limit_is_removed_by_0_or_by_a_per_consumer_limit(
     connection: LocalConnection, q: Channel, lift: dict[str, bool]
 ) -> None:
     q.qos(1, global_=True)
@@ -141,7 +141,7 @@ def test_a_global_limit_ends_with_limit_0_or_with_a_limit_for_each(
 
 
 @pytest.mark.semantics(77)
-def test_rabbitmq_4_3_takes_a_global_limit_for_one_per_consumer(
+def test_rabbitmq_4_3_treats_a_global_limit_as_per_consumer(
     make_broker: Callable[..., Broker],
 ) -> None:
     connection = make_broker(profile="rabbitmq-4.3").connect()
@@ -166,7 +166,7 @@ def test_0_is_no_limit(connection: LocalConnection, q: Channel, global_: bool) -
 
 @pytest.mark.semantics(78)
 @pytest.mark.parametrize("global_", [True, False])
-def test_get_and_consumers_without_acks_have_no_limit(
+def test_get_and_auto_ack_consumers_have_no_limit(
     connection: LocalConnection, q: Channel, global_: bool
 ) -> None:
     q.qos(1, global_=global_)
@@ -185,7 +185,7 @@ def test_get_and_consumers_without_acks_have_no_limit(
 
 @pytest.mark.semantics(78)
 @pytest.mark.parametrize(("prefetch", "most"), [(0, 2000), (1, 1), (2001, 2001), (2500, 2100)])
-def test_a_quorum_queue_gives_2000_where_there_is_no_limit(
+def test_a_quorum_queue_defaults_to_a_prefetch_of_2000(
     connection: LocalConnection, channel: Channel, prefetch: int, most: int
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=QUORUM)
@@ -196,7 +196,7 @@ def test_a_quorum_queue_gives_2000_where_there_is_no_limit(
 
 
 @pytest.mark.semantics(78)
-def test_a_quorum_queue_refuses_consumers_under_a_global_limit(channel: Channel) -> None:
+def test_a_quorum_queue_rejects_consumers_under_a_global_limit(channel: Channel) -> None:
     channel.declare_queue("q", durable=True, arguments=QUORUM)
     publish(channel, 1)
     channel.qos(5, global_=True)
@@ -211,7 +211,7 @@ def test_a_quorum_queue_refuses_consumers_under_a_global_limit(channel: Channel)
 
 
 @pytest.mark.semantics(79)
-def test_get_says_how_many_are_left(q: Channel) -> None:
+def test_get_reports_the_remaining_message_count(q: Channel) -> None:
     publish(q, 3)
     counts = []
     while (answer := q.get("q")) is not None:

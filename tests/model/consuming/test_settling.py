@@ -1,4 +1,4 @@
-"""Delivery tags, acks, and what goes back to its place (69 to 72, 75, 84)."""
+"""Delivery tags, acks and requeueing (rules 69 to 72, 75, 84)."""
 
 from __future__ import annotations
 
@@ -136,9 +136,7 @@ def test_an_ack_settles_one_delivery_or_all_up_to_it(q: Channel) -> None:
 
 
 @pytest.mark.semantics(70)
-def test_what_was_delivered_without_acks_cannot_be_acked(
-    connection: LocalConnection, q: Channel
-) -> None:
+def test_an_auto_ack_delivery_cannot_be_acked(connection: LocalConnection, q: Channel) -> None:
     publish_bodies(q, b"1", b"2")
     got = tag_of_get(q, no_ack=True)
     q.consume("q", no_ack=True)
@@ -149,7 +147,7 @@ def test_what_was_delivered_without_acks_cannot_be_acked(
 
 
 @pytest.mark.semantics(70)
-def test_a_tag_is_of_its_own_channel(connection: LocalConnection, q: Channel) -> None:
+def test_a_tag_is_only_valid_on_its_channel(connection: LocalConnection, q: Channel) -> None:
     publish_bodies(q, b"1")
     tag = tag_of_get(q)
     with pytest.raises(PreconditionFailed, match="unknown delivery tag"):
@@ -162,7 +160,7 @@ def test_a_tag_is_of_its_own_channel(connection: LocalConnection, q: Channel) ->
 
 @pytest.mark.semantics(71)
 @pytest.mark.parametrize("way", ["nack", "reject", "recover", "close", "connection"])
-def test_whatever_goes_back_takes_its_original_place(
+def test_requeued_messages_take_their_original_positions(
     broker: Broker, connection: LocalConnection, q: Channel, way: str
 ) -> None:
     publish_bodies(q, *(b"%d" % number for number in range(6)))
@@ -194,7 +192,7 @@ def test_whatever_goes_back_takes_its_original_place(
 
 
 @pytest.mark.semantics(71)
-def test_what_comes_back_from_several_channels_is_merged_in_order(
+def test_messages_requeued_from_several_channels_are_merged_in_order(
     connection: LocalConnection, q: Channel
 ) -> None:
     publish_bodies(q, *(b"%d" % number for number in range(6)))
@@ -207,7 +205,7 @@ def test_what_comes_back_from_several_channels_is_merged_in_order(
 
 
 @pytest.mark.semantics(71)
-def test_deliveries_that_nobody_looked_at_go_back_too(
+def test_deliveries_that_were_never_drained_are_requeued_too(
     connection: LocalConnection, q: Channel
 ) -> None:
     publish_bodies(q, b"1", b"2")
@@ -220,7 +218,7 @@ def test_deliveries_that_nobody_looked_at_go_back_too(
 
 @pytest.mark.semantics(71)
 @pytest.mark.parametrize("channels", [1, 3])
-def test_the_end_of_a_connection_is_one_end_for_all_its_channels(
+def test_closing_a_connection_counts_one_requeue_for_all_its_channels(
     broker: Broker, channel: Channel, channels: int
 ) -> None:
     quorum: Table = {"x-queue-type": "quorum", "x-delivery-limit": 1}
@@ -281,7 +279,7 @@ def test_recover_without_requeue_is_not_implemented(q: Channel) -> None:
 
 
 @pytest.mark.semantics(75)
-def test_recover_returns_all_that_its_channel_holds_and_no_other(
+def test_recover_requeues_only_its_own_channels_deliveries(
     connection: LocalConnection, q: Channel
 ) -> None:
     publish_bodies(q, b"1", b"2", b"3")
@@ -339,7 +337,7 @@ def requeue(channel: Channel) -> None:
 
 @pytest.mark.semantics(84)
 @pytest.mark.parametrize("give_back", [recover, close, requeue])
-def test_what_a_cancelled_consumer_holds_stays_unacked(
+def test_deliveries_of_a_cancelled_consumer_stay_unacked(
     connection: LocalConnection, q: Channel, give_back: Callable[[Channel], None]
 ) -> None:
     consuming = connection.channel()
@@ -395,7 +393,7 @@ def test_settling_for_a_queue_that_is_gone_does_nothing(
     assert broker.memory_used == 0
 
 
-def test_recover_takes_what_nobody_looked_at_out_of_the_outbox(
+def test_recover_removes_pending_deliveries_from_the_delivery_queue(
     connection: LocalConnection, q: Channel
 ) -> None:
     publish(q, 2)
@@ -449,7 +447,7 @@ def test_a_closed_channel_consumes_and_settles_nothing(
         call(q)
 
 
-def test_a_stream_takes_acks_but_its_profile_may_refuse_the_rest(
+def test_a_stream_accepts_acks_but_the_profile_may_reject_nacks(
     make_broker: Callable[..., Broker],
 ) -> None:
     connection = make_broker(profile="rabbitmq-3.10").connect()
@@ -469,7 +467,7 @@ def test_a_stream_takes_acks_but_its_profile_may_refuse_the_rest(
     channel.ack(2, multiple=True)
 
 
-def test_two_consumers_of_one_name_give_back_together(
+def test_consumers_that_had_the_same_tag_requeue_as_one_group(
     connection: LocalConnection, q: Channel
 ) -> None:
     publish(q, 2)
@@ -484,7 +482,7 @@ def test_two_consumers_of_one_name_give_back_together(
 
 
 @pytest.mark.parametrize(("requeue", "number"), [(False, 2), (True, 4)])
-def test_what_get_took_is_settled_by_queue_unless_it_goes_back(
+def test_get_deliveries_are_grouped_by_queue_unless_requeued(
     q: Channel, requeue: bool, number: int
 ) -> None:
     q.declare_queue("r")

@@ -1,4 +1,4 @@
-"""Whose turn it is."""
+"""The round-robin order of a queue's consumers."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def turns(consumers: Consumers, count: int) -> str:
     return tags
 
 
-def test_equals_take_turns(make: Make) -> None:
+def test_equal_priorities_are_served_round_robin(make: Make) -> None:
     consumers = Consumers()
     for tag in "XYZ":
         consumers.add(make(tag))
@@ -66,13 +66,13 @@ def test_a_higher_priority_is_served_alone_until_it_is_paused(make: Make) -> Non
     assert turns(consumers, 2) == "hh"
 
 
-def test_one_without_a_limit_or_without_acks_has_credit_for_ever(make: Make) -> None:
+def test_unlimited_and_auto_ack_consumers_never_run_out_of_credit(make: Make) -> None:
     assert make("a").credit == UNLIMITED
     assert make("a", prefetch=3, no_ack=True).credit == UNLIMITED
     assert make("a", prefetch=3).credit == 3
 
 
-def test_one_that_has_no_credit_when_it_comes_waits_for_it(make: Make) -> None:
+def test_a_consumer_added_without_credit_waits_for_it(make: Make) -> None:
     consumers = Consumers()
     consumer = make("a", prefetch=1)
     consumer.credit = 0
@@ -98,7 +98,7 @@ def test_a_single_active_consumer_is_followed_by_the_next_in_line(make: Make) ->
     consumers._check()
 
 
-def test_removing_a_stranger_changes_nothing(make: Make) -> None:
+def test_removing_an_unknown_consumer_changes_nothing(make: Make) -> None:
     consumers = Consumers()
     consumers.add(make("a"))
     consumers.remove(make("b"))
@@ -106,7 +106,7 @@ def test_removing_a_stranger_changes_nothing(make: Make) -> None:
     consumers._check()
 
 
-def test_clearing_returns_all_and_leaves_nobody_active(make: Make) -> None:
+def test_clear_returns_all_consumers_and_deactivates_them(make: Make) -> None:
     consumers = Consumers()
     both = [make("a"), make("b")]
     for consumer in both:
@@ -118,9 +118,7 @@ def test_clearing_returns_all_and_leaves_nobody_active(make: Make) -> None:
 
 
 @pytest.mark.parametrize("end", ["channel", "connection"])
-def test_a_single_active_consumer_is_not_followed_by_one_that_is_leaving_too(
-    broker: Broker, end: str
-) -> None:
+def test_a_closing_consumer_does_not_become_the_single_active_one(broker: Broker, end: str) -> None:
     connection = broker.connect()
     leaving = connection.channel()
     leaving.declare_queue("q", arguments={"x-single-active-consumer": True})

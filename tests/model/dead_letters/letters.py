@@ -1,4 +1,4 @@
-"""Queues with dead letters."""
+"""Helpers for queues with a dead-letter exchange."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Dead-lettering: what causes it, and what does not (101, 102)."""
+"""The events that do and do not cause dead-lettering (rules 101, 102)."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def test_a_queue_that_expires_does_not_dead_letter(
 
 
 @pytest.mark.semantics(101)
-def test_a_queue_that_goes_with_its_last_consumer_or_its_connection_does_not_dead_letter(
+def test_deleting_an_auto_delete_or_exclusive_queue_does_not_dead_letter(
     broker: Broker, channel: Channel, dead: str
 ) -> None:
     arguments: dict[str, FieldValue] = {"x-dead-letter-exchange": dead}
@@ -157,7 +157,7 @@ def test_without_a_dead_letter_exchange_a_rejected_message_is_dropped(
 
 @KINDS
 @pytest.mark.semantics(102)
-def test_while_the_dead_letter_exchange_is_missing_messages_are_dropped_and_it_may_come_later(
+def test_messages_are_dropped_until_the_dead_letter_exchange_exists(
     channel: Channel, kind: str
 ) -> None:
     declare(channel, "q", kind, dead_letter_exchange="late")

@@ -1,4 +1,4 @@
-"""Where dead letters go round: loops of expiries end, loops of rejections do not (108)."""
+"""Dead-letter cycles: loops of expiries are broken, loops with rejections are not (rule 108)."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_a_queue_that_dead_letters_to_itself_by_overflow_drops_the_message(
 
 
 @KINDS
-def test_a_queue_that_dead_letters_to_itself_by_rejection_goes_round(
+def test_a_queue_that_dead_letters_to_itself_by_rejection_loops(
     channel: Channel, kind: str
 ) -> None:
     declare(channel, "q", "q", kind)
@@ -134,7 +134,7 @@ def test_a_message_that_is_published_again_starts_a_cycle_of_its_own(
     assert ready(channel, "b") == 3
 
 
-def test_a_ring_of_hundreds_of_queues_is_no_chain_of_calls(channel: Channel) -> None:
+def test_a_ring_of_hundreds_of_queues_needs_no_recursion(channel: Channel) -> None:
     size = 400
     for number in range(size):
         declare(channel, f"q{number}", f"q{(number + 1) % size}", max_length=0)

@@ -1,4 +1,4 @@
-"""Where a dead letter goes, and what it looks like (103, 104)."""
+"""The routing, properties and headers of dead letters (rules 103, 104)."""
 
 from __future__ import annotations
 
@@ -208,7 +208,7 @@ def test_the_published_message_is_not_changed_by_its_dead_letter(
 
 
 @pytest.mark.semantics(104)
-def test_a_dead_letter_that_no_queue_takes_is_not_returned_to_the_publisher(
+def test_an_unroutable_dead_letter_is_not_returned_to_the_publisher(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_exchange("nowhere", "direct")
@@ -230,7 +230,7 @@ def test_the_alternate_exchange_of_the_dead_letter_exchange_applies(
 
 
 @pytest.mark.semantics(104)
-def test_an_internal_exchange_takes_dead_letters(channel: Channel) -> None:
+def test_an_internal_exchange_accepts_dead_letters(channel: Channel) -> None:
     channel.declare_exchange("inside", "fanout", internal=True)
     channel.declare_queue("dead")
     channel.bind_queue("dead", "inside")

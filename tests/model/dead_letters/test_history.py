@@ -1,4 +1,4 @@
-"""What a dead letter says about its deaths, and where its way ends (105 to 110)."""
+"""The death history in a dead letter's headers (rules 105 to 110)."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_deaths_are_newest_first_one_for_each_queue_and_reason(
 
 @EACH_PROFILE
 @pytest.mark.semantics(105)
-def test_a_repeated_death_counts_up_moves_to_the_front_and_stays_as_the_first_one(
+def test_a_repeated_death_is_incremented_moved_to_the_front_and_keeps_its_details(
     clock: ManualClock, make_channel: Callable[[str], Channel], profile: str
 ) -> None:
     channel = make_channel(profile)
@@ -143,7 +143,7 @@ def test_two_copies_of_one_message_have_histories_of_their_own(
 
 
 @pytest.mark.semantics(105)
-def test_the_headers_of_a_letter_are_in_alphabetical_order(
+def test_the_headers_of_a_dead_letter_are_in_alphabetical_order(
     make_channel: Callable[[str], Channel],
 ) -> None:
     # Observed on RabbitMQ 3.10.8, which sorts a table when it writes into it.
@@ -162,7 +162,7 @@ def test_the_headers_of_a_letter_are_in_alphabetical_order(
 
 
 @pytest.mark.semantics(72, 105)
-def test_a_letter_starts_as_not_redelivered(make_channel: Callable[[str], Channel]) -> None:
+def test_a_dead_letter_starts_as_not_redelivered(make_channel: Callable[[str], Channel]) -> None:
     channel = make_channel("rabbitmq-4.2")
     declare(channel, "q", "dead")
     channel.publish("", "q", b"m")
@@ -225,7 +225,7 @@ def test_the_first_death_is_set_once_and_the_last_one_each_time_from_3_13_on(
 
 @CONTINUING
 @pytest.mark.semantics(107)
-def test_up_to_3_13_the_counts_of_a_message_that_is_published_again_go_on(
+def test_up_to_3_13_a_republished_message_continues_its_death_counts(
     make_channel: Callable[[str], Channel], profile: str
 ) -> None:
     channel = make_channel(profile)
@@ -242,7 +242,9 @@ def test_up_to_3_13_the_counts_of_a_message_that_is_published_again_go_on(
 
 @IGNORING
 @pytest.mark.semantics(107)
-def test_from_4_0_on_they_begin_anew(make_channel: Callable[[str], Channel], profile: str) -> None:
+def test_from_4_0_on_a_republished_message_restarts_its_death_counts(
+    make_channel: Callable[[str], Channel], profile: str
+) -> None:
     channel = make_channel(profile)
     declare(channel, "first", "dead")
     declare(channel, "q", "dead")
@@ -276,7 +278,7 @@ OLD: dict[str, FieldValue] = {
 
 @CONTINUING
 @pytest.mark.semantics(107)
-def test_a_row_that_a_client_wrote_is_counted_on_as_it_is(
+def test_a_client_written_row_is_incremented_and_otherwise_unchanged(
     make_channel: Callable[[str], Channel], profile: str
 ) -> None:
     # Observed on RabbitMQ 3.10.8: no time is added, nor a first death.
@@ -316,7 +318,7 @@ def test_other_rows_that_a_client_wrote_stay_behind_the_new_one(
 @pytest.mark.parametrize(
     "nonsense", ["text", 5, [], ["text"], [{"queue": 1, "reason": "x"}], [{"queue": "q"}]]
 )
-def test_what_is_no_x_death_is_replaced(
+def test_a_malformed_x_death_is_replaced(
     make_channel: Callable[[str], Channel], profile: str, nonsense: FieldValue
 ) -> None:
     channel = make_channel(profile)
@@ -346,7 +348,7 @@ def test_a_first_death_that_a_client_made_up_is_overwritten(
 
 @KINDS
 @pytest.mark.semantics(109)
-def test_the_letter_is_there_as_soon_as_the_source_has_let_go_of_the_message(
+def test_a_dead_letter_arrives_as_soon_as_it_leaves_the_source_queue(
     make_channel: Callable[[str], Channel], kind: str
 ) -> None:
     channel = make_channel("rabbitmq-4.2")
@@ -359,7 +361,7 @@ def test_the_letter_is_there_as_soon_as_the_source_has_let_go_of_the_message(
 
 @EACH_PROFILE
 @pytest.mark.semantics(110)
-def test_the_delivery_count_of_a_quorum_queue_does_not_travel_on(
+def test_the_delivery_count_is_not_copied_to_the_dead_letter(
     make_channel: Callable[[str], Channel], profile: str
 ) -> None:
     channel = make_channel(profile)
@@ -379,7 +381,7 @@ def test_the_delivery_count_of_a_quorum_queue_does_not_travel_on(
 @pytest.mark.parametrize(
     ("profile", "counts"), [("rabbitmq-3.13", [None] * 3), ("rabbitmq-4.2", [None, 1, 2])]
 )
-def test_from_4_0_on_a_quorum_queue_shows_how_often_such_queues_rejected_a_letter(
+def test_from_4_0_on_a_quorum_queue_shows_a_dead_letters_quorum_rejections(
     make_channel: Callable[[str], Channel], profile: str, counts: list[int | None]
 ) -> None:
     channel = make_channel(profile)

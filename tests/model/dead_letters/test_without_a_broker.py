@@ -1,4 +1,4 @@
-"""Dead-lettering by itself: real exchanges and queues, but no broker around them."""
+"""Dead-lettering with real exchanges and queues, but without a `Broker`."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def death(queue: str, reason: str = "expired") -> Death:
 # -- sending
 
 
-def test_a_letter_goes_to_the_dead_letter_exchange_with_its_history() -> None:
+def test_a_dead_letter_is_routed_with_its_history() -> None:
     place = Place()
     dead, queue = place.queue("dead"), place.queue("q", "dead")
     place.letters.send(queue, Message("in", "k", PLAIN, b"m"), "rejected")
@@ -85,7 +85,7 @@ def test_without_an_exchange_to_go_to_a_message_is_dropped(exchange: str | None)
     assert not place.letters.line
 
 
-def test_a_chain_of_queues_is_no_chain_of_calls() -> None:
+def test_a_chain_of_queues_needs_no_recursion() -> None:
     place = Place()
     size = 400
     queues = [place.queue(f"q{n}", f"q{n + 1}", kept=0) for n in range(size)]
@@ -95,7 +95,7 @@ def test_a_chain_of_queues_is_no_chain_of_calls() -> None:
     assert not place.letters.running
 
 
-def test_what_a_letter_drives_out_follows_it_in_order() -> None:
+def test_messages_displaced_by_dead_letters_are_dead_lettered_in_order() -> None:
     place = Place()
     end = place.queue("end")
     place.queue("middle", "end", kept=1)
@@ -105,7 +105,7 @@ def test_what_a_letter_drives_out_follows_it_in_order() -> None:
     assert bodies(end) == [b"a", b"b"]
 
 
-def test_after_an_error_in_a_queue_the_next_letter_is_sent_all_the_same() -> None:
+def test_the_next_dead_letter_is_still_sent_after_an_error_in_a_queue() -> None:
     place = Place()
     dead, queue = place.queue("dead"), place.queue("q", "dead")
 
@@ -126,7 +126,7 @@ def test_after_an_error_in_a_queue_the_next_letter_is_sent_all_the_same() -> Non
     assert bodies(dead) == [b"b"]
 
 
-def test_a_letter_does_not_enter_the_queue_that_closes_its_cycle() -> None:
+def test_a_dead_letter_does_not_enter_the_queue_that_closes_its_cycle() -> None:
     place = Place()
     a, b = place.queue("a", "b"), place.queue("b", "a")
     letter = MarkedMessage("", "b", PLAIN, b"m", deaths=(death("a"),))
@@ -216,7 +216,7 @@ def rows_after(rows: FieldValue, reason: str = "rejected") -> list[dict[str, Fie
     return header
 
 
-def test_in_3_10_only_the_first_row_ever_is_not_in_the_order_of_its_names() -> None:
+def test_in_3_10_every_row_but_the_very_first_has_sorted_fields() -> None:
     first = ["count", "reason", "queue", "time", "exchange", "routing-keys"]
     assert [list(row) for row in rows_after("no array")] == [first]
     new, old = rows_after([{"queue": "p", "reason": "expired"}])
@@ -228,7 +228,7 @@ def test_in_3_10_only_the_first_row_ever_is_not_in_the_order_of_its_names() -> N
     assert isinstance(bumped["count"], Long)
 
 
-def test_in_3_10_the_other_rows_change_their_order_and_the_same_become_one() -> None:
+def test_in_3_10_the_other_rows_are_reordered_and_duplicates_merged() -> None:
     rows: list[FieldValue] = [{"queue": name, "reason": "expired"} for name in ("a", "b", "a", "c")]
     new, *others = rows_after(rows)
     assert new["queue"] == "q"
@@ -251,7 +251,7 @@ ODD: dict[str, FieldValue] = {
 
 
 @pytest.mark.parametrize("profile", PROFILES)
-def test_whatever_a_client_wrote_as_x_death_its_message_travels_on(profile: str) -> None:
+def test_any_client_written_x_death_still_allows_dead_lettering(profile: str) -> None:
     headers: list[FieldValue] = []
     for value in ODD.values():
         headers += [value, [value], [value, ROW, ROW], [{**ROW, "routing-keys": [value]}]]
@@ -271,7 +271,7 @@ def test_whatever_a_client_wrote_as_x_death_its_message_travels_on(profile: str)
 
 
 @pytest.mark.parametrize("profile", PROFILES)
-def test_a_count_at_its_end_begins_anew(profile: str) -> None:
+def test_a_death_count_wraps_around_at_64_bits(profile: str) -> None:
     place = Place(profile)
     queue, dead = place.queue("q", "dead"), place.queue("dead")
     rows = [{"queue": "q", "reason": "rejected", "count": Long(LAST)}]
@@ -282,7 +282,7 @@ def test_a_count_at_its_end_begins_anew(profile: str) -> None:
 
 
 @pytest.mark.parametrize("profile", PROFILES)
-def test_names_of_headers_that_are_no_text_hold_up_no_letter(profile: str) -> None:
+def test_non_string_header_names_do_not_block_dead_lettering(profile: str) -> None:
     place = Place(profile)
     queue, dead = place.queue("q", "dead"), place.queue("dead")
     headers: dict[Any, FieldValue] = {2: "a", "b": 1, None: 0}
@@ -293,7 +293,7 @@ def test_names_of_headers_that_are_no_text_hold_up_no_letter(profile: str) -> No
 # -- rows and cycles
 
 
-def test_a_row_shows_whole_seconds_and_only_what_there_is() -> None:
+def test_a_row_has_whole_seconds_and_omits_missing_fields() -> None:
     row = death_table(Death("q", "expired", "x", ("a", "b"), NOW, "60", 3))
     assert row == {
         "count": 3,
@@ -328,7 +328,7 @@ def test_a_row_shows_whole_seconds_and_only_what_there_is() -> None:
         ([("q", "rejected"), ("q", "expired")], False),
     ],
 )
-def test_a_cycle_is_a_way_back_to_a_queue_without_a_rejection_on_it(
+def test_a_cycle_is_a_path_back_to_a_queue_without_a_rejection(
     history: list[tuple[str, str]], cycle: bool
 ) -> None:
     assert is_cycle("q", tuple(death(queue, reason) for queue, reason in history)) is cycle

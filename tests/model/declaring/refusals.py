@@ -1,4 +1,4 @@
-"""The queue `q`, and what is refused, in which words."""
+"""Helpers that declare the queue `q` and assert on error texts."""
 
 from __future__ import annotations
 

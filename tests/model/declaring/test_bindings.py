@@ -1,4 +1,4 @@
-"""What is there and what is not: passive declares, bindings (35, 37, 40, 41)."""
+"""Passive declares, bindings and missing objects (rules 35, 37, 40, 41)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DEFAULT_REFUSED = "operation not permitted on the default exchange"
 
 
 @pytest.mark.semantics(35)
-def test_a_passive_declare_of_what_is_missing_is_an_error(channel: Channel) -> None:
+def test_a_passive_declare_of_a_missing_object_is_an_error(channel: Channel) -> None:
     with pytest.raises(NotFound, match="no queue 'q' in vhost '/'"):
         channel.declare_queue("q", passive=True)
     with pytest.raises(NotFound, match="no exchange 'x' in vhost '/'"):
@@ -36,7 +36,7 @@ def test_a_passive_declare_of_what_is_missing_is_an_error(channel: Channel) -> N
 
 
 @pytest.mark.semantics(35)
-def test_a_passive_declare_looks_at_nothing_but_the_name(channel: Channel) -> None:
+def test_a_passive_declare_checks_only_the_name(channel: Channel) -> None:
     channel.declare_queue("q", durable=True, arguments={"x-max-length": 5})
     answer = channel.declare_queue(
         "q",
@@ -66,7 +66,7 @@ def test_a_declare_answers_with_ready_entries_and_consumers(channel: Channel) ->
 
 
 @pytest.mark.semantics(37)
-def test_deleting_and_unbinding_what_is_not_there_is_no_error(channel: Channel) -> None:
+def test_deleting_or_unbinding_a_missing_object_is_no_error(channel: Channel) -> None:
     assert channel.delete_queue("q") == 0
     assert channel.delete_queue("q", if_unused=True, if_empty=True) == 0
     channel.delete_exchange("x")
@@ -89,7 +89,7 @@ def test_deleting_and_unbinding_what_is_not_there_is_no_error(channel: Channel) 
 
 
 @pytest.mark.semantics(40)
-def test_a_bind_needs_both_ends_and_the_source_is_missed_first(channel: Channel) -> None:
+def test_a_bind_needs_both_ends_and_reports_a_missing_source_first(channel: Channel) -> None:
     channel.declare_queue("q")
     with pytest.raises(NotFound, match="no exchange 'x' in vhost '/'"):
         channel.bind_queue("q", "x")
@@ -175,9 +175,7 @@ def test_exchanges_are_declared_bound_and_deleted(channel: Channel) -> None:
 # -- arguments
 
 
-def test_arguments_are_copied_when_something_is_declared_or_bound(
-    broker: Broker, channel: Channel
-) -> None:
+def test_arguments_are_copied_on_declare_and_bind(broker: Broker, channel: Channel) -> None:
     inner: list[FieldValue] = [1]
     arguments: dict[str, FieldValue] = {"list": inner}
     channel.declare_queue("q", arguments=arguments)
@@ -201,7 +199,7 @@ def test_arguments_are_copied_when_something_is_declared_or_bound(
         ({"a": 1 << 64}, ValueError, "does not fit 64 bits"),
     ],
 )
-def test_tables_that_amqp_cannot_carry_are_refused_and_nothing_changes(
+def test_unencodable_tables_are_rejected_without_side_effects(
     broker: Broker,
     channel: Channel,
     table: dict[str, FieldValue],
@@ -238,7 +236,7 @@ def alive(name: str) -> int:
 
 @pytest.mark.parametrize("kind", ["direct", "x-delayed-message"])
 @pytest.mark.parametrize("end", ["unbind", "delete"])
-def test_an_exchange_that_is_gone_is_not_kept_by_what_it_was_bound_to(
+def test_a_deleted_exchange_is_not_kept_alive_by_its_destinations(
     channel: Channel, kind: str, end: str
 ) -> None:
     channel.declare_queue("q")
@@ -270,7 +268,7 @@ def test_one_of_two_bindings_to_a_queue_still_ends_with_the_queue(
     assert not broker.vhosts["/"].exchanges["amq.direct"].is_bound
 
 
-def test_a_queue_declared_anew_has_no_bindings_of_its_namesake(channel: Channel) -> None:
+def test_a_redeclared_queue_does_not_inherit_the_deleted_queues_bindings(channel: Channel) -> None:
     channel.declare_queue("q")
     channel.bind_queue("q", "amq.fanout")
     channel.publish("amq.fanout", "", b"")

@@ -1,4 +1,4 @@
-"""How entities end, and what they count (36, 38, 39)."""
+"""Deleting and purging, including auto-delete and the returned counts (rules 36, 38, 39)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def fill(channel: Channel, queue: str, count: int) -> None:
 
 
 @pytest.mark.semantics(36)
-def test_an_auto_delete_queue_goes_with_its_last_consumer(
+def test_an_auto_delete_queue_is_deleted_with_its_last_consumer(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", auto_delete=True)
@@ -85,7 +85,9 @@ def test_an_auto_delete_queue_that_never_had_a_consumer_stays(
 
 
 @pytest.mark.semantics(36)
-def test_an_auto_delete_exchange_goes_with_its_last_outgoing_binding(channel: Channel) -> None:
+def test_an_auto_delete_exchange_is_deleted_with_its_last_outgoing_binding(
+    channel: Channel,
+) -> None:
     channel.declare_exchange("x", auto_delete=True)
     channel.declare_exchange("upstream", "fanout")
     channel.bind_exchange("x", "upstream")
@@ -102,7 +104,7 @@ def test_an_auto_delete_exchange_goes_with_its_last_outgoing_binding(channel: Ch
 
 
 @pytest.mark.semantics(36)
-def test_an_auto_delete_exchange_goes_when_all_its_destinations_are_gone(
+def test_an_auto_delete_exchange_is_deleted_with_its_last_destination(
     channel: Channel,
 ) -> None:
     channel.declare_exchange("x", auto_delete=True)
@@ -117,7 +119,7 @@ def test_an_auto_delete_exchange_goes_when_all_its_destinations_are_gone(
 
 
 @pytest.mark.semantics(36)
-def test_an_auto_delete_exchange_takes_along_those_that_only_led_to_it(channel: Channel) -> None:
+def test_auto_delete_cascades_to_exchanges_without_other_bindings(channel: Channel) -> None:
     for name in ("a", "b", "c"):
         channel.declare_exchange(name, "fanout", auto_delete=True)
     channel.declare_exchange("lasting", "fanout")
@@ -134,7 +136,7 @@ def test_an_auto_delete_exchange_takes_along_those_that_only_led_to_it(channel: 
 
 
 @pytest.mark.semantics(36)
-def test_auto_delete_exchanges_in_a_ring_go_when_one_of_them_is_deleted(channel: Channel) -> None:
+def test_deleting_one_auto_delete_exchange_of_a_ring_deletes_all(channel: Channel) -> None:
     for name in ("a", "b", "c"):
         channel.declare_exchange(name, "fanout", auto_delete=True)
     for destination, source in (("b", "a"), ("c", "b"), ("a", "c")):
@@ -144,7 +146,7 @@ def test_auto_delete_exchanges_in_a_ring_go_when_one_of_them_is_deleted(channel:
 
 
 @pytest.mark.semantics(36)
-def test_an_exchange_that_took_the_place_of_an_auto_delete_one_stays(channel: Channel) -> None:
+def test_an_exchange_that_replaced_an_auto_delete_one_stays(channel: Channel) -> None:
     channel.declare_queue("q")
     channel.declare_exchange("x", auto_delete=True)
     channel.bind_queue("q", "x", "k")
@@ -155,7 +157,7 @@ def test_an_exchange_that_took_the_place_of_an_auto_delete_one_stays(channel: Ch
 
 
 @pytest.mark.semantics(36)
-def test_an_exchange_that_took_the_place_of_one_that_went_by_itself_stays(
+def test_an_exchange_that_replaced_an_automatically_deleted_one_stays(
     channel: Channel,
 ) -> None:
     channel.declare_queue("q")
@@ -168,7 +170,7 @@ def test_an_exchange_that_took_the_place_of_one_that_went_by_itself_stays(
 
 
 @pytest.mark.semantics(36)
-def test_a_chain_of_3000_auto_delete_exchanges_goes_with_the_queue_at_its_end(
+def test_deleting_a_queue_cascades_through_3000_auto_delete_exchanges(
     broker: Broker, channel: Channel
 ) -> None:
     before = set(broker.vhosts["/"].exchanges)
@@ -214,7 +216,7 @@ def test_a_queue_with_ready_entries_is_not_deleted_if_empty(channel: Channel) ->
 
 @pytest.mark.semantics(38)
 @pytest.mark.parametrize("flag", ["if_unused", "if_empty"])
-def test_a_quorum_queue_is_not_deleted_under_conditions(channel: Channel, flag: str) -> None:
+def test_a_quorum_queue_rejects_if_unused_and_if_empty(channel: Channel, flag: str) -> None:
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     with pytest.raises(NotImplementedByBroker) as caught:
         channel.delete_queue("q", **{flag: True})
@@ -242,7 +244,7 @@ def test_an_exchange_with_outgoing_bindings_is_not_deleted_if_unused(channel: Ch
 
 
 @pytest.mark.semantics(39)
-def test_purging_counts_what_was_ready_and_leaves_what_is_unacked(channel: Channel) -> None:
+def test_purge_counts_ready_messages_and_leaves_unacked_ones(channel: Channel) -> None:
     channel.declare_queue("q")
     fill(channel, "q", 5)
     answers = [channel.get("q"), channel.get("q")]
@@ -254,7 +256,7 @@ def test_purging_counts_what_was_ready_and_leaves_what_is_unacked(channel: Chann
 
 
 @pytest.mark.semantics(39)
-def test_deleting_counts_what_was_ready(channel: Channel) -> None:
+def test_delete_counts_ready_messages(channel: Channel) -> None:
     channel.declare_queue("q")
     fill(channel, "q", 5)
     answer = channel.get("q")

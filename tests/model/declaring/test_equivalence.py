@@ -1,4 +1,4 @@
-"""Declaring again what is there: the same passes, anything else is refused by name."""
+"""Equivalence checks: an identical redeclaration passes, and any difference is reported."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def difference(current: Table, requested: Table) -> str | None:
 @pytest.mark.parametrize(
     ("change", "name"), [({"durable": True}, "durable"), ({"auto_delete": True}, "auto_delete")]
 )
-def test_a_queue_with_another_property_is_refused(change: dict[str, bool], name: str) -> None:
+def test_a_queue_with_a_different_property_is_rejected(change: dict[str, bool], name: str) -> None:
     current = QueueDeclaration("q", vhost="v")
     requested = replace(current, **change)  # type: ignore[arg-type]  # names of fields
     with pytest.raises(PreconditionFailed) as caught:
@@ -55,7 +55,7 @@ def test_a_queue_with_another_property_is_refused(change: dict[str, bool], name:
 
 
 @pytest.mark.semantics(33)
-def test_an_exclusive_queue_is_not_durable_so_asking_for_that_makes_no_difference() -> None:
+def test_the_durable_flag_of_an_exclusive_queue_is_not_compared() -> None:
     current = QueueDeclaration("q", exclusive=True)
     check_equivalent_queue(current, replace(current, durable=True), V4_2)
 
@@ -93,7 +93,7 @@ def test_an_exclusive_queue_is_not_durable_so_asking_for_that_makes_no_differenc
          "'x-max-length' for queue 'q' in vhost '/': received '1' but current is '1'"),
     ],
 )  # fmt: skip
-def test_a_queue_with_another_argument_is_refused_with_both_values(
+def test_a_queue_with_a_different_argument_is_rejected_with_both_values(
     current: Table, requested: Table, text: str
 ) -> None:
     assert difference(current, requested) == text
@@ -110,7 +110,7 @@ def test_the_known_arguments_are_compared(key: str) -> None:
 
 
 @pytest.mark.semantics(30)
-def test_of_a_quorum_queue_its_own_arguments_are_compared() -> None:
+def test_a_quorum_queue_compares_its_own_arguments() -> None:
     quorum = {"x-queue-type": "quorum"}
     assert difference({**quorum, "x-delivery-limit": 1}, quorum) is not None
     assert difference(quorum, {**quorum, "x-max-priority": 1}) is None
@@ -136,14 +136,14 @@ def test_unknown_arguments_are_not_compared() -> None:
         ({"x-message-ttl": 2**40}, {"x-message-ttl": 2**40}),
     ],
 )
-def test_no_queue_type_is_classic_and_integers_compare_by_value(
+def test_a_missing_queue_type_is_classic_and_integers_compare_by_value(
     current: Table, requested: Table
 ) -> None:
     assert difference(current, requested) is None
 
 
 @pytest.mark.semantics(31)
-def test_a_decimal_is_no_integer() -> None:
+def test_a_decimal_does_not_equal_an_integer() -> None:
     assert difference({"x-max-length": 5}, {"x-max-length": Decimal(5)}) is not None
 
 
@@ -173,7 +173,9 @@ def test_two_values_of_an_argument_are_equivalent_when_they_are_the_same(
          "vhost '/': received the value 'ae' of type 'longstr' but current is none"),
     ],
 )  # fmt: skip
-def test_an_exchange_declared_as_another_is_refused(change: dict[str, object], text: str) -> None:
+def test_an_exchange_redeclared_differently_is_rejected(
+    change: dict[str, object], text: str
+) -> None:
     with pytest.raises(PreconditionFailed) as caught:
         check_equivalent_exchange(exchange(), exchange(**change))
     assert str(caught.value) == f"inequivalent arg {text}"

@@ -1,4 +1,4 @@
-"""Whose a queue is (33, 34)."""
+"""Exclusive queues (rules 33, 34)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ def test_an_exclusive_queue_is_never_durable_whatever_was_asked_for(
 
 
 @pytest.mark.semantics(33)
-def test_an_exclusive_queue_declared_again_is_compared_but_for_durable(channel: Channel) -> None:
+def test_redeclaring_an_exclusive_queue_compares_everything_except_durable(
+    channel: Channel,
+) -> None:
     channel.declare_queue("q", exclusive=True)
     assert refusal(lambda: channel.declare_queue("q", exclusive=True, auto_delete=True)) == (
         "inequivalent arg 'auto_delete' for queue 'q' in vhost '/': "
@@ -70,7 +72,7 @@ def test_an_exclusive_queue_is_locked_for_other_connections(
 
 
 @pytest.mark.semantics(34)
-def test_anybody_may_publish_to_an_exclusive_queue(broker: Broker, channel: Channel) -> None:
+def test_any_connection_may_publish_to_an_exclusive_queue(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q", exclusive=True)
     broker.connect().channel().publish("", "q", b"from elsewhere")
     answer = channel.get("q")
@@ -93,7 +95,7 @@ def test_another_channel_of_the_same_connection_is_not_locked_out(
 
 
 @pytest.mark.semantics(34, 37)
-def test_unbinding_what_is_not_bound_asks_not_whose_queue_it_is(
+def test_removing_a_missing_binding_skips_the_ownership_check(
     broker: Broker, channel: Channel
 ) -> None:
     channel.declare_queue("q", exclusive=True)
@@ -107,7 +109,7 @@ def test_unbinding_what_is_not_bound_asks_not_whose_queue_it_is(
     ) == locked("q")
 
 
-def test_an_exclusive_queue_goes_with_its_connection_and_is_forgotten_before(
+def test_closing_a_connection_deletes_its_remaining_exclusive_queues(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", exclusive=True)

@@ -1,4 +1,4 @@
-"""Names of exchanges and queues, and what they mean (24 to 28)."""
+"""Queue and exchange names: validation, reserved names and empty names (rules 24 to 28)."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_a_name_may_have_255_bytes_of_utf8_and_no_more(channel: Channel) -> None
 
 
 @pytest.mark.semantics(24)
-def test_a_name_is_text(channel: Channel) -> None:
+def test_a_name_must_be_a_string(channel: Channel) -> None:
     with pytest.raises(TypeError, match="queue name must be a str, not 5"):
         channel.declare_queue(5)  # type: ignore[arg-type]  # refused
     with pytest.raises(TypeError, match="exchange name must be a str, not b'x'"):
@@ -57,7 +57,9 @@ def test_a_name_is_text(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(24)
-def test_line_ends_are_taken_out_of_names_in_declares_binds_and_deletes(channel: Channel) -> None:
+def test_line_breaks_are_stripped_from_names_in_declares_binds_and_deletes(
+    channel: Channel,
+) -> None:
     assert channel.declare_queue("\r\nq\n").queue == "q"
     assert channel.declare_queue("q\r", passive=True).queue == "q"
     channel.declare_exchange("x\n")
@@ -77,7 +79,7 @@ def test_line_ends_are_taken_out_of_names_in_declares_binds_and_deletes(channel:
 
 
 @pytest.mark.semantics(24, 28)
-def test_a_queue_name_of_nothing_but_line_ends_is_none_at_all(channel: Channel) -> None:
+def test_a_queue_name_of_only_line_breaks_counts_as_empty(channel: Channel) -> None:
     name = channel.declare_queue("\r\n").queue
     assert name.startswith("amq.gen-")
     with pytest.raises(AccessRefused, match=DEFAULT_REFUSED):
@@ -88,7 +90,7 @@ def test_a_queue_name_of_nothing_but_line_ends_is_none_at_all(channel: Channel) 
 
 
 @pytest.mark.semantics(25)
-def test_names_that_begin_with_amq_are_not_for_clients(channel: Channel) -> None:
+def test_names_that_begin_with_amq_are_reserved(channel: Channel) -> None:
     with pytest.raises(AccessRefused) as queue:
         channel.declare_queue("amq.foo")
     assert str(queue.value) == "queue name 'amq.foo' contains reserved prefix 'amq.*'"
@@ -100,7 +102,7 @@ def test_names_that_begin_with_amq_are_not_for_clients(channel: Channel) -> None
 
 
 @pytest.mark.semantics(25)
-def test_a_server_named_queue_can_be_looked_at_but_not_declared_by_its_name(
+def test_a_server_named_queue_can_only_be_redeclared_passively(
     channel: Channel,
 ) -> None:
     name = channel.declare_queue().queue
@@ -110,7 +112,7 @@ def test_a_server_named_queue_can_be_looked_at_but_not_declared_by_its_name(
 
 
 @pytest.mark.semantics(25, 35)
-def test_a_passive_declare_of_a_reserved_name_only_asks_whether_it_is_there(
+def test_a_passive_declare_of_a_reserved_name_only_checks_existence(
     channel: Channel,
 ) -> None:
     channel.declare_exchange("amq.direct", passive=True)
@@ -173,7 +175,7 @@ def test_no_exchange_with_a_reserved_name_can_be_deleted(channel: Channel, name:
 
 
 @pytest.mark.semantics(26)
-def test_the_default_exchange_is_not_for_clients_to_touch(channel: Channel) -> None:
+def test_clients_cannot_modify_the_default_exchange(channel: Channel) -> None:
     channel.declare_queue("q")
     refused: list[Callable[[], None]] = [
         lambda: channel.declare_exchange("", durable=True),
@@ -197,7 +199,7 @@ def test_the_default_exchange_is_not_for_clients_to_touch(channel: Channel) -> N
 
 
 @pytest.mark.semantics(28)
-def test_a_queue_without_a_name_gets_one_that_nobody_has(channel: Channel) -> None:
+def test_a_queue_without_a_name_gets_a_unique_one(channel: Channel) -> None:
     names = {channel.declare_queue().queue for _ in range(100)}
     assert len(names) == 100
     for name in names:
@@ -209,7 +211,7 @@ def test_a_queue_without_a_name_gets_one_that_nobody_has(channel: Channel) -> No
 
 @pytest.mark.semantics(28)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_a_prefix_for_the_name_is_taken_from_4_on(
+def test_a_name_prefix_is_accepted_from_4_on(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     channel = make_broker(profile=profile).connect().channel()
@@ -264,7 +266,7 @@ def test_a_passive_declare_counts_as_declared_last(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(28)
-def test_without_a_declaration_an_empty_name_means_nothing(channel: Channel) -> None:
+def test_an_empty_name_is_an_error_before_any_declaration(channel: Channel) -> None:
     calls: list[Callable[[], object]] = [
         lambda: channel.bind_queue("", "amq.direct", "k"),
         lambda: channel.unbind_queue("", "amq.direct", "k"),
@@ -280,7 +282,7 @@ def test_without_a_declaration_an_empty_name_means_nothing(channel: Channel) -> 
 
 
 @pytest.mark.semantics(28)
-def test_a_passive_declare_does_not_know_an_empty_name(channel: Channel) -> None:
+def test_a_passive_declare_does_not_resolve_an_empty_name(channel: Channel) -> None:
     channel.declare_queue("q")
     with pytest.raises(NotFound, match="no queue '' in vhost '/'"):
         channel.declare_queue("", passive=True)
@@ -325,7 +327,7 @@ def test_an_empty_key_stays_empty_where_the_queue_is_named(channel: Channel) -> 
     assert channel.get("q") is None
 
 
-def test_a_name_is_checked_and_freed_of_line_ends() -> None:
+def test_a_name_is_validated_and_stripped_of_line_breaks() -> None:
     assert check_name("queue name", "a\r\n") == "a\r\n"
     assert plain_name("queue name", "\r\na\nb\r") == "ab"
     assert plain_name("queue name", "") == ""
@@ -335,7 +337,7 @@ def test_a_name_is_checked_and_freed_of_line_ends() -> None:
         plain_name("queue name", None)  # type: ignore[arg-type]  # refused
 
 
-def test_the_last_queue_declared_is_one_whose_declaration_went_well(channel: Channel) -> None:
+def test_a_failed_declaration_does_not_change_the_last_declared_queue(channel: Channel) -> None:
     channel.declare_queue("q")
     for refused in ("amq.foo", "missing"):
         with pytest.raises((AccessRefused, NotFound)):

@@ -1,4 +1,4 @@
-"""Declaring again, and declaring wrongly (29 to 32)."""
+"""Redeclarations and invalid declarations (rules 29 to 32)."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_the_text_names_the_virtual_host(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(29)
-def test_an_existing_queue_is_compared_before_values_are_looked_at(channel: Channel) -> None:
+def test_an_existing_queue_is_compared_before_values_are_validated(channel: Channel) -> None:
     declare(channel)
     assert refusal(lambda: declare(channel, max_length=-1)).startswith("inequivalent arg")
     assert declare(channel, foo=object()) == "q"  # type: ignore[arg-type]  # not looked at
@@ -127,7 +127,7 @@ COMPARED: list[tuple[str, tuple[str, ...], FieldValue, FieldValue]] = [
     ("kind", "key", "value", "other"),
     [(kind, key, value, other) for key, kinds, value, other in COMPARED for kind in kinds],
 )
-def test_the_arguments_that_a_kind_of_queue_has_are_compared(
+def test_the_arguments_of_the_queue_type_are_compared(
     channel: Channel, kind: str, key: str, value: FieldValue, other: FieldValue
 ) -> None:
     base = {} if kind == "classic" else {"x-queue-type": kind}
@@ -161,7 +161,7 @@ def test_arguments_that_are_unknown_are_not_compared(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(30)
-def test_of_an_exchange_type_properties_and_alternate_exchange_are_compared(
+def test_an_exchanges_type_properties_and_alternate_exchange_are_compared(
     channel: Channel,
 ) -> None:
     arguments: Table = {"alternate-exchange": "a", "foo": 1}
@@ -196,7 +196,7 @@ def test_of_an_exchange_type_properties_and_alternate_exchange_are_compared(
 
 
 @pytest.mark.semantics(31)
-def test_no_queue_type_is_the_same_as_classic(channel: Channel) -> None:
+def test_a_missing_queue_type_is_equivalent_to_classic(channel: Channel) -> None:
     declare(channel)
     declare(channel, queue_type="classic")
     channel.delete_queue("q")
@@ -255,7 +255,7 @@ BAD: list[tuple[str, FieldValue, str]] = [
 
 @pytest.mark.semantics(32)
 @pytest.mark.parametrize(("name", "value", "reason"), BAD)
-def test_a_bad_value_is_refused_and_leaves_no_queue(
+def test_an_invalid_value_is_rejected_and_creates_no_queue(
     channel: Channel, name: str, value: FieldValue, reason: str
 ) -> None:
     text = refusal(lambda: declare(channel, **{name: value}))
@@ -265,14 +265,14 @@ def test_a_bad_value_is_refused_and_leaves_no_queue(
 
 
 @pytest.mark.semantics(32)
-def test_the_bounds_themselves_are_taken(channel: Channel) -> None:
+def test_boundary_values_are_accepted(channel: Channel) -> None:
     declare(channel, message_ttl=0, expires=1, max_priority=255, max_length=0)
     channel.delete_queue("q")
     declare(channel, message_ttl=315_360_000_000, expires=315_360_000_000, max_priority=0)
 
 
 @pytest.mark.semantics(32)
-def test_an_exchange_for_dead_letters_is_named_by_a_string(channel: Channel) -> None:
+def test_a_dead_letter_exchange_must_be_a_string(channel: Channel) -> None:
     assert refusal(lambda: declare(channel, dead_letter_exchange=5)) == (
         "invalid type 'signedint' for arg 'x-dead-letter-exchange' in queue 'q' in vhost '/'"
     )
@@ -280,7 +280,7 @@ def test_an_exchange_for_dead_letters_is_named_by_a_string(channel: Channel) -> 
 
 @pytest.mark.semantics(32, 138)
 @pytest.mark.parametrize("kind", ["quorum", "stream"])
-def test_replicated_queues_are_durable_shared_lasting_and_named(
+def test_replicated_queues_must_be_durable_named_not_exclusive_not_auto_delete(
     channel: Channel, kind: str
 ) -> None:
     arguments = {"x-queue-type": kind}
@@ -306,7 +306,7 @@ def test_replicated_queues_are_durable_shared_lasting_and_named(
 
 
 @pytest.mark.semantics(32)
-def test_an_argument_of_another_kind_of_queue_is_refused(channel: Channel) -> None:
+def test_an_argument_of_another_queue_type_is_rejected(channel: Channel) -> None:
     text = "invalid arg 'x-{}' for queue 'q' in vhost '/' of queue type rabbit_{}_queue"
     assert refusal(lambda: declare(channel, delivery_limit=1)) == (
         text.format("delivery-limit", "classic")

@@ -1,4 +1,4 @@
-"""What differs between versions in declarations (42 to 44)."""
+"""Differences between RabbitMQ versions in declarations (rules 42 to 44)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @pytest.mark.semantics(42)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_an_unknown_exchange_type_is_refused(
+def test_an_unknown_exchange_type_is_rejected(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     channel = make_broker(profile=profile).connect().channel()
@@ -37,7 +37,7 @@ def test_an_unknown_exchange_type_is_refused(
 
 @pytest.mark.semantics(43)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_a_transient_queue_that_is_not_exclusive_is_gone_from_4_3(
+def test_a_transient_non_exclusive_queue_is_rejected_from_4_3(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     channel = make_broker(profile=profile).connect().channel()
@@ -59,7 +59,7 @@ def test_a_transient_queue_that_is_not_exclusive_is_gone_from_4_3(
 
 @pytest.mark.semantics(44)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_queue_mode_and_version_1_are_gone_from_4_3(
+def test_queue_mode_and_version_1_are_rejected_from_4_3(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     channel = make_broker(profile=profile).connect().channel()

@@ -1,4 +1,4 @@
-"""Real exchanges without a broker: destinations are exchanges too, so no queue is needed."""
+"""Fixtures for exchanges without a broker. Other exchanges serve as their destinations."""
 
 from __future__ import annotations
 

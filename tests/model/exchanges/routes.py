@@ -1,4 +1,4 @@
-"""Which queues a message reaches."""
+"""Helpers that report which queues a message reaches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The alternate exchange (52)."""
+"""Alternate exchanges (rule 52)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def alternate(channel: Channel) -> Channel:
 
 
 @pytest.mark.semantics(52)
-def test_the_alternate_exchange_gets_what_matched_no_binding(alternate: Channel) -> None:
+def test_the_alternate_exchange_gets_messages_that_match_no_binding(alternate: Channel) -> None:
     alternate.bind_queue("q", "x", "k")
     assert reached(alternate, "x", "k") == ["q"]
     assert reached(alternate, "x", "other") == ["spare"]
@@ -43,7 +43,7 @@ def test_the_alternate_exchange_gets_what_matched_no_binding(alternate: Channel)
 
 
 @pytest.mark.semantics(52)
-def test_a_binding_that_leads_nowhere_still_counts_as_one(
+def test_a_binding_that_reaches_no_queue_still_counts_as_a_match(
     connection: LocalConnection, alternate: Channel
 ) -> None:
     alternate.declare_exchange("nowhere", "fanout")
@@ -72,7 +72,7 @@ def test_alternates_of_alternates_are_tried_in_turn(alternate: Channel) -> None:
 
 
 @pytest.mark.semantics(52)
-def test_exchanges_that_a_message_comes_to_have_their_own_alternates(alternate: Channel) -> None:
+def test_downstream_exchanges_use_their_own_alternates(alternate: Channel) -> None:
     alternate.declare_exchange("entry", "fanout")
     alternate.bind_exchange("x", "entry")
     alternate.bind_queue("q", "entry")
@@ -80,7 +80,7 @@ def test_exchanges_that_a_message_comes_to_have_their_own_alternates(alternate: 
 
 
 @pytest.mark.semantics(52)
-def test_what_has_no_alternate_exchange_is_dropped_until_there_is_one(
+def test_messages_are_dropped_until_the_alternate_exchange_exists(
     connection: LocalConnection, alternate: Channel
 ) -> None:
     alternate.delete_exchange("ae")
@@ -93,7 +93,7 @@ def test_what_has_no_alternate_exchange_is_dropped_until_there_is_one(
 
 
 @pytest.mark.semantics(52)
-def test_a_mandatory_message_that_the_alternate_takes_does_not_come_back(
+def test_a_mandatory_message_routed_by_the_alternate_is_not_returned(
     connection: LocalConnection, alternate: Channel
 ) -> None:
     alternate.publish("x", "k", b"", mandatory=True)
@@ -137,7 +137,7 @@ def test_an_alternate_exchange_is_a_name() -> None:
 
 
 @pytest.mark.parametrize(("value", "kind"), [(5, "signedint"), (None, "void"), ([], "array")])
-def test_an_alternate_exchange_of_another_type_is_refused(value: FieldValue, kind: str) -> None:
+def test_a_non_string_alternate_exchange_is_rejected(value: FieldValue, kind: str) -> None:
     with pytest.raises(PreconditionFailed) as caught:
         alternate_in({"alternate-exchange": value}, "x", "v")
     assert str(caught.value) == (

@@ -1,4 +1,4 @@
-"""What all exchange types share: bindings, their identity and their order."""
+"""Binding behaviour common to all exchange types: identity, order and the reverse index."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_unbinding_removes_that_binding_only(
 
 
 @pytest.mark.semantics(37)
-def test_unbinding_what_is_not_bound_is_no_error(
+def test_removing_a_missing_binding_is_no_error(
     exchange: Exchange, declare: Callable[..., Exchange], bind: Callable[..., bool]
 ) -> None:
     a = declare(name="a")
@@ -96,7 +96,7 @@ def test_unbinding_what_is_not_bound_is_no_error(
     assert exchange.is_bound
 
 
-def test_a_destination_that_goes_away_takes_all_its_bindings_along(
+def test_removing_a_destination_removes_all_its_bindings(
     exchange: Exchange,
     declare: Callable[..., Exchange],
     bind: Callable[..., bool],
@@ -116,7 +116,7 @@ def test_a_destination_that_goes_away_takes_all_its_bindings_along(
     assert matched(exchange, "1") == []
 
 
-def test_an_exchange_knows_each_binding_and_where_it_leads(
+def test_an_exchange_finds_bindings_by_identity_and_by_destination(
     exchange: Exchange, declare: Callable[..., Exchange], bind: Callable[..., bool]
 ) -> None:
     a, b = declare(name="a"), declare(name="a")
@@ -137,7 +137,7 @@ def test_an_exchange_knows_each_binding_and_where_it_leads(
     assert not exchange.leads_to(a)
 
 
-def test_a_binding_that_came_back_is_the_last_in_order(
+def test_a_binding_added_again_is_last_in_order(
     declare: Callable[..., Exchange],
     bind: Callable[..., bool],
     matched: Callable[..., list[str]],
@@ -175,7 +175,7 @@ def test_a_declaration_is_of_a_plain_direct_exchange_by_default() -> None:
     assert plain.arguments == {}
 
 
-def test_arguments_that_no_table_can_hold_are_refused_before_anything_changes(
+def test_unencodable_arguments_are_rejected_without_side_effects(
     declare: Callable[..., Exchange],
 ) -> None:
     exchange = declare("headers")
@@ -217,7 +217,7 @@ def test_values_of_different_amqp_types_are_different(one: FieldValue, other: Fi
     assert canonical(one) != canonical(other)
 
 
-def test_ten_thousand_bindings_to_one_destination_go_one_by_one_or_at_once(
+def test_ten_thousand_bindings_to_one_destination_are_removed_singly_or_at_once(
     exchange: Exchange, declare: Callable[..., Exchange]
 ) -> None:
     a = declare(name="a")
@@ -248,7 +248,7 @@ MESSAGE = Message("x", "1", Properties(), b"")
     ],
     ids=["match", "leads_to", "find", "unbind", "unbind_all", "bindings", "is_bound", "bind"],
 )
-def test_whoever_asks_first_finds_the_bindings_that_were_to_come_later(
+def test_lazy_bindings_are_loaded_by_any_first_access(
     declare: Callable[..., Exchange], kind: str, ask: Callable[[Binding], object]
 ) -> None:
     binding = Binding(declare(kind), declare("fanout", name="end"), "1", {})
@@ -266,7 +266,7 @@ def table(declare: Callable[..., Exchange]) -> dict[str, Exchange]:
 
 
 @pytest.mark.parametrize("asked_before", [False, True])
-def test_it_knows_what_was_bound_and_not_what_was_unbound(
+def test_the_source_index_tracks_binds_and_unbinds(
     table: dict[str, Exchange], bind: Callable[..., bool], asked_before: bool
 ) -> None:
     a, b, end, other = table.values()
@@ -287,7 +287,7 @@ def test_it_knows_what_was_bound_and_not_what_was_unbound(
 
 
 @pytest.mark.parametrize("asked_before", [False, True])
-def test_an_exchange_that_leaves_leads_nowhere(
+def test_a_removed_exchange_leaves_the_source_index(
     table: dict[str, Exchange], bind: Callable[..., bool], asked_before: bool
 ) -> None:
     a, b, end, _ = table.values()
@@ -320,7 +320,7 @@ def test_every_type_makes_an_exchange_of_that_type(vhost: VHost) -> None:
 
 
 @pytest.mark.semantics(42)
-def test_an_unknown_type_is_refused_with_the_error_of_the_profile(
+def test_an_unknown_type_is_rejected_with_the_profiles_error(
     vhost: VHost,
 ) -> None:
     for profile, error in (

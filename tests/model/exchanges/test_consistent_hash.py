@@ -189,7 +189,7 @@ def test_hash_property_hashes_that_property(
         ({"hash-header": 5}, "invalid arg 'hash-header': expected longstr, got signedint"),
     ],
 )
-def test_hash_arguments_that_make_no_sense_are_refused(
+def test_invalid_hash_arguments_are_rejected(
     declare: Callable[..., Exchange], arguments: Table, text: str
 ) -> None:
     with pytest.raises(PreconditionFailed) as caught:
@@ -301,7 +301,7 @@ def test_a_property_may_be_hashed_instead_of_the_routing_key(channel: Channel, n
 
 
 @pytest.mark.semantics(54)
-def test_header_and_property_together_are_refused_and_so_are_other_properties(
+def test_header_plus_property_and_unsupported_properties_are_rejected(
     channel: Channel,
 ) -> None:
     both = {"hash-header": "customer", "hash-property": "message_id"}

@@ -1,4 +1,4 @@
-"""Delayed messages: from end to end, as retry ladders, and the exchange by itself (113b)."""
+"""Delayed messages: end to end, in retry ladders, and the exchange in isolation (rule 113b)."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_a_message_without_delay_is_routed_at_once(channel: Channel) -> None:
     assert bodies(channel) == ["none", "zero"]
 
 
-def test_a_waiting_consumer_gets_it_on_time_without_anybody_calling(
+def test_a_waiting_consumer_gets_a_delayed_message_without_any_client_call(
     clock: ManualClock, connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)
@@ -108,7 +108,7 @@ def test_it_is_routed_as_the_inner_type_routes(
     assert bodies(channel) == ["m"]
 
 
-def test_the_bindings_of_the_time_of_release_count(clock: ManualClock, channel: Channel) -> None:
+def test_the_bindings_at_release_time_apply(clock: ManualClock, channel: Channel) -> None:
     declare(channel)
     channel.declare_queue("new")
     publish(channel, "m", 1000)
@@ -130,7 +130,9 @@ def test_a_held_message_is_confirmed_at_once_and_not_returned(
     assert not any(isinstance(item, Returned) for item in connection.outbox)
 
 
-def test_what_is_held_is_gone_with_its_exchange(clock: ManualClock, channel: Channel) -> None:
+def test_held_messages_are_deleted_with_their_exchange(
+    clock: ManualClock, channel: Channel
+) -> None:
     declare(channel)
     publish(channel, "m", 1000)
     channel.delete_exchange("later")
@@ -161,7 +163,7 @@ def test_cc_keys_route_a_delayed_message_too(clock: ManualClock, channel: Channe
     assert (bodies(channel), bodies(channel, "copy")) == (["m"], ["m"])
 
 
-def test_a_delayed_exchange_behind_another_exchange_holds_what_comes_through(
+def test_a_delayed_exchange_behind_another_exchange_holds_messages(
     clock: ManualClock, channel: Channel
 ) -> None:
     declare(channel)
@@ -188,7 +190,7 @@ def test_a_transaction_starts_the_delay_at_its_commit(clock: ManualClock, channe
 
 
 @pytest.mark.parametrize("arguments", [{}, {"x-delayed-type": "nonsense"}, {"x-delayed-type": 5}])
-def test_without_a_type_that_exists_the_declaration_is_refused(
+def test_a_missing_or_unknown_delayed_type_is_rejected(
     channel: Channel, arguments: dict[str, FieldValue]
 ) -> None:
     with pytest.raises(PreconditionFailed):
@@ -329,7 +331,7 @@ def test_a_ladder_with_the_delayed_exchange_waits_longer_each_time(
     assert attempts == [0, 1, 6, 30]
 
 
-def test_a_dead_letter_exchange_that_delays_holds_what_asks_for_it_once(
+def test_a_delayed_dead_letter_exchange_holds_a_message_only_once(
     clock: ManualClock, channel: Channel
 ) -> None:
     declare(channel)
@@ -400,7 +402,7 @@ def test_messages_are_released_by_time_and_then_by_arrival(
     assert released[-1].body == b"e"
 
 
-def test_what_two_exchanges_hold_is_released_in_order_when_the_broker_is_late(
+def test_two_exchanges_release_in_order_when_the_broker_is_late(
     vhost: VHost, released: list[Message]
 ) -> None:
     one, other = delayed(vhost), delayed(vhost)
@@ -467,7 +469,7 @@ def test_a_message_without_a_usable_delay_is_not_held(vhost: VHost, delay: Field
     assert vhost.timers.next is None
 
 
-def test_what_is_released_is_the_message_but_for_its_delay(
+def test_a_released_message_differs_only_in_its_delay(
     vhost: VHost, released: list[Message]
 ) -> None:
     exchange = delayed(vhost)
@@ -487,7 +489,7 @@ def test_what_is_released_is_the_message_but_for_its_delay(
     assert properties.headers == {"x-delay": 1}
 
 
-def test_deleting_the_exchange_gives_up_what_it_holds(
+def test_deleting_the_exchange_discards_its_held_messages(
     vhost: VHost, released: list[Message]
 ) -> None:
     exchange = delayed(vhost)
@@ -500,7 +502,7 @@ def test_deleting_the_exchange_gives_up_what_it_holds(
     assert released == []
 
 
-def test_an_exchange_that_is_deleted_by_what_it_releases_stops(
+def test_an_exchange_deleted_during_a_release_stops_releasing(
     vhost: VHost, released: list[Message]
 ) -> None:
     def release(exchange: Exchange, _: Message, one: Message) -> None:
@@ -516,7 +518,7 @@ def test_an_exchange_that_is_deleted_by_what_it_releases_stops(
     assert [one.body for one in released] == [b"a"]
 
 
-def test_what_is_held_anew_while_releasing_waits_its_own_time(
+def test_a_message_held_during_a_release_waits_for_its_own_delay(
     vhost: VHost, released: list[Message]
 ) -> None:
     def release(exchange: Exchange, _: Message, one: Message) -> None:
@@ -533,7 +535,7 @@ def test_what_is_held_anew_while_releasing_waits_its_own_time(
     assert vhost.timers.next == 1_030
 
 
-def test_a_failing_release_leaves_the_others_to_be_released_next(
+def test_a_failing_release_leaves_the_remaining_messages_scheduled(
     vhost: VHost, released: list[Message]
 ) -> None:
     def release(_exchange: Exchange, _held: Message, one: Message) -> None:
@@ -571,7 +573,7 @@ def test_a_released_message_is_routed_as_the_inner_type_does(
         assert matched(exchange, "k") == []
 
 
-def test_the_inner_type_refuses_what_it_refuses_by_itself(
+def test_the_inner_types_validation_applies(
     vhost: VHost, declare: Callable[..., Exchange], bind: Callable[..., bool]
 ) -> None:
     with pytest.raises(PreconditionFailed, match="must be an integer"):
@@ -590,7 +592,7 @@ def test_the_inner_type_refuses_what_it_refuses_by_itself(
         ({"x-delayed-type": "x-delayed-message"}, "unknown exchange type 'x-delayed-message'"),
     ],
 )
-def test_the_inner_type_must_be_another_that_exists(
+def test_the_inner_type_must_exist_and_not_be_delayed(
     declare: Callable[..., Exchange], arguments: Table, text: str
 ) -> None:
     with pytest.raises(PreconditionFailed) as caught:
@@ -605,7 +607,7 @@ def test_the_alternate_exchange_of_a_delayed_exchange_is_its_own(
     assert declare("x-delayed-message", arguments).alternate == "other"
 
 
-def test_the_timer_tells_when_the_first_message_is_let_go(vhost: VHost) -> None:
+def test_the_timer_is_set_to_the_earliest_due_time(vhost: VHost) -> None:
     exchange = delayed(vhost)
     assert exchange.timer.when is None
     exchange.hold(message(500))

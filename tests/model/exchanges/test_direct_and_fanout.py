@@ -70,7 +70,7 @@ def test_ten_thousand_bindings_of_one_key_are_matched_in_order(
 
 
 @pytest.mark.semantics(26)
-def test_nothing_binds_to_the_default_exchange_or_unbinds(
+def test_the_default_exchange_rejects_bind_and_unbind(
     default: DefaultExchange, declare: Callable[..., Exchange]
 ) -> None:
     a = declare(name="a")
@@ -91,7 +91,7 @@ def queue(named: Exchange) -> BaseQueue:
 
 
 @pytest.mark.semantics(41, 47)
-def test_the_default_exchange_takes_the_key_for_the_name_of_a_queue(
+def test_the_default_exchange_matches_the_key_to_a_queue_name(
     default: DefaultExchange,
     declare: Callable[..., Exchange],
     matched: Callable[..., list[str]],
@@ -109,7 +109,7 @@ def test_the_default_exchange_takes_the_key_for_the_name_of_a_queue(
 
 
 @pytest.mark.semantics(117)
-def test_the_default_exchange_knows_the_reply_addresses(
+def test_the_default_exchange_matches_reply_addresses(
     default: DefaultExchange,
     declare: Callable[..., Exchange],
     matched: Callable[..., list[str]],
@@ -138,7 +138,7 @@ def test_a_fanout_exchange_matches_every_binding_whatever_the_keys(
 
 
 @pytest.mark.semantics(47)
-def test_a_direct_exchange_takes_keys_literally(channel: Channel) -> None:
+def test_a_direct_exchange_compares_keys_literally(channel: Channel) -> None:
     make(channel, "a", "b", "c")
     channel.bind_queue("a", "amq.direct", "k")
     channel.bind_queue("b", "amq.direct", "k")
@@ -150,7 +150,7 @@ def test_a_direct_exchange_takes_keys_literally(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(47)
-def test_a_fanout_exchange_does_not_look_at_keys(channel: Channel) -> None:
+def test_a_fanout_exchange_ignores_keys(channel: Channel) -> None:
     make(channel, "a", "b", "c")
     channel.bind_queue("a", "amq.fanout", "k")
     channel.bind_queue("b", "amq.fanout", "")
@@ -159,7 +159,7 @@ def test_a_fanout_exchange_does_not_look_at_keys(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(47)
-def test_the_default_exchange_takes_the_key_for_a_queues_name(
+def test_the_default_exchange_routes_by_queue_name(
     connection: LocalConnection, channel: Channel
 ) -> None:
     make(channel, "a", "b")

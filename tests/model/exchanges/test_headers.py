@@ -60,7 +60,7 @@ if TYPE_CHECKING:
         ({"x-match": "any", "a": None, "b": 1}, {"a": "x"}, True),
     ],
 )
-def test_a_binding_asks_for_all_or_any_of_its_arguments(
+def test_a_binding_requires_all_or_any_of_its_arguments(
     declare: Callable[..., Exchange],
     bind: Callable[..., bool],
     matched: Callable[..., list[str]],
@@ -140,7 +140,7 @@ def test_header_values_at_the_edges_of_their_types(
         (None, "type void (value undefined); expected longstr"),
     ],
 )
-def test_another_x_match_is_refused_and_nothing_is_bound(
+def test_an_invalid_x_match_is_rejected_and_nothing_is_bound(
     declare: Callable[..., Exchange], mode: FieldValue, text: str
 ) -> None:
     exchange = declare("headers")
@@ -197,7 +197,7 @@ def test_all_headers_of_a_binding_must_match_by_default(channel: Channel, mode: 
 
 
 @pytest.mark.semantics(49)
-def test_one_header_is_enough_where_the_binding_says_any(channel: Channel) -> None:
+def test_one_header_is_enough_with_x_match_any(channel: Channel) -> None:
     wanted: Table = {"x-match": "any", "a": 1, "b": "x"}
     assert matches(channel, wanted, {"a": 1})
     assert matches(channel, wanted, {"a": 2, "b": "x"})
@@ -206,7 +206,7 @@ def test_one_header_is_enough_where_the_binding_says_any(channel: Channel) -> No
 
 
 @pytest.mark.semantics(49)
-def test_names_that_begin_with_x_count_only_where_the_binding_says_so(channel: Channel) -> None:
+def test_x_prefixed_names_count_only_in_the_with_x_modes(channel: Channel) -> None:
     for mode in ("all", "any"):
         plain: Table = {"x-match": mode, "a": 1, "x-b": 2}
         assert matches(channel, plain, {"a": 1})
@@ -230,7 +230,7 @@ def test_names_that_begin_with_x_count_only_where_the_binding_says_so(channel: C
         (None, "Invalid x-match field type void (value undefined); expected longstr"),
     ],
 )
-def test_another_kind_of_match_is_refused_when_binding(
+def test_binding_with_an_unknown_x_match_is_rejected(
     channel: Channel, value: FieldValue, text: str
 ) -> None:
     channel.declare_queue("q")
@@ -280,7 +280,7 @@ def test_values_are_the_same_when_their_content_is(channel: Channel) -> None:
 
 @pytest.mark.semantics(49)
 @pytest.mark.parametrize("mode", ["all", "any"])
-def test_a_void_value_asks_only_for_the_header_to_be_there(channel: Channel, mode: str) -> None:
+def test_a_void_value_only_requires_the_header_to_be_present(channel: Channel, mode: str) -> None:
     wanted = {"x-match": mode, "h": None}
     values: list[FieldValue] = [1, "", False, None, []]
     for there in values:
@@ -290,7 +290,7 @@ def test_a_void_value_asks_only_for_the_header_to_be_there(channel: Channel, mod
 
 
 @pytest.mark.semantics(49)
-def test_a_binding_that_asks_for_nothing_takes_all_or_nothing(channel: Channel) -> None:
+def test_a_binding_without_headers_matches_everything_or_nothing(channel: Channel) -> None:
     headers: list[Table | None] = [{"a": 1}, {}, None]
     for each in headers:
         assert matches(channel, {}, each)
@@ -301,7 +301,7 @@ def test_a_binding_that_asks_for_nothing_takes_all_or_nothing(channel: Channel) 
 
 
 @pytest.mark.semantics(49)
-def test_the_routing_key_means_nothing_to_a_headers_exchange(channel: Channel) -> None:
+def test_a_headers_exchange_ignores_the_routing_key(channel: Channel) -> None:
     channel.declare_queue("q")
     channel.bind_queue("q", "amq.match", "k", {"a": 1})
     assert is_reached(channel, "amq.match", "other", headers={"a": 1})

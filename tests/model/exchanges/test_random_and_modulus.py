@@ -31,7 +31,7 @@ def counts(channel: Channel) -> list[int]:
 
 
 @pytest.mark.semantics(42)
-def test_versions_know_the_types_that_they_have(make_broker: Callable[..., Broker]) -> None:
+def test_each_profile_supports_its_own_exchange_types(make_broker: Callable[..., Broker]) -> None:
     known: dict[str, list[str]] = {"x-local-random": [], "x-modulus-hash": []}
     for profile in PROFILES:
         for kind, profiles in known.items():
@@ -67,7 +67,7 @@ def test_a_local_random_exchange_gives_each_message_to_one_queue_in_turn(channel
     ],
 )
 @pytest.mark.semantics(146)
-def test_a_local_random_exchange_takes_classic_queues_without_a_key(
+def test_a_local_random_exchange_accepts_only_classic_queues_without_a_key(
     channel: Channel, queue: str, key: str, text: str
 ) -> None:
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})

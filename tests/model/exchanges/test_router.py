@@ -1,4 +1,4 @@
-"""From an exchange and a message to queues, with real exchanges and real queues."""
+"""The router and its route cache, with real exchanges and queues."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_a_queue_that_several_exchanges_lead_to_gets_a_message_once(place: Place
 
 
 @pytest.mark.semantics(50)
-def test_bindings_between_exchanges_may_go_in_circles(place: Place) -> None:
+def test_bindings_between_exchanges_may_form_cycles(place: Place) -> None:
     x, y, a, b = place.exchange("x"), place.exchange("y"), place.queue("a"), place.queue("b")
     place.bind(x, x, y, a)
     place.bind(y, x, y, b)
@@ -138,7 +138,7 @@ def test_all_keys_of_a_message_count_and_a_queue_gets_it_once(place: Place) -> N
     assert place.router.walk(x, copied, ("3",)) == ()
 
 
-def test_a_message_with_several_keys_is_not_remembered(place: Place) -> None:
+def test_a_route_with_several_keys_is_not_cached(place: Place) -> None:
     x, a = place.exchange("x", "direct"), place.queue("a")
     place.bind(x, a, key="2")
     assert place.route(x, MarkedMessage("x", "1", PLAIN, b"", copies=("2",))) == (a,)
@@ -147,7 +147,7 @@ def test_a_message_with_several_keys_is_not_remembered(place: Place) -> None:
 
 
 @pytest.mark.semantics(52)
-def test_the_alternate_exchange_gets_what_the_own_bindings_lead_nowhere(place: Place) -> None:
+def test_the_alternate_exchange_is_used_when_no_binding_matches(place: Place) -> None:
     x, other = place.exchange("x", "direct", alternate_exchange="other"), place.exchange("other")
     a, b = place.queue("a"), place.queue("b")
     place.bind(x, a, key="k")
@@ -157,7 +157,7 @@ def test_the_alternate_exchange_gets_what_the_own_bindings_lead_nowhere(place: P
 
 
 @pytest.mark.semantics(52)
-def test_alternate_exchanges_are_followed_as_a_chain_and_in_circles(place: Place) -> None:
+def test_alternate_exchanges_are_followed_through_chains_and_cycles(place: Place) -> None:
     x = place.exchange("x", "direct", alternate_exchange="y")
     y = place.exchange("y", "direct", alternate_exchange="z")
     z = place.exchange("z", "direct", alternate_exchange="x")
@@ -189,7 +189,7 @@ def test_an_exchange_on_the_way_uses_its_own_alternate_exchange(place: Place) ->
 
 
 @pytest.mark.semantics(52)
-def test_a_missing_alternate_exchange_takes_nothing_until_it_is_there(place: Place) -> None:
+def test_a_missing_alternate_exchange_is_ignored_until_it_exists(place: Place) -> None:
     x, a = place.exchange("x", alternate_exchange="later"), place.queue("a")
     assert place.route(x, message()) == ()
     place.bind(place.exchange("later"), a)
@@ -202,14 +202,14 @@ def test_the_default_exchange_leads_nowhere_as_an_alternate(place: Place) -> Non
     assert place.route(x, message("a")) == ()
 
 
-def test_the_default_exchange_answers_from_its_own_memo(place: Place) -> None:
+def test_the_default_exchange_routes_from_its_own_cache(place: Place) -> None:
     a = place.queue("a")
     assert place.route(place.default, message("a")) == (a,)
     place.router.forget()
     assert place.default.memo == {"a": (a,)}
 
 
-def test_a_route_is_remembered_until_something_changes(place: Place) -> None:
+def test_a_route_is_cached_until_the_topology_changes(place: Place) -> None:
     x, a, b = place.exchange("x", "topic"), place.queue("a"), place.queue("b")
     place.bind(x, a, key="#")
     assert place.route(x, message("k")) == (a,)
@@ -221,13 +221,13 @@ def test_a_route_is_remembered_until_something_changes(place: Place) -> None:
     assert place.route(x, message("k")) == (a, b)
 
 
-def test_that_a_key_leads_nowhere_is_remembered_too(place: Place) -> None:
+def test_an_unroutable_key_is_cached_too(place: Place) -> None:
     x = place.exchange("x", "direct")
     assert place.route(x, message()) == ()
     assert x.memo == {"k": ()}
 
 
-def test_routes_that_depend_on_more_than_the_key_are_not_remembered(place: Place) -> None:
+def test_routes_that_depend_on_more_than_the_key_are_not_cached(place: Place) -> None:
     x, a = place.exchange("x", "headers"), place.queue("a")
     first = place.exchange("first")
     x.bind(Binding(x, a, "", {"n": 1}))
@@ -239,14 +239,14 @@ def test_routes_that_depend_on_more_than_the_key_are_not_remembered(place: Place
         assert exchange.memo == {}
 
 
-def test_consistent_hashing_of_the_routing_key_is_remembered(place: Place) -> None:
+def test_consistent_hashing_of_the_routing_key_is_cached(place: Place) -> None:
     x, a = place.exchange("x", "x-consistent-hash"), place.queue("a")
     place.bind(x, a, key="1")
     assert place.route(x, message()) == (a,)
     assert x.memo == {"k": (a,)}
 
 
-def test_an_exchange_remembers_a_bounded_number_of_keys(place: Place) -> None:
+def test_the_route_cache_is_bounded(place: Place) -> None:
     x, a = place.exchange("x"), place.queue("a")
     place.bind(x, a)
     for number in range(MEMO_KEYS):
@@ -259,7 +259,7 @@ def test_an_exchange_remembers_a_bounded_number_of_keys(place: Place) -> None:
     place.router._check()
 
 
-def test_a_walk_remembers_nothing(place: Place) -> None:
+def test_walk_bypasses_the_cache(place: Place) -> None:
     x, a = place.exchange("x"), place.queue("a")
     place.bind(x, a)
     assert place.router.walk(x, message(), ("k",)) == (a,)
@@ -329,7 +329,7 @@ def test_a_delayed_exchange_can_be_the_alternate(place: Place) -> None:
     st.lists(st.tuples(st.integers(0, 5), st.integers(0, 6)), max_size=4),
     st.integers(0, 5),
 )
-def test_a_route_is_what_can_be_reached_and_the_memo_agrees(
+def test_a_route_is_the_set_of_reachable_queues_and_the_cache_agrees(
     bindings: list[tuple[int, int, str]], alternates: list[tuple[int, int]], start: int
 ) -> None:
     place = Place()

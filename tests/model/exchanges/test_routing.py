@@ -1,4 +1,4 @@
-"""Which queues a message goes to (47, 50, 51, 53, 55)."""
+"""Routing as seen by a publisher (rules 47, 50, 51, 53, 55)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.semantics(47)
-def test_what_is_bound_and_unbound_between_two_messages_counts_at_once(channel: Channel) -> None:
+def test_binding_changes_apply_to_the_next_message(channel: Channel) -> None:
     make(channel, "a", "b")
     for exchange in ("amq.direct", "amq.fanout", "amq.topic", "amq.headers"):
         channel.bind_queue("a", exchange, "k")
@@ -99,7 +99,7 @@ def test_cc_and_bcc_add_routing_keys_on_the_same_exchange(channel: Channel) -> N
 
 
 @pytest.mark.semantics(51)
-def test_cc_and_bcc_add_keys_for_the_exchanges_behind_as_well(channel: Channel) -> None:
+def test_cc_and_bcc_add_keys_for_downstream_exchanges_too(channel: Channel) -> None:
     make(channel, "a", "b")
     channel.declare_exchange("x", "fanout")
     channel.bind_exchange("amq.direct", "x")
@@ -138,7 +138,7 @@ def test_cc_and_bcc_are_arrays(channel: Channel, name: str, value: FieldValue, k
 
 
 @pytest.mark.semantics(51)
-def test_what_is_no_string_in_cc_is_passed_over(channel: Channel) -> None:
+def test_non_string_cc_values_are_ignored(channel: Channel) -> None:
     make(channel, "a")
     headers: dict[str, FieldValue] = {"CC": [5, "a", None], "BCC": []}
     assert reached(channel, "", "missing", headers=headers) == ["a"]

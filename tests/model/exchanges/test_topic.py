@@ -1,4 +1,4 @@
-"""The topic exchange, against a few lines that say the same without a trie."""
+"""The topic exchange, compared with a simple reference implementation without a trie."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_a_pattern_matches_word_by_word(
     assert matched(topic, key) == (["x"] if does else [])
 
 
-def test_a_binding_matches_once_however_many_ways_lead_to_it(
+def test_a_binding_matches_once_however_many_trie_paths_reach_it(
     topic: Exchange,
     declare: Callable[..., Exchange],
     bind: Callable[..., bool],
@@ -118,7 +118,7 @@ def test_destinations_come_in_the_order_of_the_bindings_for_each_key(
     assert matched(topic, "k.y", "j.x") == ["a", "d", "a", "c"]
 
 
-def test_a_key_of_255_dots_and_many_hashes_is_matched_in_no_time(
+def test_a_key_of_255_dots_and_many_hashes_is_matched_quickly(
     topic: Exchange,
     declare: Callable[..., Exchange],
     bind: Callable[..., bool],
@@ -135,7 +135,7 @@ def test_a_key_of_255_dots_and_many_hashes_is_matched_in_no_time(
 
 @pytest.mark.semantics(45)
 @pytest.mark.parametrize("key", ["#.#.#", "#.*.#.*.#", "a.#.b.#.c.#", ".".join(["#"] * 128)])
-def test_rabbitmq_4_3_refuses_a_third_hash(vhost: VHost, key: str) -> None:
+def test_rabbitmq_4_3_rejects_a_third_hash(vhost: VHost, key: str) -> None:
     vhost.profile = get_profile("rabbitmq-4.3")
     topic = TopicExchange(ExchangeDeclaration("x", "topic"), vhost)
     with pytest.raises(PreconditionFailed, match="more than 2 '#' words"):
@@ -146,14 +146,14 @@ def test_rabbitmq_4_3_refuses_a_third_hash(vhost: VHost, key: str) -> None:
 
 @pytest.mark.semantics(45)
 @pytest.mark.parametrize("key", ["", "a.b.c", "*.*.*", "#", "a.#", "#.a.#", "a#b", "##.##.##"])
-def test_rabbitmq_4_3_takes_two_hashes(vhost: VHost, key: str) -> None:
+def test_rabbitmq_4_3_accepts_two_hashes(vhost: VHost, key: str) -> None:
     vhost.profile = get_profile("rabbitmq-4.3")
     topic = TopicExchange(ExchangeDeclaration("x", "topic"), vhost)
     assert topic.bind(Binding(topic, topic, key, {}))
 
 
 @pytest.mark.semantics(45)
-def test_older_versions_take_any_number_of_hashes(
+def test_older_versions_accept_any_number_of_hashes(
     topic: Exchange, bind: Callable[..., bool]
 ) -> None:
     assert bind(topic, topic, "#.#.#.#")
@@ -178,7 +178,7 @@ KEYS = st.lists(st.sampled_from(["a", "b", "", "c", "*", "#"]), max_size=6).map(
 
 @settings(deadline=None)
 @given(st.lists(PATTERNS, max_size=8, unique=True), KEYS, st.data())
-def test_the_trie_matches_what_the_specification_says_also_after_unbinding(
+def test_the_trie_agrees_with_the_specification_even_after_unbinding(
     patterns: list[str], key: str, data: st.DataObject
 ) -> None:
     topic = TopicExchange(ExchangeDeclaration("x", "topic"), VHOST)
@@ -242,7 +242,7 @@ def test_a_topic_pattern_matches_words_between_dots(
 
 @pytest.mark.semantics(45)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_more_than_two_hashes_in_a_binding_key_are_refused_from_4_3(
+def test_more_than_two_hashes_in_a_binding_key_are_rejected_from_4_3(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     channel = make_broker(profile=profile).connect().channel()

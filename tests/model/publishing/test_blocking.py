@@ -1,4 +1,4 @@
-"""When publishers have to wait: the memory alarm, and the gate that tells them."""
+"""Flow control and the memory alarm."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def watched() -> Watched:
     return Watched()
 
 
-def test_it_is_on_while_there_is_a_reason(watched: Watched) -> None:
+def test_flow_control_blocks_while_any_reason_is_set(watched: Watched) -> None:
     gate = watched.gate
     assert not gate.on
     gate.shut(MEMORY, lambda: "much")
@@ -58,7 +58,7 @@ def test_it_is_on_while_there_is_a_reason(watched: Watched) -> None:
     assert watched.interrupts == 1
 
 
-def test_connections_hear_of_each_change_of_the_words_once(watched: Watched) -> None:
+def test_connections_are_notified_once_per_change_of_reason(watched: Watched) -> None:
     gate = watched.gate
     gate.shut(MEMORY, lambda: "a")
     gate.shut(MEMORY, lambda: "b")
@@ -68,7 +68,7 @@ def test_connections_hear_of_each_change_of_the_words_once(watched: Watched) -> 
     assert watched.told == ["low on memory", "low on memory & disk", "low on disk", None]
 
 
-def test_that_the_log_is_behind_makes_publishers_wait_and_nobody_hears_of_it(
+def test_a_lagging_log_blocks_publishers_without_a_notification(
     watched: Watched,
 ) -> None:
     gate = watched.gate
@@ -78,14 +78,14 @@ def test_that_the_log_is_behind_makes_publishers_wait_and_nobody_hears_of_it(
     assert (watched.told, watched.interrupts) == ([], 1)
 
 
-def test_opening_for_a_reason_that_there_is_not_changes_nothing(watched: Watched) -> None:
+def test_clearing_an_unset_reason_changes_nothing(watched: Watched) -> None:
     watched.gate.shut(DISK, lambda: "full")
     watched.gate.open(MEMORY)
     assert watched.gate.on
     assert (watched.told, watched.interrupts) == (["low on disk"], 0)
 
 
-def test_the_detail_says_everything_as_it_is_when_somebody_asks(watched: Watched) -> None:
+def test_the_detail_is_computed_when_it_is_read(watched: Watched) -> None:
     gate = watched.gate
     used = [1]
     gate.shut(MEMORY, lambda: f"{used[0]} bytes")
@@ -94,7 +94,7 @@ def test_the_detail_says_everything_as_it_is_when_somebody_asks(watched: Watched
     assert gate.detail == "low on memory: 2 bytes; behind"
 
 
-def test_by_itself_a_gate_tells_and_stops_nobody() -> None:
+def test_default_flow_control_neither_notifies_nor_waits() -> None:
     gate = Gate()
     gate.shut(DISK, lambda: "full")
     gate.wait(None, lambda: False)
@@ -105,7 +105,7 @@ def test_by_itself_a_gate_tells_and_stops_nobody() -> None:
 # -- who cannot wait in a thread
 
 
-def test_who_asked_is_called_once_when_publishing_may_go_on(watched: Watched) -> None:
+def test_a_callback_runs_once_when_publishing_resumes(watched: Watched) -> None:
     gate = watched.gate
     called: list[str] = []
     gate.shut(MEMORY, lambda: "")
@@ -121,7 +121,7 @@ def test_who_asked_is_called_once_when_publishing_may_go_on(watched: Watched) ->
     assert called == ["one", "other"]
 
 
-def test_who_asks_twice_is_called_once_and_who_is_gone_not_at_all(watched: Watched) -> None:
+def test_a_duplicate_callback_runs_once_and_a_removed_one_never(watched: Watched) -> None:
     gate = watched.gate
     called: list[str] = []
 
@@ -141,7 +141,7 @@ def test_who_asks_twice_is_called_once_and_who_is_gone_not_at_all(watched: Watch
     assert called == ["twice"]
 
 
-def test_who_is_called_may_shut_the_gate_and_ask_again(watched: Watched) -> None:
+def test_a_callback_may_block_again_and_re_register(watched: Watched) -> None:
     gate = watched.gate
     called: list[bool] = []
 
@@ -159,7 +159,7 @@ def test_who_is_called_may_shut_the_gate_and_ask_again(watched: Watched) -> None
     gate._check()
 
 
-def test_what_lasts_is_not_worth_waiting_for(watched: Watched) -> None:
+def test_publishers_do_not_wait_for_a_permanent_reason(watched: Watched) -> None:
     gate, woken = watched.gate, list[str]()
     gate.shut(MEMORY, lambda: "a")
     assert gate.holds
@@ -177,7 +177,7 @@ def test_what_lasts_is_not_worth_waiting_for(watched: Watched) -> None:
     gate._check()
 
 
-def test_one_publisher_that_cannot_be_told_holds_up_no_other(watched: Watched) -> None:
+def test_a_failing_callback_does_not_affect_other_publishers(watched: Watched) -> None:
     def fail() -> None:
         raise ZeroDivisionError("on purpose")
 
@@ -209,7 +209,7 @@ def entries(broker: Broker, body: bytes, places: int) -> list[Entry]:
     return [Entry(queue, message, 1) for queue in queues]
 
 
-def test_a_body_counts_once_in_however_many_queues_it_lies(broker: Broker) -> None:
+def test_a_body_counts_once_however_many_queues_hold_it(broker: Broker) -> None:
     alarm = Publishers(10**6).alarm
     three = entries(broker, bytes(1000), 3)
     for entry in three:
@@ -225,7 +225,7 @@ def test_a_body_counts_once_in_however_many_queues_it_lies(broker: Broker) -> No
     alarm._check()
 
 
-def test_it_goes_off_above_the_limit_and_ends_at_it(broker: Broker) -> None:
+def test_the_alarm_is_raised_above_the_limit_and_cleared_at_it(broker: Broker) -> None:
     limit = 100 + ENTRY_BYTES
     publishers = Publishers(limit)
     (first,) = entries(broker, bytes(100), 1)
@@ -241,7 +241,7 @@ def test_it_goes_off_above_the_limit_and_ends_at_it(broker: Broker) -> None:
     publishers.alarm._check()
 
 
-def test_it_tells_once_however_far_above_the_limit(broker: Broker) -> None:
+def test_the_alarm_notifies_once_however_far_above_the_limit(broker: Broker) -> None:
     publishers = Publishers(0)
     several = entries(broker, bytes(10), 3)
     for entry in several:
@@ -251,7 +251,9 @@ def test_it_tells_once_however_far_above_the_limit(broker: Broker) -> None:
     assert publishers.told == [True, False]
 
 
-def test_a_broker_counts_what_comes_and_goes(make_broker: Callable[..., Broker]) -> None:
+def test_a_broker_tracks_memory_as_messages_enter_and_leave(
+    make_broker: Callable[..., Broker],
+) -> None:
     broker = make_broker(memory_limit=10**6)
     connection = broker.connect()
     channel = connection.channel()

@@ -1,4 +1,4 @@
-"""Publisher confirms (61 to 65)."""
+"""Publisher confirms (rules 61 to 65)."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_a_transient_message_is_confirmed_when_it_is_enqueued(
 
 
 @pytest.mark.semantics(62)
-def test_a_confirm_comes_behind_the_delivery_that_it_follows(
+def test_a_confirm_is_queued_after_the_delivery_of_its_message(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q")

@@ -1,4 +1,4 @@
-"""Direct reply-to: an address that lives as long as its channel consumes from it (115 to 117)."""
+"""Direct reply-to addresses and their lifetime (rules 115 to 117)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def ask(requester: Channel, responder: Channel) -> str:
 
 
 @pytest.mark.semantics(115)
-def test_consuming_with_acks_is_refused(channel: Channel) -> None:
+def test_consuming_with_manual_ack_is_rejected(channel: Channel) -> None:
     with pytest.raises(PreconditionFailed, match="^reply consumer cannot acknowledge$"):
         channel.consume(REPLY_TO)
     channel.consume(REPLY_TO, no_ack=True)
@@ -65,7 +65,7 @@ def test_consuming_with_acks_is_refused(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(115)
-def test_a_second_consumer_on_the_channel_is_refused(
+def test_a_second_consumer_on_the_channel_is_rejected(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.consume(REPLY_TO, no_ack=True)
@@ -75,7 +75,9 @@ def test_a_second_consumer_on_the_channel_is_refused(
 
 
 @pytest.mark.semantics(115)
-def test_after_a_cancel_there_may_be_another_one(channel: Channel, responder: Channel) -> None:
+def test_a_new_reply_consumer_is_allowed_after_a_cancel(
+    channel: Channel, responder: Channel
+) -> None:
     channel.consume(REPLY_TO, tag="a", no_ack=True)
     before = ask(channel, responder)
     channel.cancel("a")
@@ -84,7 +86,7 @@ def test_after_a_cancel_there_may_be_another_one(channel: Channel, responder: Ch
 
 
 @pytest.mark.semantics(115)
-def test_a_tag_in_use_is_refused_and_the_channel_has_no_address_then(channel: Channel) -> None:
+def test_a_tag_in_use_is_rejected_and_creates_no_address(channel: Channel) -> None:
     channel.declare_queue("q")
     channel.consume("q", tag="c")
     with pytest.raises(NotAllowed, match="attempt to reuse consumer tag 'c'"):
@@ -97,7 +99,9 @@ def test_a_tag_in_use_is_refused_and_the_channel_has_no_address_then(channel: Ch
 
 
 @pytest.mark.semantics(116)
-def test_asking_without_a_consumer_is_refused(channel: Channel, responder: Channel) -> None:
+def test_a_request_without_a_reply_consumer_is_rejected(
+    channel: Channel, responder: Channel
+) -> None:
     with pytest.raises(PreconditionFailed, match="^fast reply consumer does not exist$"):
         channel.publish("", "rpc", b"request", ASKING)
     assert responder.get("rpc") is None
@@ -113,7 +117,7 @@ def test_a_consumer_on_another_channel_of_the_connection_does_not_count(
 
 
 @pytest.mark.semantics(116)
-def test_reply_to_is_rewritten_to_an_address_that_nobody_can_guess(
+def test_reply_to_is_rewritten_to_an_unguessable_address(
     connection: LocalConnection, channel: Channel, responder: Channel, address: str
 ) -> None:
     assert re.fullmatch(rf"{re.escape(REPLY_TO)}\.[A-Za-z0-9_-]{{16,}}", address)
@@ -166,7 +170,7 @@ def test_any_number_of_replies_come_in_order_whatever_the_prefetch(
 
 
 @pytest.mark.semantics(117)
-def test_a_reply_comes_to_the_channel_that_asked_and_to_no_other(
+def test_a_reply_reaches_only_the_requesting_channel(
     broker: Broker, connection: LocalConnection, responder: Channel, address: str
 ) -> None:
     other = broker.connect()
@@ -184,7 +188,7 @@ def test_a_reply_through_any_other_exchange_does_not_arrive(
 
 
 @pytest.mark.semantics(117)
-def test_a_passive_declare_tells_whether_the_address_is_alive(
+def test_a_passive_declare_reports_whether_the_address_is_active(
     channel: Channel, responder: Channel, address: str
 ) -> None:
     assert responder.declare_queue(address, passive=True) == (address, 0, 1)
@@ -203,7 +207,7 @@ def test_the_pseudo_queue_itself_can_always_be_declared(channel: Channel, passiv
 
 @pytest.mark.semantics(117)
 @pytest.mark.parametrize("call", ["get", "purge_queue"])
-def test_the_pseudo_queue_is_no_queue(channel: Channel, address: str, call: str) -> None:
+def test_the_pseudo_queue_is_not_a_real_queue(channel: Channel, address: str, call: str) -> None:
     for name in (REPLY_TO, address):
         with pytest.raises(NotFound, match="no queue 'amq.rabbitmq.reply-to"):
             getattr(channel, call)(name)
@@ -241,7 +245,7 @@ def _close_connection(connection: LocalConnection, channel: Channel) -> None:
 
 @pytest.mark.semantics(117)
 @pytest.mark.parametrize("end", [_cancel, _close_channel, _close_connection])
-def test_the_address_dies_with_consumer_channel_or_connection_and_nobody_is_told(
+def test_the_address_is_silently_removed_with_consumer_channel_or_connection(
     connection: LocalConnection,
     channel: Channel,
     responder: Channel,
@@ -274,7 +278,7 @@ def test_from_4_2_on_a_reply_uses_up_its_delivery_tag(
 
 
 @pytest.mark.semantics(117)
-def test_a_reply_in_confirm_mode_is_confirmed_dead_or_alive(
+def test_a_reply_is_confirmed_whether_or_not_the_address_is_active(
     channel: Channel, responder: Channel, address: str
 ) -> None:
     responder.confirm_select()
@@ -286,7 +290,7 @@ def test_a_reply_in_confirm_mode_is_confirmed_dead_or_alive(
 
 
 @pytest.mark.semantics(117)
-def test_a_dead_letter_finds_its_way_to_an_address(
+def test_a_dead_letter_can_be_routed_to_a_reply_address(
     connection: LocalConnection, responder: Channel, address: str
 ) -> None:
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": address}
@@ -309,7 +313,7 @@ def test_replies_are_not_counted_by_a_memory_limit(make_broker: Callable[..., Br
 
 
 @pytest.mark.semantics(117)
-def test_declaring_a_direct_reply_to_address_only_asks_whether_it_is_alive(
+def test_declaring_a_reply_address_only_checks_that_it_is_active(
     channel: Channel,
 ) -> None:
     pseudo = "amq.rabbitmq.reply-to"
@@ -354,13 +358,13 @@ def reply_queue(channel: Channel) -> ReplyQueue:
     return channel.reply
 
 
-def test_its_name_is_the_pseudo_queue_and_a_token(channel: Channel) -> None:
+def test_a_reply_queue_is_named_after_the_pseudo_queue_and_a_token(channel: Channel) -> None:
     reply = ReplyQueue("token", channel.vhost)
     assert reply.name == "amq.rabbitmq.reply-to.token"
     assert is_reply_address(reply.name)
 
 
-def test_without_a_consumer_a_reply_is_accepted_and_gone(
+def test_without_a_consumer_a_reply_is_accepted_and_dropped(
     connection: LocalConnection, channel: Channel
 ) -> None:
     reply = ReplyQueue("token", channel.vhost)
@@ -369,7 +373,7 @@ def test_without_a_consumer_a_reply_is_accepted_and_gone(
     reply._check()
 
 
-def test_with_one_it_is_in_the_outbox_at_once_and_settled(
+def test_with_a_consumer_a_reply_is_delivered_and_settled_immediately(
     connection: LocalConnection, channel: Channel, reply_queue: ReplyQueue
 ) -> None:
     assert reply_queue.push(REPLY)
@@ -381,7 +385,7 @@ def test_with_one_it_is_in_the_outbox_at_once_and_settled(
     reply_queue._check()
 
 
-def test_nothing_is_ever_ready_in_it(
+def test_a_reply_queue_never_has_ready_messages(
     connection: LocalConnection, channel: Channel, reply_queue: ReplyQueue
 ) -> None:
     reply_queue.push(REPLY)
@@ -392,13 +396,13 @@ def test_nothing_is_ever_ready_in_it(
     assert len(connection.outbox) == taken
 
 
-def test_no_policy_applies_to_it(reply_queue: ReplyQueue) -> None:
+def test_no_policy_applies_to_a_reply_queue(reply_queue: ReplyQueue) -> None:
     before = reply_queue.settings
     reply_queue.reconfigure(QueueSettings(max_length=0, message_ttl=0))
     assert reply_queue.settings is before
 
 
-def test_it_is_no_queue_of_the_virtual_host_and_dies_once(
+def test_a_reply_queue_is_not_listed_in_the_vhost_and_is_deleted_once(
     channel: Channel, reply_queue: ReplyQueue
 ) -> None:
     vhost = channel.vhost

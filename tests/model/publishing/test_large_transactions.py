@@ -1,4 +1,4 @@
-"""A large transaction is committed in pieces: the same comes out as if each were published."""
+"""Large transactions are committed in batches, with the same result as individual publishes."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def published(broker: Broker, arguments: dict[str, Any], exchange: str, together
 @pytest.mark.parametrize("exchange", ["", "amq.fanout"])
 @pytest.mark.parametrize("logged", [False, True])
 @pytest.mark.parametrize("arguments", QUEUES, ids=str)
-def test_all_queues_hold_what_they_would_of_single_messages(
+def test_queue_contents_match_individual_publishes(
     clock: ManualClock, arguments: dict[str, Any], exchange: str, logged: bool
 ) -> None:
     results = []
@@ -99,7 +99,7 @@ def test_all_queues_hold_what_they_would_of_single_messages(
 
 @pytest.mark.parametrize("no_ack", [False, True])
 @pytest.mark.parametrize("arguments", QUEUES[:-1], ids=str)
-def test_a_consumer_gets_what_it_would_of_single_messages(
+def test_deliveries_match_individual_publishes(
     clock: ManualClock, arguments: dict[str, Any], no_ack: bool
 ) -> None:
     results = []
@@ -116,7 +116,7 @@ def test_a_consumer_gets_what_it_would_of_single_messages(
     assert len(results[0]) == (NUMBER if no_ack else 10)
 
 
-def test_what_has_its_time_expires_at_that_time(clock: ManualClock) -> None:
+def test_committed_messages_expire_on_time(clock: ManualClock) -> None:
     with Broker(clock=clock) as broker:
         published(broker, {"x-message-ttl": 1000}, "", together=True)
         queues = broker.vhosts["/"].queues
@@ -126,7 +126,7 @@ def test_what_has_its_time_expires_at_that_time(clock: ManualClock) -> None:
         assert (queues["q"].message_count, queues["dead"].message_count) == (0, NUMBER)
 
 
-def test_what_is_rejected_in_a_transaction_dies_with_its_commit(clock: ManualClock) -> None:
+def test_messages_rejected_in_a_transaction_are_dead_lettered_at_commit(clock: ManualClock) -> None:
     with Broker(clock=clock) as broker:
         published(broker, {}, "", together=False)
         channel = broker.connect().channel()

@@ -1,4 +1,4 @@
-"""What a publisher must see: checks and their order, returns, order (56 to 60, 67, 68)."""
+"""Publishing: validation and its order, returns and message order (rules 56 to 60, 67, 68)."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_checks_of_a_publish_run_in_rabbitmqs_order(
 
 
 @pytest.mark.semantics(56)
-def test_a_refused_publish_changes_nothing(connection: LocalConnection, channel: Channel) -> None:
+def test_a_rejected_publish_changes_nothing(connection: LocalConnection, channel: Channel) -> None:
     channel.declare_queue("q")
     channel.confirm_select()
     for exchange, key, properties in (
@@ -167,7 +167,7 @@ def test_arguments_of_queues_share_the_bound_of_expirations(
 
 
 @pytest.mark.semantics(58)
-def test_ten_years_pass(channel: Channel, clock: ManualClock) -> None:
+def test_a_ten_year_ttl_elapses(channel: Channel, clock: ManualClock) -> None:
     channel.declare_queue("q")
     channel.publish("", "q", b"", Properties(expiration=f"{MAX_EXPIRATION}"))
     clock.advance(MAX_EXPIRATION / 1000 - 1)
@@ -234,7 +234,7 @@ def test_rabbitmq_3_10_refuses_other_delivery_modes(
 
 
 @pytest.mark.semantics(67)
-def test_mandatory_asks_for_a_queue_and_not_for_a_consumer(
+def test_mandatory_requires_a_queue_and_not_a_consumer(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q")
@@ -244,7 +244,7 @@ def test_mandatory_asks_for_a_queue_and_not_for_a_consumer(
 
 
 @pytest.mark.semantics(67)
-def test_a_full_queue_is_a_queue_for_a_mandatory_message(
+def test_a_mandatory_message_routed_to_a_full_queue_is_not_returned(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
@@ -324,7 +324,7 @@ def test_a_message_goes_to_each_queue_and_is_shared(path: Channel) -> None:
     assert next_message(path, "q") is next_message(path, "r")
 
 
-def test_only_mandatory_messages_come_back_unroutable(path: Channel) -> None:
+def test_only_mandatory_messages_are_returned_when_unroutable(path: Channel) -> None:
     path.publish("", "nowhere", b"1")
     path.publish("", "nowhere", b"2", mandatory=True)
     path.publish("", "nowhere", b"3", mandatory=True)
@@ -332,9 +332,7 @@ def test_only_mandatory_messages_come_back_unroutable(path: Channel) -> None:
     assert returned_bodies(path) == [b"2", b"3"]
 
 
-def test_a_message_that_an_exchange_holds_does_not_come_back(
-    path: Channel, clock: ManualClock
-) -> None:
+def test_a_delayed_message_is_not_returned(path: Channel, clock: ManualClock) -> None:
     path.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     path.publish("later", "q", b"", Properties(headers={"x-delay": 1000}), mandatory=True)
     assert returned_bodies(path) == []
@@ -348,7 +346,7 @@ def test_an_unknown_exchange_is_not_found(path: Channel) -> None:
         path.publish("missing", "q", b"")
 
 
-def test_an_internal_exchange_takes_nothing_from_clients(path: Channel) -> None:
+def test_an_internal_exchange_rejects_client_publishes(path: Channel) -> None:
     path.declare_exchange("inner", internal=True)
     path.bind_queue("q", "inner", "q")
     for _ in range(2):
@@ -376,7 +374,7 @@ def test_a_body_is_bytes_of_any_kind_and_is_copied(path: Channel) -> None:
         path.publish("", "q", "text")  # type: ignore[arg-type]  # what the test is about
 
 
-def test_a_body_has_a_largest_size(make_broker: Callable[..., Broker]) -> None:
+def test_a_body_has_a_maximum_size(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker()
     channel = broker.connect().channel()
     channel.declare_queue("q")
@@ -395,19 +393,19 @@ def test_a_closed_channel_publishes_nothing(path: Channel) -> None:
         path.publish("", "q", b"")
 
 
-def test_immediate_is_refused(path: Channel) -> None:
+def test_immediate_is_rejected(path: Channel) -> None:
     with pytest.raises(NotImplementedByBroker, match="immediate=true"):
         path.publish("", "q", b"", immediate=True)
 
 
-def test_an_expiration_is_read(path: Channel, clock: ManualClock) -> None:
+def test_an_expiration_is_parsed(path: Channel, clock: ManualClock) -> None:
     path.publish("", "q", b"", Properties(expiration="1000"))
     path.publish("", "q", b"", Properties(expiration="2000", headers={"a": 1}))
     clock.advance("1s")
     assert next_message(path).properties.expiration == "2000"
 
 
-def test_further_routing_keys_are_read_and_bcc_is_taken_out(path: Channel) -> None:
+def test_cc_and_bcc_are_parsed_and_bcc_is_removed(path: Channel) -> None:
     for queue in ("cc", "bcc"):
         path.declare_queue(queue)
     headers: Table = {"CC": ["cc"], "BCC": ["bcc"], "a": 1}
@@ -421,7 +419,7 @@ def test_further_routing_keys_are_read_and_bcc_is_taken_out(path: Channel) -> No
     assert next_message(path).headers == {}
 
 
-def test_plain_headers_need_no_marks(path: Channel) -> None:
+def test_plain_headers_need_no_extended_message(path: Channel) -> None:
     path.publish("", "q", b"", Properties(headers={"a": 1}))
     message = next_message(path)
     assert (message.ttl, message.copies, message.headers) == (None, (), {"a": 1})
@@ -449,7 +447,7 @@ def test_a_user_id_is_compared(path: Channel) -> None:
         path.publish("", "q", b"", Properties(user_id="x"))
 
 
-def test_topic_permissions_are_asked_for_topic_exchanges(broker: Broker) -> None:
+def test_topic_permissions_are_checked_for_topic_exchanges(broker: Broker) -> None:
     broker.add_user("bob")
     topics = [TopicPermissions("amq.topic", write="^mine", read="")]
     broker.set_permissions("bob", topics=topics)
@@ -491,7 +489,7 @@ def test_an_expiration_is_a_decimal_number_of_milliseconds(text: str, millisecon
         ("9" * 200, f"{{value_too_large,{'9' * 200}}}"),
     ],
 )
-def test_any_other_expiration_is_refused_with_what_is_wrong(text: str, reason: str) -> None:
+def test_an_invalid_expiration_is_rejected_with_the_reason(text: str, reason: str) -> None:
     with pytest.raises(PreconditionFailed) as caught:
         parse_expiration(text)
     assert str(caught.value) == f"invalid expiration '{text}': {reason}"
@@ -503,14 +501,14 @@ def test_every_number_in_range_is_parsed(milliseconds: int) -> None:
 
 
 @given(st.text(max_size=10))
-def test_any_text_is_a_number_or_refused(text: str) -> None:
+def test_any_expiration_string_is_parsed_or_rejected(text: str) -> None:
     try:
         assert 0 <= parse_expiration(text) <= MAX_EXPIRY
     except PreconditionFailed as error:
         assert "invalid expiration" in str(error)
 
 
-def test_a_number_of_thousands_of_digits_is_refused_as_too_large() -> None:
+def test_a_number_of_thousands_of_digits_is_rejected_as_too_large() -> None:
     with pytest.raises(PreconditionFailed, match="value_too_large"):
         parse_expiration("9" * 10_000)
 
@@ -540,7 +538,7 @@ def test_cc_and_bcc_are_arrays_of_further_routing_keys(
     ("name", "value", "kind"),
     [("CC", 5, "signedint"), ("BCC", "a", "longstr"), ("CC", None, "void"), ("CC", {}, "table")],
 )
-def test_a_cc_that_is_no_array_is_refused(name: str, value: FieldValue, kind: str) -> None:
+def test_a_non_array_cc_is_rejected(name: str, value: FieldValue, kind: str) -> None:
     with pytest.raises(PreconditionFailed) as caught:
         sender_selected({name: value})
     assert str(caught.value) == (

@@ -1,4 +1,4 @@
-"""Transactions, as their channel and everybody else sees them (66)."""
+"""Transactions, as seen by their own channel and by other channels (rule 66)."""
 
 from __future__ import annotations
 
@@ -70,7 +70,9 @@ def test_a_rollback_discards_publishes(tx: Channel) -> None:
     assert ready(tx) == 0
 
 
-def test_mandatory_messages_come_back_at_commit(connection: LocalConnection, tx: Channel) -> None:
+def test_mandatory_messages_are_returned_at_commit(
+    connection: LocalConnection, tx: Channel
+) -> None:
     tx.publish("", "nowhere", b"1", mandatory=True)
     tx.publish("", "nowhere", b"2", Properties(headers={"a": 1}), mandatory=True)
     assert told(connection) == []
@@ -82,7 +84,7 @@ def test_mandatory_messages_come_back_at_commit(connection: LocalConnection, tx:
     ]
 
 
-def test_errors_of_a_publish_come_at_once(tx: Channel) -> None:
+def test_publish_errors_are_raised_immediately(tx: Channel) -> None:
     with pytest.raises(NotFound):
         tx.publish("missing", "", b"")
     with pytest.raises(PreconditionFailed, match="invalid expiration"):
@@ -93,7 +95,7 @@ def test_errors_of_a_publish_come_at_once(tx: Channel) -> None:
     assert ready(tx) == 0
 
 
-def test_a_binding_made_before_the_commit_comes_too_late(tx: Channel, channel: Channel) -> None:
+def test_a_binding_added_after_the_publish_does_not_count(tx: Channel, channel: Channel) -> None:
     tx.publish("amq.direct", "key", b"")
     channel.bind_queue("q", "amq.direct", "key")
     tx.tx_commit()
@@ -114,7 +116,7 @@ def returned(connection: LocalConnection) -> list[tuple[int, bytes]]:
     return [(item.reply_code, item.message.body) for item in items]
 
 
-def test_a_mandatory_message_whose_last_queue_is_gone_at_the_commit_comes_back(
+def test_a_mandatory_message_is_returned_if_its_last_queue_is_gone_at_commit(
     connection: LocalConnection, tx: Channel, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("passing", arguments={"x-expires": 1000})
@@ -149,7 +151,7 @@ def test_a_message_reaches_the_queue_that_has_the_name_at_the_commit(
     assert [ready(channel, name) for name in ("q", "later", "copies")] == [2, 1, 1]
 
 
-def test_a_delayed_message_whose_exchange_is_gone_at_the_commit_comes_back(
+def test_a_delayed_message_is_returned_if_its_exchange_is_gone_at_commit(
     connection: LocalConnection, tx: Channel, channel: Channel
 ) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -199,7 +201,7 @@ def test_a_delayed_message_is_held_from_the_commit_on(tx: Channel, clock: Manual
     assert ready(tx) == 1
 
 
-def test_a_commit_that_a_full_queue_refused_says_so(tx: Channel) -> None:
+def test_a_commit_raises_if_a_full_queue_rejects_a_message(tx: Channel) -> None:
     tx.declare_queue("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     for queue in ("full", "full", "q"):
         tx.publish("", queue, b"")
@@ -224,7 +226,7 @@ def test_an_ack_takes_effect_at_the_commit(tx: Channel, connection: LocalConnect
     assert ready(other) == 0
 
 
-def test_a_rollback_forgets_acks_so_the_messages_are_unacked_again(
+def test_a_rollback_discards_acks_so_the_messages_are_unacked_again(
     tx: Channel, channel: Channel
 ) -> None:
     channel.publish("", "q", b"1")
@@ -257,7 +259,7 @@ def test_a_nack_or_reject_takes_effect_at_the_commit(
     assert ready(channel) == (2 if requeue else 0)
 
 
-def test_what_was_settled_within_a_transaction_cannot_be_settled_again(
+def test_a_delivery_settled_in_a_transaction_cannot_be_settled_again(
     tx: Channel, channel: Channel
 ) -> None:
     for body in (b"1", b"2", b"3"):
@@ -287,7 +289,7 @@ def test_a_channel_that_ends_discards_its_transaction(tx: Channel, channel: Chan
     assert channel.get("q") is None
 
 
-def test_recover_takes_effect_at_once_but_leaves_what_is_settled(
+def test_recover_is_immediate_but_skips_deliveries_settled_in_the_transaction(
     tx: Channel, channel: Channel
 ) -> None:
     for body in (b"1", b"2"):
@@ -304,7 +306,7 @@ def test_recover_takes_effect_at_once_but_leaves_what_is_settled(
 
 
 @pytest.mark.parametrize("shared", [True, False])
-def test_credit_comes_back_at_the_commit(
+def test_credit_is_restored_at_the_commit(
     connection: LocalConnection, tx: Channel, channel: Channel, shared: bool
 ) -> None:
     for body in (b"1", b"2"):
@@ -322,7 +324,7 @@ def test_credit_comes_back_at_the_commit(
     assert delivered(connection) == [(b"2", False)]
 
 
-def test_a_shared_limit_set_within_a_transaction_counts_what_is_settled_but_not_committed(
+def test_a_global_limit_set_in_a_transaction_counts_uncommitted_settlements(
     connection: LocalConnection, tx: Channel, channel: Channel
 ) -> None:
     for body in (b"1", b"2", b"3", b"4"):
@@ -378,7 +380,7 @@ def test_a_commit_publishes_and_then_settles(q: Channel) -> None:
     assert [q.get("q") is not None for _ in range(4)] == [True, True, True, False]
 
 
-def test_a_commit_that_a_queue_refused_is_done_all_the_same(q: Channel) -> None:
+def test_a_commit_completes_even_if_a_queue_rejects_a_message(q: Channel) -> None:
     q.declare_queue("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
     q.tx_select()
     q.get("q")
@@ -391,7 +393,7 @@ def test_a_commit_that_a_queue_refused_is_done_all_the_same(q: Channel) -> None:
     q.tx_commit()
 
 
-def test_a_rollback_brings_back_what_was_settled_in_order_of_tags(q: Channel) -> None:
+def test_a_rollback_restores_settled_deliveries_in_tag_order(q: Channel) -> None:
     q.tx_select()
     for _ in range(3):
         q.get("q")
@@ -402,7 +404,7 @@ def test_a_rollback_brings_back_what_was_settled_in_order_of_tags(q: Channel) ->
 
 
 @pytest.mark.parametrize("call", ["tx_commit", "tx_rollback"])
-def test_transactions_end_only_where_they_began(q: Channel, call: str) -> None:
+def test_commit_and_rollback_fail_on_a_plain_or_closed_channel(q: Channel, call: str) -> None:
     with pytest.raises(PreconditionFailed, match="channel is not transactional"):
         getattr(q, call)()
     q.tx_select()

@@ -1,4 +1,4 @@
-"""The stream `s`: written, read, and looked at."""
+"""Helpers that publish to, consume from and inspect the stream `s`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Length limits: what counts, and who has to go (96 to 100)."""
+"""Queue length limits and overflow modes (rules 96 to 100)."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_only_ready_messages_count(
 
 @KINDS
 @pytest.mark.semantics(96)
-def test_bytes_are_those_of_bodies_alone(
+def test_the_byte_limit_counts_only_bodies(
     channel: Channel, declare: Callable[..., None], kind: str
 ) -> None:
     declare(kind, {"x-max-length-bytes": 10})
@@ -91,7 +91,7 @@ def test_bytes_are_those_of_bodies_alone(
 
 @KINDS
 @pytest.mark.semantics(96)
-def test_a_body_larger_than_the_limit_drives_out_everything_and_then_itself(
+def test_a_body_larger_than_the_limit_evicts_everything_including_itself(
     channel: Channel, declare: Callable[..., None], kind: str
 ) -> None:
     declare(kind, {"x-max-length-bytes": 3})
@@ -102,7 +102,7 @@ def test_a_body_larger_than_the_limit_drives_out_everything_and_then_itself(
 @KINDS
 @LIMITS
 @pytest.mark.semantics(96)
-def test_room_comes_back_with_a_purge_an_expiry_or_a_delivery(
+def test_a_purge_an_expiry_or_a_delivery_frees_capacity(
     clock: ManualClock,
     channel: Channel,
     declare: Callable[..., None],
@@ -163,7 +163,7 @@ def test_max_length_0_dead_letters_each_message_unless_a_consumer_takes_it_at_on
 
 @KINDS
 @pytest.mark.semantics(97, 111)
-def test_a_policy_that_sets_a_limit_applies_at_once_to_what_is_queued(
+def test_a_limit_set_by_policy_applies_immediately_to_queued_messages(
     broker: Broker, channel: Channel, declare: Callable[..., None], kind: str
 ) -> None:
     declare(kind)
@@ -181,7 +181,7 @@ def test_a_policy_that_sets_a_limit_applies_at_once_to_what_is_queued(
 
 
 @pytest.mark.semantics(98)
-def test_overflow_of_a_priority_queue_drops_the_most_important_message(
+def test_overflow_of_a_priority_queue_drops_the_highest_priority_message(
     channel: Channel, declare: Callable[..., None]
 ) -> None:
     declare("classic", {"x-max-length": 2, "x-max-priority": 9})
@@ -208,7 +208,7 @@ def test_a_new_message_of_the_highest_priority_does_not_get_into_a_full_priority
 @KINDS
 @LIMITS
 @pytest.mark.semantics(99)
-def test_a_requeue_into_a_full_queue_drops_the_message_that_came_back(
+def test_a_requeue_into_a_full_queue_drops_the_requeued_message(
     channel: Channel, declare: Callable[..., None], kind: str, limit: dict[str, FieldValue]
 ) -> None:
     declare(kind, limit)
@@ -222,7 +222,7 @@ def test_a_requeue_into_a_full_queue_drops_the_message_that_came_back(
 
 @LIMITS
 @pytest.mark.semantics(99)
-def test_it_is_dropped_before_a_consumer_with_credit_could_take_it_again(
+def test_a_requeued_message_is_dropped_before_it_can_be_redelivered(
     connection: LocalConnection,
     channel: Channel,
     declare: Callable[..., None],
@@ -240,7 +240,7 @@ def test_it_is_dropped_before_a_consumer_with_credit_could_take_it_again(
 
 @pytest.mark.semantics(97, 99)
 @pytest.mark.parametrize(("kind", "again"), [("classic", []), ("quorum", [b"a"])])
-def test_with_max_length_0_what_comes_back_is_dropped_though_a_consumer_waits(
+def test_with_max_length_0_a_requeued_message_is_dropped_though_a_consumer_waits(
     connection: LocalConnection,
     channel: Channel,
     declare: Callable[..., None],
@@ -269,7 +269,7 @@ def test_with_max_length_0_what_comes_back_is_dropped_though_a_consumer_waits(
         ("quorum", "reject-publish"),
     ],
 )
-def test_reject_publish_refuses_the_new_message_with_a_nack_and_only_the_dlx_mode_keeps_it(
+def test_reject_publish_nacks_the_new_message_and_only_the_dlx_mode_dead_letters_it(
     connection: LocalConnection,
     channel: Channel,
     declare: Callable[..., None],
@@ -304,7 +304,7 @@ def test_reject_publish_drops_silently_without_confirm_mode(
 
 
 @pytest.mark.semantics(100)
-def test_reject_publish_dlx_without_a_dead_letter_exchange_only_refuses(
+def test_reject_publish_dlx_without_a_dead_letter_exchange_only_rejects(
     connection: LocalConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-length": 0, "x-overflow": "reject-publish-dlx"})
@@ -314,7 +314,7 @@ def test_reject_publish_dlx_without_a_dead_letter_exchange_only_refuses(
 
 
 @pytest.mark.semantics(100)
-def test_a_full_queue_refuses_even_when_a_consumer_could_take_the_message(
+def test_a_full_queue_rejects_even_when_a_consumer_could_take_the_message(
     connection: LocalConnection, channel: Channel, declare: Callable[..., None]
 ) -> None:
     declare("classic", {"x-max-length": 0, "x-overflow": "reject-publish"})
@@ -326,7 +326,7 @@ def test_a_full_queue_refuses_even_when_a_consumer_could_take_the_message(
 
 
 @pytest.mark.semantics(100)
-def test_a_requeue_is_no_publish_and_goes_over_a_limit_that_rejects_publishes(
+def test_a_requeue_may_exceed_a_reject_publish_limit(
     channel: Channel, declare: Callable[..., None]
 ) -> None:
     declare("classic", {"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -339,7 +339,7 @@ def test_a_requeue_is_no_publish_and_goes_over_a_limit_that_rejects_publishes(
 
 
 @pytest.mark.semantics(100)
-def test_a_quorum_queue_takes_reject_publish_dlx_and_drops_from_the_head(
+def test_a_quorum_queue_treats_reject_publish_dlx_as_drop_head(
     connection: LocalConnection, channel: Channel, declare: Callable[..., None]
 ) -> None:
     declare("quorum", {"x-max-length": 1, "x-overflow": "reject-publish-dlx"})
@@ -354,7 +354,7 @@ def test_a_quorum_queue_takes_reject_publish_dlx_and_drops_from_the_head(
 @pytest.mark.parametrize(
     ("bodies", "kept"), [([b"a", b"b", b"c"], [b"b", b"c"]), ([b"aaaa", b"bb"], [b"bb"])]
 )
-def test_of_two_limits_the_one_that_is_reached_first_counts(
+def test_the_first_of_two_limits_to_be_reached_applies(
     channel: Channel,
     declare: Callable[..., None],
     kind: str,
@@ -387,16 +387,14 @@ def queue_of(broker: Broker, name: str = "q") -> Queue:
         ({"x-message-ttl": 5}, False),
     ],
 )
-def test_only_limits_and_deadlines_take_a_queue_off_the_short_path(
+def test_only_limits_and_ttls_disable_the_fast_path(
     broker: Broker, channel: Channel, arguments: Table, plain: bool
 ) -> None:
     channel.declare_queue("q", arguments=arguments)
     assert queue_of(broker).plain is plain
 
 
-def test_a_policy_takes_a_queue_off_the_short_path_and_puts_it_back(
-    broker: Broker, channel: Channel
-) -> None:
+def test_a_policy_disables_and_restores_the_fast_path(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q")
     for body in (b"1", b"22", b"333"):
         channel.publish("", "q", body)

@@ -1,4 +1,4 @@
-"""Time to live of messages, as consumers and other queues see it (88 to 92, and 94)."""
+"""Message TTL, as seen by consumers and dead-letter queues (rules 88 to 92, 94)."""
 
 from __future__ import annotations
 
@@ -147,7 +147,9 @@ def test_a_get_never_returns_an_expired_message(
 
 
 @pytest.mark.semantics(89)
-def test_what_nobody_dead_letters_is_just_gone(clock: ManualClock, channel: Channel) -> None:
+def test_an_expired_message_without_a_dead_letter_exchange_is_dropped(
+    clock: ManualClock, channel: Channel
+) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 100})
     channel.publish("", "q", b"m")
     clock.advance("100ms")
@@ -211,7 +213,7 @@ def test_ttl_does_not_run_out_while_unacked_and_a_requeue_goes_straight_to_the_d
 
 @KINDS
 @pytest.mark.semantics(91)
-def test_an_overdue_message_that_comes_back_is_not_delivered_again(
+def test_an_expired_message_is_not_redelivered_after_a_requeue(
     clock: ManualClock,
     connection: LocalConnection,
     channel: Channel,
@@ -230,7 +232,7 @@ def test_an_overdue_message_that_comes_back_is_not_delivered_again(
 
 
 @pytest.mark.semantics(91)
-def test_a_message_that_comes_back_in_time_keeps_its_deadline(
+def test_a_message_requeued_in_time_keeps_its_deadline(
     clock: ManualClock, channel: Channel, declare: Callable[..., None]
 ) -> None:
     declare(x_message_ttl=1000)
@@ -270,7 +272,7 @@ def test_the_property_expiration_is_delivered_as_published(
 
 @KINDS
 @pytest.mark.semantics(94)
-def test_a_policy_ttl_counts_for_what_is_published_from_then_on(
+def test_a_policy_ttl_applies_only_to_later_publishes(
     clock: ManualClock, broker: Broker, channel: Channel, declare: Callable[..., None], kind: str
 ) -> None:
     # Observed on RabbitMQ 3.10.8: what lies in the queue already has no deadline, and gets none.
@@ -286,7 +288,7 @@ def test_a_policy_ttl_counts_for_what_is_published_from_then_on(
 
 @KINDS
 @pytest.mark.semantics(94)
-def test_what_was_published_under_a_policy_ttl_keeps_its_deadline_when_the_policy_goes(
+def test_messages_keep_their_deadline_when_the_ttl_policy_is_removed(
     clock: ManualClock, broker: Broker, channel: Channel, declare: Callable[..., None], kind: str
 ) -> None:
     declare(kind)
@@ -340,7 +342,7 @@ def queue_of(broker: Broker, name: str = "q") -> Queue:
     return queue
 
 
-def test_there_is_one_deadline_that_of_the_head(
+def test_a_queue_has_one_timer_for_its_head(
     broker: Broker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q")
@@ -355,7 +357,7 @@ def test_there_is_one_deadline_that_of_the_head(
     assert not queue_of(broker).expiring
 
 
-def test_what_expired_unseen_is_not_dealt(
+def test_a_message_that_expired_before_the_timer_ran_is_not_delivered(
     connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
     # Held back by the order: the low one is due behind a high one that is not.
@@ -368,7 +370,7 @@ def test_what_expired_unseen_is_not_dealt(
     assert [entry.message.body for entry in delivered] == [b"high"]
 
 
-def test_purging_leaves_no_deadline_and_says_how_many(broker: Broker, channel: Channel) -> None:
+def test_purge_clears_the_timer_and_returns_the_count(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 1000, "x-max-length-bytes": 100})
     for _ in range(3):
         channel.publish("", "q", b"body")
@@ -377,7 +379,7 @@ def test_purging_leaves_no_deadline_and_says_how_many(broker: Broker, channel: C
     assert queue_of(broker).ready_bytes == 0
 
 
-def test_what_pushes_in_before_an_entry_that_expires_delays_nothing_and_is_not_expired(
+def test_overtaking_an_expiring_entry_neither_delays_nor_inherits_its_expiry(
     channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("levels", arguments={"x-max-priority": 5})

@@ -1,4 +1,4 @@
-"""The order in which ready entries go out, against lists that are sorted anew each time."""
+"""The delivery order of ready entries, compared with lists that are re-sorted after each step."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ ORIGINAL_PLACES: dict[str, tuple[Callable[[], Ready], Callable[[Entry], tuple[in
 
 @pytest.mark.parametrize("kind", ORIGINAL_PLACES)
 @given(steps=STEPS)
-def test_what_comes_back_goes_to_its_original_place(
+def test_requeued_entries_return_to_their_original_positions(
     kind: str, steps: list[tuple[str, int | None]]
 ) -> None:
     make, order = ORIGINAL_PLACES[kind]
@@ -82,7 +82,7 @@ def test_what_comes_back_goes_to_its_original_place(
 
 @pytest.mark.parametrize("make", [lambda: Levels(31, 4, back_first=True), TwoLevels])
 @given(steps=STEPS)
-def test_of_a_quorum_queue_nothing_is_lost_and_what_came_back_goes_first(
+def test_a_quorum_queue_loses_nothing_and_delivers_requeued_entries_first(
     make: Callable[[], Ready], steps: list[tuple[str, int | None]]
 ) -> None:
     ready, inside, back, out, seq = make(), set[Entry](), list[Entry](), list[Entry](), 0
@@ -117,7 +117,7 @@ def test_of_a_quorum_queue_nothing_is_lost_and_what_came_back_goes_first(
 @pytest.mark.parametrize(
     ("priorities", "order"), [("000999999", "451672893"), ("999999000", "123456789")]
 )
-def test_two_high_ones_go_before_a_normal_one_that_is_older(priorities: str, order: str) -> None:
+def test_two_high_priority_entries_precede_an_older_normal_one(priorities: str, order: str) -> None:
     ready = TwoLevels()
     for seq, priority in enumerate(priorities, 1):
         ready.append(entry(seq, int(priority)))
@@ -125,14 +125,14 @@ def test_two_high_ones_go_before_a_normal_one_that_is_older(priorities: str, ord
     assert "".join(str(each.seq) for each in taken if each is not None) == order
 
 
-def test_a_missing_priority_is_the_default_and_one_above_the_top_is_the_top() -> None:
+def test_a_missing_priority_is_the_default_and_a_higher_one_is_capped() -> None:
     ready = Levels(31, 4, back_first=True)
     for seq, priority in enumerate([None, 3, 4, 31, 200], 1):
         ready.append(entry(seq, priority))
     assert [each.seq for each in ready] == [4, 5, 1, 3, 2]
 
 
-def test_giving_back_many_one_by_one_keeps_their_order() -> None:
+def test_requeueing_many_entries_one_by_one_keeps_their_order() -> None:
     ready = Fifo()
     entries = [entry(seq) for seq in range(1, 1001)]
     for each in entries:
@@ -147,7 +147,7 @@ def test_giving_back_many_one_by_one_keeps_their_order() -> None:
 @pytest.mark.parametrize(
     "kind", [Fifo, lambda: Levels(9), lambda: Levels(9, back_first=True), TwoLevels]
 )
-def test_what_is_taken_over_goes_out_in_its_order_and_new_ones_behind(
+def test_restored_entries_keep_their_order_ahead_of_new_ones(
     kind: Callable[[], Ready],
 ) -> None:
     ready = kind()
@@ -165,7 +165,7 @@ def test_what_is_taken_over_goes_out_in_its_order_and_new_ones_behind(
 MESSAGE = Message("x", "k", PLAIN, b"body")
 
 
-def test_an_entry_is_new_and_never_expires_unless_it_is_kept(broker: Broker) -> None:
+def test_only_an_extended_entry_has_expiry_and_redelivery_state(broker: Broker) -> None:
     broker.connect().channel().declare_queue("q")
     queue = broker.vhosts["/"].queues["q"]
     plain = Entry(queue, MESSAGE, 7)
@@ -176,7 +176,7 @@ def test_an_entry_is_new_and_never_expires_unless_it_is_kept(broker: Broker) -> 
     assert repr(plain) == ("<Entry 7 of queue 'q': <Message exchange='x' routing_key='k' 4 bytes>>")
 
 
-def test_a_delivery_stays_what_it_was_when_it_is_requeued(broker: Broker) -> None:
+def test_a_delivered_entry_is_unchanged_by_a_requeue(broker: Broker) -> None:
     connection = broker.connect()
     channel = connection.channel()
     channel.declare_queue("q")

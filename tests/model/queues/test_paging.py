@@ -1,4 +1,4 @@
-"""Queues of which only the head is held as objects: what lies behind it is pages of a real log."""
+"""Paged queues, which keep only their head and tail in memory, on a real append-only log."""
 
 from __future__ import annotations
 
@@ -58,13 +58,15 @@ def objects(world: Restarts) -> int:
     return sum(not isinstance(piece, Page) for _, _, piece in fifo(world).pieces())
 
 
-def test_up_to_so_many_entries_and_bytes_all_are_held(world: Restarts, channel: Channel) -> None:
+def test_all_entries_stay_in_memory_up_to_the_count_and_size_limits(
+    world: Restarts, channel: Channel
+) -> None:
     publish(channel, HELD)
     world.broker.sync()
     assert (objects(world), len(fifo(world))) == (HELD, HELD)
 
 
-def test_above_that_only_the_head_and_less_than_a_page_at_the_tail_are_held(
+def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
     world: Restarts, channel: Channel
 ) -> None:
     for _ in range(5):
@@ -87,9 +89,7 @@ def test_large_bodies_are_paged_by_their_bytes(world: Restarts, channel: Channel
     assert taken(channel, 42) == list(range(1, 43))
 
 
-def test_what_was_published_first_goes_out_first_whatever_is_held(
-    world: Restarts, channel: Channel
-) -> None:
+def test_paging_preserves_publish_order(world: Restarts, channel: Channel) -> None:
     expected = iter(range(1, 10**6))
     for _ in range(10):
         publish(channel, 400)
@@ -105,7 +105,7 @@ def test_what_was_published_first_goes_out_first_whatever_is_held(
     assert taken(channel, 2) == [next(expected), next(expected)]
 
 
-def test_transient_entries_are_spilled_into_pages_of_their_own_in_their_places(
+def test_transient_entries_are_spilled_into_separate_pages_in_order(
     world: Restarts, channel: Channel
 ) -> None:
     for _ in range(100):
@@ -121,7 +121,7 @@ def test_transient_entries_are_spilled_into_pages_of_their_own_in_their_places(
     assert taken(channel, 1000) == list(range(1, 1001))
 
 
-def test_what_was_spilled_is_gone_after_a_restart_and_takes_no_room(
+def test_spilled_messages_are_gone_after_a_restart_and_use_no_space(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 2000, PLAIN)
@@ -136,7 +136,7 @@ def test_what_was_spilled_is_gone_after_a_restart_and_takes_no_room(
     accounted(world.broker)
 
 
-def test_what_was_said_of_a_spilled_message_is_not_meant_for_one_that_comes_after_a_restart(
+def test_records_about_spilled_messages_do_not_affect_messages_after_a_restart(
     clock: ManualClock,
 ) -> None:
     world = Restarts(clock, segment_size=1 << 24)  # large enough for no checkpoint
@@ -174,9 +174,7 @@ def test_a_message_that_two_queues_spill_is_written_for_each(
     assert world.committer.log.weight == 0
 
 
-def test_entries_that_the_log_does_not_have_yet_wait_at_the_tail(
-    world: Restarts, channel: Channel
-) -> None:
+def test_entries_not_yet_written_wait_at_the_tail(world: Restarts, channel: Channel) -> None:
     publish(channel, 200)
     world.broker.sync()
     publish(channel, 1000)
@@ -211,7 +209,7 @@ def test_entries_with_an_expiry_are_paged_with_it(
     world.broker._check()
 
 
-def test_an_entry_that_comes_back_goes_out_before_all_that_never_left(
+def test_a_requeued_entry_precedes_all_never_delivered_ones(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 1000)
@@ -227,7 +225,7 @@ def test_an_entry_that_comes_back_goes_out_before_all_that_never_left(
     world.broker._check()
 
 
-def test_a_page_that_cannot_be_read_stays_where_it_is_and_is_read_again_later(
+def test_an_unreadable_page_stays_in_the_queue_and_is_retried(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 1000)
@@ -242,7 +240,7 @@ def test_a_page_that_cannot_be_read_stays_where_it_is_and_is_read_again_later(
     assert held + taken(channel, 1000 - PAGE) == list(range(1, 1001))
 
 
-def test_looking_at_all_entries_changes_nothing(world: Restarts, channel: Channel) -> None:
+def test_iterating_over_all_entries_changes_nothing(world: Restarts, channel: Channel) -> None:
     publish(channel, 1000)
     world.broker.sync()
     before = objects(world)
@@ -250,7 +248,7 @@ def test_looking_at_all_entries_changes_nothing(world: Restarts, channel: Channe
     assert objects(world) == before
 
 
-def test_clearing_gives_what_was_held_and_tells_the_place_of_the_pages(
+def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 1000)
@@ -266,7 +264,7 @@ def test_clearing_gives_what_was_held_and_tells_the_place_of_the_pages(
     assert taken(channel, 1) == [1001]
 
 
-def test_what_was_there_before_a_restart_is_taken_over_without_loading_it(
+def test_pages_are_restored_after_a_restart_without_loading_them(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 1000)
@@ -280,7 +278,7 @@ def test_what_was_there_before_a_restart_is_taken_over_without_loading_it(
     assert taken(world.channel(), 1001) == list(range(1, 1002))
 
 
-def test_a_page_says_where_it_begins(world: Restarts, channel: Channel) -> None:
+def test_a_page_reports_its_first_sequence_number(world: Restarts, channel: Channel) -> None:
     publish(channel, 1000)
     world.broker.sync()
     page = fifo(world).behind[0]

@@ -1,4 +1,4 @@
-"""Priorities of messages, and the delayed retry of quorum queues (112 to 113b)."""
+"""Message priorities, and delayed retry in quorum queues (rules 112 to 113b)."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_a_queue_has_up_to_255_priorities(channel: Channel, maximum: int) -> Non
 
 
 @pytest.mark.semantics(112)
-def test_more_than_255_priorities_are_refused(channel: Channel) -> None:
+def test_more_than_255_priorities_are_rejected(channel: Channel) -> None:
     with pytest.raises(PreconditionFailed, match="invalid arg 'x-max-priority' for queue 'q'"):
         declare(channel, max_priority=256)
 
@@ -104,7 +104,7 @@ def test_the_property_is_delivered_as_published(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(112)
-def test_a_late_high_priority_does_not_overtake_what_is_delivered_already(
+def test_a_late_high_priority_does_not_overtake_delivered_messages(
     connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel, max_priority=10)
@@ -118,7 +118,7 @@ def test_a_late_high_priority_does_not_overtake_what_is_delivered_already(
 
 
 @pytest.mark.semantics(71, 112)
-def test_a_requeue_goes_back_to_its_place_within_its_priority(channel: Channel) -> None:
+def test_a_requeue_restores_the_position_within_the_priority(channel: Channel) -> None:
     declare(channel, max_priority=10)
     publish(channel, ("a", 1), ("b", 5), ("c", 5), ("d", 1))
     answers = [channel.get("q") for _ in range(3)]
@@ -155,7 +155,9 @@ def test_up_to_4_2_there_are_two_levels_of_which_the_high_one_is_served_twice_as
 
 
 @pytest.mark.semantics(113)
-def test_a_message_that_went_out_at_once_has_used_up_a_turn(quorum: Callable[..., Channel]) -> None:
+def test_an_immediately_delivered_message_advances_the_priority_cycle(
+    quorum: Callable[..., Channel],
+) -> None:
     channel = quorum("rabbitmq-4.2")
     tag = channel.consume("q", no_ack=True)
     channel.publish("", "q", b"")
@@ -184,7 +186,7 @@ def test_from_4_3_on_priorities_are_strict_from_0_to_31_and_4_by_default(
 
 @pytest.mark.semantics(113)
 @pytest.mark.parametrize("profile", PROFILES[2:])
-def test_what_came_back_to_a_quorum_queue_goes_out_before_any_priority(
+def test_requeued_quorum_messages_precede_every_priority(
     quorum: Callable[..., Channel], profile: str
 ) -> None:
     channel = quorum(profile)
@@ -198,7 +200,7 @@ def test_what_came_back_to_a_quorum_queue_goes_out_before_any_priority(
 
 @pytest.mark.semantics(113)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_a_purge_takes_every_level_and_what_came_back(
+def test_a_purge_removes_every_level_and_requeued_messages(
     quorum: Callable[..., Channel], profile: str
 ) -> None:
     channel = quorum(profile)
@@ -212,9 +214,7 @@ def test_a_purge_takes_every_level_and_what_came_back(
 
 
 @pytest.mark.parametrize("profile", PROFILES)
-def test_quorum_queues_refuse_the_argument_of_classic_ones(
-    quorum: Callable[..., Channel], profile: str
-) -> None:
+def test_quorum_queues_reject_x_max_priority(quorum: Callable[..., Channel], profile: str) -> None:
     with pytest.raises(PreconditionFailed, match="of queue type rabbit_quorum_queue"):
         quorum(profile, max_priority=5)
 
@@ -246,7 +246,7 @@ def returned(channel: Channel, how: str) -> None:
         ("returned", "reject", False),
     ],
 )
-def test_the_retry_type_says_which_returns_wait(
+def test_the_retry_type_selects_which_requeues_are_delayed(
     clock: ManualClock, quorum: Callable[..., Channel], kind: str, how: str, waits: bool
 ) -> None:
     channel = quorum("rabbitmq-4.3", delayed_retry_type=kind, delayed_retry_min=1000)
@@ -304,7 +304,7 @@ def test_without_a_minimum_or_of_an_unknown_type_nothing_waits(
 
 
 @pytest.mark.semantics("113b")
-def test_what_waits_does_not_hold_up_the_others_and_is_delivered_on_time(
+def test_a_delayed_retry_blocks_no_other_message_and_is_delivered_on_time(
     clock: ManualClock, quorum: Callable[..., Channel]
 ) -> None:
     channel = quorum("rabbitmq-4.3", delayed_retry_type="all", delayed_retry_min=1000)
@@ -363,7 +363,7 @@ def test_a_policy_sets_the_delayed_retry(
     ("profile", "key"),
     [("rabbitmq-4.2", "delayed-retry-min"), ("rabbitmq-3.10", "consumer-timeout")],
 )
-def test_a_policy_for_what_the_version_does_not_have_is_refused(
+def test_a_policy_key_that_the_profile_lacks_is_rejected(
     make_broker: Callable[..., Broker], profile: str, key: str
 ) -> None:
     broker = make_broker(profile=profile)
@@ -374,7 +374,7 @@ def test_a_policy_for_what_the_version_does_not_have_is_refused(
 
 
 @pytest.mark.semantics("113b")
-def test_deleting_the_queue_forgets_what_waits(
+def test_deleting_the_queue_discards_delayed_retries(
     clock: ManualClock, quorum: Callable[..., Channel]
 ) -> None:
     channel = quorum("rabbitmq-4.3", delayed_retry_type="all", delayed_retry_min=1000)
@@ -388,7 +388,7 @@ def test_deleting_the_queue_forgets_what_waits(
 
 @pytest.mark.semantics("113b")
 @pytest.mark.parametrize("profile", PROFILES[:3])
-def test_before_4_3_the_arguments_mean_nothing(
+def test_before_4_3_the_retry_arguments_are_ignored(
     quorum: Callable[..., Channel], profile: str
 ) -> None:
     channel = quorum(profile, delayed_retry_type="all", delayed_retry_min=1000)

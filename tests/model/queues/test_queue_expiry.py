@@ -1,4 +1,4 @@
-"""Queues that are deleted when nobody uses them: `x-expires` (93)."""
+"""Deletion of unused queues with `x-expires` (rule 93)."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_publishing_does_not_renew_x_expires(
 @pytest.mark.semantics(93)
 @pytest.mark.parametrize("use", ["get", "declare", "passive declare"])
 @KINDS
-def test_a_get_or_a_declare_renews_x_expires_but_a_declare_not_that_of_a_quorum_queue(
+def test_get_and_declare_renew_x_expires_except_a_declare_of_a_quorum_queue(
     clock: ManualClock, channel: Channel, declare: Callable[..., None], kind: str, use: str
 ) -> None:
     declare(kind)
@@ -91,7 +91,7 @@ def test_a_get_or_a_declare_renews_x_expires_but_a_declare_not_that_of_a_quorum_
 
 @KINDS
 @pytest.mark.semantics(93)
-def test_x_expires_does_not_run_while_there_is_a_consumer_and_begins_anew_without(
+def test_x_expires_pauses_while_there_is_a_consumer_and_then_restarts(
     clock: ManualClock, channel: Channel, declare: Callable[..., None], kind: str
 ) -> None:
     declare(kind)
@@ -109,7 +109,7 @@ def test_x_expires_does_not_run_while_there_is_a_consumer_and_begins_anew_withou
 
 
 @pytest.mark.semantics(93)
-def test_what_is_unacked_does_not_keep_an_expiring_queue(
+def test_unacked_messages_do_not_prevent_queue_expiry(
     clock: ManualClock, connection: LocalConnection, channel: Channel, declare: Callable[..., None]
 ) -> None:
     declare()

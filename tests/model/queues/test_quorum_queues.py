@@ -1,4 +1,4 @@
-"""Quorum queues: how they count deliveries, when they give up, and how they retry (73, 74)."""
+"""Quorum queues: delivery counts, the delivery limit and retries (rules 73, 74)."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_in_rabbitmq_4_3_a_nack_only_counts_as_acquired(declared: Callable[..., 
 
 @pytest.mark.semantics(71)
 @pytest.mark.parametrize(("profile", "order"), [("rabbitmq-3.13", "gaz"), ("rabbitmq-4.2", "zag")])
-def test_from_4_0_on_what_a_lost_channel_held_comes_back_by_the_age_of_its_consumers(
+def test_from_4_0_on_a_closed_channel_requeues_by_consumer_age(
     declared: Callable[..., Channel], profile: str, order: str
 ) -> None:
     channel = declared(profile)
@@ -130,7 +130,7 @@ def test_from_4_0_on_what_a_lost_channel_held_comes_back_by_the_age_of_its_consu
 
 @pytest.mark.semantics(79, 89)
 @pytest.mark.parametrize(("no_ack", "count"), [(False, 1), (True, 0)])
-def test_only_a_get_with_ack_counts_what_expires_behind_its_message(
+def test_only_a_manual_ack_get_counts_expired_messages_behind_its_own(
     declared: Callable[..., Channel], no_ack: bool, count: int
 ) -> None:
     channel = declared("rabbitmq-4.2")
@@ -189,7 +189,7 @@ def test_a_message_is_delivered_once_more_than_the_limit(
 
 @pytest.mark.semantics(74)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_a_limit_of_minus_1_is_none(declared: Callable[..., Channel], profile: str) -> None:
+def test_a_limit_of_minus_1_means_unlimited(declared: Callable[..., Channel], profile: str) -> None:
     assert deliveries(declared(profile, delivery_limit=-1), 50) == 50
 
 
@@ -200,7 +200,7 @@ def test_in_rabbitmq_4_3_nacks_never_reach_the_limit(declared: Callable[..., Cha
 
 @pytest.mark.semantics(74)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_what_is_over_the_limit_is_dead_lettered(
+def test_a_message_over_the_limit_is_dead_lettered(
     declared: Callable[..., Channel], profile: str
 ) -> None:
     channel = declared(
@@ -306,7 +306,7 @@ def test_a_delayed_retry_waits_longer_each_time_up_to_its_limit(
     assert again.entry.redelivered
 
 
-def test_purging_takes_what_waits_for_its_retry_too(
+def test_purge_also_removes_delayed_retries(
     with_dead_letters: Callable[..., Channel], clock: ManualClock
 ) -> None:
     channel = with_dead_letters(
@@ -351,7 +351,7 @@ def order(channel: Channel) -> str:
         ("rabbitmq-4.3", None, "4267", "1234567", "1234567"),
     ],
 )
-def test_what_is_returned_stands_in_the_order_of_returning(
+def test_requeued_messages_are_ordered_by_requeue_time(
     with_dead_letters: Callable[..., Channel],
     profile: str,
     limit: int | None,
@@ -376,7 +376,7 @@ def test_what_is_returned_stands_in_the_order_of_returning(
 
 @pytest.mark.semantics(71)
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2", "rabbitmq-4.3"])
-def test_what_a_lost_channel_held_goes_first_in_the_order_of_loss(
+def test_messages_of_closed_channels_go_first_in_closing_order(
     with_dead_letters: Callable[..., Channel], profile: str
 ) -> None:
     observer = with_dead_letters(profile)

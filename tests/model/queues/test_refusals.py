@@ -1,4 +1,4 @@
-"""What quorum queues and streams refuse, in RabbitMQ's words (observed on 3.10.8)."""
+"""Operations that quorum queues and streams reject, with RabbitMQ's texts (observed on 3.10.8)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def declared(make_broker: Callable[..., Broker]) -> Callable[..., Channel]:
     return declare
 
 
-def test_a_stream_is_read_with_a_limit(declared: Callable[..., Channel]) -> None:
+def test_a_stream_consumer_requires_a_prefetch_limit(declared: Callable[..., Channel]) -> None:
     channel = declared("stream")
     with pytest.raises(PreconditionFailed, match="consumer prefetch count is not set for"):
         channel.consume("q")
@@ -40,7 +40,7 @@ def test_a_stream_is_read_with_a_limit(declared: Callable[..., Channel]) -> None
         channel.consume("q", no_ack=True)
 
 
-def test_a_stream_is_read_with_acks(declared: Callable[..., Channel]) -> None:
+def test_a_stream_consumer_requires_manual_ack(declared: Callable[..., Channel]) -> None:
     channel = declared("stream")
     channel.qos(1)
     with pytest.raises(NotImplementedByBroker) as caught:
@@ -70,7 +70,7 @@ def test_up_to_3_13_a_stream_s_entries_are_not_rejected(declared: Callable[..., 
 
 
 @pytest.mark.parametrize("kind", ["quorum", "stream"])
-def test_quorum_queues_and_streams_refuse_consumers_under_a_global_limit(
+def test_quorum_queues_and_streams_reject_consumers_under_a_global_limit(
     declared: Callable[..., Channel], kind: str
 ) -> None:
     channel = declared(kind)
@@ -96,7 +96,7 @@ def test_a_quorum_queue_with_a_single_active_consumer_has_no_get(
 
 
 @pytest.mark.parametrize(("flag", "name"), [("if_unused", "if-unused"), ("if_empty", "if-empty")])
-def test_a_quorum_queue_is_deleted_without_conditions(
+def test_a_quorum_queue_can_only_be_deleted_unconditionally(
     declared: Callable[..., Channel], flag: str, name: str
 ) -> None:
     channel = declared("quorum")

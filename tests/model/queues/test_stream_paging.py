@@ -1,4 +1,4 @@
-"""The entries of a stream by offset, with pages of a real log behind the newest."""
+"""Stream entries by offset, with older entries paged out to a real append-only log."""
 
 from __future__ import annotations
 
@@ -47,7 +47,9 @@ def shape(offsets: Offsets) -> tuple[int, int]:
     return pages, len(pieces) - pages
 
 
-def test_the_newest_are_held_and_all_others_are_pages(world: Restarts, channel: Channel) -> None:
+def test_the_newest_entries_stay_in_memory_and_the_rest_are_paged(
+    world: Restarts, channel: Channel
+) -> None:
     publish(channel, 3000)
     world.broker.sync()
     pages, held = shape(stream(world.broker).offsets)
@@ -56,7 +58,7 @@ def test_the_newest_are_held_and_all_others_are_pages(world: Restarts, channel: 
     world.broker._check()
 
 
-def test_few_large_entries_are_pages_as_well(world: Restarts, channel: Channel) -> None:
+def test_a_few_large_entries_are_paged_too(world: Restarts, channel: Channel) -> None:
     publish(channel, 12, size=HELD_BYTES // 4)
     world.broker.sync()
     _, held = shape(stream(world.broker).offsets)
@@ -64,14 +66,14 @@ def test_few_large_entries_are_pages_as_well(world: Restarts, channel: Channel) 
     world.broker._check()
 
 
-def test_what_the_log_does_not_have_yet_is_held(world: Restarts, channel: Channel) -> None:
+def test_entries_not_yet_written_stay_in_memory(world: Restarts, channel: Channel) -> None:
     publish(channel, 3000)
     offsets = stream(world.broker).offsets
     assert not offsets.page_out(world.committer.log.synced)
     assert shape(offsets) == (0, 3000)
 
 
-def test_many_are_made_into_pages_in_pieces(
+def test_a_large_backlog_is_paged_in_batches(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish(channel, 3000)
@@ -89,7 +91,7 @@ def test_many_are_made_into_pages_in_pieces(
     assert len(more) > 4
 
 
-def test_without_a_log_all_are_held(broker: Broker) -> None:
+def test_without_a_log_all_entries_stay_in_memory(broker: Broker) -> None:
     channel = broker.connect().channel()
     channel.declare_queue("s", exclusive=False, durable=True, arguments={"x-queue-type": "stream"})
     publish(channel, 2000)
@@ -98,7 +100,7 @@ def test_without_a_log_all_are_held(broker: Broker) -> None:
     assert shape(offsets) == (0, 2000)
 
 
-def test_every_offset_is_found_whether_held_or_not_and_a_page_is_loaded_once(
+def test_every_offset_is_readable_and_a_page_is_loaded_once(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 3000)
@@ -114,7 +116,7 @@ def test_every_offset_is_found_whether_held_or_not_and_a_page_is_loaded_once(
     assert offsets.at(0) is not first
 
 
-def test_one_that_is_read_again_stays_loaded_while_others_go(
+def test_a_reread_page_stays_cached_while_older_ones_are_evicted(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 3000)
@@ -158,7 +160,7 @@ def test_the_oldest_leave_one_by_one_also_out_of_a_page(world: Restarts, channel
     assert found.offsets.oldest_is_held
 
 
-def test_clearing_gives_what_was_held_and_tells_the_place_of_the_rest(
+def test_clear_returns_in_memory_entries_and_notifies_the_store_of_the_rest(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 3000)
@@ -184,7 +186,7 @@ def test_a_page_that_cannot_be_read_is_read_again_later(world: Restarts, channel
     assert offsets.let_go().seq == 0
 
 
-def test_what_was_there_before_a_restart_is_taken_over_as_pages(
+def test_entries_from_before_a_restart_are_restored_as_pages(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, 1000)
@@ -197,7 +199,7 @@ def test_what_was_there_before_a_restart_is_taken_over_as_pages(
     assert offsets.at(999).seq == 999
 
 
-def test_what_is_gone_is_forgotten_in_the_end_although_more_is_held() -> None:
+def test_vacant_slots_are_compacted_while_entries_remain() -> None:
     offsets = Offsets(None)
     for number in range(2 * COMPACT):
         offsets.append(StreamEntry(None, None, number, 0))  # type: ignore[arg-type]  # nobody looks
@@ -207,11 +209,11 @@ def test_what_is_gone_is_forgotten_in_the_end_although_more_is_held() -> None:
     offsets._check()
 
 
-def test_the_time_of_an_entry_stands_where_others_have_their_expiry() -> None:
+def test_the_publish_time_is_exposed_as_the_expiry_field() -> None:
     assert StreamEntry(None, None, 0, 77).expires == 77  # type: ignore[arg-type]  # nobody looks
 
 
-def test_entries_that_are_taken_over_are_held_and_counted_on_from() -> None:
+def test_restored_entries_stay_in_memory_and_offsets_continue() -> None:
     offsets = Offsets(None)
     nowhere: Any = None
     message = Message("", "s", Properties(), b"")

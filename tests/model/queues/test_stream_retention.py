@@ -1,4 +1,4 @@
-"""Streams: what retention removes, and what they do not do."""
+"""Stream retention, and the operations that streams do not support."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.semantics(143)
-def test_the_oldest_messages_go_when_the_bodies_are_over_max_length_bytes(
+def test_the_oldest_messages_are_removed_above_max_length_bytes(
     broker: Broker, channel: Channel
 ) -> None:
     declare(channel, max_length_bytes=10)
@@ -37,7 +37,7 @@ def test_the_oldest_messages_go_when_the_bodies_are_over_max_length_bytes(
 
 
 @pytest.mark.semantics(143)
-def test_messages_go_when_they_are_older_than_max_age(
+def test_messages_older_than_max_age_are_removed(
     clock: ManualClock, broker: Broker, channel: Channel
 ) -> None:
     declare(channel, max_age="1m")
@@ -52,7 +52,7 @@ def test_messages_go_when_they_are_older_than_max_age(
     assert kept(broker) == []
 
 
-def test_retention_does_not_care_who_has_read(
+def test_retention_ignores_whether_messages_were_read(
     clock: ManualClock, broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel, max_length_bytes=2)
@@ -63,7 +63,7 @@ def test_retention_does_not_care_who_has_read(
     assert delivered(connection) == ["c"]
 
 
-def test_offsets_go_on_after_retention(connection: LocalConnection, channel: Channel) -> None:
+def test_offsets_continue_after_retention(connection: LocalConnection, channel: Channel) -> None:
     declare(channel, max_length_bytes=2)
     publish(channel, "a", "b", "c", "d")
     consume(channel, 0)
@@ -106,7 +106,7 @@ def test_policies_set_and_lower_the_retention(
 
 
 @pytest.mark.semantics(142)
-def test_get_and_purge_are_refused(channel: Channel) -> None:
+def test_get_and_purge_are_rejected(channel: Channel) -> None:
     declare(channel)
     publish(channel, "a")
     with pytest.raises(NotImplementedByBroker, match="basic.get not supported by stream queues"):
@@ -130,12 +130,12 @@ def test_reading_needs_acks_and_a_prefetch_limit(channel: Channel) -> None:
     "argument",
     ["message_ttl", "expires", "max_length", "max_priority", "delivery_limit"],
 )
-def test_arguments_of_other_queues_are_refused(channel: Channel, argument: str) -> None:
+def test_arguments_of_other_queue_types_are_rejected(channel: Channel, argument: str) -> None:
     with pytest.raises(PreconditionFailed, match="of queue type rabbit_stream_queue"):
         declare(channel, **{argument: 5})
 
 
-def test_a_stream_counts_for_a_memory_limit_until_retention_lets_go(
+def test_stream_entries_count_towards_the_memory_limit_until_removed(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(memory_limit=1_000_000)
@@ -179,7 +179,9 @@ def read(connection: LocalConnection, channel: Channel) -> list[bytes]:
     return found
 
 
-def test_offsets_go_on_while_retention_takes_the_oldest(broker: Broker, channel: Channel) -> None:
+def test_offsets_continue_while_retention_removes_the_oldest(
+    broker: Broker, channel: Channel
+) -> None:
     stream = new_stream(broker, channel, max_length_bytes=5)
     for number in range(20):
         channel.publish("", "s", b"%d" % (number % 10))
@@ -188,7 +190,7 @@ def test_offsets_go_on_while_retention_takes_the_oldest(broker: Broker, channel:
     assert stream.offsets.at(15).message.body == b"5"
 
 
-def test_the_places_of_what_is_gone_are_reclaimed(broker: Broker, channel: Channel) -> None:
+def test_slots_of_removed_entries_are_compacted(broker: Broker, channel: Channel) -> None:
     stream = new_stream(broker, channel, max_length_bytes=100)
     for _ in range(3 * COMPACT):
         channel.publish("", "s", b"1")
@@ -197,7 +199,7 @@ def test_the_places_of_what_is_gone_are_reclaimed(broker: Broker, channel: Chann
     stream._check()
 
 
-def test_a_reader_that_retention_overtakes_goes_on_at_the_first_there_is(
+def test_a_consumer_overtaken_by_retention_resumes_at_the_first_offset(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     new_stream(broker, channel, max_length_bytes=3)
@@ -209,7 +211,7 @@ def test_a_reader_that_retention_overtakes_goes_on_at_the_first_there_is(
     assert read(connection, channel) == [b"0", b"5", b"6", b"7"]
 
 
-def test_age_takes_the_oldest_when_nobody_calls(
+def test_max_age_removes_entries_without_any_client_call(
     broker: Broker, channel: Channel, clock: ManualClock
 ) -> None:
     stream = new_stream(broker, channel, max_age="1h")
@@ -223,7 +225,7 @@ def test_age_takes_the_oldest_when_nobody_calls(
     assert broker.next_deadline() is None
 
 
-def test_a_stream_takes_over_what_another_holds_at_its_offsets(
+def test_a_stream_restores_another_streams_entries_at_their_offsets(
     broker: Broker, connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
     stream = new_stream(broker, channel, max_age="1s")

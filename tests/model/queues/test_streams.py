@@ -1,4 +1,4 @@
-"""Streams: reading that removes nothing, from any offset."""
+"""Streams: non-destructive reading from any offset."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ START = datetime(2026, 1, 1, tzinfo=UTC)
     ],
 )
 @pytest.mark.semantics(140)
-def test_reading_begins_where_the_offset_says_and_goes_on_with_what_is_new(
+def test_reading_starts_at_the_offset_and_continues_with_new_messages(
     connection: LocalConnection, channel: Channel, offset: FieldValue, expected: list[str]
 ) -> None:
     declare(channel)
@@ -55,7 +55,7 @@ def test_reading_begins_where_the_offset_says_and_goes_on_with_what_is_new(
     assert delivered(connection) == expected
 
 
-def test_an_offset_that_is_not_there_yet_is_waited_for(
+def test_a_consumer_waits_for_a_future_offset(
     connection: LocalConnection, channel: Channel
 ) -> None:
     # Observed on RabbitMQ 3.10.8.
@@ -75,7 +75,7 @@ def test_an_offset_that_is_not_there_yet_is_waited_for(
     ],
 )
 @pytest.mark.semantics(145)
-def test_a_reader_may_want_some_values_only(
+def test_a_consumer_can_filter_by_value(
     connection: LocalConnection,
     channel: Channel,
     arguments: dict[str, FieldValue],
@@ -90,7 +90,7 @@ def test_a_reader_may_want_some_values_only(
     assert delivered(connection) == expected
 
 
-def test_others_are_served_while_a_reader_wants_nothing_of_much(
+def test_other_clients_are_served_while_a_filter_skips_many_messages(
     broker: Broker, clock: ManualClock, connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)
@@ -149,7 +149,7 @@ def test_a_timestamp_before_the_first_message_means_the_first_and_a_later_one_th
 
 @pytest.mark.parametrize(("age", "expected"), [("25s", ["a", "b", "c"]), ("15s", ["c"])])
 @pytest.mark.semantics(140)
-def test_an_age_means_what_was_published_since_then(
+def test_an_age_selects_messages_published_since_then(
     clock: ManualClock,
     connection: LocalConnection,
     channel: Channel,
@@ -174,7 +174,7 @@ def test_an_age_means_what_was_published_since_then(
         ([1], InternalError),
     ],
 )
-def test_anything_else_is_refused(
+def test_any_other_offset_is_rejected(
     channel: Channel, offset: FieldValue, error: type[Exception]
 ) -> None:
     """RabbitMQ 3.10 fails at what has no number, and the connection ends with that."""
@@ -184,7 +184,7 @@ def test_anything_else_is_refused(
 
 
 @pytest.mark.semantics(141)
-def test_the_last_chunk_is_what_came_in_one_transaction(
+def test_the_last_chunk_is_the_messages_of_one_transaction(
     connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)
@@ -205,7 +205,7 @@ def test_the_last_chunk_is_what_came_in_one_transaction(
 
 
 @pytest.mark.semantics(140)
-def test_each_delivery_tells_its_offset_beside_the_headers_it_was_published_with(
+def test_each_delivery_has_its_offset_in_addition_to_the_published_headers(
     connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)
@@ -260,7 +260,7 @@ def test_acked_messages_stay_and_are_read_again_by_the_next_reader(
     assert channel.declare_queue("s", passive=True).message_count == 2
 
 
-def test_prefetch_limits_what_is_unacked_and_acks_give_credit(
+def test_prefetch_limits_unacked_deliveries_and_acks_give_credit(
     connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)
@@ -307,7 +307,7 @@ def test_from_4_0_on_a_rejection_only_gives_credit(
 
 @pytest.mark.parametrize("how", ["nack", "reject"])
 @pytest.mark.semantics(144)
-def test_in_3_10_a_rejection_is_refused_and_the_delivery_stays_unacked(
+def test_in_3_10_a_rejection_raises_and_the_delivery_stays_unacked(
     make_broker: Callable[..., Broker], how: str
 ) -> None:
     connection = make_broker(profile="rabbitmq-3.10").connect()
@@ -323,7 +323,7 @@ def test_in_3_10_a_rejection_is_refused_and_the_delivery_stays_unacked(
 
 
 @pytest.mark.parametrize("end", ["recover", "close"])
-def test_nothing_goes_back_when_a_channel_recovers_or_ends(
+def test_nothing_is_requeued_when_a_channel_recovers_or_closes(
     broker: Broker, connection: LocalConnection, channel: Channel, end: str
 ) -> None:
     declare(channel)
@@ -345,7 +345,7 @@ def test_a_cancelled_reader_gets_nothing_more(
     assert delivered(connection) == []
 
 
-def test_publishing_is_confirmed_and_bindings_lead_here_as_to_any_queue(
+def test_confirms_and_bindings_work_as_for_any_queue(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)
@@ -356,7 +356,7 @@ def test_publishing_is_confirmed_and_bindings_lead_here_as_to_any_queue(
     assert kept(broker) == ["m"]
 
 
-def test_readers_are_told_when_the_stream_is_deleted(
+def test_consumers_are_cancelled_when_the_stream_is_deleted(
     connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)

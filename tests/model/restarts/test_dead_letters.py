@@ -1,4 +1,4 @@
-"""Times to live and dead letters through a restart (92, 109, 125)."""
+"""TTLs and dead letters across a restart (rules 92, 109, 125)."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def deaths(message: Message) -> Any:
 @KINDS
 @pytest.mark.parametrize(("ttl", "expiration"), [(1000, None), (None, "1000"), (5000, "1000")])
 @pytest.mark.semantics(92)
-def test_the_time_to_live_goes_on_through_a_restart_and_is_not_begun_anew(
+def test_the_ttl_keeps_running_across_a_restart(
     world: Restarts,
     clock: ManualClock,
     restart: End,
@@ -85,7 +85,7 @@ def test_the_property_expiration_is_delivered_unchanged_after_a_restart(
 
 @KINDS
 @pytest.mark.semantics(92)
-def test_what_expired_while_the_broker_was_down_is_dead_lettered_when_it_is_opened(
+def test_messages_that_expired_during_downtime_are_dead_lettered_on_open(
     world: Restarts, clock: ManualClock, kind: str
 ) -> None:
     channel = declared(world, kind)
@@ -133,7 +133,7 @@ def test_also_after_a_restart_a_message_behind_a_live_one_expires_at_the_head_on
 
 @KINDS
 @pytest.mark.semantics(109)
-def test_a_crash_finds_a_message_in_its_queue_or_in_the_dead_letters_and_never_in_none(
+def test_after_a_crash_a_message_is_in_its_queue_or_in_the_dead_letter_queue(
     clock: ManualClock, kind: str
 ) -> None:
     outcomes = set()
@@ -177,7 +177,7 @@ def test_dead_letters_without_an_exchange_stay_dropped(
 
 @KINDS
 @pytest.mark.semantics(105, 125)
-def test_x_death_goes_on_counting_after_a_restart(
+def test_x_death_continues_counting_after_a_restart(
     world: Restarts, clock: ManualClock, restart: End, kind: str
 ) -> None:
     channel = declared(world, kind)

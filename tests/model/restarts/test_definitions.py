@@ -1,4 +1,4 @@
-"""What a restart keeps of what was declared and set (125)."""
+"""Topology, users and policies across a restart (rule 125)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def names(world: Restarts, what: str) -> set[str]:
 
 @pytest.mark.semantics(125)
 @pytest.mark.parametrize("type", ALL_TYPES)
-def test_a_durable_exchange_of_any_type_outlives_the_broker_with_its_flags_and_arguments(
+def test_a_durable_exchange_of_any_type_survives_with_its_flags_and_arguments(
     world: Restarts, restart: End, type: str
 ) -> None:
     arguments: dict[str, Any] = {"alternate-exchange": "amq.fanout", "own": [1, {"a": None}]}
@@ -85,7 +85,7 @@ def test_transient_exchanges_and_queues_and_all_their_bindings_are_gone(
 
 
 @pytest.mark.semantics(125)
-def test_what_was_deleted_or_unbound_stays_away(world: Restarts, restart: End) -> None:
+def test_deletions_and_unbinds_survive_a_restart(world: Restarts, restart: End) -> None:
     channel = world.channel()
     for name in ("x", "y", "z"):
         channel.declare_exchange(name, "topic", durable=True)
@@ -111,7 +111,7 @@ def test_what_was_deleted_or_unbound_stays_away(world: Restarts, restart: End) -
 
 
 @pytest.mark.semantics(36, 125)
-def test_an_auto_delete_exchange_still_goes_with_its_last_binding(
+def test_an_auto_delete_exchange_is_still_deleted_with_its_last_binding(
     world: Restarts, restart: End
 ) -> None:
     channel = world.channel()
@@ -181,7 +181,7 @@ def test_consistent_hashing_chooses_the_same_queues_as_before(
         {"x-queue-type": "stream", "x-max-age": "1h", "x-max-length-bytes": 1000},
     ],
 )
-def test_a_durable_queue_outlives_the_broker_with_its_arguments(
+def test_a_durable_queue_survives_with_its_arguments(
     world: Restarts, restart: End, arguments: dict[str, Any]
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments=arguments)
@@ -216,7 +216,7 @@ def test_a_durable_queue_named_by_the_broker_keeps_its_name(world: Restarts, res
 
 
 @pytest.mark.semantics(36, 125)
-def test_a_durable_auto_delete_queue_goes_with_its_consumer_and_comes_back_after_a_crash(
+def test_a_durable_auto_delete_queue_ends_with_its_consumer_but_survives_a_crash(
     world: Restarts,
 ) -> None:
     channel = world.channel()
@@ -232,7 +232,7 @@ def test_a_durable_auto_delete_queue_goes_with_its_consumer_and_comes_back_after
 
 
 @pytest.mark.semantics(93, 125)
-def test_x_expires_begins_anew_when_the_broker_is_opened(
+def test_x_expires_restarts_when_the_broker_is_opened(
     world: Restarts, clock: ManualClock, restart: End
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments={"x-expires": 1000})
@@ -250,7 +250,7 @@ def test_x_expires_begins_anew_when_the_broker_is_opened(
 
 
 @pytest.mark.semantics(125)
-def test_virtual_hosts_limits_users_and_permissions_outlive_the_broker(
+def test_virtual_hosts_limits_users_and_permissions_survive_a_restart(
     world: Restarts, restart: End
 ) -> None:
     broker = world.broker
@@ -278,7 +278,7 @@ def test_virtual_hosts_limits_users_and_permissions_outlive_the_broker(
 
 
 @pytest.mark.semantics(125)
-def test_policies_and_operator_policies_outlive_the_broker_and_apply(
+def test_policies_and_operator_policies_survive_a_restart_and_apply(
     world: Restarts, restart: End
 ) -> None:
     channel = world.channel()
@@ -299,7 +299,7 @@ def test_policies_and_operator_policies_outlive_the_broker_and_apply(
 
 
 @pytest.mark.semantics(125)
-def test_a_policy_gives_also_a_predeclared_exchange_its_alternate_again(
+def test_a_policy_restores_the_alternate_of_a_predeclared_exchange(
     world: Restarts, restart: End
 ) -> None:
     channel = world.channel()

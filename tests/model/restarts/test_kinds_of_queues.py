@@ -1,4 +1,4 @@
-"""What a restart keeps in quorum queues, streams, priorities and delayed exchanges (125)."""
+"""Quorum queues, streams, priorities and delayed exchanges across a restart (rule 125)."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def taken(channel: Channel, queue: str = "q") -> Entry:
 
 
 @pytest.mark.semantics(73, 125)
-def test_a_quorum_queue_goes_on_counting_deliveries(world: Restarts, restart: End) -> None:
+def test_a_quorum_queue_continues_counting_deliveries(world: Restarts, restart: End) -> None:
     publish(declared(world, queue_type="quorum", delivery_limit=5), *"ab")
     for count in range(3):
         entry = taken(world.channel())
@@ -78,7 +78,7 @@ def test_a_message_that_every_crash_finds_unacked_is_dead_lettered_at_the_delive
 
 
 @pytest.mark.semantics(71, 125)
-def test_what_came_back_to_a_quorum_queue_goes_out_before_what_never_left(
+def test_requeued_quorum_messages_still_precede_never_delivered_ones(
     world: Restarts, restart: End
 ) -> None:
     channel = declared(world, queue_type="quorum")
@@ -93,7 +93,7 @@ def test_what_came_back_to_a_quorum_queue_goes_out_before_what_never_left(
 
 
 @pytest.mark.parametrize("taken_again", [False, True])
-def test_what_came_back_unseen_to_a_quorum_queue_is_kept_first_and_settled_for_good(
+def test_an_unseen_requeued_quorum_message_stays_first_and_is_settled_durably(
     world: Restarts, restart: End, taken_again: bool
 ) -> None:
     channel = declared(world, queue_type="quorum")
@@ -111,7 +111,7 @@ def test_what_came_back_unseen_to_a_quorum_queue_is_kept_first_and_settled_for_g
     assert world.drained("q") == []
 
 
-def test_what_came_back_unseen_is_not_lost_where_a_checkpoint_has_no_row_for_it(
+def test_an_unseen_requeued_message_without_a_checkpoint_row_is_not_lost(
     world: Restarts, restart: End
 ) -> None:
     channel = declared(world, queue_type="quorum")
@@ -130,7 +130,7 @@ def test_what_came_back_unseen_is_not_lost_where_a_checkpoint_has_no_row_for_it(
 
 
 @pytest.mark.semantics(71, 125)
-def test_without_a_delivery_limit_what_was_returned_stays_behind_the_others(
+def test_without_a_delivery_limit_requeued_messages_stay_at_the_tail(
     clock: ManualClock,
 ) -> None:
     world = Restarts(clock, profile="rabbitmq-3.10")
@@ -233,7 +233,7 @@ def offsets(world: Restarts, offset: Any) -> list[int]:
 
 
 @pytest.mark.semantics(125)
-def test_offsets_of_a_stream_go_on_and_all_ways_to_name_one_work(
+def test_stream_offsets_continue_and_every_offset_form_works(
     world: Restarts, clock: ManualClock, restart: End
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments={"x-queue-type": "stream"})
@@ -250,7 +250,7 @@ def test_offsets_of_a_stream_go_on_and_all_ways_to_name_one_work(
 
 
 @pytest.mark.semantics(125)
-def test_what_retention_let_go_of_does_not_come_back(
+def test_entries_removed_by_retention_are_not_restored(
     world: Restarts, clock: ManualClock, restart: End
 ) -> None:
     arguments: dict[str, Any] = {
@@ -309,7 +309,7 @@ def test_a_delayed_exchange_holds_persistent_messages_through_a_restart_until_th
 
 
 @pytest.mark.semantics("113b", 125)
-def test_what_fell_due_while_the_broker_was_down_goes_out_when_it_is_opened(
+def test_messages_that_fell_due_during_downtime_are_released_on_open(
     world: Restarts, later: Channel, clock: ManualClock
 ) -> None:
     later.publish("later", "k", b"m", persistent(headers={"x-delay": 1000}))
@@ -319,7 +319,7 @@ def test_what_fell_due_while_the_broker_was_down_goes_out_when_it_is_opened(
 
 
 @pytest.mark.semantics("113b", 125)
-def test_what_a_deleted_delayed_exchange_held_is_gone(
+def test_messages_of_a_deleted_delayed_exchange_are_not_restored(
     world: Restarts, later: Channel, clock: ManualClock, restart: End
 ) -> None:
     later.publish("later", "k", b"m", persistent(headers={"x-delay": 1000}))
@@ -354,7 +354,7 @@ def test_closing_a_broker_counts_one_delivery_however_many_consumers_wait(
     assert {taken(channel).deliveries for _ in range(30)} == {1}
 
 
-def test_closing_a_broker_gives_nothing_to_a_consumer_that_does_not_ack(world: Restarts) -> None:
+def test_closing_a_broker_delivers_nothing_to_an_auto_ack_consumer(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, "a")
     taken(channel)

@@ -1,4 +1,4 @@
-"""What a restart keeps of messages, and what a confirm promises (72, 125 to 127)."""
+"""Messages across a restart, and the guarantees of a confirm (rules 72, 125 to 127)."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def confirms(channel: Channel) -> list[tuple[int, bool]]:
 
 
 @pytest.mark.semantics(125)
-def test_of_a_durable_classic_queue_persistent_messages_alone_outlive_the_broker(
+def test_only_persistent_messages_survive_in_a_durable_classic_queue(
     world: Restarts, restart: End
 ) -> None:
     channel = declared(world)
@@ -87,7 +87,7 @@ def test_quorum_queues_and_streams_keep_transient_messages_too(
 
 @KINDS
 @pytest.mark.semantics(72, 125)
-def test_what_was_unacked_comes_first_as_redelivered_and_the_rest_in_order_as_new(
+def test_unacked_messages_come_first_as_redelivered_and_the_rest_in_order(
     world: Restarts, restart: End, kind: str
 ) -> None:
     channel = declared(world, kind)
@@ -99,7 +99,7 @@ def test_what_was_unacked_comes_first_as_redelivered_and_the_rest_in_order_as_ne
 
 
 @pytest.mark.semantics(72, 125)
-def test_what_was_requeued_stays_redelivered(world: Restarts, restart: End) -> None:
+def test_a_requeued_message_stays_redelivered(world: Restarts, restart: End) -> None:
     channel = declared(world)
     publish(channel, *"ab")
     answer = channel.get("q")
@@ -112,7 +112,7 @@ def test_what_was_requeued_stays_redelivered(world: Restarts, restart: End) -> N
 
 @KINDS
 @pytest.mark.semantics(125)
-def test_what_was_acked_taken_purged_or_dropped_does_not_come_back(
+def test_acked_fetched_purged_and_dropped_messages_are_not_restored(
     world: Restarts, restart: End, kind: str
 ) -> None:
     channel = declared(world, kind)
@@ -244,7 +244,9 @@ def test_every_property_and_every_type_of_header_is_delivered_as_it_was_publishe
 
 
 @pytest.mark.semantics(125)
-def test_what_was_committed_is_kept_and_what_was_not_is_not(world: Restarts, restart: End) -> None:
+def test_committed_transactions_survive_and_uncommitted_ones_do_not(
+    world: Restarts, restart: End
+) -> None:
     channel = declared(world)
     publish(channel, *"abc")
     channel.tx_select()
@@ -293,7 +295,7 @@ def test_a_persistent_message_is_confirmed_when_it_was_committed_and_not_before(
 
 
 @pytest.mark.semantics(126)
-def test_with_fsync_always_what_was_confirmed_survives_any_power_cut(clock: ManualClock) -> None:
+def test_with_fsync_always_confirmed_messages_survive_any_power_cut(clock: ManualClock) -> None:
     for seed in range(20):
         world = Restarts(clock)
         declared(world)
@@ -309,7 +311,7 @@ def test_with_fsync_always_what_was_confirmed_survives_any_power_cut(clock: Manu
 
 
 @pytest.mark.semantics(62, 126)
-def test_what_no_log_keeps_is_confirmed_at_once(world: Restarts) -> None:
+def test_a_message_that_is_not_persisted_is_confirmed_immediately(world: Restarts) -> None:
     channel = declared(world)
     channel.declare_queue("transient")
     channel.confirm_select()
@@ -320,7 +322,7 @@ def test_what_no_log_keeps_is_confirmed_at_once(world: Restarts) -> None:
 
 
 @pytest.mark.semantics(126)
-def test_an_ack_that_was_not_committed_before_a_crash_lets_the_message_come_again(
+def test_an_ack_not_committed_before_a_crash_causes_a_redelivery(
     world: Restarts,
 ) -> None:
     channel = declared(world)
@@ -333,7 +335,7 @@ def test_an_ack_that_was_not_committed_before_a_crash_lets_the_message_come_agai
 
 
 @pytest.mark.semantics(65, 127)
-def test_one_sync_confirms_all_that_was_published_before_it(world: Restarts) -> None:
+def test_one_sync_confirms_all_earlier_publishes(world: Restarts) -> None:
     first, second = declared(world), world.channel()
     world.broker.sync()
     for channel in (first, second):
@@ -379,7 +381,7 @@ def taken(queue: Queue) -> list[int]:
     return found
 
 
-def test_what_came_back_goes_out_first_and_new_ones_go_on_counting(
+def test_restore_puts_requeued_entries_first_and_continues_the_sequence(
     make: Callable[..., Queue],
 ) -> None:
     queue = make()
@@ -392,7 +394,7 @@ def test_what_came_back_goes_out_first_and_new_ones_go_on_counting(
     assert taken(queue) == [3, 4, 7, 10]
 
 
-def test_levels_come_back_apart_and_empty_ones_not_at_all(make: Callable[..., Queue]) -> None:
+def test_restore_keeps_priority_levels_and_skips_empty_ones(make: Callable[..., Queue]) -> None:
     queue = make(max_priority=5)
     levels: dict[int, list[Piece]] = {
         0: [entry(queue, 1)],
@@ -404,7 +406,7 @@ def test_levels_come_back_apart_and_empty_ones_not_at_all(make: Callable[..., Qu
     assert taken(queue) == [2, 3, 1]
 
 
-def test_bodies_are_weighed_again_where_a_limit_on_them_applies(
+def test_restore_recounts_body_sizes_if_a_byte_limit_applies(
     make: Callable[..., Queue],
 ) -> None:
     queue = make(max_length_bytes=100)
@@ -413,7 +415,7 @@ def test_bodies_are_weighed_again_where_a_limit_on_them_applies(
     queue._check()
 
 
-def test_an_expiry_is_watched_again(make: Callable[..., Queue], clock: ManualClock) -> None:
+def test_restore_schedules_the_next_expiry(make: Callable[..., Queue], clock: ManualClock) -> None:
     queue = make()
     due = MarkedEntry(queue, Message("", "q", Properties(), b"x"), 1, clock.now() + 1000, True)
     queue.restore({}, [due], 1, expiring=False)
@@ -422,7 +424,7 @@ def test_an_expiry_is_watched_again(make: Callable[..., Queue], clock: ManualClo
     assert queue.message_count == 0
 
 
-def test_a_queue_in_memory_takes_over_what_another_holds(
+def test_an_in_memory_queue_can_be_refilled_from_another(
     make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
     broker = make_broker()
@@ -438,7 +440,7 @@ def test_a_queue_in_memory_takes_over_what_another_holds(
     assert taken(queue) == [5, 2, 4]
 
 
-def test_a_queue_that_is_told_when_to_look_at_its_head_looks_then(
+def test_an_explicit_head_timer_fires_at_the_given_time(
     make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
     broker = make_broker()
