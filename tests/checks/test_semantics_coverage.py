@@ -1,3 +1,5 @@
+"""The generator and the checks of the semantics pages."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -81,11 +83,11 @@ def test_one_page_has_the_rules_and_the_other_their_tests(
 ) -> None:
     plant("tests/model/test_a.py", COVERED)
     written = pages(tmp_path, lines)
-    assert "## Names\n\n| | |\n| --- | --- |\n| 1 | one |\n" in written[RULES_PAGE]
+    assert "## Names\n\n| rule | behaviour |\n| --- | --- |\n| 1 | one |\n" in written[RULES_PAGE]
     assert "| 1 | `tests/model/test_a.py`: test_a, test_b |" in written[TESTS_PAGE]
 
 
-def test_a_mark_of_the_module_holds_for_all_its_tests(
+def test_a_module_level_mark_applies_to_all_its_tests(
     tmp_path: Path, plant: Plant, lines: Path
 ) -> None:
     plant("tests/model/test_a.py", "pytestmark = pytest.mark.semantics(1)\ndef test_a(): ...\n")
