@@ -21,23 +21,24 @@ from . import remote
 __all__ = ["Parser", "main", "make_parser"]
 
 COMMANDS = {
-    "serve": "a broker on a socket: AMQP 0-9-1, for every RabbitMQ client",
-    "page": "the page of MiniBroker for a broker that runs elsewhere",
-    "tour": "a guided tour with real messages, without a server",
-    "log": "check, dump or repair the log of a broker",
-    "differential": "compare it with another broker, by random programs",
-    "bridge": "store and forward: from a queue to another broker",
-    "record": "a proxy in front of a broker that records what is published",
-    "replay": "publish again what was recorded, time scaled",
-    "definitions": "what is declared in a broker, as the file that RabbitMQ has for it",
+    "serve": "run a broker server for any RabbitMQ client (AMQP 0-9-1)",
+    "page": "serve the web UI for a remote MiniBroker or RabbitMQ",
+    "tour": "run a guided demo with real messages (no server needed)",
+    "log": "check, dump or repair a broker's data directory",
+    "differential": "compare MiniBroker with another broker using random programs",
+    "bridge": "forward messages from a queue to another broker (store and forward)",
+    "record": "record client traffic through a proxy in front of a broker",
+    "replay": "republish recorded messages at their original or a scaled speed",
+    "definitions": "export or import users, policies and topology in RabbitMQ's format",
 }
 """The help line of each local command, by the name of the module that implements it."""
 STATUS = """exit status:
-  0  it went well: served until a signal came, as told by the tour, a log that is whole, or repaired
-  1  it did not: ended by a second signal, not as told, a log that is damaged, or could not be
-     repaired, brokers that differ, a trace that is not whole, messages that were refused
-  2  wrong usage; a port or a directory that cannot be used; a log that cannot be looked at: there
-     is none, a broker has it open, or it is of a newer version; a broker that cannot be reached
+  0  success, including a server that was stopped by a signal
+  1  failure: a forced stop (second signal), an unexpected tour result, a corrupt
+     or unrepairable log, brokers that differ, an incomplete trace, or rejected
+     requests or messages
+  2  usage error, an unusable port or directory, an unreachable broker, or a log
+     that cannot be opened (missing, in use, or written by a newer version)
 """
 
 
@@ -67,12 +68,12 @@ class Parser(argparse.ArgumentParser):
             if name.startswith("--"):
                 name = name.partition("=")[0]  # noqa: PLW2901 -- strips the value
                 known = re.findall(r"--[\w-]+", self.format_usage())
-                self.error(f"there is no option {name}{meant(name, known)}")
+                self.error(f"unknown option {name}{meant(name, known)}")
         return options, unknown
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
-            self.error(f"there is no command {value!r}{meant(value, action.choices)}; see --help")
+            self.error(f"unknown command {value!r}{meant(value, action.choices)}; see --help")
         super()._check_value(action, value)
 
 
@@ -105,7 +106,7 @@ def make_parser() -> Parser:
     """Build the parser for the whole command line."""
     parser = Parser(
         prog="minibroker",
-        description="A message broker with RabbitMQ's behaviour, in one process.",
+        description="A RabbitMQ-compatible message broker that runs in a single process.",
         epilog=STATUS,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -36,7 +36,7 @@ def accounts_of(values: Mapping[str, Any]) -> list[Account]:
     for table in values.get("users", ()):
         account = _account(table)
         if account.name in found:
-            raise OptionError(f"[[users]] {account.name}: there are two of this name")
+            raise OptionError(f"[[users]] {account.name}: this user is defined twice")
         found[account.name] = account
     for name, password in values.get("user", ()):
         found[name] = Account(name, password, ["administrator"])
@@ -46,16 +46,16 @@ def accounts_of(values: Mapping[str, Any]) -> list[Account]:
 def _account(table: Mapping[str, Any]) -> Account:
     name, password = table.get("name"), table.get("password")
     if not isinstance(name, str):
-        raise OptionError(f"[[users]]: a name is wanted, not {name!r}")
+        raise OptionError(f"[[users]]: name must be a string, not {name!r}")
     try:
         parse_name(name)
     except ValueError as error:
-        raise OptionError(f"[[users]]: a name is wanted, not {name!r}: {error}") from None
+        raise OptionError(f"[[users]]: invalid name {name!r}: {error}") from None
     if password is not None and (not isinstance(password, str) or not password):
-        raise OptionError(f"[[users]] {name}: the password has to be a text")
+        raise OptionError(f"[[users]] {name}: password must be a non-empty string")
     tags, permissions = table.get("tags", []), table.get("permissions")
     if not isinstance(tags, list) or not all(isinstance(tag, str) for tag in tags):
-        raise OptionError(f"[[users]] {name}: tags are a list of texts, not {tags!r}")
+        raise OptionError(f"[[users]] {name}: tags must be a list of strings, not {tags!r}")
     if permissions is not None:
         _check_permissions(name, permissions)
     return Account(name, password, tags, permissions)
@@ -63,13 +63,13 @@ def _account(table: Mapping[str, Any]) -> Account:
 
 def _check_permissions(name: str, permissions: object) -> None:
     if not isinstance(permissions, dict):
-        raise OptionError(f"[[users]] {name}: permissions are a table, not {permissions!r}")
+        raise OptionError(f"[[users]] {name}: permissions must be a table, not {permissions!r}")
     for vhost, verbs in permissions.items():
         for verb in verbs if isinstance(verbs, dict) else ["?"]:
             if verb not in VERBS or not isinstance(verbs[verb], str):
                 raise OptionError(
-                    f"[[users]] {name}: permissions in {vhost!r} are patterns for configure, "
-                    f"write and read, not {verbs!r}"
+                    f"[[users]] {name}: permissions in {vhost!r} must be a table of "
+                    f"configure, write and read patterns, not {verbs!r}"
                 )
 
 
@@ -100,7 +100,7 @@ def _permissions(broker: Broker, account: Account) -> dict[str, Permissions]:
         return {vhost: Permissions(".*", ".*", ".*") for vhost in broker.vhosts}
     for vhost in account.permissions:
         if vhost not in broker.vhosts:
-            raise OptionError(f"[[users]] {account.name}: no vhost {vhost!r}")
+            raise OptionError(f"[[users]] {account.name}: vhost {vhost!r} does not exist")
     try:
         return {
             vhost: Permissions(*(verbs.get(verb, "") for verb in VERBS))
@@ -119,11 +119,12 @@ def log_earlier_users(
     able = [name for name in kept if name not in locked]
     if able:
         level = logging.WARNING if accounts else logging.INFO
-        text = "users of an earlier run, in %s, may log in as before: %s"
+        text = "users stored in %s by an earlier run can still log in: %s"
         logger.log(level, text, data, ", ".join(map(repr, able)), extra={"fields": {"users": able}})
     if locked:
         logger.warning(
-            "users of an earlier run, in %s, have no password, and cannot log in with one: %s; "
-            "--user %s:PASSWORD gives one, or a table [[users]] in the file of --config",
+            "users stored in %s by an earlier run have no password, so they cannot log in "
+            "with one: %s; set a password with --user %s:PASSWORD or in a [[users]] table of "
+            "the --config file",
             data, ", ".join(map(repr, locked)), locked[0], extra={"fields": {"users": locked}},
         )  # fmt: skip

@@ -24,18 +24,21 @@ REPORT_EVERY = 10.0
 """Seconds between progress log lines for each link when the output is not a terminal."""
 logger = logging.getLogger("minibroker.bridge")
 _DESCRIPTION = (
-    "Store and forward: takes messages from a queue on one broker, publishes them to an exchange "
-    "on another, and deletes each only when that one has confirmed it. What cannot go now "
-    "stays in the queue, whose own arguments (x-max-length-bytes, x-overflow) bound it. URLs are "
-    "those of any transport: file:///directory, minibroker://, amqp:// and so on. Certificates "
-    "stand in them, too: amqps://central/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key"
-    " in quotes. What is missing in a file:// directory is made: queue, exchange and bindings."
+    "Store and forward: consume messages from a queue on the source broker, publish them to "
+    "an exchange on the target broker, and remove each one only after the target has "
+    "confirmed it. Messages that cannot be forwarded yet stay in the queue, subject to its "
+    "own limits (x-max-length-bytes, x-overflow). Any transport URL works: "
+    "file:///directory, minibroker://, amqp:// and so on. TLS certificates go in the URL, "
+    "which must then be quoted: "
+    "amqps://central/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key. In a "
+    "file:// directory, a missing queue, exchange or binding is declared automatically."
 )
 _EPILOG = (
-    "A terminal shows one line that stays up to date; elsewhere there is a line for each busy link "
-    f"every {REPORT_EVERY:g} seconds, and one for whatever changes. SIGTERM and SIGINT end it, "
-    "after the confirms of what is under way; a second one ends it at once. Exit status: 0 after "
-    "a signal, 1 after a second one or when a link has failed, 2 for settings that cannot be used."
+    "On a terminal, progress is shown in a status line. Otherwise each busy link is logged "
+    f"every {REPORT_EVERY:g} seconds, as is every state change. SIGTERM or SIGINT stops the "
+    "bridge once the messages in flight are confirmed; a second signal stops it immediately. "
+    "Exit status: 0 after a signal, 1 after a second signal or if a link failed, 2 for "
+    "invalid settings."
 )
 
 
@@ -43,35 +46,39 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `minibroker bridge`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     add = parser.add_argument
-    add("--from", metavar="URL", help="the broker that messages are taken from")
-    add("--queue", metavar="Q", help="the queue there")
-    add("--to", metavar="URL", help="the broker that they are published to")
-    add("--exchange", metavar="E", help="the exchange there; '' is the default exchange")
-    add("--routing-key", metavar="K", help="for all messages (default: each keeps its own)")
+    add("--from", metavar="URL", help="the source broker")
+    add("--queue", metavar="Q", help="the queue to consume from on the source broker")
+    add("--to", metavar="URL", help="the target broker")
+    add("--exchange", metavar="E", help="the target exchange ('' is the default exchange)")
+    add("--routing-key", metavar="K", help="routing key for all messages (default: unchanged)")
     add(
         "--bind", metavar="E=K", action="append",
-        help="bind the queue to the exchange E there, by the key K: both are made if they are "
-        "missing; several times for several",
+        help="bind the queue to exchange E on the source broker with routing key K, declaring the "
+        "queue and the exchange if they are missing (can be repeated)",
     )  # fmt: skip
     add(
         "--declare", action="store_true", default=None,
-        help="make what is missing at both ends, not in directories alone",
+        help="declare missing queues and exchanges on both brokers (always done for file://)",
     )  # fmt: skip
-    add("--name", metavar="NAME", help="of the link, in logs and in the header that prevents loops")
-    add("--rate", type=float, metavar="N", help="at most so many messages per second")
+    add("--name", metavar="NAME", help="link name, used in logs and in the loop-prevention header")
+    add("--rate", type=float, metavar="N", help="forward at most N messages per second")
     add(
         "--confirm-window", type=int, metavar="N",
-        help="so many may wait for their confirm (default: 1000)",
+        help="maximum number of unconfirmed messages (default: 1000)",
     )  # fmt: skip
     for option, what in (
-        ("--unroutable", "a message that no queue takes there"),
-        ("--unfit", "a message that can never pass, such as one that is too large"),
+        ("--unroutable", "a message that the target routes to no queue"),
+        ("--unfit", "a message that the target can never accept, such as an oversized one"),
     ):
         add(
             option, choices=["retry", "drop", "dead-letter"],
-            help=f"what becomes of {what} (default: retry)",
+            help=f"how to handle {what} (default: retry)",
         )  # fmt: skip
-    add("--config", metavar="FILE.toml", help="several links, with more settings: [[link]] tables")
+    add(
+        "--config",
+        metavar="FILE.toml",
+        help="read links from [[link]] tables (supports more settings)",
+    )
     parser.set_defaults(run=_run)
 
 
@@ -107,8 +114,13 @@ def _links(given: dict[str, Any]) -> Iterable[BridgeLink]:
     if table or config is None:
         for name in ("from", "queue", "to", "exchange"):
             if name not in table:
-                more = "" if config is None else "; the settings of --config are in its file"
-                raise LinkError(f"--{name} is missing{more}")
+                more = (
+                    ""
+                    if config is None
+                    else "; link options define an extra link and do not apply to the links in "
+                    "--config"
+                )
+                raise LinkError(f"--{name} is required{more}")
         links.append(link_from(table))
     return [in_directories(link) for link in links]
 
@@ -118,9 +130,7 @@ def _bindings(given: list[str]) -> dict[str, list[str]]:
     for each in given:
         exchange, sign, key = each.partition("=")
         if not (exchange and sign):
-            raise LinkError(
-                f"--bind {each!r} is not an exchange and a key, as in readings=sensor.#"
-            )
+            raise LinkError(f"--bind {each!r}: expected EXCHANGE=KEY, such as readings=sensor.#")
         found.setdefault(exchange, []).append(key)
     return found
 

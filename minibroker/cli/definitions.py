@@ -29,9 +29,9 @@ from ..server.settings import OptionError
 from .remote.api import DEFAULT, VARIABLE, Api, NotThere, Refused, Unreachable
 from .remote.text import say_json
 
-EPILOG = f"""The broker is the one of --url, or of {VARIABLE} in the environment, or {DEFAULT}.
-Exit status: 0 if it was done, 1 if the definitions were refused, 2 for wrong usage or a broker that
-cannot be reached."""
+EPILOG = f"""The broker's address is taken from --url, then from the {VARIABLE} environment
+variable, and defaults to {DEFAULT}. Exit status: 0 on success, 1 if the definitions were rejected,
+2 for a usage error or an unreachable broker."""
 logger = logging.getLogger("minibroker.serve")
 
 
@@ -53,11 +53,11 @@ def import_files(broker: Broker, path: str) -> set[str]:
         except DefinitionsError as error:
             raise OptionError(f"{file}: {error}") from None
         users |= {user["name"] for user in definitions.get("users") or ()}
-        logger.info("definitions of %s: %s", file, changes)
+        logger.info("imported definitions from %s: %s", file, changes)
         for text in changes.left_out:
             logger.warning("%s: %s", file, text)
     if not broker.users.by_name:
-        logger.info("the definitions name no user: guest may log in with the password guest")
+        logger.info("the definitions contain no users, so guest can log in with the password guest")
     return users
 
 
@@ -75,27 +75,38 @@ def _read(path: str) -> dict[str, Any]:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the `export` and `import` subcommands and their arguments."""
     parser.description = (
-        "Users, virtual hosts, permissions, policies, queues, exchanges and bindings of a broker, "
-        "ours or a RabbitMQ, as a file that both read."
+        "Export or import a broker's users, virtual hosts, permissions, policies, queues, "
+        "exchanges and bindings. Works with MiniBroker and RabbitMQ, which use the same file "
+        "format."
     )
     several = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    exporting = several.add_parser("export", help="write the file", epilog=EPILOG)
-    exporting.add_argument("file", nargs="?", default="-", help="without it to standard output")
+    exporting = several.add_parser("export", help="write the definitions to a file", epilog=EPILOG)
+    exporting.add_argument(
+        "file", nargs="?", default="-", help="the output file (default: standard output)"
+    )
     exporting.set_defaults(run=partial(_run, _export))
     importing = several.add_parser(
         "import",
-        help="declare what is in a file: all of it, or nothing",
-        description="Declare what is in a file, and say what that changes. All of it, or nothing "
-        "if something is wrong. Queues, exchanges and bindings that are there stay as they are.",
+        help="import a definitions file, completely or not at all",
+        description="Import a definitions file and print the changes. If any item is invalid, "
+        "nothing is imported. Existing queues, exchanges and bindings are not modified.",
         epilog=EPILOG,
     )
-    importing.add_argument("file", help="- is standard input")
-    importing.add_argument("--dry-run", action="store_true", help="only say what would change")
+    importing.add_argument("file", help="the input file, or - for standard input")
+    importing.add_argument(
+        "--dry-run", action="store_true", help="print the changes without applying them"
+    )
     importing.set_defaults(run=partial(_run, _import))
     for each in (exporting, importing):
-        each.add_argument("--url", metavar="URL", help="http://user:password@host:15672")
-        each.add_argument("--data", metavar="DIR", help="the log of a broker that does not run")
-        each.add_argument("--vhost", metavar="NAME", help="of one virtual host alone")
+        each.add_argument(
+            "--url", metavar="URL", help="the broker's HTTP API, as http://user:password@host:15672"
+        )
+        each.add_argument(
+            "--data", metavar="DIR", help="use the data directory of a stopped broker"
+        )
+        each.add_argument(
+            "--vhost", metavar="NAME", help="export from or import into one virtual host"
+        )
 
 
 def _run(run: Callable[[argparse.Namespace], None], options: argparse.Namespace) -> int:
@@ -150,7 +161,7 @@ def _send(options: argparse.Namespace, definitions: dict[str, Any]) -> Changes |
         )
     except NotThere:
         if options.dry_run and options.vhost is None:
-            raise Refused("this broker cannot say what an import would change") from None
+            raise Refused("this broker does not support --dry-run") from None
         raise
     return None if answer is None else Changes(**answer)
 
@@ -167,5 +178,5 @@ def _open(path: str) -> Broker:
     """
     place = Path(expanded(path))
     if not place.is_dir():
-        raise OptionError(f"--data {path}: there is no such directory")
+        raise OptionError(f"--data {path}: no such directory")
     return Broker(data=place)

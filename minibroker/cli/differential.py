@@ -38,38 +38,44 @@ REPORT_EVERY = 500
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `minibroker differential`."""
     parser.description = (
-        "Random programs of everything that a client can do run on two brokers: what their "
-        "clients see must be equal. A difference is shrunk to what is needed for it. The queues "
-        "and exchanges of the programs have names of their own and are deleted afterwards; use a "
-        "broker for tests all the same."
+        "Run random client programs on two brokers and check that the clients observe the "
+        "same results. A program that shows a difference is shrunk to a minimal example. The "
+        "programs use uniquely named queues and exchanges and delete them afterwards. Even so, "
+        "do not use a production broker."
     )
     parser.epilog = (
-        "Exit status: 0 if there is no difference, 1 if there is, 2 if a broker cannot be reached "
-        "or wrong usage."
+        "Exit status: 0 if the brokers behave the same, 1 if they differ, 2 for a usage "
+        "error or an unreachable broker."
     )
     parser.add_argument(
-        "--against", required=True, metavar="URL", help="the measure: amqp://guest:guest@host:5672/"
+        "--against",
+        required=True,
+        metavar="URL",
+        help="the reference broker, such as amqp://guest:guest@host:5672/",
     )
     parser.add_argument(
         "--target",
         metavar="URL",
-        help="the broker that is measured (default: a MiniBroker of its own, with the profile that "
-        "is nearest to the version of the measure)",
+        help="the broker under test (default: start a MiniBroker with the profile closest to the "
+        "reference broker's version)",
     )
     parser.add_argument(
-        "--seed", type=int, default=1, metavar="N", help="of the first program (default: 1)"
+        "--seed", type=int, default=1, metavar="N", help="seed of the first program (default: 1)"
     )
     parser.add_argument(
-        "--programs", type=int, default=300, metavar="N", help="how many (default: 300)"
+        "--programs", type=int, default=300, metavar="N", help="number of programs (default: 300)"
     )
     parser.add_argument(
         "--replay",
         type=expanded,
         metavar="PATH",
-        help="a saved difference, or a directory of them, instead",
+        help="rerun a saved difference, or a directory of them, instead of random programs",
     )
     parser.add_argument(
-        "--save", type=expanded, metavar="DIR", help="write each difference to a file there"
+        "--save",
+        type=expanded,
+        metavar="DIR",
+        help="save each difference as a file in this directory",
     )
     parser.set_defaults(run=_run)
 
@@ -110,7 +116,7 @@ def _target(url: str | None, version: str) -> Iterator[str]:
         return
 
     profile = nearest_profile(version)
-    print(f"the measure announces version {version!r}: compared with the profile {profile}")
+    print(f"the reference broker reports version {version!r}: comparing with profile {profile}")
     # The programs provoke thousands of errors on purpose, so suppress the broker's log.
     logging.getLogger("minibroker").addHandler(logging.NullHandler())
     with Broker(profile=profile) as broker, broker.listen("127.0.0.1", 0) as server:

@@ -38,8 +38,8 @@ class KitData:
         except FileNotFoundError:
             if Path(directory).is_dir() and any(Path(directory).iterdir()):
                 raise OptionError(
-                    f"--data {directory}: what is there was not made with --test, and a test may "
-                    "delete it: take another directory"
+                    f"--data {directory}: the directory contains data that was not created "
+                    "with --test, and a test could delete it; use another directory"
                 ) from None
         except OSError as error:
             raise OptionError(
@@ -110,5 +110,5 @@ class BrokerUnderTest:
             return self._endpoint
         except OSError as error:
             raise OptionError(
-                f"--control {host}:{port}: cannot listen there: {error.strerror or error}"
+                f"--control: cannot listen on {host}:{port}: {error.strerror or error}"
             ) from None

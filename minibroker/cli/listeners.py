@@ -43,18 +43,18 @@ class Listeners:
             if place["unix"] is not None:
                 await _listen(server.listen_unix(place["unix"]), place["unix"], "path")
             else:
-                other = "--port, or 0 for a free one"
+                other = "--port, or 0 for any free port"
                 await _listen(server.listen(host, port, tls=tls), f"{host}:{port}", other)
             if place is self.places[0] and self._mqtt is not None:
                 host, port = self._mqtt
-                other = "--mqtt, or 0 for a free one"
+                other = "--mqtt, or 0 for any free port"
                 await _listen(server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", other)
 
     def _context(self, place: Mapping[str, Any]) -> ssl.SSLContext | None:
         if place["tls-cert"] is None:
             for name in ("tls-key", "tls-ca"):
                 if place[name] is not None:
-                    raise OptionError(f"--{name} is of no use without --tls-cert")
+                    raise OptionError(f"--{name} requires --tls-cert")
             return None
         try:
             for name in ("tls-cert", "tls-key", "tls-ca"):
@@ -73,9 +73,9 @@ class Listeners:
         for context, place in self._contexts:
             try:
                 reload_context(context, *_files(place))
-                logger.info("certificate of %s loaded again", place["tls-cert"])
+                logger.info("reloaded certificate %s", place["tls-cert"])
             except ValueError as error:
-                logger.error("%s; the certificate from before is used", error)  # noqa: TRY400 -- no traceback needed
+                logger.error("%s; keeping the previous certificate", error)  # noqa: TRY400 -- no traceback needed
 
 
 def _files(place: Mapping[str, Any]) -> tuple[str, str | None, str | None, bool]:
@@ -90,9 +90,9 @@ def _places(values: Mapping[str, Any]) -> list[dict[str, Any]]:
         places.append({**DEFAULTS, "unix": own["unix"]})
     for table in values["listen"]:
         if "port" not in table and "unix" not in table:
-            raise OptionError("[[listen]]: a port or unix is wanted")
+            raise OptionError("[[listen]]: either port or unix is required")
         if "unix" in table and len(table) > 1:
-            raise OptionError("[[listen]]: with unix no other key is of use")
+            raise OptionError("[[listen]]: unix cannot be combined with other keys")
         places.append({**DEFAULTS, **table})
     return places
 
@@ -106,10 +106,10 @@ async def _listen(listening: Awaitable[None], where: str, other: str) -> None:
         await listening
     except OSError as error:
         taken = error.errno == errno.EADDRINUSE
-        hint = f" (another program listens there: take another {other})" if taken else ""
+        hint = f" (another program is listening there; choose another {other})" if taken else ""
         raise OptionError(f"cannot listen on {where}: {error.strerror or error}{hint}") from None
     except UnicodeError:
-        raise OptionError(f"cannot listen on {where}: that is no name of a host") from None
+        raise OptionError(f"cannot listen on {where}: invalid host name") from None
 
 
 def open_http(
@@ -146,5 +146,9 @@ def open_http(
             why = f"--{name} {host}:{port}: {reason}"
             if values[name] is not None:
                 raise OptionError(why) from None
-            logger.info("no %s: %s", name, error if isinstance(error, ImportError) else why)
+            logger.info(
+                "%s endpoint not started: %s",
+                name,
+                error if isinstance(error, ImportError) else why,
+            )
     return urls

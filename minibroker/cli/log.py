@@ -28,44 +28,50 @@ FINE, BAD, UNREADABLE = 0, 1, 2
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the subcommands of `minibroker log`."""
-    parser.description = "The log of a broker that is not running: Broker(data=DIR)."
+    parser.description = (
+        "Inspect or repair the append-only log in the data directory of a stopped broker."
+    )
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     def add(name: str, command: Command, what: str, status: str) -> argparse.ArgumentParser:
-        epilog = f"Exit status: {status}, 2 if it cannot be looked at."
+        epilog = f"Exit status: {status}, 2 if the log cannot be opened."
         description = f"{what[0].upper()}{what[1:]}."
         added = commands.add_parser(name, help=what, description=description, epilog=epilog)
         added.add_argument(
             "directory",
             type=expanded,
             metavar="DIR",
-            help="the directory given to Broker(data=...)",
+            help="the data directory, as passed to --data or Broker(data=...)",
         )
         added.set_defaults(run=partial(_run, command))
         return added
 
-    what = "read all of it and say what is damaged; changes nothing"
-    add("check", _check, what, "0 if it is whole, 1 if it is damaged")
+    what = "verify the whole log and report any corruption (read-only)"
+    add("check", _check, what, "0 if the log is intact, 1 if it is corrupt")
 
-    what = "print its records as lines of JSON; changes nothing"
-    dumping = add("dump", _dump, what, "0 if all of it could be read, 1 if not")
+    what = "print the log's records as JSON lines (read-only)"
+    dumping = add("dump", _dump, what, "0 if every record could be read, 1 if not")
     dumping.add_argument(
         "--all",
         action="store_true",
-        help="everything that is there, not only the newest checkpoint and what came after it",
+        help="dump all records, not only the latest checkpoint and the records after it",
     )
     dumping.add_argument(
         "--body-bytes",
         type=count,
         default=BODY_BYTES,
         metavar="N",
-        help="how much of each body is printed, in base64 (default: %(default)s bytes)",
+        help="number of bytes of each message body to print, in base64 (default: %(default)s)",
     )
 
-    what = "make it whole again; what is removed is kept beside it"
-    repairing = add("repair", _repair, what, "0 if it is whole now, 1 if it could not be repaired")
+    what = "repair a corrupt log, keeping a backup of the original"
+    repairing = add(
+        "repair", _repair, what, "0 if the log is intact afterwards, 1 if it could not be repaired"
+    )
     repairing.add_argument(
-        "--dry-run", action="store_true", help="only say what would be lost, and change nothing"
+        "--dry-run",
+        action="store_true",
+        help="report the data that would be lost, but change nothing",
     )
 
 
@@ -90,7 +96,7 @@ def _check(files: FileSystem, options: argparse.Namespace) -> int:
     report = check(files)
     for line in (*report.problems, *report.summary()):
         print(line)
-    print(f"{options.directory} is {'damaged' if report.problems else 'whole'}")
+    print(f"{options.directory} is {'corrupt' if report.problems else 'intact'}")
     return BAD if report.problems else FINE
 
 
@@ -112,12 +118,12 @@ def _repair(files: FileSystem, options: argparse.Namespace) -> int:
     except (LogError, OSError) as error:
         return _say(f"{options.directory} could not be repaired: {error}", BAD)
     if not done.problems:
-        print(f"{options.directory} is whole: nothing to do")
+        print(f"{options.directory} is intact: nothing to repair")
         return FINE
     for line in done.lines():
         print(line)
     if options.dry_run:
-        print(f"nothing was changed; the log as it is would go to {archive.name}")
+        print(f"nothing was changed; a repair would back up the original log to {archive.name}")
     else:
-        print(f"{options.directory} is whole now; the log as it was is in {archive.name}")
+        print(f"{options.directory} was repaired; the original log is backed up in {archive.name}")
     return FINE

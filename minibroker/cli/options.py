@@ -56,7 +56,7 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
     for key in content:
         if key not in KNOWN:
             hint = meant(key, KNOWN) or "; see `minibroker serve --help`"
-            raise OptionError(f"{config}: {key!r} is no option{hint}")
+            raise OptionError(f"{config}: unknown option {key!r}{hint}")
     # The raw value of each option and its origin. Later sources override earlier ones.
     said = {name: (value, f"{config}: {name}") for name, value in content.items()}
     said |= {name: (of_rabbitmq.settings[name], at) for name, at in of_rabbitmq.places.items()}
@@ -119,7 +119,7 @@ def _parsed(option: Option, value: object, where: str) -> Any:
     if option.flag and isinstance(value, bool):
         return value
     if isinstance(value, bool) or not isinstance(value, str | int | float):
-        raise OptionError(f"{where}: {value!r} is neither a text nor a number")
+        raise OptionError(f"{where}: expected a string or a number, not {value!r}")
     try:
         return option.parse(str(value))
     except ValueError as error:
@@ -131,7 +131,7 @@ def _toml(path: str) -> dict[str, Any]:
     try:
         content = tomllib.loads(read_text(path))
     except ValueError as error:  # invalid TOML or invalid encoding
-        raise OptionError(f"{path} is no TOML: {error}") from None
+        raise OptionError(f"{path} is not valid TOML: {error}") from None
     return _with_dashes(content, path)
 
 
@@ -141,14 +141,14 @@ def _with_dashes(table: dict[str, Any], where: str) -> dict[str, Any]:
     for key, value in table.items():
         name = key.replace("_", "-")
         if name in made:
-            raise OptionError(f"{where}: {name!r} stands there twice, with - and with _")
+            raise OptionError(f"{where}: {name!r} is set twice, once with - and once with _")
         made[name] = value
     return made
 
 
 def _tables(tables: object, name: str) -> list[dict[str, Any]]:
     if not isinstance(tables, list) or not all(isinstance(each, dict) for each in tables):
-        raise OptionError(f"{name!r} has to be tables: [[{name}]]")
+        raise OptionError(f"{name!r} must be an array of tables: [[{name}]]")
     return tables
 
 
@@ -158,7 +158,7 @@ def _table(table: dict[str, Any], name: str, config: str) -> dict[str, Any]:
     for key, value in _with_dashes(table, f"{config}: [[{name}]]").items():
         if key not in keys:
             raise OptionError(
-                f"{config}: {key!r} is no key of [[{name}]]; there are {', '.join(keys)}"
+                f"{config}: unknown key {key!r} in [[{name}]]; valid keys are {', '.join(keys)}"
             )
         where = f"{config}: [[{name}]] {key}"
         made[key] = _parsed(KNOWN[key], value, where) if key in KNOWN else value
@@ -174,5 +174,5 @@ def unread(environment: Mapping[str, str]) -> list[str]:
         if name not in known and not _OTHERS.match(name):
             like = nearest(name, known)
             hint = "" if like is None else f"; did you mean {PREFIX}{like}?"
-            told.append(f"{PREFIX}{name} in the environment is no option{hint}")
+            told.append(f"ignoring unknown environment variable {PREFIX}{name}{hint}")
     return told

@@ -17,20 +17,24 @@ if TYPE_CHECKING:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `minibroker page`."""
     parser.description = (
-        "The page of MiniBroker for a broker that runs elsewhere, such as a RabbitMQ with its "
-        "management plugin. Only this machine can open it."
+        "Serve MiniBroker's web UI for a remote broker, such as RabbitMQ with the management "
+        "plugin. The web UI is accessible only from this machine."
     )
     parser.add_argument(
-        "--url", metavar="URL", help=f"http://user:password@host:15672 (default: {DEFAULT})"
+        "--url",
+        metavar="URL",
+        help=f"the broker's HTTP API, as http://user:password@host:15672 (default: {DEFAULT})",
     )
-    parser.add_argument("--port", type=int, default=0, help="of the page (default: a free one)")
+    parser.add_argument(
+        "--port", type=int, default=0, help="port for the web UI (default: any free port)"
+    )
     parser.set_defaults(run=_run)
 
 
 def _run(options: argparse.Namespace) -> int:
     try:
         if not 0 <= options.port <= 65_535:
-            raise ValueError(f"--port {options.port}: 0 to 65535 is wanted")
+            raise ValueError(f"--port {options.port}: must be between 0 and 65535")
         api = Api(options.url)
         hosted = HostedApp(lambda: _application(api), _tell, "127.0.0.1", options.port)
     except (ImportError, OSError, ValueError) as error:

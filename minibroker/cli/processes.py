@@ -110,7 +110,7 @@ class Parent:
     def __init__(self, pid: int) -> None:
         self.pid = pid
         if pid == os.getpid():
-            raise OptionError(f"--parent-pid {pid}: that is the broker itself")
+            raise OptionError(f"--parent-pid {pid}: this is the broker's own process ID")
         # On Windows, getppid keeps returning the PID of a parent that has exited.
         self._is_parent = _kernel is None and os.getppid() == pid
         self._process = None if _kernel is None else _kernel.OpenProcess(SYNCHRONIZE, False, pid)
@@ -122,7 +122,7 @@ class Parent:
         if not self.alive():
             if self._handle is not None:
                 os.close(self._handle)
-            raise OptionError(f"--parent-pid {pid}: there is no such process, or it has ended")
+            raise OptionError(f"--parent-pid {pid}: the process does not exist or has exited")
 
     def alive(self) -> bool:
         """Return whether the process is still running.
@@ -170,9 +170,9 @@ class ReadyFile:
         self.path = Path(path)
         self._said: str | None = None
         if not self.path.parent.is_dir():
-            raise OptionError(f"--ready-file {path}: there is no directory {self.path.parent}")
+            raise OptionError(f"--ready-file {path}: directory {self.path.parent} does not exist")
         if self.path.is_dir():
-            raise OptionError(f"--ready-file {path}: that is a directory, not a file")
+            raise OptionError(f"--ready-file {path}: this is a directory, not a file")
         try:
             self.path.unlink(missing_ok=True)
         except OSError as error:

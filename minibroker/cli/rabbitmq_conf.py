@@ -80,7 +80,10 @@ def read_configuration(path: str | None, environment: Mapping[str, str]) -> Conf
             lines.append((key, environment[variable], f"{variable} in the environment"))
     made = Configuration(lines)
     if advanced is not None and advanced.exists():
-        made.notes.append(f"{advanced} is not read: rabbitmq.conf can say most of it")
+        made.notes.append(
+            f"{advanced} is ignored: move its settings to rabbitmq.conf, which supports most of "
+            "them"
+        )
     return made
 
 
@@ -94,7 +97,7 @@ def _lines(file: Path) -> Iterator[Line]:
             continue
         match = LINE.fullmatch(line)
         if match is None:
-            raise OptionError(f"{file}: line {number}: KEY = VALUE is wanted")
+            raise OptionError(f"{file}: line {number}: expected KEY = VALUE")
         key, *values = match.groups()
         value = next(value for value in values if value is not None)
         yield key, value, f"{file}, line {number}: {key}"
@@ -142,7 +145,7 @@ class Configuration:
         self._default_user()
         self._listeners()
         unknown = [key for key in self._values if not AS_IT_IS.fullmatch(key)]
-        self.notes = [f"{self._lines[key]} means nothing here" for key in unknown]
+        self.notes = [f"{self._lines[key]} is not supported and has no effect" for key in unknown]
         """Warnings about the unsupported keys."""
 
     def _take(self, key: str) -> str | None:
@@ -152,7 +155,7 @@ class Configuration:
         """Consume a key whose value must be `yes` or `no`, and return whether it is `yes`."""
         value = self._values.pop(key, no).lower()
         if value not in {yes, no}:
-            raise OptionError(f"{self._lines[key]}: {value!r}: {yes} or {no} is wanted")
+            raise OptionError(f"{self._lines[key]}: {value!r}: expected {yes} or {no}")
         return value == yes
 
     def _keys(self, prefix: str) -> list[str]:
@@ -249,5 +252,7 @@ def _share_of_memory(text: str) -> str:
     """Convert a fraction of this machine's memory to bytes."""
     whole = machine_memory()
     if not whole:
-        raise ValueError("the size of memory is not known: use vm_memory_high_watermark.absolute")
+        raise ValueError(
+            "cannot determine the machine's memory size; use vm_memory_high_watermark.absolute"
+        )
     return f"{float(text) * whole:.0f}"

@@ -25,17 +25,17 @@ LOOPBACK = "127.0.0.1:0"
 STOPPED, FAILED, WRONG = 0, 1, 2
 logger = logging.getLogger("minibroker.record")
 _DESCRIPTION = (
-    "A proxy in front of a broker that writes down what its clients do: what they declare, bind, "
-    "publish and settle, and what the broker answers. Bytes pass through it unchanged. When it "
-    "accepts connections it says so in one line on standard output: ready "
-    "amqp://127.0.0.1:40000. Clients log in there as on the broker; what they log in with is not "
-    "in the trace."
+    "Run a proxy in front of a broker and record its traffic in a trace file: the clients' "
+    "declarations, bindings, publishes and acks, and the broker's responses. Bytes pass "
+    "through unchanged. Once the proxy accepts connections, it prints one line to standard "
+    "output, such as: ready amqp://127.0.0.1:40000. Clients log in with their usual "
+    "credentials, which are not recorded."
 )
 _EPILOG = (
-    "SIGTERM and SIGINT end it, and its connections. If the trace cannot be written any more, it "
-    "says so and goes on as a proxy. Exit status: 0 after a signal, 1 after a second one or if the "
-    "trace is not complete, 2 if it cannot start: the broker cannot be reached, the port or the "
-    "file cannot be used."
+    "SIGTERM or SIGINT stops the proxy and closes its connections. If writing the trace "
+    "fails, the proxy logs an error and keeps forwarding. Exit status: 0 after a signal, 1 "
+    "after a second signal or if the trace is incomplete, 2 if the proxy cannot start "
+    "because the broker is unreachable or the port or file cannot be used."
 )
 
 
@@ -46,21 +46,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--upstream", required=True, metavar="URL", help="the broker: amqp://host or amqps://host")
     add(
         "--out", required=True, type=expanded, metavar="FILE",
-        help="the trace; must not be there yet",
+        help="the trace file to create; it must not exist yet",
     )  # fmt: skip
-    add("--overwrite", action="store_true", help="write over a trace that is there")
+    add("--overwrite", action="store_true", help="overwrite an existing trace file")
     add(
         "--listen", default=LOOPBACK, metavar="HOST:PORT",
-        help=f"where clients connect, without TLS (default: {LOOPBACK}, a free port)",
+        help=f"address for clients to connect to, without TLS (default: {LOOPBACK}, any free port)",
     )  # fmt: skip
     add(
         "--upstream-ca", type=expanded, metavar="FILE",
-        help="certificates to trust for amqps://, in PEM",
+        help="CA certificates to trust for amqps://, in PEM format",
     )  # fmt: skip
-    add("--no-bodies", action="store_true", help="write only the sizes of bodies")
+    add("--no-bodies", action="store_true", help="record only the size of each message body")
     add(
         "--redact", action="append", default=[], metavar="HEADER",
-        help="do not write the value of this header; may be given more than once",
+        help="omit the value of this message header from the trace (can be repeated)",
     )  # fmt: skip
     parser.set_defaults(run=run_record)
 
@@ -98,7 +98,7 @@ async def _record(options: argparse.Namespace) -> int:
     finally:
         await proxy.close()
         recording.close()
-    logger.info("%d events were recorded", recording.events)
+    logger.info("recorded %d events", recording.events)
     return FAILED if recording.failed else STOPPED
 
 
@@ -111,7 +111,7 @@ def _writer(options: argparse.Namespace, upstream: str) -> TraceWriter:
             redact=options.redact,
         )  # fmt: skip
     except FileExistsError:
-        why = f"{out} is there already: take another name, or --overwrite"
+        why = f"{out} already exists; choose another name or pass --overwrite"
     except OSError as error:
         why = f"{out} cannot be written: {error.strerror or error}"
     raise ValueError(f"--out: {why}")
@@ -135,7 +135,9 @@ def _stopped_by_signals() -> asyncio.Event:
 def _address(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65535:
-        raise ValueError(f"--listen: {text!r} is not HOST:PORT; for any free port: {LOOPBACK}")
+        raise ValueError(
+            f"--listen: expected HOST:PORT, not {text!r}; use {LOOPBACK} for any free port"
+        )
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
@@ -176,7 +178,7 @@ class Recording:
             self.writer = None
             self.failed = True
             logger.error(  # noqa: TRY400 -- no traceback needed
-                "%s cannot be written: %s: nothing more is recorded, the proxy goes on",
+                "%s cannot be written: %s; recording has stopped, but the proxy keeps running",
                 writer.path, error.strerror or error,
             )  # fmt: skip
 

@@ -24,15 +24,17 @@ from .replay_target import Counts, DeclarationFailed, Targets, is_built_in
 
 DONE, FAILED, WRONG = 0, 1, 2
 _DESCRIPTION = (
-    "Publishes what `minibroker record` has recorded, with its timing, after it has declared and "
-    "bound what was declared and bound. Only messages are published again: nothing is consumed, "
-    "deleted or purged. Each goes to the virtual host that it came from, unless the URL names one."
+    "Republish the messages in a trace from `minibroker record` with their original timing, "
+    "after declaring the recorded exchanges, queues and bindings. Only publishes are "
+    "replayed: nothing is consumed, deleted or purged. Each message goes to its original "
+    "virtual host, unless the URL names one."
 )
 _EPILOG = (
-    "At the end one line tells how many messages were published, confirmed, returned and refused. "
-    "SIGINT and SIGTERM end it after the confirms of what is under way, a second one ends it at "
-    "once. Exit status: 0 if all messages were confirmed, 1 if not, or if something could not be "
-    "declared, 2 for wrong usage, a trace that cannot be read and a broker that cannot be reached."
+    "A final line reports how many messages were published, confirmed, returned and "
+    "rejected. SIGINT or SIGTERM stops the replay once the messages in flight are confirmed; "
+    "a second signal stops it immediately. Exit status: 0 if all messages were confirmed, 1 "
+    "if not or if a declaration failed, 2 for a usage error, an unreadable trace or an "
+    "unreachable broker."
 )
 
 
@@ -40,24 +42,29 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `minibroker replay`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     add = parser.add_argument
-    add("trace", type=expanded, metavar="TRACE", help="a file that `minibroker record` has written")
-    add("--to", metavar="URL", help="the broker: amqp://user:password@host/, or any transport's")
+    add("trace", type=expanded, metavar="TRACE", help="a trace file from `minibroker record`")
+    add("--to", metavar="URL", help="the broker: amqp://user:password@host/ or any transport URL")
     add(
         "--speed", type=_speed, default=1.0, metavar="N",
-        help="so many times as fast as it was, or max: without waiting (default: 1)",
+        help="replay N times as fast as recorded, or 'max' for no delays (default: 1)",
     )  # fmt: skip
     add(
         "--declare", action=argparse.BooleanOptionalAction, default=True,
-        help="declare and bind first what was declared and bound (default: yes)",
+        help="first declare the recorded exchanges, queues and bindings (default: yes)",
     )  # fmt: skip
-    add("--exchange", default="*", metavar="GLOB", help="only messages to such exchanges")
-    add("--routing-key", default="*", metavar="GLOB", help="only messages with such routing keys")
-    add("--count", type=count, metavar="N", help="at most so many messages")
+    add("--exchange", default="*", metavar="GLOB", help="only messages to matching exchanges")
+    add(
+        "--routing-key",
+        default="*",
+        metavar="GLOB",
+        help="only messages with matching routing keys",
+    )
+    add("--count", type=count, metavar="N", help="publish at most N messages")
     add(
         "--fill", action="store_true",
-        help="publish zeros of the same size for bodies that were not recorded",
+        help="replace bodies that were not recorded with zero bytes of the same length",
     )  # fmt: skip
-    add("--dry-run", action="store_true", help="print what would be done, and connect to nothing")
+    add("--dry-run", action="store_true", help="print the planned actions without connecting")
     parser.set_defaults(run=run_replay)
 
 
@@ -131,27 +138,28 @@ def _oddities(trace: Trace, survey: Survey) -> Iterator[str]:
     """Yield warnings about a truncated trace, recording gaps and conflicting declarations."""
     if trace.torn is not None:
         yield (
-            f"line {trace.torn} was not written whole: the recording was cut off there, and is "
-            "published up to there"
+            f"line {trace.torn} is incomplete because the recording was interrupted; "
+            "replaying up to that line"
         )
     for gap in survey.gaps:
-        yield f"connection {gap.connection} is not in it from {gap.at:.0f} ms on: {gap.reason}"
+        yield f"connection {gap.connection} was not recorded after {gap.at:.0f} ms: {gap.reason}"
     for event in survey.topology.changed:
         yield (
-            f"{_in_words(event)} was declared again with other settings at {event.at:.0f} ms: the "
-            "first ones count"
+            f"{_in_words(event)} was redeclared with different settings at {event.at:.0f} ms; "
+            "using the first declaration"
         )
 
 
 def _check(options: argparse.Namespace, survey: Survey) -> None:
     if options.to is None and not options.dry_run:
         raise ValueError(
-            "--to is missing: the URL of a broker, or --dry-run to see what would be done"
+            "--to is required: pass a broker URL, or use --dry-run to preview the replay"
         )
     if survey.without_body and not options.fill:
         raise ValueError(
-            f"{options.trace}: {survey.without_body} of {survey.messages} messages have no body, "
-            "it was recorded with --no-bodies; --fill publishes zeros of the same size"
+            f"{options.trace}: {survey.without_body} of {survey.messages} messages have no "
+            "body because the trace was recorded with --no-bodies; use --fill to publish "
+            "zero bytes of the same length"
         )
 
 
@@ -164,13 +172,13 @@ def _replay(
         if options.declare:
             targets.declare(survey.topology)
     except DeclarationFailed as error:
-        print(f"minibroker: {error}; --no-declare leaves all as it is", file=sys.stderr)
+        print(f"minibroker: {error}; use --no-declare to skip the declarations", file=sys.stderr)
         return FAILED
     with stopped_by_signals(FAILED) as stopping:
         counts = replay(messages, targets, options.speed, time.monotonic, stopping.wait)
     print(counts)
     if stopping.is_set():
-        print(f"ended by a signal: {survey.messages} messages in all", file=sys.stderr)
+        print(f"interrupted by a signal; {survey.messages} messages were selected", file=sys.stderr)
     return DONE if counts.confirmed == survey.messages else FAILED
 
 

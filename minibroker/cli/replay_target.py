@@ -56,8 +56,8 @@ class Counts:
     def __str__(self) -> str:
         lost = f", {self.lost} lost" if self.lost else ""
         return (
-            f"{self.published} published, {self.confirmed} confirmed, {self.returned} returned, "
-            f"{self.refused} refused{lost}"
+            f"{self.published} published, {self.confirmed} confirmed, {self.returned} "
+            f"returned, {self.refused} rejected{lost}"
         )
 
 
@@ -125,7 +125,7 @@ class Target:
             properties = channel.properties(values)
         # for example, a timestamp outside the range of datetime
         except (TypeError, ValueError, OSError) as error:
-            raise UnfitMessage(f"the properties: {error}") from error
+            raise UnfitMessage(f"cannot encode the properties: {error}") from error
         channel.publish(event.exchange, key, body, properties, mandatory)
 
     def _named(self, queue: str) -> str:
@@ -153,7 +153,7 @@ class Target:
             self._refused(self._channel.unconfirmed, event, error)
             return False
         if refused:
-            self._refused(len(refused), event, "the broker answered with a nack")
+            self._refused(len(refused), event, "nacked by the broker")
         return not refused
 
     def _refused(self, count: int, event: Published | None, why: Exception | str) -> None:
@@ -165,7 +165,7 @@ class Target:
             about = f"exchange {event.exchange!r}, routing key {event.routing_key!r}"
         if str(why) not in self._reasons and len(self._reasons) < MOST_REASONS:
             self._reasons.add(str(why))
-            print(f"refused: {about}: {why}", file=sys.stderr)
+            print(f"rejected: {about}: {why}", file=sys.stderr)
 
     def lost(self) -> None:
         """Count all unconfirmed messages as lost."""

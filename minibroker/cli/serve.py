@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..broker.broker import Broker
-from ..errors import LogDamaged, LogError, LogLocked
+from ..errors import LogCorrupt, LogError, LogLocked
 from ..server import Server
 from ..server.hosting import new_event_loop, tell_failures
 from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
@@ -47,13 +47,14 @@ logger = logging.getLogger("minibroker.serve")
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the options of `minibroker serve`, which are defined in `OPTIONS`."""
     parser.description = (
-        "A broker on a socket. When it accepts connections it says so in one line on standard "
-        "output: ready amqp://127.0.0.1:5672. Logs go to standard error."
+        "Run a broker server. Once it accepts connections, it prints one line to standard "
+        "output, such as: ready amqp://127.0.0.1:5672. Logs go to standard error."
     )
     parser.epilog = (
-        "Each option may stand in the environment as MINIBROKER_PORT and so on, or in the file "
-        "given by --config. SIGTERM and SIGINT end it, SIGHUP reads certificates and users again. "
-        "Exit status: 0 after a signal, 1 after a second one, 2 if it cannot start."
+        "Every option can also be set as an environment variable, such as MINIBROKER_PORT, "
+        "or in the --config file. SIGTERM or SIGINT stops the broker; SIGHUP reloads "
+        "certificates and users. Exit status: 0 after a signal, 1 after a second signal, 2 "
+        "if the broker cannot start."
     )
     for option in OPTIONS:
         name = f"--{option.name}"
@@ -72,7 +73,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--config",
         metavar="FILE",
-        help="a TOML file with these options, or a RabbitMQ's: rabbitmq.conf or its directory",
+        help="a TOML file with these options, or a rabbitmq.conf file or its directory",
     )
     parser.set_defaults(run=_run)
 
@@ -135,8 +136,8 @@ class BrokerProcess:
         for name in ("clock", "control"):
             if not values["test"] and values[name] not in {None, "system"}:
                 raise OptionError(
-                    f"--{name} is for tests alone: whoever reaches such a broker may do everything "
-                    "to it; give --test, too"
+                    f"--{name} requires --test; use it only for tests, because any client "
+                    "that can reach a test broker has full control over it"
                 )
         self._given = given
         self._values = values
@@ -166,7 +167,7 @@ class BrokerProcess:
                 try:
                     broker.close()
                 except LogError as error:
-                    logger.error("what is durable could not be written: %s", error)  # noqa: TRY400 -- no traceback
+                    logger.error("could not write durable data: %s", error)  # noqa: TRY400 -- no traceback
                     status = 1
         return status
 
@@ -183,10 +184,15 @@ class BrokerProcess:
             profile, limit = profile_of(values), values["memory-limit"]
             return Broker(profile=profile, memory_limit=limit, data=data, fsync=values["fsync"])
         except LogLocked as error:
-            raise OptionError(f"{error}; end that one first, or take another --data") from None
-        except LogDamaged as error:
-            look = f"`minibroker log check {data}` tells more, `repair` mends it"
-            raise OptionError(f"{data} is damaged: {error}; {look}") from None
+            raise OptionError(
+                f"{error}; stop the other broker first, or use a different --data directory"
+            ) from None
+        except LogCorrupt as error:
+            look = (
+                f"run `minibroker log check {data}` for details and `minibroker log repair "
+                f"{data}` to repair it"
+            )
+            raise OptionError(f"{data} is corrupt: {error}; {look}") from None
         except LogError as error:
             raise OptionError(f"{data}: {error}") from None
         except OSError as error:
@@ -239,7 +245,9 @@ class BrokerProcess:
             self._ready.write(content)
             self._keep_ready(self._ready, broker, content)
         if control is not None:
-            logger.info("told what to do on %s", control, extra={"fields": {"control": control}})
+            logger.info(
+                "test control endpoint on %s", control, extra={"fields": {"control": control}}
+            )
         print(f"ready {server.url}", flush=True)
         for url in server.mqtt_urls[:1]:
             print(f"mqtt {url}", flush=True)
@@ -274,7 +282,7 @@ class BrokerProcess:
     def _parent_ended(self) -> None:
         if not self._stopping.is_set():
             pid = self._values["parent-pid"]
-            self._stop(f"process {pid} has ended", {"parent": pid})
+            self._stop(f"process {pid} has exited", {"parent": pid})
 
     def _stop(self, why: str, fields: Mapping[str, object]) -> None:
         loop = asyncio.get_running_loop()
@@ -293,7 +301,7 @@ class BrokerProcess:
             values = collect(self._given, os.environ)
             apply_accounts(broker, accounts_of(values), before)
         except OptionError as error:
-            logger.error("users stay as they were: %s", error)  # noqa: TRY400 -- no traceback
+            logger.error("could not reload users, keeping the current ones: %s", error)  # noqa: TRY400 -- no traceback
             return
         self._values = values
-        logger.info("users loaded again")
+        logger.info("reloaded users")

@@ -28,10 +28,11 @@ from ..wire.properties import Properties
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Set up `minibroker tour`, which takes no arguments."""
     parser.description = (
-        "A guided tour of MiniBroker in this one process, without a server: it publishes, routes, "
-        "expires, dead-letters and redelivers real messages and prints what happened."
+        "Run a guided tour of MiniBroker in this process, without a server. The tour "
+        "publishes, routes, expires, dead-letters and redelivers real messages, and prints "
+        "the results."
     )
-    parser.epilog = "Exit status: 0 if everything happened as told, 1 if not, 2 for wrong usage."
+    parser.epilog = "Exit status: 0 if all results were as expected, 1 if not, 2 for a usage error."
     parser.set_defaults(run=lambda _: 1 if run() else 0)
 
 
@@ -128,28 +129,28 @@ def _redelivery(tour: Tour) -> None:
         tour.tell("published letters to Ada and to Grace; Ada's is requeued the first time")
         with Consumer(connection, mail, callbacks=[handle], prefetch_count=1):
             _work_off(connection)
-        tour.show("the consumer got", seen, ["Ada", "Ada (redelivered)", "Grace"])
-        tour.show("left in the queue", mail(connection).queue_declare(passive=True)[1], 0)
+        tour.show("the consumer received", seen, ["Ada", "Ada (redelivered)", "Grace"])
+        tour.show("messages left in the queue", mail(connection).queue_declare(passive=True)[1], 0)
 
 
 def _expiry(tour: Tour) -> None:
     with tour.broker.connect() as connection:
         channel = connection.channel()
         channel.declare_exchange("late", "fanout")
-        channel.declare_queue("morgue")
-        channel.bind_queue("morgue", "late")
+        channel.declare_queue("expired")
+        channel.bind_queue("expired", "late")
         channel.declare_queue("inbox", arguments={"x-dead-letter-exchange": "late"})
         channel.publish("", "inbox", b"milk", Properties(expiration="2000"))
         channel.publish("", "inbox", b"honey")
-        tour.tell("milk keeps for 2000 ms, honey for ever; the clock moves by 1.999 s")
+        tour.tell("milk has a TTL of 2000 ms and honey has none; advancing the clock by 1999 ms")
         tour.clock.advance("1999ms")
-        tour.show("ready in inbox, morgue", _ready(channel, "inbox", "morgue"), [2, 0])
-        tour.tell("and by 1 ms more")
+        tour.show("ready in inbox, expired", _ready(channel, "inbox", "expired"), [2, 0])
+        tour.tell("advancing the clock by 1 ms")
         tour.clock.advance("1ms")
-        tour.show("ready in inbox, morgue", _ready(channel, "inbox", "morgue"), [1, 1])
-        got = channel.get("morgue", no_ack=True)
+        tour.show("ready in inbox, expired", _ready(channel, "inbox", "expired"), [1, 1])
+        got = channel.get("expired", no_ack=True)
         message = got.entry.message if got else None
-        tour.show("in the morgue lies", message and message.body.decode(), "milk")
+        tour.show("dead-lettered message", message and message.body.decode(), "milk")
         deaths = message.headers["x-death"] if message else None
         death = deaths[0] if isinstance(deaths, list) else None
         row = death if isinstance(death, dict) else {}
@@ -159,7 +160,7 @@ def _expiry(tour: Tour) -> None:
             ("count", 1),
             ("original-expiration", "2000"),
         ):
-            tour.show(f"x-death says {field}", row.get(field), expected)
+            tour.show(f"x-death {field}", row.get(field), expected)
 
 
 def _ready(channel: Channel, *queues: str) -> list[int]:
@@ -197,14 +198,14 @@ def _retries(tour: Tour) -> None:
     with Connection(tour.broker) as connection, Consumer(connection, work, callbacks=[attempt]):
         producer = Producer(connection)
         producer.publish("call the dentist", routing_key="work")
-        tour.tell(f"a job that fails each time waits {', '.join(LADDER)} between attempts")
+        tour.tell(f"a job that always fails is retried after delays of {', '.join(LADDER)}")
         for _ in range(30):
             _work_off(connection)
             clock.advance("1m")
         _work_off(connection)
-    tour.show("attempts after", tries, ["0 min", "1 min", "10 min", "30 min"])
+    tour.show("attempts at", tries, ["0 min", "1 min", "10 min", "30 min"])
     tour.show("minutes on the broker's clock", (clock.now() - start) // 60_000, 30)
-    tour.tell(f"{(time.perf_counter() - began) * 1000:.1f} ms on yours")
+    tour.tell(f"this took {(time.perf_counter() - began) * 1000:.1f} ms of real time")
 
 
 def _priorities(tour: Tour) -> None:
@@ -213,10 +214,10 @@ def _priorities(tour: Tour) -> None:
         channel.declare_queue("calls", arguments={"x-max-priority": 9})
         for name, priority in (("a", 1), ("b", 9), ("c", 1), ("d", 5), ("e", 99)):
             channel.publish("", "calls", name.encode(), Properties(priority=priority))
-        tour.tell("published with priority: a 1, b 9, c 1, d 5, e 99 (the most is 9)")
+        tour.tell("published with priorities a=1, b=9, c=1, d=5, e=99 (the queue's maximum is 9)")
         channel.consume("calls", no_ack=True)
         bodies = [entry.message.body.decode() for entry in _received(connection)]
-        tour.show("the consumer got", bodies, ["b", "e", "d", "a", "c"])
+        tour.show("the consumer received", bodies, ["b", "e", "d", "a", "c"])
 
 
 def _publishers(tour: Tour) -> None:
@@ -227,17 +228,17 @@ def _publishers(tour: Tour) -> None:
         channel.confirm_select()
         for body in (b"1", b"2", b"3"):
             channel.publish("", "small", body)
-        tour.tell("published 3 messages in confirm mode to a queue that takes 2")
+        tour.tell("published 3 messages in confirm mode to a queue with a maximum length of 2")
         channel.publish("", "nowhere", b"4", mandatory=True)
-        tour.tell("and a mandatory one to a queue that does not exist")
+        tour.tell("then published a mandatory message to a queue that does not exist")
         heard: list[str] = []
         while connection.outbox:
             event = connection.drain(timeout=0)
             if isinstance(event, Confirmed):
-                heard.append(f"{event.tag} {'confirmed' if event.ok else 'refused'}")
+                heard.append(f"{event.tag} {'confirmed' if event.ok else 'nacked'}")
             elif isinstance(event, Returned):
                 heard.append(f"{event.message.body.decode()} returned {event.reply_text}")
-        tour.show("the publisher heard", heard[:3], ["1 confirmed", "2 confirmed", "3 refused"])
+        tour.show("the publisher received", heard[:3], ["1 confirmed", "2 confirmed", "3 nacked"])
         tour.show("and then", heard[3:], ["4 returned NO_ROUTE", "4 confirmed"])
 
 
@@ -248,7 +249,11 @@ def _stream(tour: Tour) -> None:
         for body in (b"one", b"two", b"three"):
             channel.publish("", "news", body)
         channel.qos(10)  # stream consumers require a prefetch limit
-        for reader, offset in (("first reader", "first"), ("second reader", "first"), ("late", 1)):
+        for reader, offset in (
+            ("first reader", "first"),
+            ("second reader", "first"),
+            ("third reader", 1),
+        ):
             channel.consume("news", tag=reader, arguments={"x-stream-offset": offset})
             bodies = [entry.message.body.decode() for entry in _received(connection)]
             expected = ["one", "two", "three"] if offset == "first" else ["two", "three"]
@@ -257,13 +262,13 @@ def _stream(tour: Tour) -> None:
 
 
 SCENES: dict[str, Callable[[Tour], None]] = {
-    "Exchanges send each message where its routing key or its headers lead": _routing,
-    "The client, with Kombu's names: what a consumer requeues comes to it again": _redelivery,
-    "A message that nobody takes in time expires, and is dead-lettered with its history": _expiry,
-    "A ladder of retries over 30 minutes, in milliseconds of real time": _retries,
-    "The most urgent first, and in order among equals": _priorities,
-    "What a publisher hears: confirms, a refusal, a message that comes back": _publishers,
-    "A stream keeps what was read: everybody reads from where they like": _stream,
+    "Routing: exchanges route each message by its routing key or headers": _routing,
+    "Redelivery: a requeued message is delivered again (Kombu-style client)": _redelivery,
+    "Expiry: a message whose TTL runs out is dead-lettered with an x-death header": _expiry,
+    "Retries: 30 minutes of delayed retries take milliseconds on a manual clock": _retries,
+    "Priorities: the highest priority first, in publish order within a priority": _priorities,
+    "Publisher confirms: acks, a nack and a returned message": _publishers,
+    "Streams: messages stay after they are read, and each consumer chooses its offset": _stream,
 }
 """The scenes of the tour in order, by title."""
 
@@ -275,16 +280,14 @@ def run(write: Callable[[str], object] = print) -> list[str]:
     """
     tour = Tour(write)
     with tour.broker as broker:
-        write(
-            f"MiniBroker {__version__} in this process, with the manners of {broker.profile.name}"
-        )
+        write(f"MiniBroker {__version__} (in-process, profile {broker.profile.name})")
         for number, (title, scene) in enumerate(SCENES.items(), start=1):
             write(f"\n{number}. {title}")
             scene(tour)
     if tour.surprises:
-        write("\nNot everything happened as told:")
+        write("\nSome results were not as expected:")
         for surprise in tour.surprises:
             write(f"   {surprise}")
     else:
-        write("\nEverything happened as told.")
+        write("\nAll results were as expected.")
     return tour.surprises

@@ -70,23 +70,23 @@ def test_a_user_of_the_command_line_wins_over_one_of_the_file() -> None:
 
 
 def test_two_tables_of_one_name_are_refused() -> None:
-    with pytest.raises(OptionError, match=r"\[\[users\]\] ann: there are two of this name"):
+    with pytest.raises(OptionError, match=r"\[\[users\]\] ann: this user is defined twice"):
         accounts_of({"users": [{"name": "ann"}, {"name": "ann"}]})
 
 
 @pytest.mark.parametrize(
     ("table", "said"),
     [
-        ({}, "a name is wanted, not None"),
-        ({"name": ""}, "a name is wanted"),
-        ({"name": "n" * 256}, "1 to 255 bytes are wanted"),
-        ({"name": "ann", "password": 5}, "ann: the password has to be a text"),
-        ({"name": "ann", "password": ""}, "ann: the password has to be a text"),
-        ({"name": "ann", "tags": "administrator"}, "ann: tags are a list of texts"),
-        ({"name": "ann", "permissions": "all"}, "ann: permissions are a table"),
-        ({"name": "ann", "permissions": {"/": "all"}}, "permissions in '/' are patterns"),
-        ({"name": "ann", "permissions": {"/": {"reed": "x"}}}, "permissions in '/' are patterns"),
-        ({"name": "ann", "permissions": {"/": {"read": 5}}}, "permissions in '/' are patterns"),
+        ({}, "name must be a string, not None"),
+        ({"name": ""}, "invalid name ''"),
+        ({"name": "n" * 256}, "expected a name of 1 to 255 bytes"),
+        ({"name": "ann", "password": 5}, "ann: password must be a non-empty string"),
+        ({"name": "ann", "password": ""}, "ann: password must be a non-empty string"),
+        ({"name": "ann", "tags": "administrator"}, "ann: tags must be a list of strings"),
+        ({"name": "ann", "permissions": "all"}, "ann: permissions must be a table"),
+        ({"name": "ann", "permissions": {"/": "all"}}, "permissions in '/' must be"),
+        ({"name": "ann", "permissions": {"/": {"reed": "x"}}}, "permissions in '/' must be"),
+        ({"name": "ann", "permissions": {"/": {"read": 5}}}, "permissions in '/' must be"),
     ],
 )
 def test_a_table_that_is_no_user_is_named(table: dict[str, Any], said: str) -> None:
@@ -97,7 +97,10 @@ def test_a_table_that_is_no_user_is_named(table: dict[str, Any], said: str) -> N
 
 @pytest.mark.parametrize(
     ("permissions", "said"),
-    [({"nowhere": {"read": "x"}}, "no vhost 'nowhere'"), ({"/": {"read": "("}}, "is no pattern")],
+    [
+        ({"nowhere": {"read": "x"}}, "vhost 'nowhere' does not exist"),
+        ({"/": {"read": "("}}, "is not a valid regular expression"),
+    ],
 )
 def test_what_the_broker_refuses_is_named_with_the_user(
     broker: Broker, permissions: dict[str, dict[str, str]], said: str

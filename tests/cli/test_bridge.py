@@ -34,13 +34,13 @@ USUAL = ["bridge", "--from", "memory://a", "--queue", "q", "--to", "memory://b",
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["bridge"], "--from is missing"),
-        (USUAL[:-2], "--exchange is missing"),
+        (["bridge"], "--from is required"),
+        (USUAL[:-2], "--exchange is required"),
         ([*USUAL, "--rate", "-1"], "link 'q->e': rate is -1.0, not a number of 0 or more"),
         ([*USUAL, "--confirm-window", "0"], "link 'q->e': confirm_window is 0"),
         ([*USUAL[:-4], "--to", "x://y", "--exchange", "e"], "to: no transport for URL scheme 'x'"),
         (["bridge", "--config", "/none.toml"], "/none.toml"),
-        ([*USUAL, "--bind", "readings"], "--bind 'readings' is not an exchange and a key"),
+        ([*USUAL, "--bind", "readings"], "--bind 'readings': expected EXCHANGE=KEY"),
     ],
 )
 def test_settings_that_cannot_be_used_are_2(
@@ -59,7 +59,7 @@ def test_a_link_is_from_the_file_or_from_the_command_line(tmp_path: Path, capsys
         '[[link]]\nname = "q->e"\nfrom = "memory://"\nqueue = "x"\nto = "memory://"\nexchange = ""'
     )
     assert main(["bridge", "--config", str(path), "--rate", "3"]) == 2
-    assert "--from is missing; the settings of --config are in its file" in capsys.readouterr().err
+    assert "--from is required; link options define an extra link" in capsys.readouterr().err
     assert main([*USUAL, "--name", "q->e", "--config", str(path)]) == 2
     assert "two links are called 'q->e'" in capsys.readouterr().err
 

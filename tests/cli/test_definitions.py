@@ -61,7 +61,7 @@ def test_a_log_that_nobody_has_open_is_changed_and_read(
     assert main(["definitions", "export", "--data", str(data), str(file)]) == 0
     assert json.loads(file.read_text())["queues"][0]["name"] == "jobs"
     assert main(["definitions", "export", "--data", str(tmp_path / "no")]) == 2
-    assert "there is no such directory" in capsys.readouterr().err
+    assert "no such directory" in capsys.readouterr().err
 
 
 def test_what_is_refused_says_why(
@@ -73,7 +73,7 @@ def test_what_is_refused_says_why(
     assert capsys.readouterr().err.endswith("queues[0] 'jobs': no vhost 'no'\n")
     login = url.replace("//", "//ann:x@")
     assert main(["definitions", "export", "--url", login]) == 2
-    assert "refuses the password of user 'ann'" in capsys.readouterr().err
+    assert "rejected the login of user 'ann'" in capsys.readouterr().err
     assert main(["definitions", "import", str(tmp_path / "none.json")]) == 2
     assert "cannot be read: No such file" in capsys.readouterr().err
 
@@ -84,7 +84,7 @@ def test_a_directory_is_brought_in_file_by_file(broker: Broker, tmp_path: Path) 
     assert import_files(broker, str(tmp_path)) == {"ann"}
     assert "jobs" in broker.vhosts["shop"].queues
     (tmp_path / "3.json").write_text("{")
-    with pytest.raises(OptionError, match=r"3\.json: this is no JSON: line 1"):
+    with pytest.raises(OptionError, match=r"3\.json: invalid JSON: line 1"):
         import_files(broker, str(tmp_path))
 
 

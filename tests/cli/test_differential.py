@@ -48,7 +48,7 @@ def test_no_difference_is_0(like_3_10: str, capsys: Capture) -> None:
     assert main(["differential", "--against", like_3_10, "--programs", "5", "--seed", "3"]) == 0
     captured = capsys.readouterr()
     assert captured.out == (
-        "the measure announces version '3.10.8': compared with the profile rabbitmq-3.10\n"
+        "the reference broker reports version '3.10.8': comparing with profile rabbitmq-3.10\n"
         "5 programs, 5 equal, 0 different\n"
     )
     assert captured.err == ""
@@ -56,7 +56,7 @@ def test_no_difference_is_0(like_3_10: str, capsys: Capture) -> None:
 
 def test_the_profile_is_that_of_the_measure(like_4_2: str, program: Path, capsys: Capture) -> None:
     assert main(["differential", "--against", like_4_2, "--replay", str(program)]) == 0
-    assert "compared with the profile rabbitmq-4.2\n" in capsys.readouterr().out
+    assert "comparing with profile rabbitmq-4.2\n" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -120,19 +120,22 @@ def test_a_broker_that_is_not_there_is_2(capsys: Capture, program: Path) -> None
         assert main(["differential", "--against", url, "--programs", "1"]) == 2
     assert capsys.readouterr().err.startswith("minibroker: cannot connect: 127.0.0.1:")
     assert main(["differential", "--against", "http://there", "--programs", "1"]) == 2
-    assert "is not amqp://host" in capsys.readouterr().err
+    assert "expected a URL of the form amqp://host" in capsys.readouterr().err
     assert main(["differential", "--against", url, "--replay", f"{program}.none"]) == 2
     program.write_text("{}", encoding="utf-8")
     assert main(["differential", "--against", url, "--replay", str(program)]) == 2
-    assert "no program" in capsys.readouterr().err
+    assert "invalid program" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
     ("saved", "said"),
     [
-        ("[]", "program.json: no program"),
+        ("[]", "program.json: invalid program"),
         ("{", "program.json: Expecting"),
-        ('{"operations": [{"on": ["a", 1], "do": "tx.select"}]}', "program.json: no operation"),
+        (
+            '{"operations": [{"on": ["a", 1], "do": "tx.select"}]}',
+            "program.json: invalid operation",
+        ),
         (
             '{"operations": [{"on": [0, 1], "do": "basic.qos", "arguments": {"most": 1}}]}',
             "0.1 basic.qos(most=1) cannot be sent",

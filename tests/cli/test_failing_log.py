@@ -50,7 +50,7 @@ def test_publishers_hear_at_once_why_and_consumers_go_on(tmp_path: Path, scheme:
                 queue.put(number)
             assert queue.get(timeout=100).payload == 0
             queue.put(3)  # this one is in memory when the log ends
-            assert "cannot be written any more" in served.line("the log")
+            assert "has failed permanently" in served.line("storage")
             with Connection(url) as other:
                 channel = other.channel()
                 channel.confirm_select()

@@ -48,9 +48,9 @@ def test_each_place_is_listened_at_and_a_unix_socket_without_tls() -> None:
 @pytest.mark.parametrize(
     ("table", "said"),
     [
-        ({"host": "*"}, "a port or unix is wanted"),
-        ({}, "a port or unix is wanted"),
-        ({"unix": "u", "tls-cert": "c"}, "with unix no other key is of use"),
+        ({"host": "*"}, "either port or unix is required"),
+        ({}, "either port or unix is required"),
+        ({"unix": "u", "tls-cert": "c"}, "unix cannot be combined with other keys"),
     ],
 )
 def test_a_table_that_is_no_place_is_refused(table: dict[str, Any], said: str) -> None:
@@ -59,15 +59,15 @@ def test_a_table_that_is_no_place_is_refused(table: dict[str, Any], said: str) -
 
 
 def test_a_place_that_cannot_be_listened_at_is_one_line(tmp_path: Path) -> None:
-    assert "a..b:0: that is no name of a host" in refused("--port", "0", "--host", "a..b")
+    assert "a..b:0: invalid host name" in refused("--port", "0", "--host", "a..b")
     missing = str(tmp_path / "nowhere" / "s")
     assert f"{missing}: No such file" in refused("--port", "0", "--unix", missing)
     path = str(tmp_path / "s")
     with Served("--unix", path):
         said = refused("--port", "0", "--unix", path)
     assert said == (
-        f"minibroker: cannot listen on {path}: Address already in use (another program listens "
-        "there: take another path)\n"
+        f"minibroker: cannot listen on {path}: Address already in use (another program is "
+        "listening there; choose another path)\n"
     )
 
 
@@ -98,7 +98,7 @@ def test_with_a_certificate_it_speaks_tls_and_reloads_it_on_sighup(
             second.private_key_and_cert_chain_pem.write_to_path(pem)
             users.write_text("[[users]]\nname = 'bob'\npassword = 'b'")
             served.process.send_signal(signal.SIGHUP)
-            served.line("users loaded again")
+            served.line("reloaded users")
             assert code_of(before.next()) == 320  # ann is gone
         with Client(served.port, user="bob", password="b", tls=trusting(authority)) as after:
             assert serial_of(after) != serial
@@ -106,8 +106,8 @@ def test_with_a_certificate_it_speaks_tls_and_reloads_it_on_sighup(
         pem.write_text("broken")
         users.write_text("users = 5")
         served.process.send_signal(signal.SIGHUP)
-        assert "the certificate from before is used" in served.line("certificate from before")
-        assert "users stay as they were" in served.line("users stay")
+        assert "keeping the previous certificate" in served.line("previous certificate")
+        assert "could not reload users" in served.line("could not reload")
         with Client(served.port, user="bob", password="b", tls=trusting(authority)) as still:
             assert isinstance(still.opened, spec.ConnectionOpenOk)
 
@@ -168,7 +168,7 @@ def test_an_authority_that_is_taken_away_lets_nobody_in_any_more(
             assert isinstance(ann.opened, spec.ConnectionOpenOk)
             other.cert_pem.write_to_path(ca)
             served.process.send_signal(signal.SIGHUP)
-            served.line("loaded again")
+            served.line("reloaded")
             assert isinstance(ann.call(spec.QueueDeclare("q")), spec.QueueDeclareOk)
         with pytest.raises((OSError, EOFError)):
             Client(served.port, mechanism="EXTERNAL", tls=before)

@@ -28,7 +28,7 @@ def test_a_whole_log_is_checked_with_0(whole: Contents, make_log: MakeLog, capsy
     path = make_log(whole)
     assert main(["log", "check", str(path)]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[-1] == f"{path} is whole"
+    assert lines[-1] == f"{path} is intact"
     assert lines[0].startswith("segments: ")
     assert contents_of(path) == whole
 
@@ -40,8 +40,8 @@ def test_a_damaged_log_is_checked_with_1_and_stays_as_it_is(
     path = make_log(contents)
     assert main(["log", "check", str(path)]) == 1
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == f"{sparse_of(whole)}, offset 56: the record is damaged"
-    assert lines[-1] == f"{path} is damaged"
+    assert lines[0] == f"{sparse_of(whole)}, offset 56: the record is corrupt"
+    assert lines[-1] == f"{path} is corrupt"
     assert contents_of(path) == contents
 
 
@@ -60,7 +60,7 @@ def test_a_dump_of_a_damaged_log_ends_with_1(
     path = make_log(damaged(whole, sparse_of(whole), 100))
     assert main(["log", "dump", str(path)]) == 0  # the damage lies before the checkpoint
     assert main(["log", "dump", "--all", str(path)]) == 1
-    assert '"damaged": "the record is damaged"' in capsys.readouterr().out
+    assert '"damaged": "the record is corrupt"' in capsys.readouterr().out
 
 
 def test_a_damaged_log_is_repaired_and_a_broker_opens_it(
@@ -71,9 +71,11 @@ def test_a_damaged_log_is_repaired_and_a_broker_opens_it(
     assert main(["log", "repair", str(path)]) == 0
     out = capsys.readouterr().out
     (removed,) = path.glob("removed-*")
-    assert out.splitlines()[-1] == f"{path} is whole now; the log as it was is in {removed}"
+    assert (
+        out.splitlines()[-1] == f"{path} was repaired; the original log is backed up in {removed}"
+    )
     assert contents_of(removed) == contents
-    assert (removed / "report.txt").read_text() == out[: out.rindex(str(path) + " is")]
+    assert (removed / "report.txt").read_text() == out[: out.rindex(str(path) + " was")]
     assert main(["log", "check", str(path)]) == 0
     assert counted(path)["jobs"] > 0
     assert main(["log", "check", str(removed)]) == 1
@@ -82,7 +84,7 @@ def test_a_damaged_log_is_repaired_and_a_broker_opens_it(
 def test_a_whole_log_needs_no_repair(whole: Contents, make_log: MakeLog, capsys: Capture) -> None:
     path = make_log(whole)
     assert main(["log", "repair", str(path)]) == 0
-    assert capsys.readouterr().out == f"{path} is whole: nothing to do\n"
+    assert capsys.readouterr().out == f"{path} is intact: nothing to repair\n"
     assert contents_of(path) == whole
     assert not list(path.glob("removed-*"))
 
@@ -102,7 +104,7 @@ def test_a_directory_that_is_not_there_ends_with_2_and_is_not_made(
 ) -> None:
     path = tmp_path / "nothing"
     assert main(["log", command, str(path)]) == 2
-    assert capsys.readouterr().err == f"minibroker: {path} is not there\n"
+    assert capsys.readouterr().err == f"minibroker: {path} does not exist\n"
     assert not path.exists()
 
 
@@ -112,7 +114,7 @@ def test_a_directory_without_a_log_ends_with_2_and_gets_no_lock(
 ) -> None:
     (tmp_path / "notes.txt").write_text("mine")
     assert main(["log", command, str(tmp_path)]) == 2
-    assert "is not the directory of a log" in capsys.readouterr().err
+    assert "is not a data directory" in capsys.readouterr().err
     assert [each.name for each in tmp_path.iterdir()] == ["notes.txt"]
 
 
@@ -138,14 +140,17 @@ def test_a_newer_version_ends_with_2(
     path, written = make_log(whole), checkpoint.VERSION
     monkeypatch.setattr(checkpoint, "VERSION", 0)
     assert main(["log", command, str(path)]) == 2
-    assert f"has format {written}, known is up to 0" in capsys.readouterr().err
+    assert (
+        f"version {written}, but this MiniBroker only supports versions up to 0"
+        in capsys.readouterr().err
+    )
 
 
 def test_a_file_in_place_of_a_directory_ends_with_2(tmp_path: Path, capsys: Capture) -> None:
     path = tmp_path / "file"
     path.write_text("x")
     assert main(["log", "check", str(path)]) == 2
-    assert capsys.readouterr().err == f"minibroker: {path} is no directory\n"
+    assert capsys.readouterr().err == f"minibroker: {path} is not a directory\n"
 
 
 def test_a_repair_that_cannot_write_ends_with_1(
@@ -174,4 +179,4 @@ def test_it_runs_as_a_process(whole: Contents, make_log: MakeLog) -> None:
         env={**os.environ, "PYTHONPATH": path},
     )
     assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout.endswith("is whole\n")
+    assert done.stdout.endswith("is intact\n")

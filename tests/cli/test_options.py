@@ -94,27 +94,31 @@ def test_values_are_read_as_they_are_written(name: str, text: object, value: obj
 @pytest.mark.parametrize(
     ("name", "text", "said"),
     [
-        ("port", "x", "--port: 'x': a number from 0 to 65535 is wanted"),
+        ("port", "x", "--port: 'x': expected a number from 0 to 65535"),
         ("port", "65536", "a number from 0 to 65535"),
         ("port", "²", "a number from 0 to 65535"),
-        ("host", "", "--host: '': it must not be empty"),
+        ("host", "", "--host: '': must not be empty"),
         ("fsync", "interval:0", "always, never or interval:MILLISECONDS"),
         ("profile", "rabbitmq-9", "one of rabbitmq-3.10, "),
         ("memory_limit", "much", "a size such as 512MB"),
         ("memory_limit", "1TB", "a size such as 512MB"),
-        ("handshake_timeout", "0", "a number of seconds above 0"),
+        ("handshake_timeout", "0", "a number of seconds greater than 0"),
         ("tls_verify", "maybe", "one of required, optional"),
-        ("user", ["ann"], "--user: ***: NAME:PASSWORD is wanted"),
-        ("user", [":secret"], "--user: ***: NAME:PASSWORD is wanted"),
-        ("user", [f"{'n' * 256}:secret"], "--user: ***: 1 to 255 bytes are wanted"),
+        ("user", ["ann"], "--user: ***: expected NAME:PASSWORD"),
+        ("user", [":secret"], "--user: ***: expected NAME:PASSWORD"),
+        ("user", [f"{'n' * 256}:secret"], "--user: ***: expected a name of 1 to 255 bytes"),
         ("user", ["ann:\udcff"], "--user: ***: "),
-        ("vhost", ["ä" * 128], "1 to 255 bytes are wanted"),
-        ("parent_pid", "1", "--parent-pid: '1': the number of a process is wanted, and not 0 or 1"),
-        ("control", "0.0.0.0:80", "--control: '0.0.0.0:80': [HOST:]PORT is wanted, with 127.0.0.1"),
+        ("vhost", ["ä" * 128], "expected a name of 1 to 255 bytes"),
+        ("parent_pid", "1", "--parent-pid: '1': expected a process ID greater than 1"),
+        (
+            "control",
+            "0.0.0.0:80",
+            "--control: '0.0.0.0:80': expected [HOST:]PORT, where HOST is 127.0.0.1",
+        ),
         ("control", "localhost", "a number from 0 to 65535"),
         ("clock", "stopped", "one of system, manual"),
-        ("test", "maybe", "--test: 'maybe': yes or no is wanted"),
-        ("vhost", [""], "--vhost: '': 1 to 255 bytes are wanted"),
+        ("test", "maybe", "--test: 'maybe': expected yes or no"),
+        ("vhost", [""], "--vhost: '': expected a name of 1 to 255 bytes"),
     ],
 )
 def test_a_wrong_value_is_named_with_where_it_stands(name: str, text: object, said: str) -> None:
@@ -125,25 +129,28 @@ def test_a_wrong_value_is_named_with_where_it_stands(name: str, text: object, sa
 
 
 def test_a_wrong_value_of_the_environment_is_named_by_its_variable() -> None:
-    with pytest.raises(OptionError, match="MINIBROKER_FRAME_MAX: '1': a number from 8192"):
+    with pytest.raises(OptionError, match="MINIBROKER_FRAME_MAX: '1': expected a number from 8192"):
         collected({}, {"MINIBROKER_FRAME_MAX": "1"})
 
 
 @pytest.mark.parametrize(
     ("content", "said"),
     [
-        ("port = 'x'", "broker.toml: port: 'x': a number"),
-        ("port = true", "port: True is neither a text nor a number"),
-        ("colour = 1", "'colour' is no option"),
-        ("port =", "is no TOML"),
-        ("listen = 5", "'listen' has to be tables"),
-        ("users = ['ann']", "'users' has to be tables"),
-        ("[[listen]]\nport = 'x'", "[[listen]] port: 'x': a number"),
-        ("[[listen]]\nfsync = 'never'", "'fsync' is no key of [[listen]]"),
-        ("[[users]]\ncolour = 1", "'colour' is no key of [[users]]; there are name, password"),
-        ('data = "a\\u0000b"', "data: 'a\\x00b': it must not have a character 0"),
-        ("frame-max = 9000\nframe_max = 9001", "'frame-max' stands there twice"),
-        ("[[listen]]\ntls-ca = 'a'\ntls_ca = 'b'", "[[listen]]: 'tls-ca' stands there twice"),
+        ("port = 'x'", "broker.toml: port: 'x': expected a number"),
+        ("port = true", "port: expected a string or a number, not True"),
+        ("colour = 1", "unknown option 'colour'"),
+        ("port =", "is not valid TOML"),
+        ("listen = 5", "'listen' must be an array of tables"),
+        ("users = ['ann']", "'users' must be an array of tables"),
+        ("[[listen]]\nport = 'x'", "[[listen]] port: 'x': expected a number"),
+        ("[[listen]]\nfsync = 'never'", "unknown key 'fsync' in [[listen]]"),
+        (
+            "[[users]]\ncolour = 1",
+            "unknown key 'colour' in [[users]]; valid keys are name, password",
+        ),
+        ('data = "a\\u0000b"', "data: 'a\\x00b': must not contain a null character"),
+        ("frame-max = 9000\nframe_max = 9001", "'frame-max' is set twice"),
+        ("[[listen]]\ntls-ca = 'a'\ntls_ca = 'b'", "[[listen]]: 'tls-ca' is set twice"),
     ],
 )
 def test_a_wrong_file_is_named_with_the_key(tmp_path: Path, content: str, said: str) -> None:
@@ -156,7 +163,7 @@ def test_a_file_that_is_not_there_or_is_no_text_is_named(tmp_path: Path) -> None
     with pytest.raises(OptionError, match="nowhere.toml cannot be read: No such file"):
         collect({"config": str(tmp_path / "nowhere.toml")}, {})
     (tmp_path / "bytes.toml").write_bytes(b"\xff\xfe\x00")
-    with pytest.raises(OptionError, match="is no TOML"):
+    with pytest.raises(OptionError, match="is not valid TOML"):
         collect({"config": str(tmp_path / "bytes.toml")}, {})
 
 
@@ -198,8 +205,8 @@ def test_variables_that_are_no_options_are_told_with_what_was_meant() -> None:
         "MINIBROKER_COLOUR": "red", "HOME": "/", "MINIBROKER_SERVICE_HOST": "10.0.0.1",
         "MINIBROKER_PORT_5672_TCP_ADDR": "10.0.0.1", "MINIBROKER_TEST_REDIS_URL": "redis://",
     }) == [
-        "MINIBROKER_COLOUR in the environment is no option",
-        "MINIBROKER_MEMORY_LIMT in the environment is no option; did you mean "
+        "ignoring unknown environment variable MINIBROKER_COLOUR",
+        "ignoring unknown environment variable MINIBROKER_MEMORY_LIMT; did you mean "
         "MINIBROKER_MEMORY_LIMIT?",
     ]  # fmt: skip
 

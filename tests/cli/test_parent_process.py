@@ -62,7 +62,7 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
         # Both pipes are the broker's, too: they end with it.
         log = parent.stderr.read()
         assert parent.stdout.read() == ""
-    assert f"process {parent.pid} has ended: stopping" in log
+    assert f"process {parent.pid} has exited: stopping" in log
     assert not (tmp_path / "ready.json").exists()
     with Served("--data", data) as served:  # its log is not open any more
         assert served.end()[0] == 0
@@ -72,7 +72,7 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
 def test_any_process_may_be_the_one_that_it_ends_with(loop: str) -> None:
     with waiting() as other, Served("--parent-pid", str(other.pid), "--loop", loop) as served:
         other.kill()
-        assert f"process {other.pid} has ended: stopping" in served.ended()
+        assert f"process {other.pid} has exited: stopping" in served.ended()
         assert served.process.returncode == 0
 
 
@@ -80,7 +80,7 @@ def test_a_process_that_is_gone_is_refused() -> None:
     with waiting() as other:
         pass
     assert refused("--port", "0", "--parent-pid", str(other.pid)) == (
-        f"minibroker: --parent-pid {other.pid}: there is no such process, or it has ended\n"
+        f"minibroker: --parent-pid {other.pid}: the process does not exist or has exited\n"
     )
 
 
@@ -89,11 +89,11 @@ def test_what_is_no_process_is_refused(text: str) -> None:
     with pytest.raises(OptionError) as caught:
         collect({"parent_pid": text}, {})
     assert "--parent-pid: " in str(caught.value)
-    assert "the number of a process is wanted" in str(caught.value)
+    assert "expected a process ID" in str(caught.value)
 
 
 def test_this_process_is_refused() -> None:
-    with pytest.raises(OptionError, match="that is the broker itself"):
+    with pytest.raises(OptionError, match="the broker's own process ID"):
         Parent(os.getpid())
 
 
@@ -175,5 +175,5 @@ def test_on_windows_a_process_is_looked_at_by_its_handle(monkeypatch: pytest.Mon
     assert watched.alive()
     kernel.ended = True
     assert not watched.alive()
-    with pytest.raises(OptionError, match="there is no such process"):
+    with pytest.raises(OptionError, match="the process does not exist"):
         Parent(kernel.pid + 1)

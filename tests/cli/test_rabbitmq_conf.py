@@ -80,24 +80,34 @@ def test_keys_that_mean_nothing_here_are_named_with_their_line(tmp_path: Path) -
     (tmp_path / "advanced.config").touch()
     values = read(tmp_path, "\n\ncluster_formation.peer_discovery_backend = dns\n")
     assert values["notes"] == [
-        f"{tmp_path}/rabbitmq.conf, line 3: cluster_formation.peer_discovery_backend means nothing "
-        "here",
-        f"{tmp_path}/advanced.config is not read: rabbitmq.conf can say most of it",
+        f"{tmp_path}/rabbitmq.conf, line 3: cluster_formation.peer_discovery_backend is not "
+        "supported and has no effect",
+        f"{tmp_path}/advanced.config is ignored: move its settings to rabbitmq.conf, "
+        "which supports most of them",
     ]
 
 
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("a = 1\nheartbeat = often", "line 2: heartbeat: 'often': a number from 0 to 65535"),
-        ("listeners.tcp.default = x", "line 1: listeners.tcp.default: 'x': a number from 0"),
-        ("ssl_options.verify = peer", "line 1: ssl_options.verify: 'peer': verify_peer or "),
-        ("ssl_options.fail_if_no_peer_cert = yes", "line 1: .*: 'yes': true or false"),
-        ("loopback_users.guest = no", "line 1: .*: 'no': true or false"),
-        ('default_user_tags.monitoring = "true"', "line 1: .*: true or false"),
+        (
+            "a = 1\nheartbeat = often",
+            "line 2: heartbeat: 'often': expected a number from 0 to 65535",
+        ),
+        (
+            "listeners.tcp.default = x",
+            "line 1: listeners.tcp.default: 'x': expected a number from 0",
+        ),
+        (
+            "ssl_options.verify = peer",
+            "line 1: ssl_options.verify: 'peer': expected verify_peer or ",
+        ),
+        ("ssl_options.fail_if_no_peer_cert = yes", "line 1: .*: 'yes': expected true or false"),
+        ("loopback_users.guest = no", "line 1: .*: 'no': expected true or false"),
+        ('default_user_tags.monitoring = "true"', "line 1: .*: expected true or false"),
         ("listeners.ssl.default = 0", "line 1: .*: ssl_options.certfile is missing"),
-        ("heartbeat", "line 1: KEY = VALUE is wanted"),
-        ("[{rabbit, []}].", "line 1: KEY = VALUE is wanted"),
+        ("heartbeat", "line 1: expected KEY = VALUE"),
+        ("[{rabbit, []}].", "line 1: expected KEY = VALUE"),
     ],
 )
 def test_a_wrong_line_is_named(tmp_path: Path, text: str, said: str) -> None:

@@ -80,9 +80,9 @@ def test_the_file_may_be_named_in_the_environment(tmp_path: Path) -> None:
 def test_a_path_that_cannot_be_one_is_named(tmp_path: Path) -> None:
     nowhere = tmp_path / "no" / "ready.json"
     assert refused("--ready-file", str(nowhere)) == (
-        f"minibroker: --ready-file {nowhere}: there is no directory {tmp_path / 'no'}\n"
+        f"minibroker: --ready-file {nowhere}: directory {tmp_path / 'no'} does not exist\n"
     )
-    with pytest.raises(OptionError, match="that is a directory, not a file"):
+    with pytest.raises(OptionError, match="this is a directory, not a file"):
         ReadyFile(str(tmp_path))
 
 

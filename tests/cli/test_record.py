@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import socket
 import stat
@@ -59,7 +60,7 @@ def test_it_records_until_a_signal_comes(upstream: str, out: Path, number: signa
             connection.channel().basic_publish("amq.fanout", "k", b"hello")
         status, log = record.end(number)
     assert status == 0
-    assert "events were recorded" in log
+    assert re.search(r"recorded \d+ events", log)
     assert "Traceback" not in log
     trace = read_trace(out)
     assert trace.header.upstream == upstream
@@ -190,9 +191,11 @@ def test_what_keeps_it_from_starting_is_one_line(
         return wrong(capsys, "--upstream", url, "--out", str(to), *options)
 
     assert f"amqp://{nobody} cannot be reached" in said(url=f"amqp://guest:secret@{nobody}")
-    assert "is not amqp://host or amqps://host" in said(url="http://host")
-    assert "--listen: 'x' is not HOST:PORT; for any free port: 127.0.0.1:0" in said("--listen", "x")
-    assert "is not HOST:PORT" in said("--listen", "127.0.0.1:99999")
+    assert "must have the form amqp://host or amqps://host" in said(url="http://host")
+    assert "--listen: expected HOST:PORT, not 'x'; use 127.0.0.1:0 for any free port" in said(
+        "--listen", "x"
+    )
+    assert "expected HOST:PORT" in said("--listen", "127.0.0.1:99999")
     assert "--upstream-ca: nowhere cannot be used" in said("--upstream-ca", "nowhere")
     nowhere = tmp_path / "no" / "trace"
     assert f"--out: {nowhere} cannot be written: No such file" in said(to=nowhere)
@@ -200,7 +203,7 @@ def test_what_keeps_it_from_starting_is_one_line(
         assert "cannot be written: No space left" in said("--overwrite", to=Path("/dev/full"))
     assert not out.exists()
     out.write_text("precious")
-    assert f"--out: {out} is there already: take another name, or --overwrite" in said()
+    assert f"--out: {out} already exists; choose another name or pass --overwrite" in said()
     assert out.read_text() == "precious"
 
 

@@ -74,7 +74,7 @@ def bodies(broker: Broker) -> dict[str, list[bytes]]:
 def test_a_trace_is_published_again(trace: Path, target: Broker, url: str, capsys: Capture) -> None:
     assert main(["replay", str(trace), "--to", url, "--speed", "max"]) == 0
     told = capsys.readouterr()
-    assert told.out == "3 published, 3 confirmed, 0 returned, 0 refused\n"
+    assert told.out == "3 published, 3 confirmed, 0 returned, 0 rejected\n"
     assert told.err == ""
     assert bodies(target) == {"eu": [b"1"], "jobs": [b"3"]}
 
@@ -101,8 +101,8 @@ def test_nothing_is_declared_unless_wanted(
 ) -> None:
     assert main(["replay", str(trace), "--to", url, "--speed", "max", "--no-declare"]) == 1
     told = capsys.readouterr()
-    assert told.out == "3 published, 1 confirmed, 0 returned, 2 refused\n"
-    assert "refused: exchange 'orders', routing key 'eu.new': " in told.err
+    assert told.out == "3 published, 1 confirmed, 0 returned, 2 rejected\n"
+    assert "rejected: exchange 'orders', routing key 'eu.new': " in told.err
     assert bodies(target) == {}
 
 
@@ -114,7 +114,7 @@ def test_what_cannot_be_declared_ends_it_before_anything_is_published(
     told = capsys.readouterr()
     assert told.out == ""
     assert told.err.startswith("minibroker: queue 'jobs': ")
-    assert told.err.endswith("; --no-declare leaves all as it is\n")
+    assert told.err.endswith("; use --no-declare to skip the declarations\n")
     assert bodies(target)["jobs"] == []
 
 
@@ -152,7 +152,7 @@ def test_a_trace_that_was_cut_off_is_published_up_to_there(
 ) -> None:
     trace.write_bytes(trace.read_bytes()[:-20])
     assert main(["replay", str(trace), "--to", url, "--speed", "max"]) == 0
-    assert f"{trace}: line 8 was not written whole" in capsys.readouterr().err
+    assert f"{trace}: line 8 is incomplete" in capsys.readouterr().err
     assert bodies(target) == {"eu": [b"1"], "jobs": []}
 
 
@@ -162,8 +162,9 @@ def test_what_is_missing_in_a_trace_is_told(tmp_path: Path, capsys: Capture) -> 
     trace = write(tmp_path / "trace", queue("q"), again, gap)
     assert main(["replay", str(trace), "--dry-run"]) == 0
     assert capsys.readouterr().err.splitlines() == [
-        f"{trace}: connection 7 is not in it from 1500 ms on: no AMQP",
-        f"{trace}: queue 'q' was declared again with other settings at 0 ms: the first ones count",
+        f"{trace}: connection 7 was not recorded after 1500 ms: no AMQP",
+        f"{trace}: queue 'q' was redeclared with different settings at 0 ms; "
+        "using the first declaration",
     ]
 
 
@@ -171,9 +172,9 @@ def test_what_is_missing_in_a_trace_is_told(tmp_path: Path, capsys: Capture) -> 
     ("content", "options", "said"),
     [
         (None, ["--to", "amqp://{}"], "No such file"),
-        (b"hello\n", ["--to", "amqp://{}"], "it is no trace"),
+        (b"hello\n", ["--to", "amqp://{}"], "not a trace"),
         (b"damaged", ["--to", "amqp://{}"], "line 9"),
-        (b"", [], "--to is missing"),
+        (b"", [], "--to is required"),
         (b"", ["--to", "amqp://{}"], "refused"),
         (b"", ["--to", "x://y"], "no transport for URL scheme 'x'"),
     ],
@@ -261,7 +262,7 @@ def test_a_timestamp_that_no_client_can_say_is_refused_alone(
     assert left[-1] == b"last"
     refused = 3 - len(left)
     assert status == bool(refused)
-    assert told.out == f"3 published, {len(left)} confirmed, 0 returned, {refused} refused\n"
+    assert told.out == f"3 published, {len(left)} confirmed, 0 returned, {refused} rejected\n"
 
 
 def test_a_signal_ends_it_between_two_messages(tmp_path: Path, url: str) -> None:
@@ -275,15 +276,15 @@ def test_a_signal_ends_it_between_two_messages(tmp_path: Path, url: str) -> None
     )  # fmt: skip
     try:
         assert process.stderr is not None
-        assert "refused: exchange 'none'" in process.stderr.readline()
+        assert "rejected: exchange 'none'" in process.stderr.readline()
         process.send_signal(signal.SIGTERM)
         out, log = process.communicate(timeout=PATIENCE)
     finally:
         process.kill()
         process.communicate()
     assert process.returncode == 1
-    assert out == "2 published, 1 confirmed, 0 returned, 1 refused\n"
-    assert log == "ended by a signal: 3 messages in all\n"
+    assert out == "2 published, 1 confirmed, 0 returned, 1 rejected\n"
+    assert log == "interrupted by a signal; 3 messages were selected\n"
 
 
 def fill(url: str) -> None:

@@ -55,8 +55,8 @@ def bodies(broker: Broker, queue: str, vhost: str = "/") -> list[bytes]:
 
 
 def test_counts_say_what_became_of_the_messages() -> None:
-    assert str(Counts(10, 1, 2)) == "10 published, 8 confirmed, 1 returned, 2 refused"
-    assert str(Counts(3, lost=2)) == "3 published, 1 confirmed, 0 returned, 0 refused, 2 lost"
+    assert str(Counts(10, 1, 2)) == "10 published, 8 confirmed, 1 returned, 2 rejected"
+    assert str(Counts(3, lost=2)) == "3 published, 1 confirmed, 0 returned, 0 rejected, 2 lost"
 
 
 def test_what_a_broker_has_by_itself_is_not_declared() -> None:
@@ -174,9 +174,9 @@ def test_a_message_that_is_refused_takes_no_other_with_it(
     assert count == 120
     assert targets.counts == Counts(126, refused=6)
     said = capsys.readouterr().err
-    assert f"refused: exchange '{none}', routing key 'k': basic.publish: (404)" in said
+    assert f"rejected: exchange '{none}', routing key 'k': basic.publish: (404)" in said
     assert said.count("404") == 1
-    assert said.count("refused: ") == 5
+    assert said.count("rejected: ") == 5
 
 
 def test_a_message_that_no_queue_takes_is_counted_if_it_was_mandatory(targets: Targets) -> None:
@@ -196,7 +196,7 @@ def test_a_message_that_a_queue_does_not_take_is_refused(
         targets.publish(published("", "full"))
     targets.settle()
     assert targets.counts == Counts(3, refused=2)
-    assert "the broker answered with a nack" in capsys.readouterr().err
+    assert "nacked by the broker" in capsys.readouterr().err
 
 
 def test_bodies_that_were_not_kept_are_zeros(broker: Broker, targets: Targets) -> None:

@@ -126,7 +126,7 @@ def test_it_says_when_what_is_durable_cannot_be_written_and_ends_with_1() -> Non
     with Served(first=FAILING_END) as served:
         status, log = served.end()
     assert status == 1
-    assert "what is durable could not be written: the disk is full" in log
+    assert "could not write durable data: the disk is full" in log
     assert "Traceback" not in log
 
 
@@ -218,10 +218,10 @@ def test_limits_of_the_run_before_are_forgotten(tmp_path: Path) -> None:
 def test_users_of_the_run_before_are_named(tmp_path: Path) -> None:
     data = str(tmp_path)
     with Served("--data", data, "--user", "ann:a") as served:
-        assert "run before" not in served.end()[1]
+        assert "earlier run" not in served.end()[1]
     for arguments, level in (["--user", "bob:b"], "WARNING"), ([], "INFO"):
         with Served("--data", data, *arguments) as served:
-            line = served.line("may log in as before: 'ann'")
+            line = served.line("can still log in: 'ann'")
             assert level in line
             with Client(served.port, user="ann", password="a") as ann:
                 assert isinstance(ann.opened, spec.ConnectionOpenOk)
@@ -236,12 +236,12 @@ def test_a_reload_changes_all_users_or_none(tmp_path: Path) -> None:
         for wrong in ("permissions = {'/' = {read = '('}}", f"[[users]]\nname = '{'n' * 256}'"):
             config.write_text(changed + wrong)
             served.process.send_signal(signal.SIGHUP)
-            served.line("users stay as they were")
+            served.line("could not reload users")
             with Client(served.port, user="ann", password="old") as ann:
                 assert isinstance(ann.opened, spec.ConnectionOpenOk)
         config.write_text(changed)
         served.process.send_signal(signal.SIGHUP)
-        served.line("users loaded again")
+        served.line("reloaded users")
         with Client(served.port, user="ann", password="old") as ann:
             assert code_of(ann.opened) == 403
 
@@ -252,7 +252,7 @@ def test_a_port_in_use_is_one_line_that_says_what_to_do() -> None:
         said = refused("--port", port)
     assert said == (
         f"minibroker: cannot listen on localhost:{port}: Address already in use (another program "
-        "listens there: take another --port, or 0 for a free one)\n"
+        "is listening there; choose another --port, or 0 for any free port)\n"
     )
 
 
@@ -261,7 +261,7 @@ def test_a_directory_that_cannot_be_used_is_one_line(tmp_path: Path) -> None:
     with Broker(data=data):
         said = refused("--data", data)
     assert "is open in this process" in said
-    assert said.endswith("; end that one first, or take another --data\n")
+    assert said.endswith("; stop the other broker first, or use a different --data directory\n")
     (tmp_path / "file").write_text("x")
     assert "file cannot be used: " in refused("--data", str(tmp_path / "file"))
 
@@ -278,14 +278,14 @@ def test_a_damaged_log_is_one_line_that_names_the_command_to_look_at_it(tmp_path
         content[100] ^= 1
         each.write_bytes(content)
     said = refused("--data", str(tmp_path), "--port", "0")
-    assert said.startswith(f"minibroker: {tmp_path} is damaged: ")
-    assert f"`minibroker log check {tmp_path}` tells more" in said
+    assert said.startswith(f"minibroker: {tmp_path} is corrupt: ")
+    assert f"`minibroker log check {tmp_path}` for details" in said
 
 
 def test_wrong_options_are_one_line() -> None:
     assert "--port: 'x'" in refused("--port", "x")
     assert "MINIBROKER_PORT: 'x'" in refused(MINIBROKER_PORT="x")
-    assert "--tls-key is of no use without --tls-cert" in refused("--tls-key", "x")
+    assert "--tls-key requires --tls-cert" in refused("--tls-key", "x")
     assert "tls-cert: 'nowhere' cannot be read" in refused("--tls-cert", "nowhere")
     assert "cannot be read" in refused("--config", "nowhere.toml")
 

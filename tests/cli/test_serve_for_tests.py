@@ -158,7 +158,9 @@ def test_a_directory_that_no_test_made_is_refused(tmp_path: Path) -> None:
     with Served("--data", str(tmp_path)) as served:
         served.end()
     said = refused("--test", "--port", "0", "--data", str(tmp_path))
-    assert said.startswith(f"minibroker: --data {tmp_path}: what is there was not made with --test")
+    assert said.startswith(
+        f"minibroker: --data {tmp_path}: the directory contains data that was not created"
+    )
 
 
 def test_the_clock_may_be_the_systems(tmp_path: Path) -> None:
@@ -176,15 +178,15 @@ def test_the_endpoint_may_have_a_port_and_an_address(tmp_path: Path) -> None:
 def test_an_endpoint_that_is_not_there_for_a_test_is_refused() -> None:
     for option, value in ("--control", "0"), ("--clock", "manual"):
         said = refused("--port", "0", option, value)
-        assert said.startswith(f"minibroker: {option} is for tests alone")
-        assert said.endswith("give --test, too\n")
-    assert "is for tests alone" in refused("--port", "0", MINIBROKER_CONTROL="1234")
+        assert said.startswith(f"minibroker: {option} requires --test")
+        assert said.endswith("has full control over it\n")
+    assert "requires --test" in refused("--port", "0", MINIBROKER_CONTROL="1234")
 
 
 @pytest.mark.parametrize("where", ["0.0.0.0:0", "*:0", "[::]:0", "example.org:80", ":0"])
 def test_an_endpoint_for_other_machines_is_refused(where: str) -> None:
     said = refused("--test", "--port", "0", "--control", where)
-    assert f"--control: {where!r}: [HOST:]PORT is wanted, with 127.0.0.1, [::1] or loc" in said
+    assert f"--control: {where!r}: expected [HOST:]PORT, where HOST is 127.0.0.1, [::1] or" in said
 
 
 def test_a_port_in_use_is_one_line() -> None:
@@ -192,7 +194,7 @@ def test_a_port_in_use_is_one_line() -> None:
         port = str(taken.getsockname()[1])
         said = refused("--test", "--port", "0", "--control", port)
     assert said == (
-        f"minibroker: --control 127.0.0.1:{port}: cannot listen there: Address already in use\n"
+        f"minibroker: --control: cannot listen on 127.0.0.1:{port}: Address already in use\n"
     )
 
 
@@ -225,7 +227,7 @@ def test_a_directory_that_is_not_there_is_for_tests(tmp_path: Path) -> None:
 
 def test_what_no_test_made_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "0.segment").write_text("")
-    with pytest.raises(OptionError, match="was not made with --test, and a test may delete it"):
+    with pytest.raises(OptionError, match="not created with --test, and a test could delete it"):
         KitData(str(tmp_path))
 
 

@@ -47,7 +47,7 @@ def test_the_tour_is_printed_and_the_status_is_0(capsys: pytest.CaptureFixture[s
     assert main(["tour"]) == 0
     out = capsys.readouterr().out
     assert out.startswith(f"MiniBroker {minibroker.__version__} ")
-    assert out.endswith("Everything happened as told.\n")
+    assert out.endswith("All results were as expected.\n")
 
 
 def test_the_status_is_1_when_something_is_not_as_told(monkeypatch: pytest.MonkeyPatch) -> None:

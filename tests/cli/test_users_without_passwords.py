@@ -45,13 +45,15 @@ def test_the_command_names_users_without_a_password_and_the_option_that_gives_on
     with Served("--data", data) as served:
         line = served.line("have no password")
         assert "WARNING" in line
-        assert "'ann', 'bob'; --user ann:PASSWORD gives one" in line
+        assert "'ann', 'bob'; set a password with --user ann:PASSWORD" in line
         with Client(served.port, user="ann", password="x") as ann:
             assert not isinstance(ann.opened, spec.ConnectionOpenOk)
         assert "--user ann:PASSWORD" in served.line("login refused")
-        assert "as before" not in served.end()[1]
+        assert "can still log in" not in served.end()[1]
     with Served("--data", data, "--user", "ann:x") as served:
-        assert "PASSWORD gives one" in served.line("password, and cannot log in with one: 'bob'")
+        assert "set a password with" in served.line(
+            "password, so they cannot log in with one: 'bob'"
+        )
         with Client(served.port, user="ann", password="x") as ann:
             assert isinstance(ann.opened, spec.ConnectionOpenOk)
 
@@ -62,8 +64,8 @@ def test_a_broker_tells_when_it_listens_and_nobody_can_log_in(
     with Broker(data=data) as broker:
         with broker.listen():
             pass
-        said = "nobody can log in: the users 'ann', 'bob' have no password; Broker.change_password"
-        assert said in caplog.text
+        said = "no client can log in: the users 'ann', 'bob' have no password"
+        assert f"{said}. Set one with Broker.change_password" in caplog.text
         caplog.clear()
         with caplog.at_level(logging.WARNING), broker.listen() as server:
             url = server.url.replace("://", "://ann:x@")

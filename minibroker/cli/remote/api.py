@@ -60,9 +60,7 @@ class Api:
         text = url.strip() if is_url(url) else f"http://{url.strip()}"
         parts = read_url(text)
         if parts.scheme not in PORTS:
-            raise ValueError(
-                f"{parts.scheme}:// is not the HTTP API of a broker: that is {DEFAULT}, say"
-            )
+            raise ValueError(f"{parts.scheme}:// is not an HTTP API URL; use one such as {DEFAULT}")
         self.user = parts.user or "guest"
         password = parts.password or ("guest" if parts.user is None else "")
         self._login = "Basic " + base64.b64encode(f"{self.user}:{password}".encode()).decode()
@@ -97,7 +95,7 @@ class Api:
             ValueError: A name is empty. The path would then address a different resource.
         """
         if "" in names:
-            raise ValueError("a name is empty")
+            raise ValueError("a name must not be empty")
         path = "/".join(["/api", *(quote(name, safe="") for name in names)])
         if query:
             path += f"?{urlencode(query)}"
@@ -128,13 +126,15 @@ class Api:
             answer = connection.getresponse()
             return answer.status, answer.getheader("Content-Type", ""), answer.read()
         except ssl.SSLError as error:
-            raise Unreachable(f"no TLS with {self.place}: {error.reason or error}") from None
+            raise Unreachable(
+                f"TLS connection to {self.place} failed: {error.reason or error}"
+            ) from None
         except HTTPException:
             raise Unreachable(
-                f"{self.place} does not speak HTTP: the API has a port of its own, usually 15672"
+                f"{self.place} is not an HTTP server; the HTTP API has its own port, usually 15672"
             ) from None
         except OSError as error:
-            raise Unreachable(f"no answer from {self.place}: {error.strerror or error}") from None
+            raise Unreachable(f"cannot reach {self.place}: {error.strerror or error}") from None
         finally:
             connection.close()
 
@@ -144,20 +144,25 @@ class Api:
         except ValueError:
             found = None
             if status < 400:
-                raise Unreachable(f"{self.place} answers, but is no broker's API") from None
+                raise Unreachable(
+                    f"{self.place} responded, but is not a broker's HTTP API"
+                ) from None
         if status < 400:
             return found
         reason = found.get("reason", "") if isinstance(found, dict) else ""
         words = reason if isinstance(reason, str) else json.dumps(reason)
         if status == 401 and words.lower().replace("_", " ") in WRONG_PASSWORD:
-            raise Unreachable(f"{self.place} refuses the password of user {self.user!r}")
+            raise Unreachable(
+                f"{self.place} rejected the login of user {self.user!r}; check the user name and "
+                "password"
+            )
         # An AMQP reply text, which names the missing object.
         if status == 404 and words.startswith("no "):
             raise NotThere(f"there is {words}")
         # RabbitMQ responds with 405 to a request that it does not support.
         if status in {404, 405}:
             raise NotThere(f"there is no {_named(names)}")
-        raise Refused(words or f"{self.place} answered with status {status}")
+        raise Refused(words or f"{self.place} responded with HTTP status {status}")
 
 
 def _named(path: tuple[str, ...]) -> str:
@@ -171,4 +176,4 @@ def _named(path: tuple[str, ...]) -> str:
             else path[0].removesuffix("s")
         )
         return f"{kind} {path[1]!r}"
-    return "such thing"
+    return "such resource"

@@ -17,9 +17,9 @@ from .objects import OBJECTS, run_close, run_declare, run_delete
 Run: TypeAlias = Callable[[Api, Namespace], int | None]
 """A command's implementation. Returns the exit status; `None` means 0."""
 
-EPILOG = f"""The broker is the one of --url, or of {VARIABLE} in the environment, or
-{DEFAULT}. Exit status: 0 if it was done, 1 if the broker refused it or some messages
-stay, 2 for wrong usage or a broker that cannot be reached."""
+EPILOG = f"""The broker's address is taken from --url, then from the {VARIABLE} environment
+variable, and defaults to {DEFAULT}. Exit status: 0 on success, 1 if the broker rejected the request
+or some messages could not be processed, 2 for a usage error or an unreachable broker."""
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -39,10 +39,12 @@ def add_arguments(parser: ArgumentParser) -> None:
 def _common(parser: ArgumentParser, run: Run, command: str) -> None:
     """Add the options shared by all commands that contact a broker."""
     parser.epilog = EPILOG
-    parser.add_argument("--url", metavar="URL", help="http://user:password@host:15672")
-    about = "the virtual host (default: /, and all of them in lists)"
+    parser.add_argument(
+        "--url", metavar="URL", help="the broker's HTTP API, as http://user:password@host:15672"
+    )
+    about = "the virtual host (default: /; listing commands show all)"
     add_name(parser, "vhosts", "--vhost", default=None if command in LISTS else "/", help=about)
-    parser.add_argument("--json", action="store_true", help="for scripts: JSON on standard output")
+    parser.add_argument("--json", action="store_true", help="print JSON, for scripts")
     parser.set_defaults(run=partial(_run, run), command=command)
 
 
@@ -63,76 +65,103 @@ def _queue(parser: ArgumentParser) -> None:
 
 
 def _list(parser: ArgumentParser) -> None:
-    parser.add_argument("name", nargs="?", metavar="TEXT", help="only those with it in their name")
+    parser.add_argument("name", nargs="?", metavar="TEXT", help="show only names that contain TEXT")
 
 
 def _peek(parser: ArgumentParser) -> None:
     _queue(parser)
-    parser.add_argument("--count", type=int, default=20, metavar="N", help="how many (default: 20)")
-    parser.add_argument("--after", metavar="NUMBER", help="those behind it; in a stream an offset")
-    parser.add_argument("--unacked", action="store_true", help="also what consumers hold")
-    parser.add_argument("--exchange", action="store_true", help="of a delayed message exchange")
+    parser.add_argument(
+        "--count", type=int, default=20, metavar="N", help="number of messages (default: 20)"
+    )
+    parser.add_argument(
+        "--after", metavar="NUMBER", help="start after this message number or stream offset"
+    )
+    parser.add_argument("--unacked", action="store_true", help="include unacked messages")
+    parser.add_argument(
+        "--exchange", action="store_true", help="QUEUE is a delayed message exchange"
+    )
     _add_full(parser)
 
 
 def _get(parser: ArgumentParser) -> None:
     _queue(parser)
-    parser.add_argument("--count", type=int, default=1, metavar="N", help="how many (default: 1)")
-    parser.add_argument("--raw", action="store_true", help="only the bodies, as they are")
+    parser.add_argument(
+        "--count", type=int, default=1, metavar="N", help="number of messages (default: 1)"
+    )
+    parser.add_argument("--raw", action="store_true", help="print only the raw message bodies")
     _add_full(parser)
 
 
 def _add_full(parser: ArgumentParser) -> None:
-    parser.add_argument("--full", action="store_true", help="all properties, and the whole body")
+    parser.add_argument("--full", action="store_true", help="show all properties and the full body")
 
 
 def _publish(parser: ArgumentParser) -> None:
     add_name(
-        parser, "queues", "name", metavar="KEY", help="a queue; with --exchange the routing key"
+        parser,
+        "queues",
+        "name",
+        metavar="KEY",
+        help="the queue name, or the routing key with --exchange",
     )
-    parser.add_argument("body", nargs="?", metavar="BODY", help="without it: standard input")
-    add_name(parser, "exchanges", "--exchange", metavar="NAME", help="the exchange")
-    parser.add_argument("--header", action="append", metavar="NAME=VALUE", help="a header")
     parser.add_argument(
-        "--property", action="append", metavar="NAME=VALUE", help="content_type=text/plain, say"
+        "body", nargs="?", metavar="BODY", help="the body (default: standard input)"
     )
-    parser.add_argument("--transient", action="store_true", help="it need not outlive the broker")
+    add_name(parser, "exchanges", "--exchange", metavar="NAME", help="publish to this exchange")
+    parser.add_argument(
+        "--header", action="append", metavar="NAME=VALUE", help="set a header (can be repeated)"
+    )
+    parser.add_argument(
+        "--property",
+        action="append",
+        metavar="NAME=VALUE",
+        help="set a property, such as content_type=text/plain (can be repeated)",
+    )
+    parser.add_argument(
+        "--transient", action="store_true", help="do not mark the message as persistent"
+    )
 
 
 def _move(parser: ArgumentParser) -> None:
     _queue(parser)
-    add_name(parser, "queues", "to", nargs="?", metavar="TARGET", help="the queue that gets them")
+    add_name(parser, "queues", "to", nargs="?", metavar="TARGET", help="the target queue")
     add_name(
-        parser, "exchanges", "--exchange", metavar="NAME", help="an exchange in place of a queue"
+        parser,
+        "exchanges",
+        "--exchange",
+        metavar="NAME",
+        help="send to this exchange instead of a queue",
     )
-    parser.add_argument("--key", help="the routing key for it; without one they keep theirs")
+    parser.add_argument("--key", help="routing key for --exchange (default: each message's own)")
     _add_selection(parser)
 
 
 def _requeue(parser: ArgumentParser) -> None:
     _queue(parser)
-    about = "only those that died there first"
+    about = "only messages that were first dead-lettered from this queue"
     add_name(parser, "queues", "--from", dest="origin", metavar="QUEUE", help=about)
     _add_selection(parser)
 
 
 def _add_selection(parser: ArgumentParser) -> None:
-    parser.add_argument("--limit", type=int, metavar="N", help="only the first ones")
+    parser.add_argument("--limit", type=int, metavar="N", help="only the first N messages")
     parser.add_argument(
         "--number",
         type=int,
         action="append",
         dest="numbers",
         metavar="N",
-        help="this message, as `peek` shows it; several times",
+        help="only the message with this number, as shown by `peek` (can be repeated)",
     )
 
 
 def _close(parser: ArgumentParser) -> None:
-    about = "its name, the address of the client, or what the client calls itself"
+    about = "the connection name, the client's HOST:PORT, or the client-provided connection name"
     add_name(parser, "connections", "name", help=about)
     parser.add_argument(
-        "--reason", default="closed by minibroker close", help="what the client is told"
+        "--reason",
+        default="closed by minibroker close",
+        help="the reason that is sent to the client",
     )
 
 
@@ -152,7 +181,7 @@ OTHER_COMMANDS: dict[str, tuple[Run, Callable[[ArgumentParser], None]]] = {
 
 def _objects(parser: ArgumentParser, verb: str) -> None:
     """Add the subcommands of `declare` or `delete`, one for each kind of object."""
-    commands = parser.add_subparsers(title="what", metavar="WHAT", required=True)
+    commands = parser.add_subparsers(title="object types", metavar="TYPE", required=True)
     default = run_declare if verb == "declare" else run_delete
 
     def add(name: str, about: str, run: Run = default) -> ArgumentParser:
@@ -164,19 +193,28 @@ def _objects(parser: ArgumentParser, verb: str) -> None:
     for name, kind in OBJECTS.items():
         completes = "users" if name == "permissions" else kind.path
         add_name(add(name, kind.help), completes, "name", metavar="NAME")
-    binding = add("binding", "what an exchange sends to a queue")
+    binding = add("binding", "a binding from an exchange to a queue or another exchange")
     add_name(binding, "exchanges", "source", metavar="EXCHANGE")
     add_name(binding, "queues", "name", metavar="TARGET")
     binding.add_argument("--key", default="", help="the routing key")
     binding.add_argument("--to-exchange", action="store_true", help="TARGET is an exchange")
-    binding.add_argument("--argument", action="append", metavar="NAME=VALUE", help="an argument")
+    binding.add_argument(
+        "--argument",
+        action="append",
+        metavar="NAME=VALUE",
+        help="a binding argument (can be repeated)",
+    )
     if verb == "declare":
         _add_settings(commands.choices)
     else:
-        messages = add("messages", "some messages of a queue", run_delete_messages)
+        messages = add("messages", "individual messages in a queue", run_delete_messages)
         _queue(messages)
         messages.add_argument(
-            "numbers", type=int, nargs="+", metavar="NUMBER", help="as `peek` shows them"
+            "numbers",
+            type=int,
+            nargs="+",
+            metavar="NUMBER",
+            help="message numbers, as shown by `peek`",
         )
 
 
@@ -184,23 +222,43 @@ def _add_settings(parsers: dict[str, ArgumentParser]) -> None:
     """Add the `declare` options that are specific to each kind of object."""
     parsers["queue"].add_argument("--type", help="classic, quorum or stream")
     add = parsers["exchange"].add_argument
-    add("--type", default="direct", help="direct, fanout, topic, headers ...")
+    add("--type", default="direct", help="direct (default), fanout, topic, headers, etc.")
     for add in (parsers["queue"].add_argument, parsers["exchange"].add_argument):
-        about = "an argument such as x-max-length=5"
+        about = "an optional argument, such as x-max-length=5 (can be repeated)"
         add("--argument", action="append", metavar="NAME=VALUE", help=about)
-        add("--transient", action="store_true", help="gone when the broker ends")
-        add("--auto-delete", action="store_true", help="gone with its last user")
+        add(
+            "--transient",
+            action="store_true",
+            help="non-durable: does not survive a broker restart",
+        )
+        add(
+            "--auto-delete",
+            action="store_true",
+            help="delete it when its last consumer (queue) or binding (exchange) is removed",
+        )
 
     add = parsers["user"].add_argument
-    add("--password", help="without it, it is read from standard input")
-    add("--tags", default="", help="administrator, monitoring ..., with commas")
+    add("--password", help="the password (default: read from standard input)")
+    add("--tags", default="", help="comma-separated tags, such as administrator,monitoring")
 
     add = parsers["permissions"].add_argument
     for option in ("--configure", "--write", "--read"):
-        add(option, default=".*", metavar="REGEX", help="the names that it may")
+        add(
+            option,
+            default=".*",
+            metavar="REGEX",
+            help="permitted queue and exchange names (default: .*)",
+        )
 
     add = parsers["policy"].add_argument
-    add("pattern", metavar="REGEX", help="the names that it is for")
-    add("--set", action="append", metavar="NAME=VALUE", help="max-length=5, say")
-    add("--apply-to", default="all", help="queues, exchanges or all")
-    add("--priority", type=int, default=0, help="of several the highest counts")
+    add("pattern", metavar="REGEX", help="the queue or exchange names that the policy applies to")
+    add(
+        "--set",
+        action="append",
+        metavar="NAME=VALUE",
+        help="a setting, such as max-length=5 (can be repeated)",
+    )
+    add("--apply-to", default="all", help="queues, exchanges or all (default)")
+    add(
+        "--priority", type=int, default=0, help="the matching policy with the highest priority wins"
+    )

@@ -38,7 +38,7 @@ LISTS: dict[str, dict[str, Column]] = {
     "bindings": {
         "source": lambda found: found.get("source") or "(default)",
         "destination": "destination",
-        "is a": "destination_type",
+        "destination type": "destination_type",
         "routing key": "routing_key",
         "arguments": "arguments",
     },
@@ -63,7 +63,7 @@ LISTS: dict[str, dict[str, Column]] = {
     "consumers": {
         "queue": "queue.name",
         "tag": "consumer_tag",
-        "acks": "ack_required",
+        "manual ack": "ack_required",
         "prefetch": "prefetch_count",
         "active": "active",
         "channel": "channel_details.name",
@@ -132,7 +132,7 @@ def _overview(found: Any) -> Iterator[tuple[str, object]]:
     version = found.get("product_version") or found.get("rabbitmq_version")
     product = f"{found.get('product_name') or 'RabbitMQ'} {version}"
     ours = found.get("minibroker_version")
-    yield "broker", product if ours is None else f"MiniBroker {ours}, as {product}"
+    yield "broker", product if ours is None else f"MiniBroker {ours}, emulating {product}"
     yield "node", found.get("node") or found.get("cluster_name")
     totals, objects = found.get("queue_totals") or {}, found.get("object_totals") or {}
     yield "ready", totals.get("messages_ready", 0)
@@ -140,4 +140,4 @@ def _overview(found: Any) -> Iterator[tuple[str, object]]:
     for name in ("queues", "exchanges", "connections", "channels", "consumers"):
         yield name, objects.get(name, 0)
     for each in found.get("listeners") or ():
-        yield "listens", f"{each.get('protocol')} on {each.get('ip_address')}:{each.get('port')}"
+        yield "listener", f"{each.get('protocol')} on {each.get('ip_address')}:{each.get('port')}"

@@ -42,13 +42,16 @@ def run_peek(api: Api, options: Namespace) -> None:
         return
     _show(page["messages"], options.full)
     if page["next"] is not None:
-        print(f"there are more: --after {page['next']}")
+        print(f"more messages follow; continue with --after {page['next']}")
 
 
 def run_get(api: Api, options: Namespace) -> None:
     """Remove messages from a queue and print them."""
     if options.raw and not options.json and sys.stdout.isatty():
-        raise ValueError("--raw is for a file or a pipe: on a terminal a body could do anything")
+        raise ValueError(
+            "--raw requires a file or a pipe, because a raw body could contain terminal control "
+            "codes"
+        )
     body = {"count": options.count, "encoding": "auto", "ackmode": "ack_requeue_false"}
     found = api.ask("POST", "queues", options.vhost, options.name, "get", body=body)
     if options.json:
@@ -72,8 +75,8 @@ COLUMNS = {
     "exchange": "exchange",
     "routing key": "routing_key",
     "bytes": "payload_bytes",
-    "again": "redelivered",
-    "from": "origin",
+    "redelivered": "redelivered",
+    "origin": "origin",
     "body": "body",
 }
 """The field for each column title. A column is shown only if some message has a value for it."""
@@ -123,9 +126,9 @@ def run_publish(api: Api, options: Namespace) -> int:
     properties.setdefault("delivery_mode", 1 if options.transient else 2)
     for name, text in texts(options.property).items():
         if name not in FIELDS:  # the API would silently ignore it
-            raise ValueError(f"there is no property {name!r}{meant(name, FIELDS)}")
+            raise ValueError(f"unknown property {name!r}{meant(name, FIELDS)}")
         if name in NUMBERS and not isinstance(properties[name], int):
-            raise ValueError(f"{name} is a number")
+            raise ValueError(f"property {name} must be an integer")
         if name not in {"headers", *NUMBERS} and not isinstance(properties[name], str):
             properties[name] = text  # keep the string as typed, even if it looks like a number
     sent = {
@@ -139,14 +142,27 @@ def run_publish(api: Api, options: Namespace) -> int:
     if options.json:
         say_json(answer)
     elif not answer["routed"]:
-        raise Refused("no queue took it: the message is gone")
+        raise Refused(_unroutable_text(options))
     return 0 if answer["routed"] else 1
+
+
+def _unroutable_text(options: Namespace) -> str:
+    name, vhost = options.name, options.vhost
+    if options.exchange:
+        return (
+            f"exchange {options.exchange!r} in vhost {vhost!r} has no route to a queue for routing "
+            f"key {name!r}, so the message was dropped. Check with `minibroker bindings`."
+        )
+    return (
+        f"queue {name!r} does not exist in vhost {vhost!r}, so the message was dropped. "
+        "Create it with `minibroker declare queue`."
+    )
 
 
 def run_purge(api: Api, options: Namespace) -> None:
     """Delete all ready messages from a queue."""
     api.ask("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
-    print(f"queue {escaped(options.name)} is empty")
+    print(f"purged queue {escaped(options.name)}")
 
 
 def run_delete_messages(api: Api, options: Namespace) -> int:
@@ -154,7 +170,7 @@ def run_delete_messages(api: Api, options: Namespace) -> int:
     return _change_messages(api, options, "delete", {"numbers": options.numbers}, "deleted")
 
 
-DONE = {"move": "moved", "copy": "copied", "requeue": "sent back"}
+DONE = {"move": "moved", "copy": "copied", "requeue": "requeued"}
 
 
 def run_send_on(api: Api, options: Namespace) -> int:
@@ -163,7 +179,7 @@ def run_send_on(api: Api, options: Namespace) -> int:
     if options.command == "requeue":
         body["origin"] = options.origin
     elif (options.to is None) == (options.exchange is None):
-        raise ValueError("one target is wanted: a queue, or --exchange")
+        raise ValueError("specify exactly one target: a queue or --exchange")
     else:
         body |= {"to": options.to, "exchange": options.exchange, "routing_key": options.key}
     body = {name: value for name, value in body.items() if value is not None}
@@ -190,5 +206,5 @@ def _change_messages(
         uncounted = "not all" if found["left"] else "all"
         print(f"{uncounted if found['count'] is None else found['count']} {done}")
         for each in found["left"]:
-            print(f"{each['count']} stay: {escaped(each['reason'])}", file=sys.stderr)
+            print(f"{each['count']} not {done}: {escaped(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0

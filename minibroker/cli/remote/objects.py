@@ -20,7 +20,7 @@ def texts(said: list[str] | None) -> dict[str, str]:
     for each in said or ():
         name, equals, value = each.partition("=")
         if not equals or not name:
-            raise ValueError(f"NAME=VALUE is wanted, not {each!r}")
+            raise ValueError(f"expected NAME=VALUE, not {each!r}")
         found[name] = value
     return found
 
@@ -56,13 +56,13 @@ def _user(options: Namespace) -> dict[str, Any]:
         is_terminal = sys.stdin.isatty()
         password = getpass.getpass() if is_terminal else sys.stdin.readline().strip("\ufeff\r\n")
     if not password:
-        raise ValueError("a password is wanted: by --password, or on standard input")
+        raise ValueError("a password is required; pass it with --password or on standard input")
     return {"password": password, "tags": options.tags}
 
 
 def _policy(options: Namespace) -> dict[str, Any]:
     if not options.set:
-        raise ValueError("a policy sets something: --set max-length=1000, say")
+        raise ValueError("a policy requires at least one setting, such as --set max-length=1000")
     return {
         "pattern": options.pattern,
         "definition": pairs(options.set),
@@ -85,14 +85,14 @@ class Kind(NamedTuple):
 
 
 OBJECTS = {
-    "queue": Kind("queues", _queue, "a queue; durable unless it is --transient"),
-    "exchange": Kind("exchanges", _exchange, "an exchange; durable unless it is --transient"),
+    "queue": Kind("queues", _queue, "a queue (durable by default)"),
+    "exchange": Kind("exchanges", _exchange, "an exchange (durable by default)"),
     "vhost": Kind("vhosts", lambda _: {}, "a virtual host"),
-    "user": Kind("users", _user, "a user, or another password for one"),
+    "user": Kind("users", _user, "a user (declare an existing user to change the password)"),
     "permissions": Kind(
         "permissions",
         _permissions,
-        "what a user may do in a virtual host: everything, unless it is said",
+        "a user's permissions in a virtual host (full access by default)",
     ),
     "policy": Kind("policies", _policy, "a policy"),
 }
@@ -103,19 +103,19 @@ def run_declare(api: Api, options: Namespace) -> None:
     if options.object == "binding":
         body = {"routing_key": options.key, "arguments": pairs(options.argument)}
         api.ask("POST", *_path(options), body=body)
-        print(f"{escaped(options.source)} sends to {escaped(options.name)}")
+        print(f"bound {escaped(options.name)} to exchange {escaped(options.source)}")
         return
     # A PUT on an existing virtual host would reset its description and default queue type.
     if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
         api.ask("PUT", *_path(options), body=OBJECTS[options.object].body(options))
-    print(f"{options.object} {escaped(options.name)} is there")
+    print(f"declared {options.object} {escaped(options.name)}")
 
 
 def run_delete(api: Api, options: Namespace) -> None:
     """Delete an object."""
     key = [_binding_key(api, options)] if options.object == "binding" else []
     api.ask("DELETE", *_path(options), *key)
-    print(f"{options.object} {escaped(options.name)} is deleted")
+    print(f"deleted {options.object} {escaped(options.name)}")
 
 
 def _path(options: Namespace) -> tuple[str, ...]:
@@ -132,7 +132,7 @@ def _binding_key(api: Api, options: Namespace) -> str:
     for each in api.get(*_path(options)):
         if each["routing_key"] == options.key and (each.get("arguments") or {}) == wanted:
             return str(each["properties_key"])
-    raise NotThere(f"no such binding with the routing key {options.key!r}")
+    raise NotThere(f"there is no such binding with routing key {options.key!r}")
 
 
 def run_close(api: Api, options: Namespace) -> None:
@@ -145,7 +145,9 @@ def run_close(api: Api, options: Namespace) -> None:
         in {each["name"], each["name"].partition(" -> ")[0], each.get("user_provided_name")}
     ]
     if not found:
-        raise NotThere(f"no connection {escaped(wanted)}")
+        raise NotThere(
+            f"there is no connection {escaped(wanted)}; list them with `minibroker connections`"
+        )
     for name in found:
         api.ask("DELETE", "connections", name, headers={"X-Reason": options.reason})
-        print(f"connection {escaped(name)} is closed")
+        print(f"closed connection {escaped(name)}")

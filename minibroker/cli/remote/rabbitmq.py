@@ -31,11 +31,14 @@ def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, 
             `unacked` was requested.
     """
     if wanted.get("unacked") or wanted.get("after") is not None:
-        raise Refused("a RabbitMQ shows the first messages of a queue alone")
+        raise Refused(
+            "RabbitMQ can show only the first ready messages of a queue; --after and --unacked "
+            "are not supported"
+        )
     if has_delivery_limit(api.get("queues", vhost, queue), _version(api)):
         raise Refused(
-            "RabbitMQ takes messages to show them, and each look would count towards the delivery "
-            f"limit of queue {queue!r}, which then gives them up"
+            "RabbitMQ can only peek by fetching and requeueing, which counts toward the "
+            f"delivery limit of queue {queue!r} and could drop its messages"
         )
     body = {**LOOK, "count": wanted["count"]}
     if "truncate" in wanted:
@@ -43,8 +46,8 @@ def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, 
     found = api.ask("POST", "queues", vhost, queue, "get", body=body)
     if found:
         print(
-            "minibroker peek: RabbitMQ takes messages to show them, and puts them back: they are "
-            "marked as redelivered now",
+            "minibroker peek: RabbitMQ can only peek by fetching and requeueing, so these "
+            "messages are now marked as redelivered",
             file=sys.stderr,
         )
     return {"messages": found, "next": None}
@@ -71,11 +74,11 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any])
     """
     if verb != "move" or "numbers" in wanted or "limit" in wanted:
         raise Refused(
-            "a RabbitMQ can only move all messages of a queue: minibroker move QUEUE TARGET"
+            "RabbitMQ supports only moving all messages of a queue: minibroker move QUEUE TARGET"
         )
     source = api.get("queues", vhost, queue)
     if source.get("type") == "stream":
-        raise Refused("a stream keeps its messages: none can be moved out of it")
+        raise Refused("messages cannot be moved out of a stream")
     if "exchange" in wanted:
         _ensure_routes(api, vhost, wanted["exchange"] or "amq.default")
     uri = f"amqp:///{quote(vhost, safe='')}"
@@ -96,12 +99,12 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any])
         api.ask("PUT", *path, body={"value": value})
     except Refused as error:
         raise Refused(
-            "RabbitMQ moves messages by its plugin rabbitmq_shovel, which has to be enabled "
+            "moving messages on RabbitMQ requires the rabbitmq_shovel plugin "
             f"(rabbitmq-plugins enable rabbitmq_shovel): {error}"
         ) from None
     _wait(api, path, (vhost, queue))
     count = _left(api, source)
-    reason = "the target refused them, or they came meanwhile"
+    reason = "the target rejected them, or they arrived during the move"
     return {"count": None, "left": [{"reason": reason, "count": count}] if count else []}
 
 
@@ -128,7 +131,7 @@ def _ensure_routes(api: Api, vhost: str, name: str) -> None:
     exchange = api.get("exchanges", vhost, name)
     may_pass_on = exchange.get("policy") or "alternate-exchange" in exchange["arguments"]
     if not (may_pass_on or api.get("exchanges", vhost, name, "bindings", "source")):
-        raise Refused(f"exchange {name!r} has no bindings: the messages would be lost")
+        raise Refused(f"exchange {name!r} has no bindings, so the messages would be lost")
 
 
 def _wait(api: Api, path: tuple[str, ...], source: tuple[str, str]) -> None:
@@ -144,5 +147,7 @@ def _wait(api: Api, path: tuple[str, ...], source: tuple[str, str]) -> None:
             left, since = ready, time.monotonic()
         elif time.monotonic() - since > STUCK_AFTER:
             api.ask("DELETE", *path)
-            raise Refused(f"the shovel moves nothing, {ready} messages stay: its log says why")
+            raise Refused(
+                f"the shovel made no progress and {ready} messages remain; see RabbitMQ's log"
+            )
         time.sleep(PAUSE)

@@ -47,17 +47,17 @@ def test_who_does_not_answer_is_named_and_the_status_is_2(
     nobody: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["status", "--url", nobody]) == 2
-    assert f"no answer from {nobody}" in capsys.readouterr().err
+    assert f"cannot reach {nobody}" in capsys.readouterr().err
 
 
 def test_the_port_of_amqp_is_told_apart(capsys: pytest.CaptureFixture[str]) -> None:
     with Broker() as broker:
         place = broker.listen(port=0).url.removeprefix("amqp://")
         assert main(["status", "--url", place]) == 2
-    assert "the API has a port of its own, usually 15672" in capsys.readouterr().err
+    assert "the HTTP API has its own port, usually 15672" in capsys.readouterr().err
     assert main(["status", "--url", "amqp://u:hidden@localhost"]) == 2
     said = capsys.readouterr().err
-    assert "amqp:// is not the HTTP API" in said
+    assert "amqp:// is not an HTTP API URL" in said
     assert "hidden" not in said
 
 
@@ -65,4 +65,4 @@ def test_a_page_on_a_port_that_there_is_not_is_wrong_usage(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main(["page", "--port", "70000"]) == 2
-    assert capsys.readouterr().err == "minibroker page: --port 70000: 0 to 65535 is wanted\n"
+    assert capsys.readouterr().err == "minibroker page: --port 70000: must be between 0 and 65535\n"

@@ -132,7 +132,12 @@ def test_a_quorum_queue_has_a_delivery_limit_by_argument_policy_or_version(
 
 def test_a_message_that_no_queue_takes_is_told(command: Command) -> None:
     command("publish", "nowhere", "x", status=1)
-    assert command.errors == "minibroker publish: no queue took it: the message is gone\n"
+    assert command.errors == (
+        "minibroker publish: queue 'nowhere' does not exist in vhost '/', so the message was "
+        "dropped. Create it with `minibroker declare queue`.\n"
+    )
+    command("publish", "--exchange", "amq.direct", "nowhere", "x", status=1)
+    assert "exchange 'amq.direct' in vhost '/' has no route to a queue" in command.errors
 
 
 def test_all_messages_move(command: Command, name: Callable[[str], str]) -> None:
@@ -157,7 +162,7 @@ def test_what_the_target_refuses_stays_and_is_told(
     for body in ("1", "2", "3"):
         command("publish", here, body)
     command("move", here, full, status=1)
-    assert command.errors.startswith("2 stay: ")
+    assert command.errors.startswith("2 not moved: ")
 
 
 def test_a_move_does_not_look_at_what_stays_in_a_queue_with_a_delivery_limit(
@@ -211,22 +216,22 @@ def test_what_there_is_not_is_named(command: Command) -> None:
 def test_the_server_of_a_wrong_password_is_named_and_the_password_not(command: Command) -> None:
     command.url = command.url.replace("guest:guest@", "").replace("://", "://guest:hidden@")
     command("queues", status=2)
-    assert "refuses the password of user 'guest'" in command.errors
+    assert "rejected the login of user 'guest'" in command.errors
     assert "hidden" not in command.errors
 
 
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (["move", "a"], "one target is wanted"),
-        (["publish", "a", "1", "--header", "n"], "NAME=VALUE is wanted, not 'n'"),
-        (["publish", "a", "1", "--property", "priority=high"], "priority is a number"),
-        (["declare", "policy", "p", "^q"], "a policy sets something"),
+        (["move", "a"], "specify exactly one target"),
+        (["publish", "a", "1", "--header", "n"], "expected NAME=VALUE, not 'n'"),
+        (["publish", "a", "1", "--property", "priority=high"], "priority must be an integer"),
+        (["declare", "policy", "p", "^q"], "a policy requires at least one setting"),
         (["publish", "a", "1", "--property", "content-type=x"], "did you mean 'content_type'"),
-        (["peek", ""], "a name is empty"),
-        (["purge", "a", "--vhost", ""], "a name is empty"),
-        (["delete", "queue", "a", "--vhost", ""], "a name is empty"),
-        (["definitions", "export", "--vhost", ""], "a name is empty"),
+        (["peek", ""], "a name must not be empty"),
+        (["purge", "a", "--vhost", ""], "a name must not be empty"),
+        (["delete", "queue", "a", "--vhost", ""], "a name must not be empty"),
+        (["definitions", "export", "--vhost", ""], "a name must not be empty"),
     ],
 )
 def test_wrong_usage_is_told_with_the_status_2(ours: Command, words: list[str], said: str) -> None:
@@ -239,7 +244,7 @@ def test_wrong_usage_is_told_with_the_status_2(ours: Command, words: list[str], 
 
 def test_status_tells_ours_from_a_rabbitmq(ours: Command) -> None:
     version = minibroker.__version__
-    assert ours("status")[0].startswith(f"broker       MiniBroker {version}, as RabbitMQ ")
+    assert ours("status")[0].startswith(f"broker       MiniBroker {version}, emulating RabbitMQ ")
 
 
 @pytest.mark.parametrize("text", ["1.10", "1e3", "true", "null", '{"a":1}'])
@@ -280,12 +285,12 @@ def test_dead_letters_are_sent_back_from_the_command_line(ours: Command) -> None
     for body in ("1", "2", "3"):
         ours("publish", "work", body)
     lines = ours("peek", "dead")
-    assert lines[0].split() == ["number", "routing", "key", "bytes", "from", "body"]
+    assert lines[0].split() == ["number", "routing", "key", "bytes", "origin", "body"]
     assert lines[1].split() == ["1", "dead", "1", "work", "1"]
-    assert ours("requeue", "dead", "--from", "other") == ["0 sent back"]
-    assert ours("requeue", "dead", "--number", "1", "--from", "work") == ["1 sent back"]
+    assert ours("requeue", "dead", "--from", "other") == ["0 requeued"]
+    assert ours("requeue", "dead", "--number", "1", "--from", "work") == ["1 requeued"]
     ours("delete", "messages", "dead", "2", "9", status=1)
-    assert ours.errors == "1 stay: it is not there any more, or a consumer has it\n"
+    assert ours.errors == "1 not deleted: the message is no longer in the queue, or is unacked\n"
 
 
 def test_pages_and_streams(ours: Command) -> None:
@@ -295,7 +300,9 @@ def test_pages_and_streams(ours: Command) -> None:
         ours("publish", "s", body)
     page = ours.json("peek", "s", "--count", "1", "--after", "0")
     assert [each["payload"] for each in page["messages"]] == ["1"]
-    assert ours("peek", "s", "--count", "2")[-1] == "there are more: --after 1.2"
+    assert (
+        ours("peek", "s", "--count", "2")[-1] == "more messages follow; continue with --after 1.2"
+    )
     assert ours("copy", "s", "q", "--limit", "2") == ["2 copied"]
     ours("move", "s", "q", status=1)
     assert "copy them instead" in ours.errors
@@ -344,7 +351,7 @@ def test_raw_bodies_are_refused_on_a_terminal_before_any_message_is_taken(
     with monkeypatch.context() as patch:
         patch.setattr(sys.stdout, "isatty", lambda: True)
         ours("get", "q", "--raw", status=2)
-    assert "--raw is for a file or a pipe" in ours.errors
+    assert "--raw requires a file or a pipe" in ours.errors
     assert len(ours.json("get", "q")) == 1
 
 
