@@ -179,8 +179,8 @@ class Endpoint:
         except Refused as refused:
             response = _refusal(refused)
         except Exception as error:  # noqa: BLE001 -- reported below
-            self.node.broker.model.failed(f"answering {request.method} {self.resource.path}", error)
-            reason = "an error of the broker, see its log"
+            self.node.broker.model.failed(f"handling {request.method} {self.resource.path}", error)
+            reason = "internal error; see the broker's log"
             response = _refusal(Refused(500, "internal_error", reason))
         if request.method == "HEAD":
             response.body = b""  # Content-Length keeps the size of the GET response
@@ -192,7 +192,7 @@ class Endpoint:
             handlers["HEAD"] = handlers["GET"]
         allow = {"allow": ", ".join(sorted(handlers))}
         if request.method not in handlers:
-            reason = f"{self.resource.path} does not take {request.method}"
+            reason = f"{self.resource.path} does not support {request.method}"
             response = _refusal(Refused(405, "method_not_allowed", reason))
             response.headers.update(allow)
             return response
@@ -234,7 +234,7 @@ async def _content(request: Request) -> bytes:
     async for part in request.stream():
         content += part
         if len(content) > MAX_BODY:
-            raise bad_request(f"the body is longer than {MAX_BODY} bytes")
+            raise bad_request(f"the request body exceeds the limit of {MAX_BODY} bytes")
     return bytes(content)
 
 

@@ -32,7 +32,7 @@ class JsonObject:
         """Return a string field."""
         found = self._value(name, default)
         if found is not default and not isinstance(found, str):
-            raise wrong_type(name, "a text", found)
+            raise wrong_type(name, "a string", found)
         return found
 
     def flag(self, name: str, default: bool = False) -> bool:
@@ -50,7 +50,7 @@ class JsonObject:
         if isinstance(found, str) and found.strip().removeprefix("-").isdecimal():
             found = int(found)
         if found is not default and (not isinstance(found, int) or isinstance(found, bool)):
-            raise wrong_type(name, "a whole number", found)
+            raise wrong_type(name, "an integer", found)
         return found
 
     def table(self, name: str) -> dict[str, Any]:
@@ -70,7 +70,7 @@ class JsonObject:
         """Return an object field for use as an AMQP table. Like RabbitMQ, reject any null in it."""
         found = self.table(name)
         if _has_null(found):
-            raise ValueError(f"{name}: null is no value")
+            raise ValueError(f"{name}: null values are not allowed")
         return found
 
     def inner(self, name: str) -> JsonObject:
@@ -95,7 +95,7 @@ def _has_null(value: object) -> bool:
 
 def wrong_type(name: str, wanted: str, found: object) -> ValueError:
     """Return the error for a field that has the wrong type."""
-    return ValueError(f"{name}: {wanted} is wanted, not {found!r:.100}")
+    return ValueError(f"{name}: expected {wanted}, not {found!r:.100}")
 
 
 def _keys_missing(*names: str) -> ValueError:

@@ -32,7 +32,7 @@ CLOSE_TIMEOUT = 1
 """Seconds that requests in progress get to finish at shutdown."""
 MAX_WEBSOCKET_MESSAGE = (16 << 20) + (64 << 10)
 """The maximum WebSocket message size in bytes: RabbitMQ 4's maximum message size, plus headers."""
-NOT_INSTALLED = "the HTTP API needs the extra `management`: pip install 'minibroker[management]'"
+NOT_INSTALLED = "the HTTP API requires the `management` extra: pip install 'minibroker[management]'"
 
 
 def ensure_installed() -> None:
@@ -109,7 +109,7 @@ class HostedApp:
             if not self.closing:
                 self._serve()
         except Exception as error:  # noqa: BLE001 -- reported below
-            self._failed(f"answering on {self.url}", error)
+            self._failed(f"serving {self.url}", error)
         finally:
             for each in (*self._sockets, self._waker, self._woken):
                 each.close()

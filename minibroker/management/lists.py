@@ -55,7 +55,7 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
         meant = [each for each in found if matches(str(name_of(each)))]
     count = -(-len(meant) // size)
     if number > max(count, 1):
-        reason = f"page {number} is out of range: there are {count} of {size}"
+        reason = f"page {number} is out of range: the page count is {count} at page size {size}"
         raise Refused(400, "page_out_of_range", reason)
     items = _sorted(request, meant, fields)[(number - 1) * size : number * size]
     return {
@@ -78,11 +78,11 @@ def _field(fields: Fields[Any] | None, name: str) -> Callable[[Any], object]:
 
 def _number(text: str, name: str, most: int | None) -> int:
     if not text.removeprefix("-").isdecimal():
-        raise bad_request(f"{name} is a number, not {text!r:.100}")
+        raise bad_request(f"{name} must be an integer, not {text!r:.100}")
     if int(text) >= 1 and (most is None or int(text) <= most):
         return int(text)
-    rule = "at least 1" if most is None else f"1 to {most}"
-    reason = f"{name} is a number of {rule}, not {text!r:.100}"
+    rule = "at least 1" if most is None else f"between 1 and {most}"
+    reason = f"{name} must be {rule}, not {text!r:.100}"
     raise Refused(400, "invalid_pagination_parameters", reason)
 
 
@@ -93,7 +93,9 @@ def _matcher(name: str, is_pattern: bool) -> Callable[[str], object]:
     try:
         return re.compile(name, re.IGNORECASE).search
     except re.error as error:
-        raise bad_request(f"name: {name!r:.100} is no regular expression: {error}") from None
+        raise bad_request(
+            f"name: {name!r:.100} is not a valid regular expression: {error}"
+        ) from None
 
 
 def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -> Sequence[T]:

@@ -69,7 +69,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
         name, colon, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
         if colon:
             return name.decode(), password
-    raise bad_request("the header Authorization cannot be read")
+    raise bad_request("malformed Authorization header")
 
 
 def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login:
@@ -101,13 +101,17 @@ def ensure_own_page(headers: Mapping[str, str], origins: Collection[str]) -> Non
         # Images and scripts are loaded without an Origin header. Following a link is harmless.
         elsewhere = headers.get("sec-fetch-site") in {"cross-site", "same-site"}
         if elsewhere and headers.get("sec-fetch-mode") != "navigate":
-            raise _forbidden("another web page")
+            raise _forbidden("another origin")
     elif origin not in origins and urlsplit(origin).netloc != headers.get("host"):
-        raise _forbidden(f"the web page {origin}")
+        raise _forbidden(f"origin {origin}")
 
 
 def _forbidden(who: str) -> Refused:
-    return Refused(403, "forbidden", f"{who} may not use this API; `origins` names those that may")
+    return Refused(
+        403,
+        "forbidden",
+        f"requests from {who} are not allowed; add the origin to `origins` to allow them",
+    )
 
 
 def is_from_here(request: HTTPConnection) -> bool:

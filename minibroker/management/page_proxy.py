@@ -34,7 +34,9 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
         try:
             ensure_own_page(request.headers, ())
             if not is_from_here(request):
-                return _failed(403, "this page is for who sits at its machine")
+                return _failed(
+                    403, "this web UI is accessible only from the machine that it runs on"
+                )
             content = await request.body()
             status, kind, body = await run_in_threadpool(
                 send, request.method, path, content, headers

@@ -122,7 +122,7 @@ def test_an_import_that_was_tried_goes_to_its_end_whatever_others_do_meanwhile(
     ]
     changes = import_definitions(broker, {"queues": [queue("jobs")], "bindings": bindings})
     [left] = changes.left_out
-    assert left.startswith("bindings[0]: somebody changed the broker during the import: ")
+    assert left.startswith("bindings[0]: the broker was modified during the import: ")
     assert len(broker.vhosts["/"].exchanges["amq.direct"].bindings) == 1
 
 
@@ -164,7 +164,10 @@ def test_what_is_there_stays_and_the_rest_is_overwritten(broker: Broker) -> None
     changes = import_definitions(broker, {"queues": [queue("jobs")], "policies": [changed]})
     assert changes.changed == ["policy 'ttl' in vhost '/'"]
     (left,) = changes.left_out
-    assert left.startswith("queues[0] 'jobs': it is there, and stays as it is: inequivalent arg")
+    assert left.startswith(
+        "queues[0] 'jobs': already exists with different settings and was not changed: "
+        "inequivalent arg"
+    )
     assert broker.vhosts["/"].queues["jobs"].settings.message_ttl == 5
 
 
@@ -226,8 +229,8 @@ def test_what_only_rabbitmqs_plugins_know_is_left_out_and_said(broker: Broker) -
         },
     )
     assert changes.left_out == [
-        "policies[0] 'up': federation-upstream-set is for a plugin of RabbitMQ",
-        "bindings[0]: the exchange 'amq.rabbitmq.log' is RabbitMQ's own",
+        "policies[0] 'up': federation-upstream-set requires a RabbitMQ plugin",
+        "bindings[0]: exchange 'amq.rabbitmq.log' is internal to RabbitMQ",
     ]
     assert broker.vhosts["/"].queues["log"].settings.max_length == 3
 
@@ -240,10 +243,10 @@ def test_a_misspelled_name_is_left_out_and_said_with_the_one_that_was_meant(brok
     }
     changes = import_definitions(broker, definitions)
     assert changes.left_out == [
-        "queue is unknown; did you mean 'queues'?",
-        "exchanges[0] 'logs': auto-delete is unknown; did you mean 'auto_delete'?",
-        "queues[0] 'jobs': argument is unknown; did you mean 'arguments'?",
-        "queues[0] 'jobs': durabel is unknown; did you mean 'durable'?",
+        "unknown field queue; did you mean 'queues'?",
+        "exchanges[0] 'logs': unknown field auto-delete; did you mean 'auto_delete'?",
+        "queues[0] 'jobs': unknown field argument; did you mean 'arguments'?",
+        "queues[0] 'jobs': unknown field durabel; did you mean 'durable'?",
     ]
 
 
@@ -259,7 +262,9 @@ def test_what_newer_versions_of_rabbitmq_say_besides_is_no_mistake(broker: Broke
 
 
 def test_definitions_that_are_no_object_are_refused_by_what_they_are(broker: Broker) -> None:
-    with pytest.raises(DefinitionsError, match=r"definitions are an object, not \['jobs'\]"):
+    with pytest.raises(
+        DefinitionsError, match=r"definitions must be a JSON object, not \['jobs'\]"
+    ):
         import_definitions(broker, ["jobs"])
 
 
@@ -293,10 +298,10 @@ def test_a_queue_of_one_connection_is_not_exported_and_not_touched(broker: Broke
     ("section", "item", "said"),
     [
         ("queues", {"vhost": "/"}, r"queues\[0\]: name is missing"),
-        ("queues", queue("q", durable="maybe"), r"durable: true or false is wanted, not 'maybe'"),
+        ("queues", queue("q", durable="maybe"), r"durable: expected true or false, not 'maybe'"),
         ("queues", queue("q", arguments={"x-max-length": -1}), r"invalid arg 'x-max-length'"),
         ("queues", queue("q", vhost="no"), r"no vhost 'no'"),
-        ("queues", 5, r"queues\[0\]: an object is wanted, not 5"),
+        ("queues", 5, r"queues\[0\]: expected an object, not 5"),
         ("exchanges", {"name": "e", "vhost": "/", "type": "x-odd"}, "exchange type 'x-odd'"),
         ("users", {"name": "u", "password_hash": "AAAA"}, "password hash"),
         ("permissions", {"user": "u", "vhost": "/", "read": ""}, "no user 'u'"),
@@ -333,9 +338,9 @@ def test_a_file_is_read_as_people_have_it(data: str | bytes) -> None:
     [
         ('{\n  "users": [}', "line 2, column 13"),
         ('{ // x\n  "users": [}', "line 2, column 13"),
-        ("[]", "definitions are an object"),
+        ("[]", "definitions must be a JSON object"),
         (b'{"users": "\xe4"}', "save the file as UTF-8"),
-        ("[" * 100_000, "no JSON"),
+        ("[" * 100_000, "invalid JSON"),
     ],
 )
 def test_a_file_that_is_none_is_refused_with_the_line(data: str | bytes, said: str) -> None:

@@ -59,13 +59,13 @@ def test_messages_move_to_a_queue_and_to_an_exchange(ask: ApiClient) -> None:
     ("verb", "body", "reason"),
     [
         ("peek", {"count": 10_001}, "at most 10000"),
-        ("peek", {"count": 0}, "at least one"),
+        ("peek", {"count": 0}, "count must be at least 1"),
         ("peek", {"encoding": "hex"}, "auto or base64"),
-        ("peek", {"after": [1]}, "neither the number"),
-        ("move", {}, "one target is wanted"),
-        ("move", {"to": "b", "numbers": "1"}, "a list of whole numbers"),
-        ("move", {"to": "b", "limit": 0}, "at least one message"),
-        ("delete", {}, "which messages"),
+        ("peek", {"after": [1]}, "after must be a message number"),
+        ("move", {}, "specify exactly one target"),
+        ("move", {"to": "b", "numbers": "1"}, "a list of message numbers"),
+        ("move", {"to": "b", "limit": 0}, "limit must be at least 1"),
+        ("delete", {}, "numbers is required"),
     ],
 )
 def test_what_makes_no_sense_is_refused_with_the_reason(

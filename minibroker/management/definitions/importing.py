@@ -137,7 +137,7 @@ class _Importer:
             why = error.args[0] if isinstance(error, KeyError) else error
             if not self._tried:
                 raise DefinitionsError(f"{item.place}: {why}") from None
-            self._leave_out(item, f"somebody changed the broker during the import: {why}")
+            self._leave_out(item, f"the broker was modified during the import: {why}")
             return
         for words in misspelled(item.fields, item.names_read):
             self._leave_out(item, words)
@@ -230,8 +230,8 @@ class _Importer:
         name = self.vhost or item.text("vhost", None)
         if name is None:
             raise ValueError(
-                "vhost is missing: where these are the definitions of one virtual host, say into "
-                "which they go"
+                "vhost is missing; to import the definitions of a single virtual host, "
+                "specify the target virtual host"
             )
         if name not in self.broker.vhosts:
             raise KeyError(f"no vhost {name!r}")
@@ -246,7 +246,7 @@ class _Importer:
     def _policy(self, item: JsonObject, name: str | None = None, operator: bool = False) -> None:
         definition = item.table("definition")
         for key in sorted(PLUGIN_KEYS & definition.keys()):
-            self._leave_out(item, f"{key} is for a plugin of RabbitMQ")
+            self._leave_out(item, f"{key} requires a RabbitMQ plugin")
         self.broker.set_policy(
             item.text("name") if name is None else name,
             item.text("pattern"),
@@ -297,7 +297,7 @@ class _Importer:
             arguments = {"x-queue-type": kind or "classic", **arguments}
         if vhost.profile.queue_mode_refused:
             for key in sorted(OBSOLETE_ARGUMENTS & arguments.keys()):
-                self._leave_out(item, f"{key} means nothing to RabbitMQ {vhost.profile.version}")
+                self._leave_out(item, f"{key} is not supported by RabbitMQ {vhost.profile.version}")
                 arguments = {each: arguments[each] for each in arguments if each != key}
         declaration = QueueDeclaration(
             name,
@@ -318,17 +318,19 @@ class _Importer:
         try:
             compare(*args)
         except PreconditionFailed as error:
-            self._leave_out(item, f"it is there, and stays as it is: {error}")
+            self._leave_out(
+                item, f"already exists with different settings and was not changed: {error}"
+            )
 
     def _binding(self, item: JsonObject) -> None:
         vhost = self._vhost_of(item)
         source = item.text("source")
         if source.startswith("amq.rabbitmq.") and source not in vhost.exchanges:
-            self._leave_out(item, f"the exchange {source!r} is RabbitMQ's own")
+            self._leave_out(item, f"exchange {source!r} is internal to RabbitMQ")
             return
         what = item.text("destination_type", "queue")
         if what not in {"queue", "exchange"}:
-            raise ValueError("destination_type: queue or exchange is wanted")
+            raise ValueError("destination_type: expected queue or exchange")
         binding = vhost.declarations.binding(
             what,
             item.text("destination"),

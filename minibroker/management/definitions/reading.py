@@ -34,16 +34,16 @@ def read_definitions(data: str | bytes) -> dict[str, Any]:
         found = _parsed(text)
     except json.JSONDecodeError as error:
         where = f"line {error.lineno}, column {error.colno}"
-        raise DefinitionsError(f"this is no JSON: {where}: {error.msg}") from None
+        raise DefinitionsError(f"invalid JSON: {where}: {error.msg}") from None
     except (ValueError, RecursionError) as error:
-        raise DefinitionsError(f"this is no JSON: {error}") from None
+        raise DefinitionsError(f"invalid JSON: {error}") from None
     return checked(found)
 
 
 def checked(found: Any) -> dict[str, Any]:
     """Return the definitions as a dict. Raises `DefinitionsError` if they are not a mapping."""
     if not isinstance(found, Mapping):
-        raise DefinitionsError(f"definitions are an object, not {found!r:.60}")
+        raise DefinitionsError(f"definitions must be a JSON object, not {found!r:.60}")
     return dict(found)
 
 
@@ -56,7 +56,7 @@ def misspelled(given: Iterable[str], known: Iterable[str]) -> Iterator[str]:
     known = set(known)
     for name in sorted(set(given) - known):
         if advice := meant(name, known):
-            yield f"{name} is unknown{advice}"
+            yield f"unknown field {name}{advice}"
 
 
 def _parsed(text: str) -> Any:
@@ -72,10 +72,10 @@ def items(definitions: Mapping[str, Any], section: str) -> Iterator[JsonObject]:
     """Yield the items of a section, which may be absent. Raises `DefinitionsError`."""
     found = definitions.get(section) or []
     if not isinstance(found, list):
-        raise DefinitionsError(f"{section}: a list is wanted, not {found!r:.60}")
+        raise DefinitionsError(f"{section}: expected a list, not {found!r:.60}")
     for number, fields in enumerate(found):
         where = f"{section}[{number}]"
         if not isinstance(fields, dict):
-            raise DefinitionsError(f"{where}: an object is wanted, not {fields!r:.60}")
+            raise DefinitionsError(f"{where}: expected an object, not {fields!r:.60}")
         name = fields.get("name")
         yield JsonObject(fields, where if name is None else f"{where} {name!r:.100}")

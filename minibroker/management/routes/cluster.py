@@ -50,14 +50,14 @@ def _feature_flags(_: ApiRequest) -> object:
 
 def _enable_feature(request: ApiRequest) -> None:
     if request.names["name"] not in {f"{kind}_queue" for kind in KINDS}:
-        raise bad_request("there is no such feature flag")
+        raise bad_request("unknown feature flag")
 
 
 def _quorum_status(request: ApiRequest) -> object:
     """List a quorum queue's replicas: only this node, which is always up to date."""
     queue = or_not_found(request.vhost("monitoring").queues.get(request.names["queue"]))
     if queue.kind != "quorum":
-        raise bad_request(f"{queue.name!r:.300} is no quorum queue")
+        raise bad_request(f"{queue.name!r:.300} is not a quorum queue")
     written = ("Last Log Index", "Last Written", "Last Applied", "Commit Index")
     return [
         {

@@ -49,7 +49,7 @@ def _file(request: ApiRequest) -> bytes:
         name = part.get_param("name", header="content-disposition")
         if name == "file" and isinstance(content, bytes):
             return content
-    raise bad_request("the form has no field `file`")
+    raise bad_request("the form has no `file` field")
 
 
 PREVIEW = {"POST": partial(_import, dry_run=True)}

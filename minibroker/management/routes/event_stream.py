@@ -39,7 +39,7 @@ async def event_stream(
     """
     paths = request.query_params.getlist("path")
     if not 0 < len(paths) <= MAX_PATHS:
-        raise bad_request(f"path: 1 to {MAX_PATHS} paths of this API are wanted")
+        raise bad_request(f"path: expected 1 to {MAX_PATHS} API paths")
     # Reject a failed login once, up front, rather than in every event.
     whoami = await run_in_threadpool(get, _for_path(request, "whoami"))
     if whoami.status_code != 200:

@@ -73,7 +73,9 @@ def _certificates(request: ApiRequest) -> object:
     """Check that no server certificate expires within the given period."""
     within, unit = request.names["within"], request.names["unit"]
     if not within.isdecimal() or unit not in SECONDS:
-        raise bad_request(f"a number of {', '.join(SECONDS)} is wanted, not {within} {unit}")
+        raise bad_request(
+            f"expected a number and a unit ({', '.join(SECONDS)}), not {within} {unit}"
+        )
     latest = time.time() + int(within) * SECONDS[unit]
     expired = [
         {"node": request.node.name, "protocol": each.protocol, "port": each.port}

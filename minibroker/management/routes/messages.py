@@ -79,11 +79,11 @@ def _payload(body: JsonObject) -> bytes:
     if encoding == "string":
         return payload.encode(errors="surrogatepass")
     if encoding != "base64":
-        raise bad_request(f"payload_encoding is string or base64, not {encoding!r:.100}")
+        raise bad_request(f"payload_encoding must be string or base64, not {encoding!r:.100}")
     try:
         return bytes_from_json(payload)
     except ValueError:
-        raise bad_request("the payload is not base64") from None
+        raise bad_request("the payload is not valid base64") from None
 
 
 def _properties(body: JsonObject) -> Properties:
@@ -94,13 +94,15 @@ def _properties(body: JsonObject) -> Properties:
     for name, value in found.items():
         wanted = dict if name == "headers" else int if name in NUMBERS else str
         if type(value) is not wanted:
-            words = {int: "a whole number", str: "a text", dict: "an object"}
+            words = {int: "an integer", str: "a string", dict: "an object"}
             raise wrong_type(name, words[wanted], value)
     if (seconds := found.get("timestamp")) is not None:
         try:
             found["timestamp"] = datetime.fromtimestamp(seconds, UTC)
         except (OverflowError, ValueError, OSError):
-            raise bad_request(f"timestamp: {seconds} is no number of seconds since 1970") from None
+            raise bad_request(
+                f"timestamp: {seconds} is out of range for a Unix time in seconds"
+            ) from None
     return Properties(**found)
 
 
@@ -122,10 +124,10 @@ def _is_routed(channel: Channel) -> bool:
             routed = False
         elif isinstance(event, Confirmed):
             if not event.ok:
-                raise bad_request("a queue refused the message: it is full")
+                raise bad_request("a queue rejected the message because it is full")
             return routed
         elif not isinstance(event, Blocked | Unblocked):
-            raise bad_request(f"the broker ended it: {event}")
+            raise bad_request(f"the broker aborted the publish: {event}")
 
 
 # -- Get and peek
@@ -137,7 +139,7 @@ def _get(request: ApiRequest) -> object:
     queue, count = request.queue(), body.number("count")
     settle = ACK_MODES.get(body.text("ackmode"))
     if settle is None:
-        raise bad_request(f"ackmode is one of {', '.join(ACK_MODES)}")
+        raise bad_request(f"ackmode must be one of {', '.join(ACK_MODES)}")
     encoding, truncate = _checked_encoding(body.text("encoding")), _truncate(body)
     found: list[Row] = []
     with request.channel() as channel:
@@ -172,7 +174,7 @@ def _content(properties: Properties, body: bytes, encoding: str) -> Row:
 
 def _checked_encoding(encoding: str) -> str:
     if encoding not in {"auto", "base64"}:
-        raise bad_request(f"encoding is auto or base64, not {encoding!r:.100}")
+        raise bad_request(f"encoding must be auto or base64, not {encoding!r:.100}")
     return encoding
 
 
@@ -199,7 +201,7 @@ def _page(request: ApiRequest) -> dict[str, Any]:
     body, vhost = request.body, request.names["vhost"]
     count, truncate = body.number("count", 50), _truncate(body)
     if count > MAX_PEEK:
-        raise bad_request(f"count: at most {MAX_PEEK} are shown at a time, not {count}")
+        raise bad_request(f"count must be at most {MAX_PEEK}, not {count}")
     return {"vhost": vhost, "count": count, "after": body.fields.get("after"), "truncate": truncate}
 
 
@@ -253,7 +255,7 @@ def _requeue(request: ApiRequest) -> object:
 def _delete(request: ApiRequest) -> object:
     queue, numbers = request.queue().name, _selection(request)["numbers"]
     if numbers is None:
-        raise bad_request("numbers: which messages? DELETE …/contents is for all")
+        raise bad_request("numbers is required; to delete all messages, use DELETE …/contents")
     _ensure_access(request, "read", "queue", queue)
     return _result_row(request.broker.contents.delete(queue, numbers, vhost=request.names["vhost"]))
 
@@ -264,7 +266,7 @@ def _selection(request: ApiRequest) -> dict[str, Any]:
     if numbers is not None and not (
         isinstance(numbers, list) and all(type(each) is int for each in numbers)
     ):
-        raise bad_request("numbers: a list of whole numbers is wanted, as peek shows them")
+        raise bad_request("numbers: expected a list of message numbers, as returned by peek")
     limit = request.body.number("limit", None)
     return {"vhost": request.names["vhost"], "numbers": numbers, "limit": limit}
 

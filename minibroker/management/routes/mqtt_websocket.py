@@ -32,7 +32,7 @@ def subprotocol_of(socket: WebSocket) -> str:
     for each in socket.scope["subprotocols"]:
         if each in SUBPROTOCOLS:
             return str(each)
-    raise bad_request("the subprotocol `mqtt` is spoken here, and no other")
+    raise bad_request("the WebSocket subprotocol must be `mqtt`")
 
 
 class MQTTWebSocket:
@@ -86,15 +86,15 @@ class MQTTWebSocket:
     def _receive(self, data: bytes | None) -> None:
         """Process a WebSocket message. `None` stands for a text message, which is an error."""
         if data is None:
-            self._connection.fail(FrameInvalid("MQTT comes in binary messages, and not in text"))
+            self._connection.fail(FrameInvalid("MQTT requires binary WebSocket messages, not text"))
             return
         self._peer.received += len(data)
         self._peer.reads += 1
         try:
             self._connection.receive(data)
         except Exception as error:  # noqa: BLE001 -- reported below
-            self._model.failed(f"an error of the broker: serving {self._name}", error)
-            self._connection.fail(InternalError("an error of the broker, see its log"))
+            self._model.failed(f"serving {self._name}", error)
+            self._connection.fail(InternalError("internal error; see the broker's log"))
 
     async def _write(self) -> None:
         ending = False

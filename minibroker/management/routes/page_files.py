@@ -79,9 +79,9 @@ def is_open(broker: Broker) -> bool:
 REFERENCE = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><title>HTTP API</title>
 <h1>HTTP API</h1>
-<p>All paths are below <code>/api</code>. What they take and answer is in
+<p>All paths are relative to <code>/api</code>. Requests and responses are described in
 <a href="https://www.rabbitmq.com/docs/http-api-reference">RabbitMQ's reference</a>.</p>
-<table><tr><th align="left">path<th align="left">methods<th align="left">tag of the user
+<table><tr><th align="left">Path<th align="left">Methods<th align="left">Required user tag
 {rows}
 </table>
 """

@@ -37,7 +37,7 @@ def _put_parameter(request: ApiRequest) -> object:
     was_there, limits = _find_parameter(request) is not None, request.body.table("value")
     request.body.ensure_keys("value")
     if unknown := limits.keys() - VHOST_LIMITS.keys():
-        raise bad_request(f"there is no limit {min(unknown)!r} of a virtual host")
+        raise bad_request(f"unknown virtual host limit {min(unknown)!r}")
     vhost = request.vhost()
     request.broker.set_limits(
         vhost.name,

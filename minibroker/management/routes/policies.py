@@ -31,7 +31,7 @@ def _put(operator: bool, request: ApiRequest) -> object:
     if not body.table("definition"):
         raise bad_request("Validation failed\n\nno policy provided\n")
     if isinstance(priority := body.fields.get("priority"), str):
-        raise wrong_type("priority", "a whole number", priority)
+        raise wrong_type("priority", "an integer", priority)
     request.broker.set_policy(
         request.names["policy"],
         body.text("pattern"),

@@ -85,7 +85,7 @@ def _delete(request: ApiRequest) -> None:
 def _delete_several(request: ApiRequest) -> None:
     names = request.body.fields.get("users")
     if not isinstance(names, list):
-        raise bad_request("users: a list of names is wanted")
+        raise bad_request("users: expected a list of user names")
     request.broker.keep_guest()
     for name in names:
         if name in request.broker.users.by_name:
@@ -114,7 +114,7 @@ def _set_limit(request: ApiRequest, value: int | None = None) -> None:
 
 def _limit_name(name: str) -> str:
     if name not in {"max-connections", "max-channels"}:
-        raise bad_request(f"there is no limit {name!r} of a user")
+        raise bad_request(f"unknown user limit {name!r}")
     return name
 
 

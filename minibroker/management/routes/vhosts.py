@@ -62,7 +62,7 @@ def _vhost(request: ApiRequest) -> object:
 def _put(request: ApiRequest) -> object:
     name, body, broker = request.names["vhost"], request.body, request.broker
     if body.flag("tracing"):
-        raise bad_request("tracing: there is none here; `minibroker record` tells what goes on")
+        raise bad_request("tracing is not supported; use `minibroker record` to capture traffic")
     was_there = name in broker.vhosts
     broker.add_vhost(name)
     try:
@@ -111,7 +111,7 @@ def _set_limit(request: ApiRequest, value: int | None = None) -> None:
     request.login.ensure("administrator")
     name, vhost = request.names["limit"], request.vhost()
     if name not in VHOST_LIMITS:
-        raise bad_request(f"there is no limit {name!r} of a virtual host")
+        raise bad_request(f"unknown virtual host limit {name!r}")
     limits = {**asdict(vhost.limits), VHOST_LIMITS[name]: value}
     request.broker.set_limits(vhost.name, **limits)
 
