@@ -121,7 +121,10 @@ class Entity:
         """The channel that the entity is bound to. Raises `NotBoundError` if it is unbound."""
         channel = self._channel
         if channel is None:
-            raise NotBoundError(f"{self!r} is not bound to a channel")
+            raise NotBoundError(
+                f"{self!r} is not bound to a channel: call bind(channel) and use the copy it "
+                "returns"
+            )
         return maybe_channel(channel)
 
     def as_dict(self, recurse: bool = False) -> dict[str, Any]:

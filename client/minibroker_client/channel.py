@@ -527,8 +527,8 @@ class Channel(ChannelState):
             ok = confirmed(number, confirm_timeout)
         if not ok:
             raise MessageNacked(
-                f"the broker refused the message to exchange {exchange!r} "
-                f"with routing key {routing_key!r}",
+                f"the broker rejected the message to exchange {exchange!r} with routing key "
+                f"{routing_key!r}",
                 number,
             )
 
@@ -574,7 +574,7 @@ class Channel(ChannelState):
             )
         refused = raw.wait_for_confirms(outstanding, timeout)
         if refused:
-            raise MessageNacked(f"the broker refused {len(refused)} messages", refused[0])
+            raise MessageNacked(f"the broker rejected {len(refused)} messages", refused[0])
         if self.returned:
             with self.returning:  # or it is that of a thread which waits for it
                 if self.returned:
@@ -985,7 +985,7 @@ class Channel(ChannelState):
             NotImplementedError: `immediate` is true. RabbitMQ does not support it either.
         """
         if immediate:
-            raise NotImplementedError("immediate=True: RabbitMQ does not have it, nor does this")
+            raise NotImplementedError("immediate=True is not supported here or by RabbitMQ")
         body, properties = _contents(msg)
         self.publish(exchange, routing_key, body, properties, mandatory, timeout, confirm_timeout)
 
@@ -1027,7 +1027,7 @@ class Channel(ChannelState):
             NotImplementedError: `no_local` is true. RabbitMQ would ignore it.
         """
         if no_local:
-            raise NotImplementedError("no_local=True: RabbitMQ does not have it, nor does this")
+            raise NotImplementedError("no_local=True is not supported here or by RabbitMQ")
         build = SettledMessage if no_ack else ReceivedMessage
 
         def deliver(delivery: Delivery) -> None:

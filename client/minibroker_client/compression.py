@@ -214,7 +214,7 @@ class CompressionRegistry:
         full_type = self._load(content_type)
         limit = self.max_size if max_size is None else max_size
         if not 0 <= limit < sys.maxsize:
-            raise ValueError(f"max_size is {limit}, not between 0 and {sys.maxsize - 1} bytes")
+            raise ValueError(f"max_size must be between 0 and {sys.maxsize - 1} bytes, got {limit}")
         try:
             return self._codecs[full_type][1](body, limit)
         except DecompressedTooLarge as exc:
@@ -237,7 +237,7 @@ class CompressionRegistry:
         loader = self._loaders.get(content_type)
         if loader is None:
             known = ", ".join(sorted(self._aliases))
-            raise CompressionNotInstalled(f"no compression {t!r} (there are {known})")
+            raise CompressionNotInstalled(f"unknown compression {t!r} (available: {known})")
         self.register_bounded(*loader(), content_type)
         return content_type
 
@@ -264,9 +264,9 @@ def _check_size(size: int, max_size: int) -> None:
 
 def _check_end(eof: bool, unused: bytes | None) -> None:
     if not eof:
-        raise ValueError("the content is cut short")
+        raise ValueError("the compressed data is truncated")
     if unused:
-        raise ValueError("the content goes on after its end")
+        raise ValueError("the compressed data has trailing bytes")
 
 
 def _decode_then_measure(decoder: Decoder, body: Any, max_size: int) -> bytes:
@@ -362,7 +362,7 @@ def _first_of(names: tuple[str, ...], extra: str) -> Any:
     for name in names:
         with suppress(ImportError):
             return import_module(name)
-    hint = f'pip install "minibroker[{extra}]"' if extra else "part of a complete Python"
+    hint = f'pip install "minibroker[{extra}]"' if extra else "use a Python build that includes it"
     raise CompressionNotInstalled(f"the package {names[-1]} is missing: {hint}")
 
 
@@ -398,7 +398,7 @@ def _load_brotli() -> Codec:
     brotli = _first_of(("brotli",), "brotli")
     if not hasattr(brotli.Decompressor, "can_accept_more_data"):
         raise CompressionNotInstalled(
-            'brotli before 1.2 has no limit: pip install "minibroker[brotli]"'
+            'brotli older than 1.2 cannot limit its output: pip install "minibroker[brotli]"'
         )
     return brotli.compress, partial(_brotli_decode, brotli.Decompressor)
 

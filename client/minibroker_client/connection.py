@@ -226,7 +226,7 @@ class Connection:
         if isinstance(strategy, str):
             if strategy not in FAILOVER_STRATEGIES:
                 known = ", ".join(sorted(FAILOVER_STRATEGIES))
-                raise ValueError(f"no failover strategy {strategy!r} (there is: {known})")
+                raise ValueError(f"unknown failover strategy {strategy!r} (available: {known})")
             strategy = FAILOVER_STRATEGIES[strategy]
         for place in places:
             self.transport_of(place.transport)  # fails now, not at the failover
@@ -468,7 +468,7 @@ class Connection:
                 callback()
 
         while True:
-            logger.warning("the connection was lost, making it again: %s", lost)
+            logger.warning("the connection was lost, reconnecting: %s", lost)
             left, link = None if end is None else max(0.001, end - monotonic()), None
             try:
                 self._come_back(options | {"callback": waiting, "timeout": left}, closings)
@@ -483,7 +483,9 @@ class Connection:
                     raise
                 lost = error
             if end is not None and monotonic() >= end:
-                raise TimeoutError(f"the broker was away for {timeout} seconds") from lost
+                raise TimeoutError(
+                    f"could not reconnect to the broker within {timeout} seconds"
+                ) from lost
 
     def _come_back(self, options: dict[str, Any], closings: int) -> None:
         """Connect anew, unless another thread has. A close meanwhile has the last word."""
@@ -1091,7 +1093,7 @@ class Connection:
             try:
                 buffer.flush(self.parameters.connect_timeout)
             except (MiniBrokerClientError, OSError, TypeError, ValueError) as error:
-                logger.warning("not everything that was published is confirmed: %s", error)
+                logger.warning("closing the connection with unconfirmed messages: %s", error)
         buffer.close()
 
     def clone(self, **kwargs: Any) -> Connection:

@@ -122,7 +122,7 @@ class Consumer:
     def channel(self) -> Channel:
         """The consumer's channel. Raises `NotBoundError` if it has none."""
         if self._channel is None:
-            raise NotBoundError("the consumer has no channel")
+            raise NotBoundError("the consumer has no channel: call revive(channel) first")
         return self._channel
 
     @property
@@ -332,7 +332,7 @@ class Consumer:
             NotImplementedError: The consumer has no callbacks.
         """
         if not self.callbacks:
-            raise NotImplementedError("the consumer has no callbacks")
+            raise NotImplementedError("the consumer has no callbacks: pass callbacks or on_message")
         for callback in self.callbacks:
             callback(body, message)
 
@@ -463,7 +463,9 @@ class Consumer:
         except Exception:
             if exc_val is None:
                 raise
-            logger.warning("another error while leaving %r", self, exc_info=True)
+            logger.warning(
+                "failed to cancel %r while handling another exception", self, exc_info=True
+            )
         finally:
             self._failed = False
 

@@ -181,8 +181,8 @@ class LeaseLost(MessageStateError):
             The exception, ready to raise.
         """
         return cls(
-            f"the connection of delivery {tag} was lost since, or an error closed its channel: "
-            "it comes again"
+            f"cannot settle delivery {tag}: its connection was lost or an error closed its "
+            "channel. The message will be redelivered"
         )
 
     @classmethod
@@ -195,7 +195,10 @@ class LeaseLost(MessageStateError):
         Returns:
             The exception, ready to raise.
         """
-        return cls(f"the lease of delivery {tag} has ended: it comes again, or is another's by now")
+        return cls(
+            f"cannot settle delivery {tag}: its lease has expired. The message will be "
+            "redelivered, or another consumer already has it"
+        )
 
 
 class LimitExceeded(KombuError):
@@ -252,7 +255,9 @@ class MessageNacked(MiniBrokerClientError):
         delivery_tag: The publish sequence number on the channel, or 0 if it is unknown.
     """
 
-    def __init__(self, text: str = "the broker refused the message", delivery_tag: int = 0) -> None:
+    def __init__(
+        self, text: str = "the broker rejected the message", delivery_tag: int = 0
+    ) -> None:
         super().__init__(text)
         self.delivery_tag = delivery_tag
 

@@ -236,7 +236,7 @@ class Exchange(Entity):
             NotImplementedError: `immediate` is true. RabbitMQ removed that flag in 3.0.
         """
         if immediate:
-            raise NotImplementedError("immediate=True: RabbitMQ does not have it, nor does this")
+            raise NotImplementedError("immediate=True is not supported here or by RabbitMQ")
         if not isinstance(message, messages.Message):
             message = self.Message(message)
         content = {

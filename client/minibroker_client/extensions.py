@@ -22,5 +22,7 @@ def offered(group: str) -> dict[str, Any]:
         try:
             found[point.name] = point.load()
         except Exception as error:  # noqa: BLE001 -- third-party code may raise anything
-            warn_user(f"{point.name!r} of {group} ({point.value}) cannot be used: {error}")
+            warn_user(
+                f"cannot load entry point {point.name!r} ({point.value}) in group {group}: {error}"
+            )
     return found

@@ -74,7 +74,7 @@ class MatcherRegistry:
                 self._matchers.setdefault(each, matcher)
         if name not in self._matchers:
             raise MatcherNotInstalled(
-                f"no matcher {name!r} (there are {', '.join(self._matchers)})"
+                f"unknown matcher {name!r} (available: {', '.join(self._matchers)})"
             )
         return self._matchers[name]
 

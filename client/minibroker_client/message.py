@@ -343,7 +343,7 @@ class Message:
 
     def _not_settleable(self) -> Exception:
         if self.channel is None:
-            return MessageStateError("this message has no channel that it was received on")
+            return MessageStateError("cannot settle a message that was not received on a channel")
         return MessageStateError(f"message already settled: {self._state}")
 
     def __repr__(self) -> str:
@@ -464,7 +464,9 @@ class SettledMessage(ReceivedMessage):
 
     def reject(self, requeue: bool = False) -> None:
         """Raise `MessageStateError`, because the message was settled on delivery."""
-        raise MessageStateError("message was delivered without acks: it is settled already")
+        raise MessageStateError(
+            "the message was delivered in auto-ack mode (no_ack) and is already settled"
+        )
 
 
 def copied(value: Any) -> Any:

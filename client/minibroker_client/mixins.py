@@ -59,7 +59,7 @@ class ConsumerMixin:
             The consumers, not yet started.
         """
         name = type(self).__name__
-        raise NotImplementedError(f"{name} needs a method get_consumers(Consumer, channel)")
+        raise NotImplementedError(f"{name} must implement get_consumers(Consumer, channel)")
 
     def on_connection_revived(self) -> None:
         """Run after each successful connect, including the first. Does nothing by default."""

@@ -52,7 +52,7 @@ class Node:
     ) -> None:
         """Create a node that is addressed as `hostname` and passes `state` to each handler."""
         if mailbox is None:
-            raise TypeError("a node has a mailbox: make it with mailbox.Node(name)")
+            raise TypeError("a node requires a mailbox: create it with mailbox.Node(name)")
         self.hostname = hostname
         self.state = state
         self.channel = channel
@@ -94,8 +94,8 @@ class Node:
 
     def _name_is_taken(self) -> str:
         return (
-            f"a node {self.hostname!r} listens at the mailbox {self.mailbox.namespace!r} already: "
-            "end it, or give each its own name"
+            f"a node named {self.hostname!r} is already listening on mailbox "
+            f"{self.mailbox.namespace!r}: stop it, or give each node a unique name"
         )
 
     def listen(
@@ -114,7 +114,7 @@ class Node:
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
         """Log a command message that cannot be decoded."""
-        logger.error("a command cannot be read: %s", exc, exc_info=exc)
+        logger.error("cannot decode a command: %s", exc, exc_info=exc)
 
     def handle_message(self, body: Mapping[str, Any], message: Message | None = None) -> Any:
         """Run a command if it is addressed to this node, and return the handler's result."""
@@ -146,7 +146,7 @@ class Node:
         If the handler raises, the error is logged and the result is `{"error": …}`.
         """
         arguments = arguments or {}
-        logger.debug("called: %s", reprcall(method, (), arguments))
+        logger.debug("received command: %s", reprcall(method, (), arguments))
         try:
             reply = (self.handle_call if reply_to else self.handle_cast)(method, arguments)
         except Exception as error:
@@ -217,7 +217,10 @@ class Mailbox:
                 its connection.
         """
         if queue_durable and queue_exclusive:
-            raise ValueError("a durable queue needs queue_exclusive=False: an exclusive one goes")
+            raise ValueError(
+                "queue_durable=True requires queue_exclusive=False, because an exclusive queue "
+                "is deleted with its connection"
+            )
         self.namespace = namespace
         self.type = type
         self.connection = connection
@@ -317,7 +320,7 @@ class Mailbox:
     ) -> list[Any]:
         """Send a command to the nodes in `destination`, the nodes that match `pattern`, or all."""
         if not isinstance(destination, list | tuple | type(None)):
-            raise ValueError(f"destination is {destination!r}, not a list of names")
+            raise ValueError(f"destination must be a list of node names, got {destination!r}")
         chan = channel or self._connection().default_channel
         command_body = {
             "method": command, "arguments": dict(arguments or {}), "destination": destination,

@@ -128,7 +128,7 @@ class PoolGroup(Generic[PoolT]):
         Returns:
             The new pool.
         """
-        raise NotImplementedError(f"{type(self).__name__} needs a method create(connection, limit)")
+        raise NotImplementedError(f"{type(self).__name__} must implement create(connection, limit)")
 
     def __getitem__(self, connection: Connection) -> PoolT:
         key = connection.identity()

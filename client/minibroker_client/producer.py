@@ -237,7 +237,7 @@ class Producer:
             lives = None if expiration is None else str(milliseconds(expiration))
             own = headers, correlation_id, message_id, timestamp, lives
         if immediate:
-            raise NotImplementedError("immediate=True: RabbitMQ does not have it")
+            raise NotImplementedError("immediate=True is not supported here or by RabbitMQ")
         channel = self._open
         if channel is None or declare or retry or confirm_timeout is not None:
             asked = _Publish(
@@ -425,7 +425,7 @@ class Producer:
         """
         if not isinstance(self._channel, Channel):
             if self._channel is None:
-                raise NotBoundError("the producer has no channel")
+                raise NotBoundError("the producer has no channel: call revive(channel) first")
             self._channel = maybe_channel(self._channel)
             self._attach(self._channel)
         return self._channel
@@ -511,7 +511,9 @@ def _bytes_of(body: Any) -> bytes:
     if not isinstance(body, int):
         with suppress(TypeError):
             return bytes(body)
-    raise TypeError(f"a body with a content type is bytes or text, not {type(body).__name__}")
+    raise TypeError(
+        f"the body must be bytes or str when content_type is given, not {type(body).__name__}"
+    )
 
 
 class Batch:
@@ -528,7 +530,7 @@ class Batch:
 
     def __init__(self, producer: Producer, max_size: int) -> None:
         if max_size < 1:
-            raise ValueError(f"max_size is {max_size}, not 1 or more messages")
+            raise ValueError(f"max_size must be at least 1, got {max_size}")
         self.producer = producer
         self.max_size = max_size
         self._channels: list[Channel] = []

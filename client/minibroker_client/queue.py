@@ -323,7 +323,7 @@ class Queue(Entity):
             TypeError: `callback` is missing.
         """
         if callback is None:
-            raise TypeError("consume() needs a callback")
+            raise TypeError("consume() requires a callback")
         return self.channel.basic_consume(
             self.name,
             consumer_tag,

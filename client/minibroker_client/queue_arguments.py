@@ -14,7 +14,7 @@ def milliseconds(seconds: float | timedelta) -> int:
     try:
         return round(seconds * 1000)
     except (TypeError, ValueError, OverflowError):
-        raise TypeError(f"seconds are wanted, as a number: not {seconds!r}") from None
+        raise TypeError(f"expected a number of seconds or a timedelta, got {seconds!r}") from None
 
 
 SETTINGS: dict[str, tuple[str, Callable[[float], int]]] = {
@@ -41,7 +41,7 @@ def to_rabbitmq_queue_arguments(
     said = dict(arguments or {})
     for name, value in options.items():
         if name not in SETTINGS:
-            raise TypeError(f"no option {name!r} of a queue (there are {', '.join(SETTINGS)})")
+            raise TypeError(f"unknown queue option {name!r} (available: {', '.join(SETTINGS)})")
         if value is not None:
             argument, written = SETTINGS[name]
             said[argument] = written(value)

@@ -35,7 +35,7 @@ class Resource(Generic[T]):
     @abstractmethod  # Not an ABC: as in Kombu, a subclass may omit this method.
     def new(self) -> T:
         """Create a resource. Subclasses must implement this method."""
-        raise NotImplementedError(f"{type(self).__name__} needs a method new() that makes one")
+        raise NotImplementedError(f"{type(self).__name__} must implement new()")
 
     def prepare(self, resource: T) -> T:
         """Prepare and return a resource that is being acquired. Subclasses may
@@ -83,7 +83,7 @@ class Resource(Generic[T]):
         with self._changed:
             while True:
                 if self._closed:
-                    raise RuntimeError("acquire on a closed pool")
+                    raise RuntimeError("cannot acquire from a closed pool")
                 if self._free or not self._limit or self._out() < self._limit:
                     self._pending += 1
                     return self._free.pop() if self._free else None
@@ -165,7 +165,10 @@ class Resource(Generic[T]):
             shrinks = bool(self._used) and 0 < (limit or 0) < before
         if shrinks and not ignore_errors:
             if not force:
-                raise RuntimeError(f"cannot shrink a pool in use from {self._limit} to {limit}")
+                raise RuntimeError(
+                    f"cannot shrink a pool in use from {self._limit} to {limit}: release its "
+                    "resources first, or pass force=True"
+                )
             reset = True
         if reset:
             self.force_close_all(close_pool=False)
@@ -197,5 +200,5 @@ class Resource(Generic[T]):
 
 def _checked(limit: Any) -> int | None:
     if limit is not None and (isinstance(limit, bool) or not isinstance(limit, int) or limit < 0):
-        raise TypeError(f"the limit of a pool is a number of resources, not {limit!r}")
+        raise TypeError(f"the pool limit must be a non-negative integer or None, got {limit!r}")
     return limit

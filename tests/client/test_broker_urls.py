@@ -43,13 +43,13 @@ def test_names_keep_their_case_and_addresses_their_colons() -> None:
 
 
 def test_an_unknown_parameter_is_refused() -> None:
-    with pytest.raises(ValueError, match="'colour' in broker URL; there is: connect_timeout"):
+    with pytest.raises(ValueError, match="'colour' in broker URL; available: connect_timeout"):
         parse_url("memory://?colour=red")
     with pytest.raises(
         ValueError, match="'ssl_ca_cert' in broker URL; did you mean 'ssl_ca_certs'"
     ):
         parse_url("amqps://h/?ssl_ca_cert=ca.pem")
-    with pytest.raises(ValueError, match="heartbeat is 'often', not a number"):
+    with pytest.raises(ValueError, match="heartbeat must be a non-negative number, got 'often'"):
         parse_url("memory://?heartbeat=often")
 
 
@@ -61,7 +61,9 @@ def test_a_url_may_have_kombus_parameters_of_tls() -> None:
     assert (
         tls_context(parse_url("amqps://h?ssl_cert_reqs=none")["ssl"]).verify_mode == ssl.CERT_NONE
     )
-    with pytest.raises(ValueError, match="ssl_cert_reqs is required, optional or none, not 'no'"):
+    with pytest.raises(
+        ValueError, match="ssl_cert_reqs must be required, optional or none, got 'no'"
+    ):
         parse_url("amqps://h?ssl_cert_reqs=no")
 
 
@@ -120,11 +122,11 @@ def test_what_leads_to_the_same_place_has_the_same_identity() -> None:
 def test_a_host_without_a_scheme_is_reached_or_refused(typed: str, url: str | None) -> None:
     if url is None:
         with pytest.raises(
-            ValueError, match="two slashes after its scheme|write %23|in a directory is file:"
+            ValueError, match="two slashes after its scheme|write %23|data directory, use file:"
         ):
             Connection(typed)
         with pytest.raises(
-            ValueError, match="two slashes after its scheme|write %23|in a directory is file:"
+            ValueError, match="two slashes after its scheme|write %23|data directory, use file:"
         ):
             aio.connect(typed)
     else:
@@ -204,5 +206,5 @@ def test_a_transport_may_be_named_as_kombu_names_it(name: str, scheme: str) -> N
 
 @pytest.mark.parametrize("scheme", ["confluentkafka", "filesystem", "sqla+sqlite", "zookeeper"])
 def test_a_transport_that_is_not_there_is_refused_with_those_that_are(scheme: str) -> None:
-    with pytest.raises(ValueError, match=f"'{re.escape(scheme)}'.* there is: amqp://.* sqs://"):
+    with pytest.raises(ValueError, match=f"'{re.escape(scheme)}'.* available: amqp://.* sqs://"):
         Connection(f"{scheme}://host")

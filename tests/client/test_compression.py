@@ -211,7 +211,7 @@ def test_the_limit_of_the_process_is_128_mib_and_can_be_set(
 
 @pytest.mark.parametrize("size", [-1, sys.maxsize])
 def test_a_limit_that_makes_no_sense_is_refused(size: int) -> None:
-    with pytest.raises(ValueError, match=f"max_size is {size}, not between 0"):
+    with pytest.raises(ValueError, match=f"max_size must be between 0 and .* got {size}"):
         decompress(zlib.compress(b""), "zlib", max_size=size)
 
 
@@ -251,7 +251,9 @@ def test_the_older_zstd_package_does_the_same(zstandard: Any, bombs: dict[str, b
     assert decode(packed, len(body)) == body
     assert decode(memoryview(packed), DEFAULT_MAX_SIZE) == body
     for damaged in (packed[:-1], packed + b"\0", packed + packed, packed + b"x" * 9000):
-        with pytest.raises(ValueError, match=r"the content (is cut short|goes on after its end)"):
+        with pytest.raises(
+            ValueError, match=r"the compressed data (is truncated|has trailing bytes)"
+        ):
             decode(damaged, DEFAULT_MAX_SIZE)
     bomb = bombs.setdefault("zstd", streamed("zstd", 20 * MIB))
     assert peak_of_refusal(partial(decode, bomb, MIB)) < 12 * MIB
@@ -303,7 +305,7 @@ def test_a_compression_of_ones_own_takes_the_place_of_a_lazy_one() -> None:
 def test_a_compression_that_does_not_exist_is_named() -> None:
     for call in (get_encoder, get_decoder, partial(decompress, b""), partial(compress, b"")):
         with pytest.raises(
-            CompressionNotInstalled, match=r"no compression 'zip' .there are brotli,"
+            CompressionNotInstalled, match=r"unknown compression 'zip' .available: brotli,"
         ):
             call("zip")
 
@@ -317,7 +319,7 @@ def test_a_compression_that_does_not_exist_is_named() -> None:
             r'zstandard is missing: pip install "minibroker\[zstd\]"',
         ),
         (compression._load_brotli, ["brotli"], r'pip install "minibroker\[brotli\]"'),
-        (compression._load_lzma, ["lzma"], "lzma is missing: part of a complete Python"),
+        (compression._load_lzma, ["lzma"], "lzma is missing: use a Python build that includes it"),
     ],
 )
 def test_a_missing_package_comes_with_the_command_that_installs_it(
@@ -339,7 +341,9 @@ def test_a_missing_package_comes_with_the_command_that_installs_it(
 def test_a_brotli_that_cannot_stop_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     brotli = pytest.importorskip("brotli")
     monkeypatch.setattr(brotli, "Decompressor", object)
-    with pytest.raises(CompressionNotInstalled, match=r"brotli before 1.2 has no limit"):
+    with pytest.raises(
+        CompressionNotInstalled, match=r"brotli older than 1.2 cannot limit its output"
+    ):
         compression._load_brotli()
 
 

@@ -46,7 +46,7 @@ def test_a_refused_message_is_raised_by_a_later_call(windowed: Connection) -> No
     channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     channel.publish("", "q", b"1")
     channel.publish("", "q", b"2")
-    with pytest.raises(MessageNacked, match="refused 1 messages"):
+    with pytest.raises(MessageNacked, match="rejected 1 messages"):
         channel.wait_for_confirms(timeout=20)
     channel.wait_for_confirms(timeout=20)
 
@@ -125,7 +125,7 @@ def test_without_confirms_a_batch_is_publishing(connection: Connection) -> None:
         producer.publish(1, routing_key="q", declare=[Queue("q")])
     assert Queue("q")(connection).queue_declare(passive=True).message_count == 1
     assert not producer.supports_batch_publish
-    with pytest.raises(ValueError, match="max_size is 0"):
+    with pytest.raises(ValueError, match="max_size must be at least 1, got 0"):
         producer.batch(0)
 
 

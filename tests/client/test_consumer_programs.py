@@ -152,7 +152,7 @@ def test_a_bare_mixin_does_not_know_what_to_consume(connection: Connection) -> N
     mixin.connection = connection
     mixin.on_connection_revived()
     mixin.on_iteration()
-    with pytest.raises(NotImplementedError, match="ConsumerMixin needs a method get_consumers"):
+    with pytest.raises(NotImplementedError, match="ConsumerMixin must implement get_consumers"):
         mixin.get_consumers(Consumer, connection.default_channel)
 
 

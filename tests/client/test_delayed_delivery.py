@@ -68,14 +68,14 @@ def test_a_direct_exchange_is_told_of(
     queue = Queue("jobs", Exchange("direct"), "jobs")(connection.default_channel)
     queue.declare()
     bind_queue_to_native_delayed_delivery_exchange(connection, queue)
-    assert "direct->jobs> is reached by its whole routing key" in caplog.text
+    assert "direct->jobs>: a direct exchange matches the entire routing key" in caplog.text
 
 
 def test_what_cannot_be_delayed_is_refused(connection: Connection) -> None:
     for wrong in ((0, "k"), (1, "")):
-        with pytest.raises(ValueError, match="countdown is 0|needs a routing key"):
+        with pytest.raises(ValueError, match="countdown must be .* not 0|requires a routing key"):
             calculate_routing_key(*wrong)
-    with pytest.raises(ValueError, match="level is -1"):
+    with pytest.raises(ValueError, match="level must be at least 0, not -1"):
         level_name(-1)
-    with pytest.raises(ValueError, match="queue_type is 'stream', not classic or quorum"):
+    with pytest.raises(ValueError, match="queue_type must be classic or quorum, not 'stream'"):
         declare_native_delayed_delivery_exchanges_and_queues(connection, "stream")

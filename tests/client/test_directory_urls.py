@@ -54,14 +54,17 @@ def test_drives_of_windows_are_known_there(url: str) -> None:
 
 
 def test_what_may_be_meant_in_two_ways_is_refused_with_both() -> None:
-    with pytest.raises(ValueError, match=r"file:///var/lib, .* file:var/lib"):
+    with pytest.raises(ValueError, match=r"file:///var/lib .* file:var/lib"):
         Connection("file://var/lib")
-    with pytest.raises(ValueError, match="drives on Windows only"):
+    with pytest.raises(ValueError, match="supported only on Windows"):
         parse_url("file:C:/data")
 
 
 def test_the_root_is_no_directory_for_a_log() -> None:
-    with Connection("file:///") as connection, pytest.raises(ValueError, match="needs a directory"):
+    with (
+        Connection("file:///") as connection,
+        pytest.raises(ValueError, match="requires a directory"),
+    ):
         connection.connect()
 
 
@@ -84,7 +87,7 @@ def test_messages_that_a_shorter_path_has_are_told_of(longer: str) -> None:
     with Connection("file:client") as connection:
         connection.SimpleQueue("q").put(1)
     with (
-        pytest.warns(UserWarning, match=r"what it kept is in file://.*/client$"),
+        pytest.warns(UserWarning, match=r"its messages are in file://.*/client$"),
         Connection(longer) as connection,
     ):
         connection.connect()

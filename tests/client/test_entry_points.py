@@ -69,7 +69,7 @@ def test_a_serializer_is_found_when_it_is_asked_for() -> None:
     assert new().loads(b"cba", *sent[:2], accept=["turned"]) == "abc"
     assert new().type_of("turned") == "application/x-turned"
     assert new().dumps([1], "json") == ("application/json", "utf-8", "[1]")  # not theirs
-    with pytest.raises(SerializerNotInstalled, match=r"there are .*json, raw, text, turned\)"):
+    with pytest.raises(SerializerNotInstalled, match=r"available: .*json, raw, text, turned\)"):
         new().dumps("abc", "other")
 
 
@@ -84,7 +84,7 @@ def test_what_is_found_later_was_disabled_with_the_others() -> None:
 
 
 def test_a_package_that_cannot_be_imported_is_told_of() -> None:
-    with pytest.warns(UsageWarning, match="'broken' of kombu.serializers .* cannot be used"):
+    with pytest.warns(UsageWarning, match=r"cannot load entry point 'broken' .* kombu.serializers"):
         assert new().type_of("turned")
 
 
@@ -93,6 +93,6 @@ def test_a_compression_and_a_matcher_are_found_likewise() -> None:
     assert registry.compress(b"abc", "turned") == (b"cba", "application/x-turned")
     assert CompressionRegistry(GROUP).decompress(b"cba", "application/x-turned") == b"abc"
     assert CompressionRegistry(GROUP).encoders() == ["application/x-turned"]
-    with pytest.raises(CompressionNotInstalled, match="there are turned"):
+    with pytest.raises(CompressionNotInstalled, match="available: turned"):
         registry.compress(b"abc", "other")
     assert MatcherRegistry("kombu.matchers").match("abc", "cba", "turned")

@@ -92,7 +92,7 @@ def test_errors_survive_pickling() -> None:
 
 def test_a_nack_carries_the_publish_sequence_number() -> None:
     assert MessageNacked(delivery_tag=3).delivery_tag == 3
-    assert str(MessageNacked()) == "the broker refused the message"
+    assert str(MessageNacked()) == "the broker rejected the message"
 
 
 def test_a_return_carries_the_message_and_where_it_was_sent() -> None:

@@ -260,7 +260,7 @@ def test_what_is_tried_again_stays_on_its_channel_with_confirms(channel: Channel
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     name = channel.declare_queue(exclusive=True, arguments=full).queue
     producer = Producer(channel, routing_key=name)
-    with pytest.raises(OperationalError, match="refused the message"):
+    with pytest.raises(OperationalError, match="rejected the message"):
         producer.publish(1, retry=True, retry_policy={"max_retries": 1, "interval_start": 0})
     assert producer.channel is channel
 

@@ -235,7 +235,9 @@ def test_a_kind_of_pattern_can_be_added_and_removed() -> None:
     register("end", lambda name, pattern: name.endswith(pattern))
     assert match("a.example", "example", "end")
     unregister("end")
-    with pytest.raises(MatcherNotInstalled, match=r"no matcher 'end' \(there are glob, pcre\)"):
+    with pytest.raises(
+        MatcherNotInstalled, match=r"unknown matcher 'end' \(available: glob, pcre\)"
+    ):
         match("a", "a", "end")
 
 

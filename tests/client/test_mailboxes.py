@@ -136,13 +136,13 @@ def test_a_name_is_one_nodes_alone(broker: Broker, caplog: pytest.LogCaptureFixt
     with Connection(broker) as connection, Connection(broker) as other:
         mailbox = Mailbox("app")
         mailbox(connection).Node("one").listen()
-        with pytest.raises(InconsistencyError, match="a node 'one' listens at the mailbox 'app'"):
+        with pytest.raises(InconsistencyError, match="'one' is already listening on mailbox 'app'"):
             mailbox(other).Node("one").listen()
         shared = Mailbox("shared", queue_exclusive=False)
         shared(connection).Node("one").listen()
         with caplog.at_level(logging.WARNING):
             shared(other).Node("one").listen()
-        assert "a node 'one' listens at the mailbox 'shared' already" in caplog.text
+        assert "a node named 'one' is already listening on mailbox 'shared'" in caplog.text
 
 
 def test_a_mailbox_says_what_it_needs() -> None:
@@ -150,7 +150,7 @@ def test_a_mailbox_says_what_it_needs() -> None:
         Mailbox("app", queue_durable=True)
     with pytest.raises(TypeError, match=r"call mailbox\(connection\)"):
         Mailbox("app").abcast("x")
-    with pytest.raises(ValueError, match="destination is 'one', not a list"):
+    with pytest.raises(ValueError, match="destination must be a list .* got 'one'"):
         Mailbox("app").call("one", "x")  # type: ignore[arg-type]  # on purpose
 
 

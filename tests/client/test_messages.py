@@ -164,7 +164,7 @@ def test_without_acks_there_is_nothing_to_settle(channel: Channel) -> None:
     assert message.acknowledged
     message.ack()
     for settle in (message.reject, message.requeue):
-        with pytest.raises(MessageStateError, match="without acks"):
+        with pytest.raises(MessageStateError, match="auto-ack mode"):
             settle()
     assert not channel.closed
 
@@ -172,9 +172,9 @@ def test_without_acks_there_is_nothing_to_settle(channel: Channel) -> None:
 def test_a_message_of_ones_own_has_no_channel() -> None:
     message = Message(b"1", content_type="application/json")
     assert message.payload == 1
-    with pytest.raises(MessageStateError, match="no channel"):
+    with pytest.raises(MessageStateError, match="not received on a channel"):
         message.ack()
-    with pytest.raises(MessageStateError, match="no channel"):
+    with pytest.raises(MessageStateError, match="not received on a channel"):
         message.reject()
 
 
@@ -286,5 +286,5 @@ def test_a_header_compression_that_is_no_name_is_an_error_of_the_body(
 ) -> None:
     message = received(channel, b"x", headers={"compression": said})
     assert message.body == b"x"
-    with pytest.raises(CompressionNotInstalled, match="no compression"):
+    with pytest.raises(CompressionNotInstalled, match="unknown compression"):
         message.decode()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
         (lambda **given: Consumer(None, [], **given), "callback", "did you mean 'callbacks'"),
         (lambda **given: Producer(None, **given), "serialiser", "did you mean 'serializer'"),
         (lambda **given: Connection("memory://", **given), "user_id", "did you mean 'userid'"),
-        (lambda **given: Connection("memory://", **given), "insist", "leave it out"),
+        (lambda **given: Connection("memory://", **given), "insist", "remove it"),
         (lambda **given: Connection("memory://", **given), "credential_provider", "a function"),
     ],
 )  # fmt: skip

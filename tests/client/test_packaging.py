@@ -50,7 +50,7 @@ def test_a_module_that_was_left_out_is_named_with_those_there_are(
 ) -> None:
     modules = {**transport._MODULES, "amqp": "minibroker_client.transport.left_out"}
     monkeypatch.setattr(transport, "_MODULES", modules)
-    with pytest.raises(ImportError, match=r"amqp:// needs .*left_out.*there is: .*memory://"):
+    with pytest.raises(ImportError, match=r"amqp:// requires .*left_out.*available: .*memory://"):
         transport.get_transport("amqp")
 
 

@@ -125,7 +125,7 @@ def test_a_group_of_ones_own_has_a_limit_of_its_own(broker: Broker) -> None:
     group = pools.register_group(Own(limit=3))
     assert group[Connection(broker)].limit == 3
     pools._groups.remove(group)
-    with pytest.raises(NotImplementedError, match="PoolGroup needs a method create"):
+    with pytest.raises(NotImplementedError, match="PoolGroup must implement create"):
         _ = pools.PoolGroup[ConnectionPool]()[Connection(broker)]
 
 
@@ -334,13 +334,13 @@ def test_what_is_released_over_the_limit_is_closed() -> None:
 
 @pytest.mark.parametrize("limit", [True, -1, "3"])
 def test_a_limit_is_a_number(limit: object) -> None:
-    with pytest.raises(TypeError, match="limit of a pool"):
+    with pytest.raises(TypeError, match="pool limit"):
         Things(limit)  # type: ignore[arg-type]  # on purpose
 
 
 def test_a_bare_pool_does_not_know_what_it_holds() -> None:
     pool = Resource[Thing](limit=1)
-    with pytest.raises(NotImplementedError, match="Resource needs a method new"):
+    with pytest.raises(NotImplementedError, match="Resource must implement new"):
         pool.acquire()
     assert pool.prepare(Thing()) is not None
 

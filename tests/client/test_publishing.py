@@ -105,7 +105,7 @@ def test_an_expiration_is_a_number_of_seconds_or_a_timedelta(channel: Channel) -
     producer.publish(b"x", routing_key="q", expiration=timedelta(minutes=1))
     assert channel.get("q").properties["expiration"] == "60000"
     for wrong in ("60000", float("inf"), [1]):
-        with pytest.raises(TypeError, match="seconds are wanted, as a number: not"):
+        with pytest.raises(TypeError, match="expected a number of seconds or a timedelta, got"):
             producer.publish(b"x", routing_key="q", expiration=wrong)
 
 
@@ -408,7 +408,7 @@ def test_a_retry_policy_that_was_changed_counts_with_the_next_publish(
     publisher, policy = Producer(channel, "e", "k"), {"max_retries": 1}
     publisher.publish(b"x", retry=True, retry_policy=policy)
     policy["max_retries"] = -1
-    with pytest.raises(ValueError, match="max_retries is -1"):
+    with pytest.raises(ValueError, match="max_retries must be .* got -1"):
         publisher.publish(b"x", retry=True, retry_policy=policy)
 
 

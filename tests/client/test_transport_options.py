@@ -27,12 +27,12 @@ def told(url: str, options: dict[str, Any]) -> list[str]:
 
 def test_a_misspelled_option_is_told_once_with_what_was_meant() -> None:
     assert told("memory://", {"confirm_publsh": True}) == [
-        "no transport reads the option 'confirm_publsh'; did you mean 'confirm_publish'?"
+        "unknown transport option 'confirm_publsh'; did you mean 'confirm_publish'?"
     ]
     assert told("redis://", {"confirm-publish": True, "leese": 1, "colour": 2}) == [
-        "no transport reads the option 'confirm-publish'; did you mean 'confirm_publish'?",
-        "no transport reads the option 'leese'; did you mean 'lease'?",
-        "no transport reads the option 'colour'",
+        "unknown transport option 'confirm-publish'; did you mean 'confirm_publish'?",
+        "unknown transport option 'leese'; did you mean 'lease'?",
+        "unknown transport option 'colour'",
     ]
     with pytest.warns(UsageWarning, match="did you mean 'recover'") as seen:
         aio.connect("amqp://localhost", transport_options={"recovers": True})
@@ -58,12 +58,12 @@ def test_options_of_kombu_do_what_they_mean_or_say_why_not() -> None:
     assert resolved({"visibility_timeout": 3600, "lease": 60})["lease"] == 60
     assert resolved({"peek_lock_seconds": 60})["lease"] == 60
     assert told("sqs://", {"wait_time_seconds": 5}) == [
-        "Kombu's transport option 'wait_time_seconds' is not read: messages are waited for without "
-        "polling"
+        "Kombu's transport option 'wait_time_seconds' is ignored: the client waits for messages "
+        "without polling"
     ]
     prefix = {"queue_name_prefix": "app-"}
     assert told("sqs://", prefix) == [
-        "the transport option 'queue_name_prefix' is read with envelope='kombu' only"
+        "the transport option 'queue_name_prefix' is ignored without envelope='kombu'"
     ]
     assert told("sqs://", {**prefix, "envelope": "kombu"}) == []
 
@@ -72,7 +72,9 @@ def test_options_of_kombu_do_what_they_mean_or_say_why_not() -> None:
 def test_a_number_may_be_a_text_and_what_is_none_is_refused_at_once(name: str) -> None:
     assert Connection("memory://", transport_options={name: " 3\n"}).transport_options[name] == 3
     for wrong in ("3s", "-1", "nan"):
-        with pytest.raises(ValueError, match=f"{name} is '{wrong}', not a number"):
+        with pytest.raises(
+            ValueError, match=f"{name} must be a non-negative number, got '{wrong}'"
+        ):
             Connection("memory://", transport_options={name: wrong})
 
 
@@ -84,7 +86,7 @@ def test_yes_and_no_may_be_texts_and_another_word_is_refused(name: str) -> None:
 
     assert [read(each) for each in ("True", " yes\n", "1")] == [True] * 3
     assert [read(each) for each in ("FALSE", "no", "0", "")] == [False] * 4
-    with pytest.raises(ValueError, match=f"{name} is 'ture', not true or false"):
+    with pytest.raises(ValueError, match=f"{name} must be true or false, got 'ture'"):
         read("ture")
 
 
@@ -95,7 +97,7 @@ def test_the_values_of_another_transports_options_are_its_own() -> None:
 
 @pytest.mark.parametrize("where", [Path("shop"), b"amqp://localhost"])
 def test_a_url_that_is_no_text_is_named(where: Any) -> None:
-    with pytest.raises(TypeError, match="a broker URL is a str, such as"):
+    with pytest.raises(TypeError, match="a broker URL must be a str, such as"):
         Connection(where)
 
 
@@ -110,17 +112,17 @@ def test_seconds_of_a_connection_are_read_alike_wherever_they_stand(name: str) -
 
     assert [getattr(make(), name) for make in ways("2.5")] == [2.5] * 3
     for make in ways(-1):
-        with pytest.raises(ValueError, match=f"{name} is '?-1"):
+        with pytest.raises(ValueError, match=f"{name} must be .* got '?-1"):
             make()
 
 
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        ({"confirm_window": -1}, "confirm_window is -1"),
-        ({"buffer": "outbox"}, "buffer is 'outbox', not True or a dictionary"),
-        ({"buffer": {"max_bytes": "64MB"}}, "max_bytes is '64MB'"),
-        ({"buffer": {"max_messages": None}}, "max_messages is None"),
+        ({"confirm_window": -1}, "confirm_window must be .* got -1"),
+        ({"buffer": "outbox"}, "buffer must be True or a dict .* got 'outbox'"),
+        ({"buffer": {"max_bytes": "64MB"}}, "max_bytes must be .* got '64MB'"),
+        ({"buffer": {"max_messages": None}}, "max_messages must be .* got None"),
     ],
 )
 def test_what_would_fail_a_later_publish_is_refused_at_once(options: Any, said: str) -> None:

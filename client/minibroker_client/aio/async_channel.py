@@ -506,8 +506,8 @@ class Channel(ChannelState):
             raise awaited.returned
         if not ok:
             raise MessageNacked(
-                f"the broker refused the message to exchange {exchange!r} "
-                f"with routing key {routing_key!r}",
+                f"the broker rejected the message to exchange {exchange!r} with routing key "
+                f"{routing_key!r}",
                 number,
             )
 
@@ -557,7 +557,7 @@ class Channel(ChannelState):
             ValueError: `limit` is less than 1.
         """
         if not callable(callback):
-            raise TypeError(f"the callback is {callback!r}, which cannot be called")
+            raise TypeError(f"callback must be callable, got {callback!r}")
         backlog = self.new_backlog()
         handler = ConsumerCallback(callback, limit, backlog)
         tag = await self.start(
@@ -862,7 +862,7 @@ class Channel(ChannelState):
                         self.consumers[tag] = self._missing.pop(tag)
                         await self._restart(tag)
         except ERRORS as error:  # a lost connection comes back with them
-            logger.warning("consumers of %s wait: %s", self, error)
+            logger.warning("cannot restart the consumers of %s yet: %s", self, error)
 
     async def _succeeds(self, *methods: spec.MethodRecord) -> bool:
         """Whether the broker takes these methods. They get a channel that an error may close."""

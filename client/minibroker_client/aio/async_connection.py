@@ -25,8 +25,8 @@ from .undo import UndoTasks
 
 logger = logging.getLogger(__name__)
 WRONG_LOOP = (
-    "this connection belongs to another event loop: make one here, or call "
-    "asyncio.run_coroutine_threadsafe(…, connection.loop)"
+    "this connection belongs to another event loop: open a new connection in this loop, or "
+    "use asyncio.run_coroutine_threadsafe(…, connection.loop)"
 )
 
 
@@ -187,7 +187,7 @@ class Connection:
             return
         self._interrupt(None)
         if self._reconnecting is None:
-            logger.warning("the connection to %s was lost, making it again", self.as_uri())
+            logger.warning("the connection to %s was lost, reconnecting", self.as_uri())
             self._reconnecting = self.loop.create_task(self._reconnect())
 
     def _interrupt(self, error: Exception | None) -> None:
@@ -222,7 +222,7 @@ class Connection:
                 if each.closed_here:  # meanwhile
                     await each.close()
         except Exception as error:  # noqa: BLE001 -- a login may be refused, and taken a moment later
-            logger.warning("the connection to %s did not come back: %s", self.as_uri(), error)
+            logger.warning("failed to reconnect to %s: %s", self.as_uri(), error)
             if not self.shell.closed:
                 await self.shell.close()
             return error
@@ -246,13 +246,13 @@ class Connection:
         if asyncio._get_running_loop() is not None:
             raise RuntimeError(WRONG_LOOP)
         if self.loop.is_closed():
-            raise RuntimeError("the event loop of this connection has ended")
+            raise RuntimeError("the event loop of this connection is closed")
         self.loop.call_soon_threadsafe(call, *args)
 
     def _forked_error(self) -> ConnectionLost:
         return ConnectionLost(
-            f"the connection is that of the parent process {self._process}: a forked child makes "
-            "its own"
+            f"the connection belongs to the parent process {self._process}: open a new "
+            "connection after forking"
         )
 
     # -- flow control
@@ -303,7 +303,7 @@ class Connection:
                 told = [each.ended(error) for each in closed]
                 if not any(told):
                     self.loop.call_exception_handler({
-                        "message": "an event of the connection", "exception": error,
+                        "message": "error while handling a connection event", "exception": error,
                     })  # fmt: skip
 
     # -- the end

@@ -188,4 +188,6 @@ class ProcessBlock:
                 message.reject(self.requeue and not last_try)
         except (AMQPError, LeaseLost, OSError) as error:
             # Its connection is lost: the broker delivers it again, and the consumer goes on.
-            logger.warning("a message that was processed comes again: %s", error)
+            logger.warning(
+                "could not settle a processed message, so it will be redelivered: %s", error
+            )

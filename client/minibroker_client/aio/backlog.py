@@ -72,7 +72,7 @@ class ConsumerCallback:
         self, function: Callable[[Any], object], limit: int | None, backlog: Backlog
     ) -> None:
         if limit is not None and limit < 1:
-            raise ValueError(f"limit is {limit}, not 1 or more")
+            raise ValueError(f"limit must be at least 1, got {limit}")
         self._function = function
         self._limit = limit
         self._backlog = backlog
@@ -102,5 +102,5 @@ class ConsumerCallback:
 
 
 def _report(task: asyncio.Future[Any], error: BaseException) -> None:
-    context = {"message": "a callback of a consumer", "exception": error, "future": task}
+    context = {"message": "error in a consumer callback", "exception": error, "future": task}
     task.get_loop().call_exception_handler(context)

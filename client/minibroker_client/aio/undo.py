@@ -85,5 +85,5 @@ def _report_error(task: asyncio.Task[Any]) -> None:
     """Report the error of a task that nobody awaits to the loop, unless the connection is gone."""
     error = None if task.cancelled() else task.exception()
     if error is not None and not isinstance(error, (MiniBrokerClientError, OSError)):
-        text = "undoing what was cancelled"
+        text = "error while cleaning up after a cancelled call"
         task.get_loop().call_exception_handler({"message": text, "exception": error, "task": task})

@@ -52,10 +52,12 @@ async def _declare_again(
             is_own = isinstance(method, spec.QueueDeclare) and method.exclusive
             if insists and is_own and isinstance(error, ResourceLocked):
                 raise RecoverableConnectionError(
-                    f"an earlier connection lingers: {error}"
+                    f"the lost connection still owns an exclusive queue: {error}"
                 ) from error
             if not getattr(method, "passive", False):
-                logger.warning("%s %r did not come back: %s", name_of(method), method[0], error)
+                logger.warning(
+                    "%s %r failed during recovery: %s", name_of(method), method[0], error
+                )
         raw = await resolve(transport.channel(Listener()))
         return None
 
@@ -139,7 +141,7 @@ async def restart_consumer(channel: Any, raw: Any, tag: str, prefetch: Prefetch)
     try:
         await resolve(started.start(raw, tag))
     except ChannelException as error:
-        logger.warning("consumer of queue %r did not come back: %s", started.queue, error)
+        logger.warning("could not restore the consumer of queue %r: %s", started.queue, error)
         if started.offsets and isinstance(error, NotFound):
             started.offsets.clear()
         channel.missed(tag)

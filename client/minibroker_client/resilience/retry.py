@@ -56,7 +56,7 @@ class RetryPolicy:
 
 def _check_number(name: str, value: object) -> None:
     if not isinstance(value, (int, float)) or isinstance(value, bool) or not value >= 0:
-        raise ValueError(f"{name} is {value!r}, not a number of 0 or more")
+        raise ValueError(f"{name} must be a non-negative number, got {value!r}")
 
 
 def intervals(

@@ -24,7 +24,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
         if isinstance(error.__cause__, StopIteration):  # Python lets none out of a coroutine
             raise error.__cause__ from None
         raise
-    raise TypeError("a transport without an event loop returned something to await")
+    raise TypeError("a blocking transport returned an awaitable")
 
 
 async def resolve(value: Any) -> Any:

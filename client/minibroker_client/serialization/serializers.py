@@ -322,7 +322,7 @@ def type_for(name: str, name_to_type: Mapping[str, str]) -> str:
 
 def _unknown(name: str, name_to_type: Mapping[str, str]) -> SerializerNotInstalled:
     known = ", ".join(sorted(name_to_type))
-    return SerializerNotInstalled(f"no serializer {name!r} (there are {known})")
+    return SerializerNotInstalled(f"unknown serializer {name!r} (available: {known})")
 
 
 def _encode_error(data: Any, content_type: str, exc: Exception) -> EncodeError:

@@ -67,7 +67,9 @@ def known_form(value: Any) -> Any:
         return _tagged_bytes(value)
     if any((t.__module__, t.__name__) == _DJANGOS for t in type(value).__mro__):
         return str(value)
-    raise TypeError(f"json has no rule for {type(value).__name__}")
+    raise TypeError(
+        f"{type(value).__name__} is not JSON serializable: add support for it with register_type"
+    )
 
 
 def _tagged_bytes(value: bytes) -> dict[str, Any]:
@@ -119,7 +121,7 @@ def encode(value: Any) -> str:
 def _scanned(text: str) -> Any:
     value, end = _scan(text, 0)
     if end != len(text):
-        raise ValueError("more follows")
+        raise ValueError("extra data after the JSON value")
     return value
 
 

@@ -56,136 +56,161 @@ class Option:
 
 
 OPTIONS = (
-    Option("confirm_publish", ALL, "`publish` waits for the broker's answer"),
-    Option("confirm_window", ALL, "so many publishes may wait for it at a time"),
-    Option("recover", ALL, "`drain_events` makes a lost connection again by itself"),
-    Option("buffer", ALL, "keep publishes until they are confirmed: True, or a dictionary with "
-           "`max_messages`, `max_bytes`, `directory`, `fsync`"),
-    Option("max_retries", ALL, "how often to try again to connect"),
-    Option("interval_start", ALL, "seconds of the first wait between two attempts"),
-    Option("interval_step", ALL, "how much longer each further wait is"),
-    Option("interval_max", ALL, "the longest wait"),
-    Option("jitter", ALL, "which part of each wait is random, 0 to 1"),
-    Option("connect_retries_timeout", ALL, "seconds for all attempts together"),
-    Option("errback", ALL, "called with the error and the wait after each failure"),
-    Option("callback", ALL, "called about every second while it waits"),
-    Option("connect_timeout", ALL, "seconds for one attempt, as the argument of `Connection`"),
-    Option("heartbeat", ALL, "seconds; 0 for none, by default what the broker proposes"),
-    Option("ssl", ALL, "TLS, as the argument of `Connection`"),
-    Option("on_blocked", f"{SOCKETS} memory file", "called with the reason when the broker takes "
-           "no messages"),
-    Option("on_unblocked", f"{SOCKETS} memory file", "called when it takes them again"),
-    Option("connection_name", SOCKETS, "shown by the broker"),
-    Option("client_properties", SOCKETS, "what the broker is told besides"),
+    Option("confirm_publish", ALL,
+           "enable publisher confirms: `publish` waits for the broker's confirm"),
+    Option("confirm_window", ALL, "the number of unconfirmed messages at which `publish` waits"),
+    Option("recover", ALL, "`drain_events` reconnects automatically after a connection loss"),
+    Option("buffer", ALL,
+           "store published messages until they are confirmed: `True`, or a dict with "
+           "`max_messages`, `max_bytes`, `directory` and `fsync`"),
+    Option("max_retries", ALL, "the maximum number of connection retries"),
+    Option("interval_start", ALL, "the first delay between connection attempts, in seconds"),
+    Option("interval_step", ALL, "the amount added to each further delay, in seconds"),
+    Option("interval_max", ALL, "the maximum delay, in seconds"),
+    Option("jitter", ALL, "the fraction of each delay that is randomized, from 0 to 1"),
+    Option("connect_retries_timeout", ALL,
+           "the time limit for all connection attempts together, in seconds"),
+    Option("errback", ALL, "called with the error and the next delay after each failed attempt"),
+    Option("callback", ALL, "called about once per second while waiting to retry"),
+    Option("connect_timeout", ALL,
+           "the timeout for one connection attempt, in seconds, like the `Connection` argument"),
+    Option("heartbeat", ALL,
+           "the heartbeat interval in seconds, or 0 to disable heartbeats; defaults to the "
+           "broker's proposal"),
+    Option("ssl", ALL, "TLS settings, like the `Connection` argument"),
+    Option("on_blocked", f"{SOCKETS} memory file",
+           "called with the reason when the broker blocks publishers"),
+    Option("on_unblocked", f"{SOCKETS} memory file", "called when the broker unblocks publishers"),
+    Option("connection_name", SOCKETS, "a name that the broker displays for the connection"),
+    Option("client_properties", SOCKETS, "extra client properties to send to the broker"),
     Option("login_method", SOCKETS, "`PLAIN`, `AMQPLAIN` or `EXTERNAL`"),
-    Option("manager_hostname", "amqp", "where RabbitMQ's management API is, for "
-           "`connection.manager`"),
-    Option("manager_port", "amqp", "its port (15672)"),
-    Option("manager_userid", "amqp", "who logs in there"),
-    Option("manager_password", "amqp", "with which password"),
-    Option("credit", "minibroker", "bytes of deliveries that come ahead of the application "
-           "(16 MiB)"),
+    Option("manager_hostname", "amqp",
+           "the host of RabbitMQ's management API, for `connection.manager`"),
+    Option("manager_port", "amqp", "the port of the management API (default 15672)"),
+    Option("manager_userid", "amqp", "the user name for the management API"),
+    Option("manager_password", "amqp", "the password for the management API"),
+    Option("credit", "minibroker",
+           "the maximum size of prefetched deliveries, in bytes (default 16 MiB)"),
     Option("fsync", "file", "`always`, `interval:100ms` or `never`"),
     Option("compress", "file", "`lz4`, or None"),
-    Option("lease", REMOTE, "seconds after which others get what a killed consumer had"),
-    Option("ack_window", REMOTE, "so many acks may wait for a moment, to be sent together"),
-    Option("prefix", f"{REMOTE} mqtt", "what the names of keys, queues or topics begin with"),
-    Option("create", "sqs azureservicebus", "False: no queue is made or deleted in the service"),
-    Option("envelope", "redis sqs mongodb azureservicebus", '`"kombu"`: read and write '
-           "Kombu's own messages"),
-    Option("master_name", "redis", "which server to ask Sentinel for, where it watches several"),
-    Option("sentinel_kwargs", "redis", "how to reach Sentinel: a dictionary with `password`, `ssl` "
-           "and others of redis-py"),
-    Option("min_other_sentinels", "redis", "so many other Sentinels have to be known to it"),
-    Option("region", "sqs", "Amazon's region"),
-    Option("predefined_queues", "sqs", "as in Kombu a dictionary with the `url` of each queue by "
-           "its name; the first one's `access_key_id`, `secret_access_key` and `region` are for "
-           "all, and no queue is made"),
+    Option("lease", REMOTE,
+           "the time after which a dead consumer's messages are redelivered, in seconds"),
+    Option("ack_window", REMOTE,
+           "the number of acks that may be delayed briefly to be sent as one batch"),
+    Option("prefix", f"{REMOTE} mqtt", "a prefix for the names of keys, queues or topics"),
+    Option("create", "sqs azureservicebus",
+           "`False`: never create or delete queues in the service"),
+    Option("envelope", "redis sqs mongodb azureservicebus",
+           "`\"kombu\"`: read and write Kombu's message format"),
+    Option("master_name", "redis", "the master to request from Sentinel, if it monitors several"),
+    Option("sentinel_kwargs", "redis",
+           "connection settings for Sentinel: a dict with `password`, `ssl` and other redis-py "
+           "arguments"),
+    Option("min_other_sentinels", "redis",
+           "the minimum number of other Sentinels that a Sentinel must know"),
+    Option("region", "sqs", "the AWS region"),
+    Option("predefined_queues", "sqs",
+           "as in Kombu, a dict from queue names to dicts with a `url`; the first entry's "
+           "`access_key_id`, `secret_access_key` and `region` apply to all queues, and no queues "
+           "are created"),
     Option("is_secure", "sqs", "Kombu's name for `ssl`"),
-    Option("replicas", "nats", "how many servers keep a message"),
-    Option("max_bytes", "nats", "the most bytes of each queue, for accounts that want a limit"),
-    Option("deduplicate", "sqs nats", "drop what a publisher sends a second time with the same "
-           "`message_id` (SQS: in `.fifo` queues, unless it is False)"),
-    Option("client_id", "mqtt", "what the server knows the end by"),
-    Option("protocol", "mqtt", '`"5"` or `"3.1.1"`; by default 5, if the server has it. Links that '
-           "go both ways need 5"),
-    Option("retain", "mqtt", "the server keeps the last message of each topic; a true header "
-           "`x-mqtt-retain` asks for that for one message"),
-    Option("state_expiry", "mqtt", "seconds that the server keeps messages for a source; for ever "
+    Option("replicas", "nats", "the number of servers that store each message"),
+    Option("max_bytes", "nats",
+           "the maximum size of each queue in bytes, for accounts that require a limit"),
+    Option("deduplicate", "sqs nats",
+           "drop a message that is published again with the same `message_id` (SQS: on by "
+           "default for `.fifo` queues)"),
+    Option("client_id", "mqtt", "the MQTT client ID"),
+    Option("protocol", "mqtt",
+           '`"5"` or `"3.1.1"`; defaults to 5 if the server supports it. Two-way links require 5'),
+    Option("retain", "mqtt",
+           "ask the server to retain the last message of each topic; a true `x-mqtt-retain` "
+           "header does this for a single message"),
+    Option("state_expiry", "mqtt",
+           "how long the server stores messages for a disconnected source, in seconds; unlimited "
            "by default. MQTT 5 only"),
-    Option("visibility_timeout", "redis sqs", "Kombu's name for `lease`, which is 30 seconds at "
-           "most by it: a lease is renewed while its consumer lives"),
+    Option("visibility_timeout", "redis sqs",
+           "Kombu's name for `lease`, capped at 30 seconds because leases are renewed while the "
+           "consumer is alive"),
     Option("peek_lock_seconds", "azureservicebus", "Kombu's name for `lease`"),
     Option("socket_connect_timeout", "redis", "Kombu's name for `connect_timeout`"),
-    Option("global_keyprefix", "redis", "what all keys begin with", envelope=True),
-    Option("priority_steps", "redis", "the priorities that have their own lists", envelope=True),
-    Option("sep", "redis", "what stands between the name of a queue and a priority", envelope=True),
-    Option("queue_name_prefix", "sqs azureservicebus", "what the names of queues begin with",
+    Option("global_keyprefix", "redis", "a prefix for all keys", envelope=True),
+    Option("priority_steps", "redis",
+           "the priority levels that have separate lists", envelope=True),
+    Option("sep", "redis", "the separator between a queue name and its priority", envelope=True),
+    Option("queue_name_prefix", "sqs azureservicebus", "a prefix for queue names",
            envelope=True),
-    Option("sqs_base64_encoding", "sqs", "whether bodies are base64", envelope=True),
-    Option("messages_collection", "mongodb", "the collection of messages", envelope=True),
-    Option("routing_collection", "mongodb", "the collection of bindings", envelope=True),
+    Option("sqs_base64_encoding", "sqs", "whether bodies are base64-encoded", envelope=True),
+    Option("messages_collection", "mongodb", "the collection that stores messages", envelope=True),
+    Option("routing_collection", "mongodb", "the collection that stores bindings", envelope=True),
 )  # fmt: skip
 """The supported options."""
 
-_BLOCKS = "messages are waited for without polling"
+_BLOCKS = "the client waits for messages without polling"
 _VIRTUAL = "redis sqs mongodb azureservicebus"
-_RENEWED = "a lease is renewed while its consumer lives, and its message is given back at its end"
-_ONE = "each connection has one client of the library, which needs no pool"
-_MADE = "exchanges that fan out put a copy into each queue"
-_ANSWERED = "a connection that has fallen silent is found by its heartbeats"
+_RENEWED = (
+    "leases are renewed while the consumer is alive, and messages are requeued when their lease "
+    "expires"
+)
+_ONE = "each connection uses a single library client, so it needs no pool"
+_MADE = "fanout exchanges copy each message to every bound queue"
+_ANSWERED = "heartbeats detect an unresponsive connection"
 KOMBUS = (
     Option("polling_interval", "redis sqs azureservicebus", _BLOCKS),
-    Option("polling_interval", "mongodb", "an empty queue is looked at every 5 to 250 ms"),
+    Option("polling_interval", "mongodb", "an empty queue is polled every 5 to 250 ms"),
     Option("wait_time_seconds", "sqs azureservicebus", _BLOCKS),
-    Option("body_encoding", _VIRTUAL, "bodies are bytes"),
-    Option("deadletter_queue", _VIRTUAL, "a queue has the argument `x-dead-letter-exchange`"),
+    Option("body_encoding", _VIRTUAL, "bodies are stored as bytes"),
+    Option("deadletter_queue", _VIRTUAL, "use the queue argument `x-dead-letter-exchange` instead"),
     Option("read_timeout", "amqp", _ANSWERED),
     Option("write_timeout", "amqp", _ANSWERED),
-    Option("socket_settings", "amqp", "keepalive and nodelay are always on"),
-    Option("channel_max", "amqp", "what the broker offers is taken"),
-    Option("frame_max", "amqp", "what the broker offers is taken"),
-    Option("authentication", "amqp", "`login_method` says it"),
-    Option("login_response", "amqp", "`login_method` says it"),
-    Option("locale", "amqp", "there is `en_US` only"),
+    Option("socket_settings", "amqp", "TCP keepalive and `TCP_NODELAY` are always enabled"),
+    Option("channel_max", "amqp", "the broker's proposal is always accepted"),
+    Option("frame_max", "amqp", "the broker's proposal is always accepted"),
+    Option("authentication", "amqp", "use `login_method` instead"),
+    Option("login_response", "amqp", "use `login_method` instead"),
+    Option("locale", "amqp", "the locale is always `en_US`"),
     Option("on_open", "amqp", "`connect` returns when the connection is open"),
     Option("on_tune_ok", "amqp", "`connect` returns when the connection is open"),
-    Option("ack_emulation", "redis", "acks are always there"),
+    Option("ack_emulation", "redis", "acks are always enabled"),
     *(Option(f"unacked_{name}", "redis", _RENEWED) for name in (
         "key", "index_key", "mutex_key", "mutex_expire", "restore_limit", "restore_interval",
         "restore_throttle")),
     Option("fanout_prefix", "redis", _MADE),
     Option("fanout_patterns", "redis", _MADE),
-    Option("queue_order_strategy", "redis", "the queues of a consumer take turns"),
+    Option("queue_order_strategy", "redis", "a consumer's queues are always served round-robin"),
     Option("max_connections", "redis", _ONE),
-    Option("client_name", "redis", "Redis shows the client without a name"),
-    Option("socket_timeout", "redis", "it is 10 seconds"),
-    Option("socket_keepalive", "redis", "a call that has no answer ends after 10 seconds"),
-    Option("socket_keepalive_options", "redis", "a call that has no answer ends after 10 seconds"),
-    Option("health_check_interval", "redis", "a call that has no answer ends after 10 seconds"),
-    Option("retry_on_timeout", "redis", "`max_retries` and the intervals say it"),
-    Option("credential_provider", "redis", "`password` may be a function"),
-    Option("reauth_check_interval", "redis", "`password` may be a function"),
+    Option("client_name", "redis", "the client does not set a name in Redis"),
+    Option("socket_timeout", "redis", "the socket timeout is fixed at 10 seconds"),
+    Option("socket_keepalive", "redis", "a call without a reply times out after 10 seconds"),
+    Option("socket_keepalive_options", "redis",
+           "a call without a reply times out after 10 seconds"),
+    Option("health_check_interval", "redis", "a call without a reply times out after 10 seconds"),
+    Option("retry_on_timeout", "redis", "use `max_retries` and the `interval_*` options instead"),
+    Option("credential_provider", "redis", "pass a function as `password` instead"),
+    Option("reauth_check_interval", "redis", "pass a function as `password` instead"),
     Option("sentinel_fanout_compat", "redis", _MADE),
     Option("predefined_exchanges", "sqs", _MADE),
     Option("supports_fanout", "sqs", _MADE),
-    Option("sqs-creation-attributes", "sqs", "a queue says what it needs by its arguments"),
-    Option("queue_tags", "sqs", "the tags say what was declared"),
-    Option("fetch_message_attributes", "sqs", "all of them are"),
-    Option("port", "sqs", "the URL has it"),
-    Option("regioninfo", "sqs", "`region` says it"),
-    Option("client-config", "sqs", "`connect_timeout` and `max_retries` say it"),
-    *(Option(f"sts_{name}", "sqs", "boto3 takes a role from its own settings (`AWS_PROFILE`)")
+    Option("sqs-creation-attributes", "sqs", "use queue arguments instead"),
+    Option("queue_tags", "sqs", "the client uses queue tags to store declarations"),
+    Option("fetch_message_attributes", "sqs", "all message attributes are always fetched"),
+    Option("port", "sqs", "set it in the URL instead"),
+    Option("regioninfo", "sqs", "use `region` instead"),
+    Option("client-config", "sqs", "use `connect_timeout` and `max_retries` instead"),
+    *(Option(f"sts_{name}", "sqs",
+           "configure the role in boto3's own settings (`AWS_PROFILE`) instead")
       for name in ("role_arn", "token_timeout", "token_buffer_time")),
-    Option("ttl", "mongodb", "a queue says it by its argument `x-expires` or `x-message-ttl`"),
+    Option("ttl", "mongodb", "use the queue argument `x-expires` or `x-message-ttl` instead"),
     Option("capped_queue_size", "mongodb", _MADE),
     Option("broadcast_collection", "mongodb", _MADE),
-    Option("queues_collection", "mongodb", "`prefix` names the collections"),
-    Option("calc_queue_size", "mongodb", "queues are always counted"),
-    *(Option(f"default_{name}", "mongodb", "the URL has it")
+    Option("queues_collection", "mongodb", "use `prefix` to name the collections instead"),
+    Option("calc_queue_size", "mongodb", "queue sizes are always calculated"),
+    *(Option(f"default_{name}", "mongodb", "set it in the URL instead")
       for name in ("hostname", "port", "database")),
-    Option("uamqp_keep_alive_interval", "azureservicebus", "Azure's library keeps its links alive"),
-    *(Option(f"retry_{name}", "azureservicebus", "`max_retries` and the intervals say it")
+    Option("uamqp_keep_alive_interval", "azureservicebus",
+           "the Azure SDK keeps its links alive itself"),
+    *(Option(f"retry_{name}", "azureservicebus",
+           "use `max_retries` and the `interval_*` options instead")
       for name in ("total", "backoff_factor", "backoff_max")),
     Option("use_lock_renewal", "azureservicebus", _RENEWED),
     Option("max_lock_renewal_duration", "azureservicebus", _RENEWED),
@@ -229,7 +254,7 @@ def flag_of(name: str, value: object) -> bool:
     """
     word = str(value).strip().lower()
     if word not in {"true", "yes", "on", "1", "false", "no", "off", "0", ""}:
-        raise ValueError(f"{name} is {value!r}, not true or false")
+        raise ValueError(f"{name} must be true or false, got {value!r}")
     return word in {"true", "yes", "on", "1"}
 
 
@@ -238,7 +263,7 @@ def number_of(name: str, value: Any) -> Any:
     with suppress(TypeError, ValueError):
         if float(value) >= 0:
             return int(value) if str(value).strip().isdecimal() else float(value)
-    raise ValueError(f"{name} is {value!r}, not a number of 0 or more")
+    raise ValueError(f"{name} must be a non-negative number, got {value!r}")
 
 
 def _unread(name: str, families: set[str], has_envelope: bool) -> str:
@@ -251,13 +276,13 @@ def _unread(name: str, families: set[str], has_envelope: bool) -> str:
         if option.name == name:
             if has_envelope or not option.envelope or not option.is_for_any(families):
                 return ""
-            return f"the transport option {name!r} is read with envelope='kombu' only"
+            return f"the transport option {name!r} is ignored without envelope='kombu'"
     kombus = [option for option in KOMBUS if option.name == name]
     if kombus:
         why = next((option.text for option in kombus if option.is_for_any(families)), "")
-        return why and f"Kombu's transport option {name!r} is not read: {why}"
+        return why and f"Kombu's transport option {name!r} is ignored: {why}"
     names = [option.name for option in OPTIONS if option.is_for_any(families)]
-    return f"no transport reads the option {name!r}{meant(name, names)}"
+    return f"unknown transport option {name!r}{meant(name, names)}"
 
 
 def resolved(options: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -107,11 +107,13 @@ class Parameters:
             return {"hostname": path_of(name)}
         scheme, colon, rest = name.partition(":")
         if colon and scheme.lower() == "memory":
-            raise ValueError("a URL has two slashes after its scheme, as in memory://")
+            raise ValueError("a URL requires two slashes after its scheme, as in memory://")
         if colon and scheme.lower() in _BY_HOST and not rest[:1].isdecimal():
-            raise ValueError(f"a URL has two slashes after its scheme, as in {scheme}://localhost")
+            raise ValueError(
+                f"a URL requires two slashes after its scheme, as in {scheme}://localhost"
+            )
         if name.startswith(("~", "./", "../")):
-            raise ValueError(f"{name!r} is no host: a broker in a directory is file:{name}")
+            raise ValueError(f"{name!r} is not a host name: for a data directory, use file:{name}")
         is_host = self.transport in _BY_HOST and not name.startswith("/")
         if is_host and (name.count(":") == 1 or name[0:1] == "[" or "@" in name or "/" in name):
             return parse_url(f"{self.transport}://{name}")
@@ -164,7 +166,7 @@ def destinations(
     if isinstance(hostname, str):
         return split_urls(hostname), None
     if isinstance(hostname, bytes | os.PathLike):
-        raise TypeError(f'a broker URL is a str, such as "file:directory", not {hostname!r}')
+        raise TypeError(f'a broker URL must be a str, such as "file:directory", not {hostname!r}')
     return list(cast("Iterable[str]", hostname or ())), None
 
 
@@ -222,7 +224,9 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
             try:
                 read = _TLS_QUERY[name](value)
             except KeyError:
-                raise ValueError(f"{name} is required, optional or none, not {value!r}") from None
+                raise ValueError(
+                    f"{name} must be required, optional or none, got {value!r}"
+                ) from None
             found.setdefault("ssl", {})[name.removeprefix("ssl_")] = read
         elif name in _QUERY:
             found[name] = number_of(name, value)
@@ -230,7 +234,7 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
             rest.append((name, value))
         else:
             known = sorted({*_QUERY, *_TLS_QUERY})
-            like = meant(name, known) or f"; there is: {', '.join(known)}"
+            like = meant(name, known) or f"; available: {', '.join(known)}"
             raise ValueError(f"unknown parameter {name!r} in broker URL{like}")
     if rest:
         found["query"] = urlencode(rest)

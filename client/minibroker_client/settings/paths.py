@@ -46,7 +46,9 @@ def path_of_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str
     if drive is not None and windows:
         return f"{drive[1]}:{path[drive.end() :]}", query
     if drive is not None and not path.startswith("/"):
-        raise ValueError(f"file: URL of drive {drive[1]}: there are drives on Windows only")
+        raise ValueError(
+            f"the file: URL names drive {drive[1]}, but drive letters are supported only on Windows"
+        )
     return path_of(path) if path.strip("/") else "", query
 
 
@@ -57,8 +59,8 @@ def _without_host(path: str) -> str:
     if host in {".", ".."} or host.startswith("~") or _DRIVE.match(path):
         return path
     raise ValueError(
-        f"file://{path} names a host: a directory is written with three slashes, file:///{path}, "
-        f"and one in the current directory without any, file:{path}"
+        f"file://{path} names a host: use file:///{path} for an absolute path, or file:{path} "
+        "for a path in the current directory"
     )
 
 
@@ -78,6 +80,6 @@ def warn_of_shorter(path: str) -> None:
     if shorter in {"", path} or os.path.lexists(path) or not any(Path(shorter).glob("*.segment")):
         return
     warn_user(
-        f"{path!r} is new and empty. Version 0.1.0 read its URL only up to the '#', '?' or ';': "
-        f"what it kept is in {file_url(shorter)}"
+        f"{path!r} is a new, empty data directory. Version 0.1.0 truncated this URL at the "
+        f"first '#', '?' or ';', so its messages are in {file_url(shorter)}"
     )

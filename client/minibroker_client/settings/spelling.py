@@ -12,9 +12,9 @@ from minibroker.common.advice import meant
 P = ParamSpec("P")
 
 KOMBUS = {
-    "credential_provider": "`password` may be a function that returns the present one",
-    "insist": "leave it out, no broker knows it any more",
-    "uri_prefix": "leave it out, the URL has the whole scheme",
+    "credential_provider": "pass a function as `password` instead",
+    "insist": "remove it; brokers no longer support it",
+    "uri_prefix": "remove it and put the full scheme in the URL",
 }
 
 

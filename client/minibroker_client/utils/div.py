@@ -29,7 +29,7 @@ def emergency_dump_state(
     """
     descriptor, path = mkstemp()
     os.close(descriptor)
-    text = f"what was not done yet is kept in {path}"
+    text = f"emergency state dump: writing to {path}"
     if stderr is None:
         logger.error(text)
     else:
@@ -38,7 +38,7 @@ def emergency_dump_state(
         try:
             (dump or pickle.dump)(state, file, protocol=0)
         except Exception:
-            logger.exception("it cannot be pickled, and is written as text")
+            logger.exception("cannot serialize the state, writing it as text instead")
             file.seek(0)
             file.truncate()
             shown = pformat(state)

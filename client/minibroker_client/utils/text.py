@@ -37,6 +37,6 @@ def version_string_as_tuple(s: str) -> version_info_t:
     """Parse a version string, for example `5.3.0rc1` into `(5, 3, 0, "rc1", "")`."""
     found = _VERSION.match(s)
     if found is None:
-        raise ValueError(f"{s!r} is no version such as 5.3.0")
+        raise ValueError(f"invalid version {s!r}: expected a form such as 5.3.0")
     major, minor, micro, level, serial = found.groups()
     return version_info_t(int(major), int(minor or 0), int(micro or 0), level, serial or "")

@@ -72,7 +72,7 @@ def test_an_error_of_a_coroutine_goes_to_the_loop_and_the_next_message_on(run: R
             message.ack()
             raise KeyError(message.body)
 
-        with pytest.raises(ValueError, match="limit is 0"):
+        with pytest.raises(ValueError, match="limit must be at least 1, got 0"):
             await queue.consume(fail, limit=0)
         await queue.consume(fail, limit=1)
         for _ in range(2):

@@ -144,7 +144,7 @@ def test_a_full_buffer_says_so_and_keeps_nothing_of_it(
         producer = connection.Producer()
         for _ in range(5):
             producer.publish(bytes(10), routing_key="q")
-        with pytest.raises(BufferFull, match="wait to be confirmed"):
+        with pytest.raises(BufferFull, match="are unconfirmed"):
             producer.publish(b"one more", routing_key="q")
         proxy.refusing = False
         connection.wait_for_confirms(timeout=SECONDS)
@@ -269,7 +269,7 @@ def test_closing_while_the_broker_is_away_says_what_is_gone(
     proxy.refusing = True
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         connection.Producer().publish(b"x", routing_key="q")
-    assert "1 messages were not confirmed and are gone" in caplog.text
+    assert "1 unconfirmed messages were discarded" in caplog.text
 
 
 def test_waiting_for_confirms_ends_with_its_time(proxy: Proxy, scheme: str) -> None:
@@ -289,7 +289,7 @@ def test_a_refused_message_is_said_and_not_kept(
         producer = connection.Producer()
         producer.publish(b"1", routing_key="q")
         producer.publish(b"2", routing_key="q")
-        with pytest.raises(MessageNacked, match="refused 1 messages.*routing key 'q'"):
+        with pytest.raises(MessageNacked, match="rejected 1 messages.*routing key 'q'"):
             connection.wait_for_confirms(timeout=SECONDS)
         connection.wait_for_confirms(timeout=SECONDS)
     assert [body for _, body in arrived(real_broker)] == [b"1"]
@@ -347,7 +347,7 @@ def test_what_needs_the_broker_says_that_it_is_away(proxy: Proxy, scheme: str) -
             lambda: channel.declare_exchange("e", passive=True),
             lambda: channel.ack(1),
         ):
-            with pytest.raises(connection.recoverable_connection_errors, match="away"):
+            with pytest.raises(connection.recoverable_connection_errors, match="unreachable"):
                 call()
 
 
@@ -414,7 +414,7 @@ def test_closing_raises_no_refusal_and_lets_go_of_the_outbox(
         connection.Producer().publish(b"long", "q", headers={"a": "x" * 200_000})
         proxy.refusing = False
         connection.connect()
-    assert "not everything that was published is confirmed: properties" in caplog.text
+    assert "closing the connection with unconfirmed messages: properties" in caplog.text
     assert not connection.connected
 
 

@@ -128,7 +128,7 @@ def test_draining_gives_up_after_its_time_while_the_broker_is_away(
         connection.connect()
         proxy.refusing = True
         proxy.cut()
-        with pytest.raises(TimeoutError, match="away"):
+        with pytest.raises(TimeoutError, match="could not reconnect"):
             connection.drain_events(timeout=0.2)
 
 
@@ -180,8 +180,8 @@ def test_a_queue_that_was_declared_anew_with_other_arguments_is_left_out(
         proxy.cut()
         connection.collect()
         connection.ensure_connection(max_retries=3)
-        assert "queue.declare 'changed' did not come back" in caplog.text
-        assert "exchange.declare 'e' did not come back" in caplog.text
+        assert "queue.declare 'changed' failed during recovery" in caplog.text
+        assert "exchange.declare 'e' failed during recovery" in caplog.text
         assert channel.declare_queue("kept", passive=True).consumer_count == 1
 
 

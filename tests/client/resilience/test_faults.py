@@ -42,7 +42,7 @@ def test_a_silent_broker_is_found_by_its_missing_heartbeats(proxy: Proxy, scheme
         channel = connection.default_channel
         channel.declare_queue("q")
         proxy.deaf = True
-        with pytest.raises(ConnectionLost, match=r"nothing came for 2 seconds, heartbeats"):
+        with pytest.raises(ConnectionLost, match=r"no data received for 2 seconds, heartbeats"):
             connection.drain_events(timeout=SECONDS)
         assert not connection.connected
 
@@ -155,7 +155,7 @@ def test_tls_works_with_the_right_authority(
 
 
 def test_an_unknown_authority_is_refused(secure: Callable[..., HostedServer], scheme: str) -> None:
-    with pytest.raises(ssl.SSLCertVerificationError, match=f"no TLS connection to {scheme}s://"):
+    with pytest.raises(ssl.SSLCertVerificationError, match=f"TLS handshake with {scheme}s://"):
         Connection(tls_url(secure(), scheme)).connect()
 
 

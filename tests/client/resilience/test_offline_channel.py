@@ -42,7 +42,7 @@ def test_what_needs_the_broker_is_refused() -> None:
         lambda: channel.call(TxCommit()), lambda: channel.call(BasicRecover(requeue=True)),
         lambda: channel.confirmed(1),
     ):  # fmt: skip
-        with pytest.raises(RecoverableConnectionError, match="away"):
+        with pytest.raises(RecoverableConnectionError, match="unreachable"):
             call()
 
 

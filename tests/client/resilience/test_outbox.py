@@ -430,11 +430,11 @@ def test_a_full_outbox_refuses_and_gives_up_only_what_nobody_needs_to_want(
         for number in range(7):
             producer.publish(b"%d" % number, exchange=WORK, routing_key="event")
         assert waited(connection) == 3
-        assert "given up to make room" in caplog.text
+        assert "dropped an undeliverable message" in caplog.text
         for _ in range(3):
             producer.publish(b"job", routing_key="nowhere")
         assert waited(connection) == 3
-        with pytest.raises(BufferFull, match="3 of them refused by the broker"):
+        with pytest.raises(BufferFull, match="3 rejected by the broker or unroutable"):
             producer.publish(b"job", routing_key="nowhere")
         assert connection.buffer is not None
         assert [each.body for each in connection.buffer.refused] == [b"job"] * 3
@@ -538,7 +538,7 @@ def test_another_process_is_told_plainly_that_the_outbox_is_in_use(device: Devic
         connection.connect()
         program = [sys.executable, "-c", OTHER, device.proxy.url(), str(device.directory)]
         done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
-    assert f"is open in process {os.getpid()}: give each process a directory" in done.stderr
+    assert f"is open in process {os.getpid()}: use a separate directory" in done.stderr
 
 
 @pytest.mark.parametrize("mark", [pytest.param(0, marks=FORKS)])
@@ -564,7 +564,7 @@ def test_a_forked_child_neither_sends_nor_deletes_what_is_its_parents(
         said = in_a_child(child)
         if spooled:
             assert said.startswith("OperationalError")
-            assert "give each process a directory of its own" in said
+            assert "use a separate directory for each process" in said
         else:
             assert said == "published"
         connection.wait_for_confirms(timeout=SECONDS)

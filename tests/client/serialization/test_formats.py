@@ -165,7 +165,7 @@ def test_enabling_takes_names_and_content_types() -> None:
     assert registry._disabled == {PICKLE, YAML}
     enable_insecure_serializers([PICKLE])
     assert registry._disabled == {YAML}
-    with pytest.raises(SerializerNotInstalled, match="no serializer 'marshal'"):
+    with pytest.raises(SerializerNotInstalled, match="unknown serializer 'marshal'"):
         enable_insecure_serializers(["marshal"])
 
 
@@ -175,7 +175,9 @@ def test_accept_content_is_prepared_as_kombu_does() -> None:
     assert prepare_accept_content(names) == kombu.prepare_accept_content(names)
     assert prepare_accept_content("json") == {JSON}
     assert prepare_accept_content(["mine"], {"mine": "x/mine"}) == {"x/mine"}
-    with pytest.raises(SerializerNotInstalled, match=r"no serializer 'json' \(there are mine\)"):
+    with pytest.raises(
+        SerializerNotInstalled, match=r"unknown serializer 'json' \(available: mine\)"
+    ):
         prepare_accept_content(["json"], {"mine": "x/mine"})
 
 

@@ -115,7 +115,7 @@ def test_a_tag_that_nobody_registered_is_named() -> None:
 
 
 def test_a_value_without_a_rule_is_named() -> None:
-    with pytest.raises(TypeError, match="json has no rule for set"):
+    with pytest.raises(TypeError, match="set is not JSON serializable"):
         encode({1})
 
 

@@ -30,9 +30,11 @@ def test_a_serializer_is_used_by_name_and_by_content_type(registry: SerializerRe
     assert registry.loads("HI", UPPER, "ascii") == "hi"
     registry.unregister("upper")
     assert registry.loads("HI", UPPER, "ascii") == "HI"
-    with pytest.raises(SerializerNotInstalled, match="no serializer 'upper'"):
+    with pytest.raises(SerializerNotInstalled, match="unknown serializer 'upper'"):
         registry.unregister("upper")
-    with pytest.raises(SerializerNotInstalled, match=r"no serializer 'upper' \(there are raw, te"):
+    with pytest.raises(
+        SerializerNotInstalled, match=r"unknown serializer 'upper' \(available: raw, te"
+    ):
         registry.dumps("hi", "upper")
 
 
@@ -77,7 +79,7 @@ def test_the_default_serializer_can_be_changed(registry: SerializerRegistry) -> 
     registry.register("repr", repr, None, "text/x-repr")
     registry.set_default_serializer("repr")
     assert registry.dumps([1]) == ("text/x-repr", "utf-8", "[1]")
-    with pytest.raises(SerializerNotInstalled, match="no serializer 'json'"):
+    with pytest.raises(SerializerNotInstalled, match="unknown serializer 'json'"):
         registry.set_default_serializer("json")
 
 
@@ -172,7 +174,9 @@ def test_content_of_an_unknown_type_is_named_in_the_refusal(registry: Serializer
 
 
 def test_a_name_in_accept_that_does_not_exist_is_an_error(registry: SerializerRegistry) -> None:
-    with pytest.raises(SerializerNotInstalled, match=r"no serializer 'uper' \(there are raw, text"):
+    with pytest.raises(
+        SerializerNotInstalled, match=r"unknown serializer 'uper' \(available: raw, text"
+    ):
         registry.loads("HI", UPPER, "ascii", accept=["uper"])
 
 
@@ -207,13 +211,13 @@ def test_all_but_some_can_be_disabled(registry: SerializerRegistry) -> None:
 def test_a_content_type_stands_for_itself() -> None:
     assert type_for("a/b", {}) == "a/b"
     assert type_for("a", {"a": "x/a"}) == "x/a"
-    with pytest.raises(SerializerNotInstalled, match=r"no serializer 'b' \(there are a\)"):
+    with pytest.raises(SerializerNotInstalled, match=r"unknown serializer 'b' \(available: a\)"):
         type_for("b", {"a": "x/a"})
 
 
 def test_a_content_type_is_no_name_to_unregister() -> None:
     registry = SerializerRegistry()
     registry.register("upper", str.upper, str.lower, UPPER)
-    with pytest.raises(SerializerNotInstalled, match="no serializer"):
+    with pytest.raises(SerializerNotInstalled, match="unknown serializer"):
         registry.unregister(UPPER)
     assert registry.loads("HI", UPPER, "ascii") == "hi"

@@ -112,7 +112,7 @@ class LocalShell:
                 async with asyncio.timeout(timeout):
                     await asyncio.shield(self._unblocked)
             except TimeoutError:
-                text = f"the broker takes no messages: {blocked}"
+                text = f"the broker is blocking publishers: {blocked}"
                 raise PublisherBlocked(text) from None
             if self._ended:
                 raise RecoverableConnectionError("the connection is closed", "basic.publish")

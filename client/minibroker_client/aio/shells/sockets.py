@@ -254,7 +254,7 @@ class SocketShell(asyncio.BufferedProtocol):
                 async with asyncio.timeout(timeout):
                     await self.perform(self.protocol.unblocking())
             except TimeoutError:
-                text = f"the broker takes no messages: {self.protocol.blocked}"
+                text = f"the broker is blocking publishers: {self.protocol.blocked}"
                 raise exceptions.PublisherBlocked(text) from None
         if not self._writable.is_set():
             await self._writable.wait()
@@ -381,7 +381,7 @@ class SocketShell(asyncio.BufferedProtocol):
         silent = now - max(self._heard, self._reading.since) >= beat * SILENT
         if silent and self._reading.on:
             self.transport.abort()
-            self._lost(f"nothing came for {beat * SILENT:g} seconds, heartbeats were missed")
+            self._lost(f"no data received for {beat * SILENT:g} seconds, heartbeats were missed")
             return
         if now - self._sent >= beat / 2:
             self.protocol.beat()

@@ -87,10 +87,14 @@ class Buffer:
         """`ValueError` for an unknown option; errors of the spool as `file://`."""
         given: Any = {} if options is True else options
         if not isinstance(given, Mapping):
-            raise ValueError(f"buffer is {given!r}, not True or a dictionary of {list(OPTIONS)}")
+            raise ValueError(
+                f"buffer must be True or a dict with keys from {list(OPTIONS)}, got {given!r}"
+            )
         for name in given:
             if name not in OPTIONS:
-                raise ValueError(f"no buffer option {name!r} (there are {', '.join(OPTIONS)})")
+                raise ValueError(
+                    f"unknown buffer option {name!r} (available: {', '.join(OPTIONS)})"
+                )
         chosen: dict[str, Any] = {**OPTIONS, **given}
         self.max_messages: int = number_of("max_messages", chosen["max_messages"])
         self.max_bytes: int = number_of("max_bytes", chosen["max_bytes"])
@@ -234,7 +238,9 @@ class Buffer:
         with suppress(*self._connection.recoverable_connection_errors):
             self.settle()
         if len(self.store):
-            logger.warning("%d messages wait for a new connection: %s", len(self.store), error)
+            logger.warning(
+                "%d buffered messages will be sent after reconnecting: %s", len(self.store), error
+            )
 
     def _transmit(
         self, flight: UnconfirmedPublishes, key: int, kept: KeptMessage, timeout: float | None
@@ -259,7 +265,10 @@ class Buffer:
         lasts = int(kept.values["expiration"])
         left = lasts - round(self._age(kept) * 1000)
         if left <= 0 < lasts:
-            logger.info("expired before the broker was there: %r", kept.values["message_id"])
+            logger.info(
+                "dropped buffered message %r: it expired before it could be sent",
+                kept.values["message_id"],
+            )
             return None
         return {**kept.values, "expiration": str(max(left, 0))}
 
@@ -290,16 +299,21 @@ class Buffer:
             if optional is None:
                 break
             logger.warning(
-                "given up to make room in the outbox: a message to exchange %r with routing key "
-                "%r, which no queue takes", optional.exchange, optional.routing_key,
+                "the outbox is full: dropped an undeliverable message to exchange %r with "
+                "routing key %r", optional.exchange, optional.routing_key,
             )  # fmt: skip
             self._done(optional.key)
         if not self._is_full(more):
             return
-        refused = f", {len(self._refusals)} of them refused by the broker" if self._refusals else ""
+        refused = (
+            f" ({len(self._refusals)} rejected by the broker or unroutable)"
+            if self._refusals
+            else ""
+        )
         raise BufferFull(
-            f"{len(self.store)} messages of {self.store.size} bytes wait to be confirmed{refused}, "
-            f"and no more than {self.max_messages} of {self.max_bytes} bytes may"
+            f"the publish buffer is full: {len(self.store)} messages of {self.store.size} "
+            f"bytes are unconfirmed{refused}; the limits are max_messages={self.max_messages} "
+            f"and max_bytes={self.max_bytes}"
         )
 
     # -- answers
@@ -360,7 +374,7 @@ class Buffer:
             else:
                 self._errors[key] = error
         if self.store.lasting:
-            reason = "the broker did not confirm it (basic.nack)" if error is None else str(error)
+            reason = "the broker rejected the message (basic.nack)" if error is None else str(error)
             closes = isinstance(error, ChannelException)
             self._refusals.add(key, kept, reason, changes, self.monotonic(), closes=closes)
         else:
@@ -372,7 +386,7 @@ class Buffer:
         if heard or (kept.mandatory and self._is_news(key)):
             self._returns.append((key, returned))
         if self.store.lasting:
-            reason = f"no queue takes it ({returned.reply_text})"
+            reason = f"the message is unroutable ({returned.reply_text})"
             self._refusals.add(key, kept, reason, changes, self.monotonic(), quiet=heard)
         else:
             self._done(key)
@@ -399,7 +413,7 @@ class Buffer:
         nacked, self._nacked = list(self._nacked.values()), {}
         if nacked:
             raise MessageNacked(
-                f"the broker refused {len(nacked)} messages, the first to exchange "
+                f"the broker rejected {len(nacked)} messages, the first to exchange "
                 f"{nacked[0].exchange!r} with routing key {nacked[0].routing_key!r}"
             )
         if self._errors:
@@ -505,7 +519,7 @@ class Buffer:
                     took = self.monotonic() - now
                     self._next_attempt = now + took + next(self._intervals)
                     self._next_in_passing = max(self._next_attempt, now + took * PASSING_SHARE)
-                    logger.info("the broker is away: %s", error)
+                    logger.info("the broker is unreachable: %s", error)
                     return False
                 self._intervals = reconnect_intervals(connection.transport_options)
             elif self._in_flight is None or self._in_flight.raw.closed:
@@ -645,7 +659,9 @@ class Buffer:
             self._reset()
         if store is not None:
             if len(store) and not store.lasting:
-                logger.warning("%d messages were not confirmed and are gone", len(store))
+                logger.warning(
+                    "%d unconfirmed messages were discarded when the connection closed", len(store)
+                )
             store.close()
 
     def forked(self) -> None:

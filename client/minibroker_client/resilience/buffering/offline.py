@@ -69,7 +69,7 @@ class OfflineChannel:
     def _refused(self, tag: Any = 0, *_: Any, **__: Any) -> None:
         if type(tag) is int and 0 < tag <= self.highest_tag:
             raise LeaseLost.of(tag)
-        raise _away("the call", "")
+        raise _away("the operation", "")
 
     ack = nack = reject = get = publish = confirmed = _refused
 
@@ -90,4 +90,6 @@ OFFLINE: Any = SimpleNamespace(channel=lambda _listener: OfflineChannel())
 
 
 def _away(what: str, name: str) -> RecoverableConnectionError:
-    return RecoverableConnectionError(f"{what} {name!r} needs the broker, and it is away")
+    return RecoverableConnectionError(
+        f"{what} {name!r} requires a connection, but the broker is unreachable"
+    )

@@ -74,8 +74,8 @@ class Refusals:
                 self._logged.clear()
             self._logged.add(kind)
             logger.warning(
-                "stays in the outbox, for the broker does not take it: a message to exchange %r "
-                "with routing key %r: %s", *kind,
+                "a message to exchange %r with routing key %r was not accepted and stays "
+                "in the outbox: %s", *kind,
             )  # fmt: skip
 
     def forget(self, key: int) -> None:

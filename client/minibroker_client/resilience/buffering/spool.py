@@ -105,7 +105,8 @@ class Spool:
             headers: Mapping[str, Any] = message.properties.headers or {}
             if headers.get("version", 1) > VERSION:
                 raise OperationalError(
-                    f"the outbox {self.directory} has messages of a newer version of MiniBroker"
+                    f"the outbox {self.directory} was written by a newer version of "
+                    "MiniBroker: upgrade to open it"
                 )
             yield fetched.delivery.tag, headers, message.body
 
@@ -244,6 +245,6 @@ def _connect(directory: str, fsync: str) -> Any:
         if process is None:
             raise
         raise OperationalError(
-            f"the outbox {directory} is open in process {process}: "
-            "give each process a directory of its own"
+            f"the outbox {directory} is open in process {process}: use a separate directory "
+            "for each process"
         ) from error
