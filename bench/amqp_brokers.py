@@ -44,9 +44,7 @@ class Brokers:
         self._running: dict[str, Any] = {}
 
     def minibroker(self, loop: str = "asyncio", *, durable: bool = False) -> Any:
-        """Return a MiniBroker server on the given event loop, with a data directory
-        if `durable`.
-        """
+        """Return a MiniBroker server on this event loop, with a data directory if `durable`."""
         if loop == "uvloop" and find_spec("uvloop") is None:
             _missing("uvloop is not installed: pip install 'minibroker[speed]'")
         name = f"minibroker-{loop}-{durable}"

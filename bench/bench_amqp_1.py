@@ -60,9 +60,7 @@ class Nobody:
 
 
 def turns(connection: AMQPConnection | AMQP1Connection, blocks: Sequence[bytes]) -> None:
-    """Feed blocks to a connection, one per simulated event-loop iteration, and discard
-    the output.
-    """
+    """Feed a connection one block per simulated event-loop iteration; discard the output."""
     for block in blocks:
         connection.receive(block)
         connection.take()

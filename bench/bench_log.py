@@ -88,9 +88,7 @@ class Publisher:
             wait()
 
     def through_a_consumer(self, number: int) -> None:
-        """Publish with a confirm window while a consumer on another connection acks
-        each message.
-        """
+        """Publish with a confirm window while a second connection consumes and acks."""
         name, publish = self.name, self.channel.publish
         with self.broker.connect() as connection:
             channel = connection.channel()

@@ -1,6 +1,4 @@
-"""Measures the cost of isolating a test: with the test kit, and with a new RabbitMQ
-virtual host.
-"""
+"""Compares the cost of isolating a test with the test kit and with RabbitMQ virtual hosts."""
 
 from __future__ import annotations
 

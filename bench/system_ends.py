@@ -39,9 +39,7 @@ class End(Protocol):
         """Publish the bodies and wait until the backend has stored them all."""
 
     def consume(self, number: int) -> list[bytes]:
-        """Consume `number` messages, wait until the backend has their acks, and return
-        the bodies.
-        """
+        """Consume and ack `number` messages, flush the acks, and return the bodies."""
         raise NotImplementedError
 
     def close(self) -> None:

@@ -17,9 +17,7 @@ GUEST = base64.b64encode(b"guest:guest").decode()
 
 
 class VirtualHosts:
-    """A client on one keep-alive connection. A virtual host's creator has full
-    permissions in it.
-    """
+    """A keep-alive API client. The creator of a virtual host has full permissions in it."""
 
     def __init__(self, api: int, amqp: int) -> None:
         """Connect to RabbitMQ, given its management API port and its AMQP port."""

@@ -60,9 +60,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         return self.connection is not None and not self.inner.closed
 
     def call(self, method: type, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
-        """Call a broker function. On error, apply AMQP's closing rules and raise
-        py-amqp's error.
-        """
+        """Call the broker. On error, apply AMQP's closing rules and raise py-amqp's error."""
         connection = self.connection
         if connection is None:
             raise already_closed("connection")
@@ -422,9 +420,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         nowait: bool = False,
         arguments: Mapping[str, Any] | None = None,
     ) -> Any:
-        """Declare a queue. Return its name, ready count and consumer count; `None`
-        with `nowait`.
-        """
+        """Declare a queue and return its name and counts, or `None` with `nowait`."""
         flags = passive, durable, exclusive, auto_delete, nowait
         declared = self.ask(spec.QueueDeclare(queue, *flags, table_of(arguments)))
         return None if nowait else conversions.amqp_protocol.queue_declare_ok_t(*declared)

@@ -131,9 +131,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         connection.close()
 
     def _collect(self, connection: Connection | None) -> None:
-        """Drop a connection. In a forked child, an inherited connection is only
-        released locally.
-        """
+        """Drop a connection. A forked child only releases its local copy."""
         if connection is not None:
             connection.close()
 

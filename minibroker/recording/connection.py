@@ -55,8 +55,9 @@ class Stream:
         self._reader.limit = frame_max or UNLIMITED
 
     def feed(self, data: bytes) -> Iterator[Command]:
-        """Decode more data and yield the complete commands. Exhaust the result before the next
-        call.
+        """Decode more data and yield the complete commands.
+
+        Exhaust the iterator before the next call.
 
         Raises:
             Unreadable: The data is invalid. Earlier commands are yielded first, and the stream is

@@ -108,9 +108,7 @@ class Endpoint(ThreadingHTTPServer):
             raise
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Log an error from a request. A client that disconnected early is logged at
-        debug level.
-        """
+        """Log a request's error; an early client disconnect is logged at debug level only."""
         error = sys.exception()
         if isinstance(error, ConnectionError | TimeoutError) or error is None:
             logger.debug("%s", client_address, exc_info=True)  # noqa: LOG014 -- in a handler

@@ -1,6 +1,4 @@
-"""Routes for the test kit's queries: history, assertions, `settle`, `explain`,
-`journey`, `lint`.
-"""
+"""Routes for the test kit's history, assertions, `settle`, `explain`, `journey` and `lint`."""
 
 from __future__ import annotations
 

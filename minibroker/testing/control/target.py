@@ -84,9 +84,7 @@ class Target:
     # -- Time
 
     def manual_clock(self) -> ManualClock:
-        """Return the broker's manual clock, or raise `HttpError` 409 if it uses the
-        system clock.
-        """
+        """Return the broker's manual clock. Raises `HttpError` 409 for the system clock."""
         clock = self.broker.clock
         if not isinstance(clock, ManualClock):
             raise HttpError(
@@ -96,9 +94,7 @@ class Target:
 
     @property
     def deadline(self) -> int | None:
-        """The time of the next timer, in milliseconds since the epoch, or `None` if
-        there is none.
-        """
+        """The time of the next timer in milliseconds since the epoch, or `None`."""
         deadline = self.broker.next_deadline()
         if deadline is None or deadline - self.broker.clock.now() > FAR:
             return None  # a handshake timeout, which effectively never expires

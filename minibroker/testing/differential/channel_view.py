@@ -136,9 +136,7 @@ class ChannelView:
         return self.ends.get(shown, self.tags[shown]) if multiple else self.tags[shown]
 
     def settle(self, tag: int, multiple: bool) -> None:
-        """Mark a real tag as settled; with `multiple`, all tags up to it, or all tags
-        if it is 0.
-        """
+        """Mark a real tag as settled; with `multiple`, all tags up to it (0 means all)."""
         gone = {
             each
             for each in self.unsettled

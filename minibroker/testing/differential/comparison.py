@@ -181,9 +181,7 @@ class Comparison:
         return expected == self._record(self._target, slower, PATIENT)
 
     def _differs(self, program: Program) -> bool:
-        """Check quickly whether the brokers differ. Not conclusive, but shrinking
-        needs many runs.
-        """
+        """Run a fast, inconclusive check for a difference; shrinking needs many of them."""
         expected = self._record(self._measure, program, QUICK)
         if expected == self._record(self._target, program, QUICK):
             return False

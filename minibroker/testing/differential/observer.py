@@ -26,9 +26,7 @@ MOST_DRAINED = 500
 
 
 class Observer:
-    """An observer of one broker. Raises `CannotConnect` whenever it fails to connect
-    or reconnect.
-    """
+    """An observer of one broker. Raises `CannotConnect` if it cannot connect or reconnect."""
 
     def __init__(self, address: Address, token: str) -> None:
         self.address = address

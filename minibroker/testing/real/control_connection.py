@@ -74,9 +74,7 @@ class ControlConnection:
             return f"{said.get('product', 'a broker')} {said.get('version', '')}".strip()
 
     def call(self, method: spec.MethodRecord) -> Any:
-        """Send a method and return the reply. Raises `ChannelException` if the broker
-        rejects it.
-        """
+        """Send a method and return the reply. Raises `ChannelException` if it is rejected."""
         with self._asking() as channel:
             return channel.call(method)
 
