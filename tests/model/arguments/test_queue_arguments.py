@@ -327,6 +327,9 @@ def test_arbitrary_arguments_give_settings_or_an_amqp_error(
         settings = parse_queue(declaration, profile)
     except PreconditionFailed as error:
         assert "q" in str(error)
+    except InternalError:
+        # RabbitMQ also answers invalid values of these two arguments with 541.
+        assert arguments.keys() & {"x-max-age", "x-queue-master-locator"}
     else:
         assert settings.kind == arguments.get("x-queue-type", "classic")
         assert settings.message_ttl == arguments.get("x-message-ttl")
