@@ -198,9 +198,9 @@ class Assertions(ABC):
             return found[0] if found else None
         if times == 0 and found:
             count = "a message was" if len(found) == 1 else _were(found)
-            raise _failure([f"{count} published{said}:", *listed(found)])
+            raise _failure([f"{count} unexpectedly published{said}:", *listed(found)])
         if times == 0:
-            lines = [f"nobody knows whether one was published{said}"]
+            lines = [f"cannot determine whether a message was published{said}"]
         elif found:
             lines = [f"{_were(found)} published{said}{_than(found, times)}:", *listed(found)]
         else:
@@ -275,7 +275,7 @@ class Assertions(ABC):
         state = self._state(name)
         actual = state.numbers
         wrong = [
-            f"  {each}: {actual[each]}, not {asked[each]!r}" for each in differs(asked, actual)
+            f"  {each}: {actual[each]}, expected {asked[each]!r}" for each in differs(asked, actual)
         ]
         if wrong and state.is_fragile:
             raise _failure([f"queue {name!r} is not as expected", *wrong])
@@ -283,11 +283,11 @@ class Assertions(ABC):
         if not _bodies_match(bodies, there):
             wrong += ["  bodies:", *_bodies_difference(bodies, there)]
             if isinstance(bodies, str | bytes):
-                wrong.append(f"     one body where a list is wanted: bodies=[{bodies!r}]")
+                wrong.append(f"     bodies must be a list, not a single body: bodies=[{bodies!r}]")
             elif isinstance(bodies, list | tuple):
                 wrong += _left_out_content_type(bodies, there)
         if wrong:
-            ready = [f"ready in {name!r}, {len(there)}:", *listed(there)] if there else []
+            ready = [f"ready messages in {name!r} ({len(there)}):", *listed(there)] if there else []
             raise _failure([f"queue {name!r} is not as expected", *wrong, *ready])
 
     # -- dead letters
@@ -325,7 +325,7 @@ class Assertions(ABC):
     ) -> list[DeadMessage]:
         if isinstance(reason, str) and reason not in WAYS:
             known = ", ".join(map(repr, WAYS))
-            raise ValueError(f"{reason!r} is no reason to give up a message; there are {known}")
+            raise ValueError(f"unknown dead-letter reason {reason!r}; expected one of {known}")
         return [
             death
             for death in self._all_given_up()
@@ -383,7 +383,11 @@ class Assertions(ABC):
             than = _than(found, times) if found or times == 0 else ""
             lines = [f"{_were(found)} dead-lettered{wanted(asked)}{than}"]
             dead = self._all_given_up()
-            lines += ["given up were:", *listed(dead)] if dead else ["none was given up"]
+            lines += (
+                ["dead-lettered or dropped messages:", *listed(dead)]
+                if dead
+                else ["no queue dead-lettered or dropped any message"]
+            )
             if not found:
                 lines += _left_out_content_type([body], dead)
             raise _failure(lines, gap)
@@ -396,8 +400,8 @@ def _come_true(assertion: Callable[[], T], within: float, times: int | None = No
     __tracebackhide__ = True
     if within and times == 0:
         raise ValueError(
-            f"times=0 is true before anything happens, so within={within} would wait for nothing: "
-            "settle() first, and then assert it without `within`"
+            f"times=0 cannot be combined with within={within}, because it is true before "
+            "anything happens: call settle() first, then assert without `within`"
         )
     deadline = Deadline(within or 0)
     while True:
@@ -430,7 +434,7 @@ def _were(found: Sequence[MessageView]) -> str:
 
 
 def _than(found: Sequence[MessageView], times: int | None) -> str:
-    return f", not {times}" if len(found) != times else ", but perhaps more"
+    return f", expected {times}" if len(found) != times else ", but there may have been more"
 
 
 def description(
@@ -448,11 +452,11 @@ def description(
     for name in properties:
         if name not in PROPERTIES:
             hint = meant(name, [*PROPERTIES, "exchange", "routing_key"])
-            raise TypeError(f"a message has no property {name!r}{hint}")
+            raise TypeError(f"unknown message property {name!r}{hint}")
     asked = {"exchange": exchange, "routing_key": routing_key, "body": body}
     if headers is not None:
         if not isinstance(headers, Mapping):
-            raise TypeError(f"headers={headers!r} is no mapping of names to values")
+            raise TypeError(f"headers must be a mapping of names to values, not {headers!r}")
         asked["headers"] = headers
     return {**asked, **properties}
 
@@ -519,9 +523,9 @@ def _bodies_difference(expected: object, there: Sequence[QueuedMessage]) -> list
 def _published_instead(asked: Mapping[str, object], everything: Sequence[MessageView]) -> list[str]:
     """Return report lines that list the published messages, with diffs for the closest matches."""
     if not everything:
-        return ["none was published"]
+        return ["no messages were published at all"]
     nearest = sorted(everything, key=lambda message: len(_missed(asked, message)))[:NEAREST]
-    lines = [f"published were {len(everything)}:"]
+    lines = [f"published messages ({len(everything)}):"]
     for number, message in enumerate(everything, 1):
         if len(lines) > 60:
             lines.append("  ...")
@@ -531,9 +535,9 @@ def _published_instead(asked: Mapping[str, object], everything: Sequence[Message
             for name in _missed(asked, message):
                 there = _field(name, message)
                 if there is None:
-                    lines.append(f"     {name} is missing: it was published without one")
+                    lines.append(f"     {name} is missing: the message was published without it")
                     continue
-                lines.append(f"     {name} is another one:")
+                lines.append(f"     {name} differs:")
                 lines += difference(asked[name], there, "       ")
     return lines + _left_out_content_type([asked["body"]], nearest)
 
@@ -546,7 +550,7 @@ def _left_out_content_type(expected: Sequence[object], there: Sequence[MessageVi
     )
     if not wants_values or all(each.properties.content_type is not None for each in there):
         return []
-    text = "a message without content_type has bytes as its body: publish it with"
+    text = "a message without content_type is not decoded: publish it with"
     return [f"     {text} content_type='application/json', or expect bytes"]
 
 
@@ -556,8 +560,8 @@ def wanted(fields: Mapping[str, object]) -> str:
     return f" with {' and '.join(asked)}" if asked else ""
 
 
-def no_queue(name: str, known: Iterable[str], these: str = "the queues are") -> str:
+def no_queue(name: str, known: Iterable[str], these: str = "existing queues") -> str:
     """Return the error message for a missing queue, listing the `known` queues after `label`."""
     names = sorted(known)
     hint = meant(name, names)
-    return f"there is no queue {name!r}{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"
+    return f"queue {name!r} does not exist{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"

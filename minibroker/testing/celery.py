@@ -68,9 +68,7 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
     clock = broker.clock
     if not isinstance(clock, ManualClock):
         getattr(clock, "advance", None)  # skips the test if this is a real broker's clock
-        raise ValueError(
-            f"follow_clock needs a broker with a ManualClock, which a test moves, not {clock!r}"
-        )
+        raise ValueError(f"follow_clock() requires a broker with a ManualClock, not {clock!r}")
     waiting = WaitingTasks()
     pause = partial(_wait_for_tasks, app, broker, waiting, timeout)
     step = type("ClockStep", (ClockStep,), {"clock": clock, "waiting": waiting})
@@ -231,7 +229,7 @@ class WaitingTasks:
 def _running_tasks(app: Any) -> list[str]:
     """Describe the tasks that workers in this process are running or are about to run."""
     return [
-        f"task {request.name}[{request.id}] runs in a worker"
+        f"task {request.name}[{request.id}] is running in a worker"
         for request in list(state.reserved_requests)
         if request.app is app
     ]
@@ -255,8 +253,10 @@ def _wait_for_tasks(
         if not reasons and (broker.recorder.changes == before or not deadline.left):
             return waited
         if reasons and not deadline.pause(PAUSE):
-            still = f"after {deadline.seconds} seconds there are still"
-            raise NotSettled("\n".join(section(f"the clock waits for tasks, and {still}", reasons)))
+            still = f"did not finish within {deadline.seconds} seconds"
+            raise NotSettled(
+                "\n".join(section(f"cannot advance the clock, because tasks {still}", reasons))
+            )
         waited = True
 
 

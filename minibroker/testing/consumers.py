@@ -67,7 +67,7 @@ class OwnClients:
         """Close the given connections with 320 CONNECTION_FORCED."""
         with self._model.guard:
             ending = [each for each in self._open() if each in connections]
-            gone = ConnectionForced("the test has stopped its consumer")
+            gone = ConnectionForced("the test stopped its consumer")
             self._model.close_connections(ending, gone)
 
 
@@ -127,13 +127,15 @@ class Consumers:
             if not started.is_alive():
                 started.join()  # re-raises the consumer's exception, if any
                 raise RuntimeError(
-                    f"{started} has ended, and nobody saw it consume; consumes=False does not wait"
+                    f"{started} exited before it was seen consuming; pass consumes=False to "
+                    "skip this wait"
                 )
             if not deadline.pause():
                 what = " and ".join(map(repr, self._clients.unconsumed(queues))) or "any queue"
                 raise TimeoutError(
-                    f"{started} does not consume {what} within {deadline.seconds:g} seconds; "
-                    f"consumes=False is for one that polls\n{started.stands()}"
+                    f"{started} did not start consuming from {what} within "
+                    f"{deadline.seconds:g} seconds; pass consumes=False if it polls with "
+                    f"basic.get\n{started.stands()}"
                 )
         started.keep_connections()
 
@@ -150,7 +152,7 @@ class Consumers:
         if len(errors) == 1:
             raise errors[0]
         if errors:
-            raise BaseExceptionGroup("consumers of the test have failed", errors)
+            raise BaseExceptionGroup("several consumers failed", errors)
 
 
 class ConsumerThread:
@@ -231,7 +233,11 @@ class ConsumerThread:
             self._ending = True
             if self._stop is not None:
                 self._stop()
-        hint = "" if self._stop else "; one that goes on without a connection needs stop=..."
+        hint = (
+            ""
+            if self._stop
+            else "; pass stop=... for a consumer that survives losing its connection"
+        )
         self._await_end(deadline, f"{deadline.seconds:g} seconds after it was stopped{hint}")
 
     def _await_end(self, deadline: Deadline, since: str) -> None:
@@ -240,7 +246,7 @@ class ConsumerThread:
                 self._end()
             self._thread.join(PAUSE)
             if not deadline.left and self._thread.is_alive():
-                raise TimeoutError(f"{self} goes on {since}\n{self.stands()}")
+                raise TimeoutError(f"{self} is still running {since}\n{self.stands()}")
         error, self.error = self.error, None
         if error is not None:
             raise error
@@ -258,7 +264,7 @@ class ConsumerThread:
         return "" if frame is None else "".join(traceback.format_stack(frame)[-3:])
 
     def __str__(self) -> str:
-        return f"the consumer {self.name!r}"
+        return f"consumer {self.name!r}"
 
 
 def _is_lost(error: BaseException) -> bool:

@@ -39,7 +39,7 @@ def fresh_broker(
     settings = {**_settings(request.config), **marked(request)}
     kind = settings.pop("clock", "manual")
     if kind not in CLOCKS:
-        raise pytest.UsageError(f"@pytest.mark.broker(clock={kind!r}): take one of {CLOCKS}")
+        raise pytest.UsageError(f"@pytest.mark.broker(clock={kind!r}): expected one of {CLOCKS}")
     if settings.get("data") is False:
         del settings["data"]
     if settings.get("data") is True:
@@ -60,7 +60,9 @@ def fresh_broker(
 
 
 def _refuse_to_move() -> None:
-    raise ValueError("with clock='system' the broker has the system's time, which no test moves")
+    raise ValueError(
+        "the clock cannot be advanced with clock='system': use clock='manual' or 'shared'"
+    )
 
 
 def _state(topology: Topology, config: pytest.Config, settings: dict[str, Any]) -> Snapshot:
@@ -80,12 +82,16 @@ def marked(request: pytest.FixtureRequest) -> dict[str, Any]:
     settings: dict[str, Any] = {}
     for marker in reversed(list(request.node.iter_markers("broker"))):  # the closest marker wins
         if marker.args:
-            raise pytest.UsageError("@pytest.mark.broker takes names: broker(profile='...')")
+            raise pytest.UsageError(
+                "@pytest.mark.broker only accepts keyword arguments: broker(profile='...')"
+            )
         settings.update(marker.kwargs)
     for name in settings:
         if name not in SETTINGS:
             known = ", ".join(SETTINGS)
-            raise pytest.UsageError(f"@pytest.mark.broker has no setting {name!r}; it has {known}")
+            raise pytest.UsageError(
+                f"@pytest.mark.broker has no setting {name!r}; valid settings: {known}"
+            )
     return settings
 
 
@@ -144,7 +150,7 @@ def _lint(request: pytest.FixtureRequest, asked: Questions) -> str:
         return ""
     given = {} if marker is None else marker.kwargs
     if marker is not None and (marker.args or given.keys() - {"ignore", "also"}):
-        text = "@pytest.mark.broker_lint has two settings: broker_lint(ignore=[...], also=[...])"
+        text = "@pytest.mark.broker_lint only accepts the keyword arguments ignore and also"
         warn_at(text, (str(request.node.path), request.node.location[1] + 1))
     findings = asked.lint(
         [*a_list("ignore", given.get("ignore", ())), *_listed(config, "minibroker_lint_ignore")],

@@ -117,7 +117,7 @@ class TestBroker(Broker, Questions):
         plugins: Collection[str] = (),
     ) -> None:
         if state is not None and data is not None:
-            raise ValueError("a broker with a log (data=...) cannot begin with a state")
+            raise ValueError("state=... cannot be combined with a data directory (data=...)")
         if profile is None:
             profile = DEFAULT if state is None else state.profile
         self._broker, self._vhost_name = self, "/"
@@ -176,12 +176,14 @@ class TestBroker(Broker, Questions):
         """
         with self._lock:
             if self.faults.refuses(user):
-                raise AccessRefused(f"the login of user '{user}' is refused by {TEXT}")
+                raise AccessRefused(f"the login of user '{user}' was refused by {TEXT}")
             return super().connect(vhost, user)
 
     def _admit(self, vhost: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
         if self.killed:
-            raise ConnectionForced("the broker was killed by its test: restart() starts it again")
+            raise ConnectionForced(
+                "the broker was killed by the test: call restart() to start it again"
+            )
         return super()._admit(vhost, user, client_id)
 
     def _enter(self, connection: Connection) -> None:
@@ -200,8 +202,8 @@ class TestBroker(Broker, Questions):
         missing = missing_plugin(kind, arguments, self.plugins) if self.strict else None
         if missing is not None:
             raise self.profile.unknown_exchange_type_error(
-                f"unknown exchange type '{missing[0]}': a RabbitMQ has it only with the plugin "
-                f"{missing[1]}; where yours has it, name that in minibroker_plugins"
+                f"unknown exchange type '{missing[0]}': RabbitMQ requires the plugin "
+                f"{missing[1]} for it; if yours has that plugin, add it to minibroker_plugins"
             )
 
     def new_socket(self, server: Server) -> FaultySocket:
@@ -301,7 +303,9 @@ class TestBroker(Broker, Questions):
         """
         parts = read_url(url)
         if parts.scheme != "amqp":
-            raise ValueError(f"instead_of({parts.scheme!r} ...): only amqp:// can be led here")
+            raise ValueError(
+                f"instead_of() can only redirect amqp:// URLs, not the scheme {parts.scheme!r}"
+            )
         vhost = parts.vhost or "/"
         if vhost not in self.vhosts:
             self.add_vhost(vhost)
@@ -405,8 +409,8 @@ class TestBroker(Broker, Questions):
     def _ensure_waiting_ends(self, what: str) -> None:
         if self.faults.caller == threading.get_ident():
             raise RuntimeError(
-                f"{what}() in a function that a fault calls would wait for that fault: use "
-                "faults.after(...).kill(), and restart() in the test"
+                f"{what}() would deadlock in a fault callback: use faults.after(...).kill() "
+                "instead, and call restart() from the test"
             )
 
     def restart(self) -> None:
@@ -439,7 +443,7 @@ class TestBroker(Broker, Questions):
             self.faults.clear()
             self.faults.forget()
             self.faults.clients.cut_half_open()
-            close_all(self.model, ConnectionForced("the broker was reset by its test"))
+            close_all(self.model, ConnectionForced("the broker was reset by the test"))
             for vhost in list(self.vhosts):
                 self._clear(self.vhosts[vhost])
                 if vhost != "/":

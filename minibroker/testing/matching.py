@@ -75,7 +75,7 @@ def differs(expected: Mapping[str, object], actual: Mapping[str, object]) -> lis
 def a_list(name: str, given: Many) -> Many:
     """Return a collection argument unchanged. Raises TypeError if it is a single string."""
     if isinstance(given, str | bytes):
-        raise TypeError(f"{name}={given!r} is one text where a list is wanted: {name}=[{given!r}]")
+        raise TypeError(f"{name} must be a list, not a single string: use {name}=[{given!r}]")
     return given
 
 

@@ -27,61 +27,61 @@ HAS_PASSED = pytest.StashKey[bool]()
 """Stores whether a test passed, for the checks that run during teardown."""
 MARKERS = (
     (
-        "broker(profile=..., clock='system' or 'shared', memory_limit=..., blocked_timeout=..., "
-        "data=True, strict=..., plugins=[...]): "
-        "settings of the fixture `broker` for this test; see minibroker.testing.TestBroker"
+        "broker(profile=..., clock='system' or 'shared', memory_limit=..., "
+        "blocked_timeout=..., data=True, strict=..., plugins=[...]): configure the `broker` "
+        "fixture for this test; see minibroker.testing.TestBroker"
     ),
     (
-        "broker_lint(ignore=[...]): fail at the end of the test for queues that nobody reads, "
-        "unroutable publishes and other mistakes"
+        "broker_lint(ignore=[...], also=[...]): at the end of the test, fail on unread "
+        "queues, unroutable publishes and other lint findings"
     ),
 )
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Register the command-line and ini options."""
-    group = parser.getgroup("minibroker", "MiniBroker: a broker for tests")
+    group = parser.getgroup("minibroker", "MiniBroker test kit")
     group.addoption(
         "--minibroker-profile",
         metavar="NAME",
-        help="the RabbitMQ version that the broker behaves like, such as rabbitmq-4.2",
+        help="the RabbitMQ version to emulate, such as rabbitmq-4.2",
     )
     group.addoption(
         "--minibroker-lint",
         action="store_true",
-        help="check the topology and the habits of every test that uses a broker, at its end",
+        help="run the lint rules at the end of every test that uses a broker",
     )
     group.addoption(
         "--minibroker-strict",
         action="store_true",
-        help="fail tests for faults that never happened, and refuse what a RabbitMQ has only with "
-        "a plugin: for new suites",
+        help="fail tests whose faults never fired, and reject exchange types that require a "
+        "RabbitMQ plugin (recommended for new test suites)",
     )
     group.addoption(
         REAL,
         metavar="URL",
-        help="run the tests on a real broker, such as amqp://guest:guest@localhost/tests; those "
-        "that need more than a real broker can do are skipped",
+        help="run the tests against a real broker, such as amqp://guest:guest@localhost/tests; "
+        "tests that need MiniBroker-only features are skipped",
     )
 
-    parser.addini("minibroker_strict", "as --minibroker-strict", "bool")
+    parser.addini("minibroker_strict", "same as --minibroker-strict", "bool")
     parser.addini(
         "minibroker_plugins",
-        "the plugins that your RabbitMQ has, such as rabbitmq_delayed_message_exchange",
+        "the plugins enabled on your RabbitMQ, such as rabbitmq_delayed_message_exchange",
         "args",
     )
     parser.addini(
         "minibroker_patience",
-        "seconds that each wait of the test kit may last where its call says nothing: 5",
+        "default timeout of the test kit's waits, in seconds (default: 5)",
     )
     parser.addini(
         "minibroker_lint_ignore",
-        "what the lint ignores in every test, as unread-queue or unread-queue:audit*",
+        "lint rules to ignore in every test, such as unread-queue or unread-queue:audit*",
         "args",
     )
     parser.addini(
         "minibroker_lint_also",
-        "rules that the lint asks in every test, though they are asked on request only",
+        "optional lint rules to enable in every test",
         "args",
     )
 
@@ -238,5 +238,5 @@ def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Any:
         for name in FIXTURES:
             # A project may define its own fixture with the same name.
             if isinstance(asked := used.get(name), Assertions) and (text := asked._summary()):
-                report.sections.append((f"what {name} saw", text))
+                report.sections.append((f"{name} activity", text))
     return report

@@ -91,7 +91,7 @@ def _known(recorder: Recorder, vhost: str, message_id: object) -> str:
     names = sorted(name for name in ids if name is not None)
     near = suggestion(message_id, names) if isinstance(message_id, str) else ""
     more = f" and {len(names) - NAMES} more" if len(names) > NAMES else ""
-    known = f"known are: {', '.join(map(repr, names[:NAMES])) or 'none'}{more}{near}"
+    known = f"known message IDs: {', '.join(map(repr, names[:NAMES])) or 'none'}{more}{near}"
     gap = recorder.gap(vhost)
     return f"{known}\n{gap}" if gap else known
 
@@ -104,18 +104,18 @@ def summary(broker: TestBroker, vhost: VHost) -> str:
     recorder, faults = broker.recorder, broker.faults
     lines = latest_published(recorder.publications(vhost.name), lambda each: _route(each, recorder))
     if dead := recorder.dead_letters(vhost.name):
-        lines += [f"given up, {len(dead)}:", *listed(dead)]
+        lines += [f"dead-lettered or dropped ({len(dead)}):", *listed(dead)]
     errors = recorder.errors.of(vhost.name)
-    lines += section(f"errors that clients got, {len(errors)}", errors[-LATEST:])
+    lines += section(f"errors sent to clients ({len(errors)})", errors[-LATEST:])
     lines += section("queues", (_state(vhost.queues[name]) for name in sorted(vhost.queues)))
     if held := section("in flight", in_flight(vhost)):
         lines += [*held, *broker.settler.celery_hint([vhost])]
     clock: Clock = broker.clock
     if isinstance(clock, ManualClock) and _waits_for_time(vhost):
         now = shown_time(clock.now())
-        lines.append(f"the clock stands at {now} until `broker.clock.advance` moves it")
-    lines += section("faults of the test", faults.happened[-LATEST:])
-    lines += section("faults that have not happened", faults.not_happened)
+        lines.append(f"the clock is stopped at {now}; call `broker.clock.advance` to move it")
+    lines += section("injected faults", faults.happened[-LATEST:])
+    lines += section("faults that have not fired", faults.not_happened)
     if gap := recorder.gap(vhost.name):
         lines.append(gap)
     return "\n".join(lines)
@@ -148,6 +148,6 @@ def _route(message: PublishedMessage, recorder: Recorder) -> str:
     """Describe a message, the queues that it was routed to, and how often it was requeued."""
     taken = ", ".join(map(repr, message.queues))
     where = "; ".join(filter(None, [taken, *dict.fromkeys(message.refusals.values())]))
-    nowhere = "no queue" if message.unroutable else "held by an exchange for later"
+    nowhere = "no queue" if message.unroutable else "held by a delayed-message exchange"
     requeued = requeued_text(recorder.count(message.message, "requeued"))
     return f"{message} -> {where or nowhere}{requeued}"

@@ -60,5 +60,5 @@ def latest_published(published: Sequence[T], line: Callable[[T], str] = str) -> 
     """Return the report section that lists the most recently published messages."""
     lines = [line(each) for each in published[-LATEST:]]
     if len(published) > LATEST:
-        lines.insert(0, f"... {len(published) - LATEST} before these:")
-    return section(f"published, {len(published)}", lines)
+        lines.insert(0, f"... {len(published) - LATEST} earlier messages omitted")
+    return section(f"published ({len(published)})", lines)

@@ -46,7 +46,9 @@ class BrokerTestCase(unittest.TestCase):
         """
         clock = self.broker.clock
         if not isinstance(clock, ManualClock):
-            raise ValueError(f"the clock of this test is {clock!r}, which no test moves")
+            raise ValueError(
+                f"broker_clock requires a ManualClock, but this test's broker uses {clock!r}"
+            )
         return clock
 
     def broker_connection(self) -> Connection:

@@ -124,7 +124,7 @@ def test_reset_closes_connections_deletes_everything_and_forgets() -> None:
         channel.publish("", "q", b"1")
         broker.reset()
         assert connection.closed
-        with pytest.raises(ConnectionForced, match="the broker was reset by its test"):
+        with pytest.raises(ConnectionForced, match="the broker was reset by the test"):
             raise connection.ended_by()
         assert list(broker.vhosts) == ["/"]
         assert not broker.vhosts["/"].queues
@@ -163,9 +163,9 @@ def test_a_broker_begins_with_what_another_one_has_saved() -> None:
 def test_a_state_goes_with_neither_a_log_nor_another_profile(tmp_path: Path) -> None:
     with TestBroker() as broker:
         saved = broker.save()
-    with pytest.raises(ValueError, match="cannot begin with a state"):
+    with pytest.raises(ValueError, match="state=... cannot be combined with a data directory"):
         TestBroker(state=saved, data=tmp_path)
-    with pytest.raises(ValueError, match="make it with the profile of the snapshot"):
+    with pytest.raises(ValueError, match="create the broker with the snapshot's profile"):
         TestBroker(state=saved, profile="rabbitmq-3.10")
 
 

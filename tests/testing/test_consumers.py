@@ -100,7 +100,9 @@ def test_one_that_ends_by_itself_is_waited_for(broker: TestBroker | RealBroker) 
 
     with broker.consumers() as run:
         consumer = run(fail, consumes=False)
-        with pytest.raises(TimeoutError, match=r"(?s)fail' goes on after 0 seconds\n.*go_on.wait"):
+        with pytest.raises(
+            TimeoutError, match=r"(?s)fail' is still running after 0 seconds\n.*go_on.wait"
+        ):
             consumer.join(0)
         go_on.set()
         with pytest.raises(LookupError, match="no such thing"):
@@ -108,7 +110,10 @@ def test_one_that_ends_by_itself_is_waited_for(broker: TestBroker | RealBroker) 
 
 
 def test_one_that_ends_without_consuming_is_an_error(broker: TestBroker | RealBroker) -> None:
-    with broker.consumers() as run, pytest.raises(RuntimeError, match="nobody saw it consume"):
+    with (
+        broker.consumers() as run,
+        pytest.raises(RuntimeError, match="exited before it was seen consuming"),
+    ):
         run(lambda: None)
 
 
@@ -160,7 +165,7 @@ def test_one_that_does_not_consume_is_named(broker: TestBroker | RealBroker) -> 
 
     with broker.consumers() as run:
         with pytest.raises(
-            TimeoutError, match=r"dawdle' does not consume 'mail' .*\n.*dawdle"
+            TimeoutError, match=r"dawdle' did not start consuming from 'mail' .*\n.*dawdle"
         ) as told:
             run(dawdle, stop=never.set, consumes=["mail"])
         assert "never.wait()" in str(told.value)
@@ -171,7 +176,7 @@ def test_one_that_goes_on_is_named(broker: TestBroker | RealBroker) -> None:
     never = threading.Event()
     with broker.consumers() as run:
         consumer = run(never.wait, consumes=False)
-        with pytest.raises(TimeoutError, match="goes on .* without a connection needs stop="):
+        with pytest.raises(TimeoutError, match="is still running .* pass stop="):
             consumer.stop()
         never.set()
 

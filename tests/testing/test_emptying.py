@@ -56,7 +56,7 @@ def test_clients_consume_on_where_they_did(
 def test_who_does_not_finish_is_named(broker: TestBroker, application: LocalConnection) -> None:
     with broker.connect() as test:
         test.channel().publish("", "jobs", b"4")
-    with pytest.raises(NotSettled, match="holds 1 unacked of queue 'jobs': b'4'"):
+    with pytest.raises(NotSettled, match="holds 1 unacked from queue 'jobs': b'4'"):
         broker.empty(timeout=0.01)
 
 
@@ -75,7 +75,7 @@ def test_other_virtual_hosts_are_left_alone(broker: TestBroker) -> None:
 
 def test_faults_are_taken_back(broker: TestBroker, application: LocalConnection) -> None:
     broker.faults.on("publish").nack()
-    with pytest.warns(UserWarning, match="never happened"):
+    with pytest.warns(UserWarning, match="never fired"):
         broker.empty()
     with broker.connect() as test:
         test.channel().publish("", "wait", b"6")
@@ -101,4 +101,4 @@ def test_what_faults_did_in_other_virtual_hosts_is_remembered(broker: TestBroker
         shop.empty()
         assert [each.what for each in broker.faults.happened] == ["nack", "abort"]
         assert "there" not in str(broker.faults)
-        assert "before that" not in str(broker.faults)
+        assert "earlier records omitted" not in str(broker.faults)

@@ -79,7 +79,7 @@ def sensor(broker: TestBroker) -> Device:
 
 def test_settle_waits_for_a_client_of_amqp_1_0(broker: TestBroker, amqp: Client) -> None:
     amqp.publish(b"1")
-    with pytest.raises(NotSettled, match="holds 1 unacked of queue 'jobs'"):
+    with pytest.raises(NotSettled, match="holds 1 unacked from queue 'jobs'"):
         broker.settle(0.01)
     broker.settle(drive=lambda: amqp.settle(0, Accepted()))
     broker.assert_queue("jobs", ready=0, unacked=0)
@@ -87,7 +87,7 @@ def test_settle_waits_for_a_client_of_amqp_1_0(broker: TestBroker, amqp: Client)
 
 def test_settle_waits_for_a_device(broker: TestBroker, sensor: Device, display: Device) -> None:
     sensor.publish(TOPIC, b"21")
-    with pytest.raises(NotSettled, match=f"\\(display\\) holds 1 unacked of queue '{SESSION}'"):
+    with pytest.raises(NotSettled, match=f"\\(display\\) holds 1 unacked from queue '{SESSION}'"):
         broker.settle(0.01)
     broker.settle(drive=display.bodies)
 

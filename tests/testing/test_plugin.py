@@ -79,9 +79,9 @@ def test_a_test_that_failed_shows_what_its_broker_saw(project: Project) -> None:
     result.stdout.fnmatch_lines(
         [
             "E * queue 'q' is not as expected",
-            "E *  ready: 1, not 2",
-            "*what broker saw*",
-            "published, 1:",
+            "E *  ready: 1, expected 2",
+            "*broker activity*",
+            "published (1):",
             "  default exchange, routing key 'q': b'1' -> 'q'",
             "  'q': 1 ready, 0 unacked, 0 consumers",
         ]
@@ -134,9 +134,12 @@ def test_the_marker_sets_what_the_broker_is_like(project: Project) -> None:
 @pytest.mark.parametrize(
     ("marker", "said"),
     [
-        ("prefile='x'", "@pytest.mark.broker has no setting 'prefile'; it has profile, clock"),
-        ("clock='sundial'", "@pytest.mark.broker(clock='sundial'): take one of"),
-        ("'rabbitmq-4.3'", "@pytest.mark.broker takes names"),
+        (
+            "prefile='x'",
+            "@pytest.mark.broker has no setting 'prefile'; valid settings: profile, clock",
+        ),
+        ("clock='sundial'", "@pytest.mark.broker(clock='sundial'): expected one of"),
+        ("'rabbitmq-4.3'", "@pytest.mark.broker only accepts keyword arguments"),
     ],
 )
 def test_a_marker_that_is_wrong_is_refused_by_name(
@@ -395,7 +398,7 @@ def test_where_it_is_strict_a_plugin_has_to_be_named(project: Project, how: str)
                 connection.channel().declare_exchange("x", "x-consistent-hash")
 
         def test_stock(broker):
-            with pytest.raises(AMQPError, match="only with the plugin rabbitmq_consistent_hash_"):
+            with pytest.raises(AMQPError, match="requires the plugin rabbitmq_consistent_hash_"):
                 declare(broker)
 
         def test_shared(broker_vhost):
@@ -439,14 +442,14 @@ def test_a_fault_that_never_happened_is_a_warning_of_its_test(project: Project) 
     result = project.run(SILENT)
     result.assert_outcomes(passed=2, skipped=1, warnings=2)
     result.stdout.fnmatch_lines(
-        ["*::test_typo", "*test_a_fault*.py:4: UsageWarning: *'ordres': there is 'orders'"]
+        ["*::test_typo", "*test_a_fault*.py:4: UsageWarning: *'ordres' (did you mean 'orders'?)"]
     )
 
 
 def test_where_it_is_strict_a_fault_has_to_happen(project: Project) -> None:
     result = project.run(SILENT, "--minibroker-strict")
     result.assert_outcomes(passed=2, skipped=1, errors=2)
-    result.stdout.fnmatch_lines(["*test_where*.py:4: *'ordres': there is 'orders'"])
+    result.stdout.fnmatch_lines(["*test_where*.py:4: *'ordres' (did you mean 'orders'?)"])
 
 
 def test_it_works_beside_pytest_asyncio(project: Project) -> None:
@@ -531,7 +534,9 @@ def test_what_lint_cannot_take_is_told_at_the_test(project: Project) -> None:
         """,
     )
     result.assert_outcomes(passed=2, warnings=2)
-    result.stdout.fnmatch_lines(["*.py:3: UsageWarning: *broker_lint(ignore=[[]...], also=*"])
+    result.stdout.fnmatch_lines(
+        ["*.py:3: UsageWarning: *broker_lint only accepts * ignore and also"]
+    )
 
 
 def test_a_clock_that_is_not_the_brokers_does_not_pretend_to_move_it(project: Project) -> None:
@@ -545,4 +550,4 @@ def test_a_clock_that_is_not_the_brokers_does_not_pretend_to_move_it(project: Pr
         """
     )
     result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["*clock='system'*no test moves*"])
+    result.stdout.fnmatch_lines(["*clock='system'*use clock='manual'*"])

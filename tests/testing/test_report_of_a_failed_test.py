@@ -12,19 +12,19 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 WHOLE = """\
-published, 4:
+published (4):
   default exchange, routing key 'jobs': b'held' -> 'jobs'
   default exchange, routing key 'jobs': b'bad' -> 'jobs'
   default exchange, routing key 'jbos': b'lost' -> no queue
-  exchange 'later', routing key '': b'late' -> held by an exchange for later
-given up, 1:
-  1. queue 'jobs' (rejected, dropped as there is no dead-letter exchange): b'bad'
+  exchange 'later', routing key '': b'late' -> held by a delayed-message exchange
+dead-lettered or dropped (1):
+  1. queue 'jobs' (rejected, dropped because there is no dead-letter exchange): b'bad'
 queues:
   'idle': 0 ready, 0 unacked, 0 consumers
   'jobs': 0 ready, 1 unacked, 1 consumer
 in flight:
-  consumer 'worker' on channel 1 of connection 1 holds 1 unacked of queue 'jobs': b'held'
-the clock stands at 2026-01-01 00:00:00.000 until `broker.clock.advance` moves it"""
+  consumer 'worker' on channel 1 of connection 1 holds 1 unacked from queue 'jobs': b'held'
+the clock is stopped at 2026-01-01 00:00:00.000; call `broker.clock.advance` to move it"""
 
 
 def test_of_a_broker_in_which_nothing_happened_there_is_nothing_to_say(broker: TestBroker) -> None:
@@ -52,7 +52,7 @@ def test_what_waits_for_a_clock_that_stands_is_told(broker: TestBroker, channel:
     assert broker._summary().splitlines()[-2:] == [
         "  'codes': 1 ready, 0 unacked, 0 consumers; "
         "the next message expires at 2026-01-01 00:00:01.500",
-        "the clock stands at 2026-01-01 00:00:00.000 until `broker.clock.advance` moves it",
+        "the clock is stopped at 2026-01-01 00:00:00.000; call `broker.clock.advance` to move it",
     ]
 
 
@@ -69,8 +69,8 @@ def test_of_many_messages_the_latest_are_shown(broker: TestBroker, channel: Chan
         channel.publish("", "q", b"%d" % number)
     lines = broker._summary().splitlines()
     assert lines[:3] == [
-        "published, 12:",
-        "  ... 2 before these:",
+        "published (12):",
+        "  ... 2 earlier messages omitted",
         "  default exchange, routing key 'q': b'2' -> 'q'",
     ]
     assert lines[11].endswith("b'11' -> 'q'")
@@ -80,7 +80,7 @@ def test_faults_of_the_test_are_shown(broker: TestBroker, channel: Channel) -> N
     broker.faults.after(publish=1).drop_message()
     channel.publish("", "q", b"1")
     assert (
-        "\nfaults of the test:\n  2026-01-01 00:00:00.000  drop_message() at publish"
+        "\ninjected faults:\n  2026-01-01 00:00:00.000  drop_message() at publish"
         in broker._summary()
     )
 

@@ -33,7 +33,7 @@ Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "reque
 - connect: A connection is opened.
 """
 KINDS: tuple[Kind, ...] = get_args(Kind)
-TEXT = "a fault of the test"
+TEXT = "an injected fault"
 """The reply text that clients receive unless the test specifies another."""
 
 
@@ -134,7 +134,7 @@ class Case:
         if self.kind == "delivery" and self.entry is not None and self.entry.consumer is not None:
             return f"delivery from {queues} to {name_of_consumer(self.entry.consumer)}"
         if self.kind == "connect":
-            return f"connect of {connection}"
+            return f"opening of {connection}"
         if self.kind == "declare":
-            return f"declare of {queues or exchange_name(self.exchange)} by {by}"
-        return f"{self.kind} of {queues} by {by}"
+            return f"declaration of {queues or exchange_name(self.exchange)} by {by}"
+        return f"{self.kind} on {queues} by {by}"

@@ -82,7 +82,7 @@ class Block:
         if milliseconds is not None:
             self._end.set(self._model.now() + milliseconds)
         self.on = True
-        self._model.gate.shut(self.reason, lambda: "a fault of the test blocks publishers")
+        self._model.gate.shut(self.reason, lambda: "publishers are blocked by an injected fault")
 
     def end(self) -> None:
         """Clear the simulated alarm, if it is active."""

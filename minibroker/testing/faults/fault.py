@@ -43,7 +43,7 @@ def error_of(what: str, code: int, text: str = "") -> AMQPError:
                 f"{code} {kinds[code].reply_name} closes a {other}, not a {what}: use "
                 f"close_{other}({code}), or one of {known}"
             )
-    raise ValueError(f"{code!r} is no reply code that closes a {what}; those are {known}")
+    raise ValueError(f"{code!r} is not a reply code that closes a {what}; use one of {known}")
 
 
 def _lose_confirm(case: Case) -> None:
@@ -61,7 +61,7 @@ def _on_confirm(text: str, early: Callable[[Case], None]) -> Action:
         text,
         early,
         applies=lambda case: case.channel is not None and case.channel.confirms,
-        needs="its publisher to turn confirms on",
+        needs="publisher confirms to be enabled on the channel",
     )
 
 
@@ -109,7 +109,7 @@ class Fault:
             ValueError: `count` is less than 1.
         """
         if count < 1:
-            raise ValueError(f"times({count}): a fault happens at least once")
+            raise ValueError(f"times({count}): the count must be at least 1")
         with self._faults.guard:
             self.trigger.left = count
             self.trigger.every = self.trigger.every or 1
@@ -358,8 +358,9 @@ class Fault:
         """
         if self._faults.broker.model.journal is not None:
             raise ValueError(
-                "out_of_order() is not possible with a log (data=...), which knows each message by "
-                "its place in the queue: use a broker in memory"
+                "out_of_order() is not supported with a data directory (data=...), because "
+                "storage identifies each message by its position in the queue: use an "
+                "in-memory broker"
             )
         generator = random.Random(seed)
 
@@ -403,7 +404,9 @@ class Fault:
     def _do(self, action: Action, kinds: tuple[Kind, ...]) -> Fault:
         kind = self.trigger.kind
         if kind not in kinds:
-            raise ValueError(f"{action.text} cannot be at a {kind}, only at a {' or '.join(kinds)}")
+            raise ValueError(
+                f"{action.text} does not apply to {kind} events, only to: {', '.join(kinds)}"
+            )
         with self._faults.guard:
             self.actions.append(action)
         return self
@@ -412,7 +415,7 @@ class Fault:
         return ".".join(["faults", self.trigger.text, *(action.text for action in self.actions)])
 
     def __repr__(self) -> str:
-        actions = ".".join(action.text for action in self.actions) or "nothing yet"
+        actions = ".".join(action.text for action in self.actions) or "no actions"
         return f"<Fault at {self.trigger.kind} {self.trigger.first}: {actions}>"
 
 

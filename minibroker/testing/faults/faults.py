@@ -218,7 +218,7 @@ class Faults:
                 range.
         """
         if not 0 <= chance <= 1:
-            raise ValueError(f"chance={chance}: a chance is between 0 and 1")
+            raise ValueError(f"chance={chance}: the probability must be between 0 and 1")
         filters = Filters(exchange, queue, routing_key, connection, vhost)
         generator = random.Random(seed)
         trigger = Trigger(checked_kind(kind), filters, 1, 1, None, chance, generator)
@@ -282,7 +282,9 @@ class Faults:
             ValueError: `times` is less than 1.
         """
         if times is not None and times < 1:
-            raise ValueError(f"refuse_logins(times={times}): at least one, or None for all")
+            raise ValueError(
+                f"refuse_logins(times={times}): times must be at least 1, or None for all logins"
+            )
         with self.guard:
             refusal = Refusal(user, times, line_of_caller())
             self._refusals.append(refusal)
@@ -301,9 +303,9 @@ class Faults:
             ValueError: Both or neither of the arguments were given, or `size` is less than 1.
         """
         if (size is None) == (seed is None):
-            raise ValueError("split_writes takes a size in bytes, or a seed: one of them")
+            raise ValueError("split_writes() requires exactly one of size (in bytes) and seed")
         if size is not None and size < 1:
-            raise ValueError(f"split_writes(size={size}): a piece has at least one byte")
+            raise ValueError(f"split_writes(size={size}): the size must be at least 1 byte")
         with self.guard:
             self.clients.split = Split(size, seed)
 
@@ -359,18 +361,18 @@ class Faults:
 
     def _why(self, awaited: Fault | Refusal) -> str:
         if isinstance(awaited, Refusal):
-            return f"{awaited} never happened: nobody logged in so"
+            return f"{awaited} never fired: there was no matching login"
         if awaited.raised:
             return f"{awaited} raised {awaited.raised}"
         if not awaited.actions:
-            return f"{awaited} does nothing: say what is to happen, such as .abort()"
+            return f"{awaited} has no action: add one, such as .abort()"
         trigger = awaited.trigger
         needs = [action.needs for action in awaited.actions if action.needs]
         if trigger.seen >= trigger.first and needs:
-            return f"{awaited} changed nothing: it needs {needs[0]}"
+            return f"{awaited} had no effect: it requires {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # a random fault is allowed to miss every time
-        return f"{awaited} never happened: {why_unused(trigger, self.broker.model.vhosts)}"
+        return f"{awaited} never fired: {why_unused(trigger, self.broker.model.vhosts)}"
 
     def forget(self, vhost: str | None = None) -> None:
         """Clear `happened`. If `vhost` is given, keep the records of other virtual hosts."""
@@ -388,8 +390,8 @@ class Faults:
         with self._by_now():
             happened, forgotten = list(map(str, self._happened)), self.count - len(self._happened)
         if forgotten:
-            happened.insert(0, f"({forgotten} before that)")
-        return "\n".join(happened) or "no fault has happened"
+            happened.insert(0, f"({forgotten} earlier records omitted)")
+        return "\n".join(happened) or "no fault has fired"
 
     # -- hooks for channels, delivery queues and actions
 
@@ -412,7 +414,7 @@ class Faults:
             self.note(action.what, f"{action.text} at {case}", case.connection.vhost.name)
         if case.actions and case.message is not None:
             done = ", ".join(action.text for action in case.actions)
-            text = f"a fault of the test at its {case.kind}: {done}"
+            text = f"fault injected at {case.kind}: {done}"
             message = case.message if case.entry is None else original_of(case.entry)
             self.broker.recorder.note(message, case.connection.vhost.name, "fault", text)
         return case.prepare()
@@ -421,8 +423,8 @@ class Faults:
         """Discard duplicates and delays after a kill, and record it. Call with the lock held."""
         self.copies.clear()
         self.release()
-        data = "with" if keep else "without"
-        self.note("kill", f"killed the broker, {data} its data kept")
+        data = "keeping" if keep else "discarding"
+        self.note("kill", f"killed the broker, {data} its data")
 
     def opened(self, connection: Connection) -> None:
         """Apply faults to a new connection, and raise the error that they produce, if any.
@@ -483,7 +485,9 @@ class ChosenConnections:
         found = [each for each in there if is_of(self._wanted, each)]
         if not found:
             names = ", ".join(sorted(map(name_of_connection, there))) or "none"
-            raise LookupError(f"no connection {self._wanted!r}; those that are open: {names}")
+            raise LookupError(
+                f"no open connection matches {self._wanted!r}; open connections: {names}"
+            )
         what = text.partition("(")[0]
         for each in found:
             self._faults.note(what, f"{text} of {name_of_connection(each)}", each.vhost.name)
@@ -517,9 +521,11 @@ def _only_one(*numbers: int | None) -> tuple[Kind, int]:
         kind: each for kind, each in zip(KINDS, numbers, strict=True) if each is not None
     }
     if len(asked) != 1:
-        named = " and ".join(asked) or "nothing"
-        raise ValueError(f"after({named}): name one of {', '.join(KINDS)}, with a number")
+        named = " and ".join(asked)
+        raise ValueError(
+            f"after({named}): specify exactly one of {', '.join(KINDS)}, with a number"
+        )
     ((kind, number),) = asked.items()
     if number < 1:
-        raise ValueError(f"after({kind}={number}): the first one is number 1")
+        raise ValueError(f"after({kind}={number}): events are numbered from 1")
     return kind, number

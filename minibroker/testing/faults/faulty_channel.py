@@ -116,14 +116,14 @@ class FaultyChannel(Channel):
         route = message.exchange, message.routing_key
         case = self.faults.hit(Case("publish", self.connection, self, *route, names, message))
         if case.dropped:
-            how = "refused" if case.fate is ConfirmOutcome.NACKED else "lost"
+            how = "nacked" if case.fate is ConfirmOutcome.NACKED else "dropped"
             self.watcher.dropped(message, self.vhost.name, how)
         return case
 
     def _finish(self, case: Case, message: Message, queues: tuple[BaseQueue, ...]) -> None:
         if case.twice:
             again = self._copy_of(message)
-            text = "published once more by a fault of the test"
+            text = "duplicated by an injected fault"
             self.recorder.note(again, self.vhost.name, "published", text)
             self.vhost.dead_letters.deliver(again, queues)
         case.finish()

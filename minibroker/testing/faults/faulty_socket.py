@@ -243,7 +243,7 @@ class ClientSockets:
         socket = socket_of(connection)
         if socket is None:
             name = name_of_connection(connection)
-            raise ValueError(f"{name} is within this process: it has no socket to be half open")
+            raise ValueError(f"{name} is an in-process connection: half_open() requires a socket")
         socket.wire.die()
         self._half_open.add(socket)
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 OPTIONS = DurabilityOptions("never")
 """The durability options for a test broker's data directory."""
-KILLED = "the broker was killed by its test"
+KILLED = "the broker was killed by the test"
 ANSWER = 5.0
 """Seconds to wait for a server's reply. Its loop may be waiting for a lock that the test holds."""
 
@@ -29,8 +29,8 @@ def check_kill(broker: TestBroker, keep: bool) -> None:
     """Raise ValueError for `keep=False` on a broker with a data directory."""
     if broker.model.journal is not None and not keep:
         raise ValueError(
-            "kill(keep=False) with a log (data=...): close the broker, and make another one on an "
-            "empty directory"
+            "kill(keep=False) is not supported with a data directory (data=...): close the "
+            "broker and create a new one with an empty directory"
         )
 
 

@@ -28,7 +28,7 @@ def checked_kind(kind: str) -> Kind:
     for each in KINDS:
         if kind == each:
             return each
-    raise ValueError(f"{kind!r} is nothing that a fault can be at: {', '.join(KINDS)}")
+    raise ValueError(f"unknown kind of event {kind!r}; expected one of {', '.join(KINDS)}")
 
 
 @dataclass(slots=True)
@@ -75,7 +75,7 @@ class Filters:
         """Raise ValueError if a filter is set that does not apply to this kind of event."""
         for name in LACKS.get(kind, ()):
             if getattr(self, name) is not ANYTHING:
-                raise ValueError(f"a {kind} has no {name}, so it cannot be told by it")
+                raise ValueError(f"the {name} filter does not apply to {kind} events")
 
 
 LACKS: dict[Kind, tuple[str, ...]] = {
@@ -155,13 +155,16 @@ class UnusedFault:
 def describe_unused(unused: Iterable[UnusedFault]) -> str:
     """Format unused faults for a failure message, with a hint about `optional()`."""
     lines = [f"{each.line[0]}:{each.line[1]}: {each.text}" for each in unused]
-    return "\n".join([*lines, "what need not happen: .optional()"] if lines else [])
+    return "\n".join([*lines, "if a fault does not have to fire, add .optional()"] if lines else [])
 
 
 def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
     """Explain why a trigger never fired, naming the events that occurred instead."""
     if trigger.seen:
-        return f"it was to be at number {trigger.first}, and only {trigger.seen} came"
+        return (
+            f"it was set for {trigger.kind} number {trigger.first}, but only {trigger.seen} "
+            "occurred"
+        )
     if not trigger.missed:
         lines = [f"there was no {trigger.kind}"]
         for name, wanted in trigger.filters.given():
@@ -177,16 +180,16 @@ def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
                 wrong.setdefault(name, {}).update(dict.fromkeys(there))
     wanted = dict(trigger.filters.given())
     reasons = [_instead(name, wanted[name], list(there)) for name, there in wrong.items()]
-    return f"no {trigger.kind} was of " + ", nor of ".join(reasons)
+    return f"no {trigger.kind} matched " + ", or ".join(reasons)
 
 
 def _instead(name: str, wanted: object, there: list[str]) -> str:
     """Describe a filter's expected value together with the most similar actual values."""
     near = nearest(wanted, there) if isinstance(wanted, str) else None
     if near is not None:
-        return f"{name} {wanted!r}: there is {near!r}"
+        return f"{name} {wanted!r} (did you mean {near!r}?)"
     few = ", ".join(map(repr, there[:FEW])) + (", ..." if len(there) > FEW else "")
-    return f"{name} {wanted!r}" + (f": there was {few}" if few else "")
+    return f"{name} {wanted!r}" + (f" (seen: {few})" if few else "")
 
 
 def _names(vhosts: Mapping[str, VHost], what: str) -> list[str]:

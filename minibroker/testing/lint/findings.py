@@ -66,10 +66,10 @@ def describe(findings: Sequence[Finding]) -> str:
     lines = [f"{number}. {finding}" for number, finding in enumerate(findings, 1)]
     codes = ", ".join(f'"{code}"' for code in dict.fromkeys(each.code for each in findings))
     name = next((each for each in findings if each.subject), None)
-    lines.append(f"what is meant to be so: @pytest.mark.broker_lint(ignore=[{codes}])")
+    lines.append(f"to ignore these findings: @pytest.mark.broker_lint(ignore=[{codes}])")
     if name is not None:
-        lines.append(f'or for one name alone: ignore=["{name.code}:{name.subject}"]')
-    lines.append("or for all tests: minibroker_lint_ignore in pytest's configuration")
+        lines.append(f'or for a single name: ignore=["{name.code}:{name.subject}"]')
+    lines.append("or for all tests: set minibroker_lint_ignore in the pytest configuration")
     return "\n".join(lines)
 
 
@@ -81,7 +81,7 @@ def _parsed(text: str) -> tuple[str, str]:
 
 def _known(code: str) -> str:
     if code not in RULES:
-        raise ValueError(f"there is no rule {code!r}; there are {', '.join(RULES)}")
+        raise ValueError(f"unknown lint rule {code!r}; valid rules: {', '.join(RULES)}")
     return code
 
 

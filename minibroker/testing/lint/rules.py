@@ -105,11 +105,11 @@ def unread_queue(usage: Usage) -> Findings:
             not original_of(entry).deaths and not (goes_on and entry.expires is not None)
             for entry in ready_entries(queue)
         ):
-            text = f"queue {queue.name!r} has {counted(queue.message_count, 'message')}, but nobody"
-            yield queue.name, f"{text} consumed or got from it"
+            text = f"queue {queue.name!r} has {counted(queue.message_count, 'message')}, but no"
+            yield queue.name, f"{text} client has read from it"
 
 
-@rule("the reason is in the text; publish with `mandatory` to hear of it")
+@rule("the finding gives the reason; publish with `mandatory` to have such messages returned")
 def unroutable_publish(usage: Usage) -> Findings:
     """A message that was not mandatory was routed to no queue and silently dropped."""
     unbound = {name for name, _ in unbound_exchange(usage)}
@@ -122,8 +122,8 @@ def unroutable_publish(usage: Usage) -> Findings:
             why = _why(explain(usage.vhost, exchange, key, properties=lost[-1].message.properties))
             text = (
                 f"{counted(lost, 'message')} {_was(len(lost))} published to "
-                f"{exchange_name(exchange)} with routing key {key!r} by {lost[-1].by}, and no "
-                f"queue took {'it' if len(lost) == 1 else 'them'}: {why}"
+                f"{exchange_name(exchange)} with routing key {key!r} by {lost[-1].by}, but no "
+                f"queue received {'it' if len(lost) == 1 else 'them'}: {why}"
             )
             yield exchange or key, text
         if len(by_key) > MOST:
@@ -145,10 +145,10 @@ def unbound_exchange(usage: Usage) -> Findings:
         # Skip an exchange that did route messages to queues that have since been deleted.
         if all(each.unroutable for each in all_of_it):
             text = f"{counted(all_of_it, 'message')} {_was(len(all_of_it))} published to exchange"
-            yield name, f"{text} {name!r}, and nothing is bound to it"
+            yield name, f"{text} {name!r}, which has no bindings"
 
 
-@rule("turn confirms on, and handle the nack")
+@rule("enable publisher confirms, and handle the nack")
 def refused_without_confirms(usage: Usage) -> Findings:
     """A full queue rejected a message, and the publisher was not using confirms."""
     lost: Counter[str] = Counter()
@@ -156,11 +156,11 @@ def refused_without_confirms(usage: Usage) -> Findings:
         if not each.heard and usage.recorder.count(each.message, "refused"):
             lost.update(each.refused)
     for name, number in lost.items():
-        text = f"queue {name!r} was full and refused {counted(number, 'message')}"
-        yield name, f"{text}, and the publisher cannot know, as its channel has no confirms"
+        text = f"queue {name!r} was full and rejected {counted(number, 'message')}"
+        yield name, f"{text}; the publisher was not notified, because confirms are not enabled"
 
 
-@rule("turn confirms on", optional=True)
+@rule("enable publisher confirms", optional=True)
 def unconfirmed_publish(usage: Usage) -> Findings:
     """A persistent message was published to a durable queue without confirms."""
     unconfirmed = Counter(
@@ -170,7 +170,7 @@ def unconfirmed_publish(usage: Usage) -> Findings:
     )
     for by, sent in unconfirmed.items():
         text = f"{by} published {counted(sent, 'persistent message')} to durable queues without"
-        yield by, f"{text} confirms: it cannot know whether the broker has them"
+        yield by, f"{text} confirms, so it cannot detect lost messages"
 
 
 @rule("publish with `delivery_mode=2`", optional=True)
@@ -184,8 +184,8 @@ def transient_in_durable(usage: Usage) -> Findings:
         if queue.kind == "classic"  # quorum queues and streams also persist transient messages
     )
     for name, number in lost.items():
-        text = f"durable queue {name!r} got {counted(number, 'message')} without delivery_mode 2"
-        yield name, f"{text}: a restart of the broker loses such"
+        text = f"durable queue {name!r} received {counted(number, 'transient message')}"
+        yield name, f"{text}; without delivery_mode=2, a message does not survive a broker restart"
 
 
 def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
@@ -203,10 +203,10 @@ def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
 def _why(told: Explanation) -> str:
     """Explain why a message is unroutable, or how the topology has changed since the publish."""
     if told.refused is not None:
-        return "the exchange is gone by now"
+        return "the exchange has since been deleted"
     if told.queues or told.later:
         where = ", ".join(map(repr, (*told.queues, *told.later)))
-        return f"by now it would go to {where}, so the binding came too late"
+        return f"it would now be routed to {where}, so the binding was created too late"
     hops = [*told.hops, *(later for hop in told.hops for later in hop.later)]
     several = len(told.hops) > 1
     notes = [
@@ -216,7 +216,7 @@ def _why(told: Explanation) -> str:
     ]
     misses = [binding.because for hop in hops for binding in hop.bindings if not binding.matched]
     more = f"; and {len(misses) - FEW} more bindings" if len(misses) > FEW else ""
-    return "; ".join([*notes, *misses[:FEW]]) + more or "what is bound leads nowhere"
+    return "; ".join([*notes, *misses[:FEW]]) + more or "the bindings do not lead to any queue"
 
 
 def _durable_queues(usage: Usage, published: PublishedMessage) -> list[BaseQueue]:
@@ -243,22 +243,22 @@ def _without_dlx(usage: Usage, reason: str, what: str) -> Findings:
         if death.reason == reason and death.wanted is None and not _is_expendable(usage, death)
     )
     for queue, number in lost.items():
-        text = f"{counted(number, 'message')} {what} queue {queue!r}"
-        yield queue, f"{text}, which has no dead-letter exchange: lost"
+        text = f"{counted(number, 'message')} {_was(number)} dropped from queue {queue!r} {what}"
+        yield queue, f"{text}, and the queue has no dead-letter exchange"
 
 
-@rule("set `x-dead-letter-exchange`, or ack what is to be dropped")
+@rule("set `x-dead-letter-exchange`, or ack messages that should be discarded")
 def reject_without_dlx(usage: Usage) -> Findings:
     """A consumer rejected a message without requeue, and the queue has no dead-letter exchange."""
-    return _without_dlx(usage, "rejected", "rejected without requeue, out of")
+    return _without_dlx(usage, "rejected", "after a rejection without requeue")
 
 
-@rule("set `x-dead-letter-exchange`, or a longer time to live")
+@rule("set `x-dead-letter-exchange`, or use a longer TTL")
 def expired_without_dlx(usage: Usage) -> Findings:
     """A message expired in a queue without a dead-letter exchange; temporary queues (exclusive,
     auto-delete or `x-expires`) are exempt.
     """
-    return _without_dlx(usage, "expired", "expired in")
+    return _without_dlx(usage, "expired", "on expiration")
 
 
 @rule("set `x-dead-letter-exchange`, or `x-overflow: reject-publish`")
@@ -266,16 +266,16 @@ def overflow_without_dlx(usage: Usage) -> Findings:
     """A full queue without a dead-letter exchange dropped a message to make room; temporary queues
     are exempt.
     """
-    return _without_dlx(usage, "maxlen", "dropped to make room in")
+    return _without_dlx(usage, "maxlen", "because of its length limit")
 
 
 @rule("set `x-dead-letter-exchange`")
 def delivery_limit_without_dlx(usage: Usage) -> Findings:
     """A message exceeded the delivery limit of a quorum queue without a dead-letter exchange."""
-    return _without_dlx(usage, "delivery_limit", "over the delivery limit dropped by")
+    return _without_dlx(usage, "delivery_limit", "because of its delivery limit")
 
 
-@rule("declare it before the queue")
+@rule("declare the exchange before the queue")
 def dead_letter_exchange_missing(usage: Usage) -> Findings:
     """A queue's dead-letter exchange does not exist, or did not exist when it was needed."""
     lost = Counter(
@@ -290,7 +290,7 @@ def dead_letter_exchange_missing(usage: Usage) -> Findings:
     for (name, exchange), number in lost.items():
         there = exchange in usage.vhost.exchanges
         text = f"queue {name!r} dead-letters to exchange {exchange!r}, which "
-        text += "was not there when it was needed" if there else "does not exist"
+        text += "did not exist when it was needed" if there else "does not exist"
         yield name, f"{text}: {counted(number, 'message')} lost" if number else text
 
 
@@ -305,22 +305,23 @@ def dead_letter_unroutable(usage: Usage) -> Findings:
         if letter is not None and not death.to and not death.held:
             groups[death.queue, letter.exchange, letter.routing_key, death.cycle] += 1
     for (queue, exchange, key, cycle), number in groups.items():
-        letters = f"{counted(number, 'dead letter')} of queue {queue!r}"
+        letters = f"{counted(number, 'dead letter')} from queue {queue!r}"
         they, them = ("it", "it") if number == 1 else ("they", "them")
         if cycle:
             text = (
-                f"{letters} would have come to {queue_names(cycle)} again, where {they} had been, "
-                f"and no consumer rejected {them} on the way: a broker ends such a cycle: lost"
+                f"{letters} {_was(number)} dropped to end a dead-letter cycle: {they} would "
+                f"have returned to {queue_names(cycle)}, and no consumer rejected {them} on "
+                "the way"
             )
         else:
             text = (
-                f"{letters} went to {exchange_name(exchange)} with routing key {key!r}, and no "
-                f"queue took {them}: lost"
+                f"{letters} {_was(number)} lost: {they} went to {exchange_name(exchange)} "
+                f"with routing key {key!r}, but no queue received {them}"
             )
         yield queue, text
 
 
-@rule("reject it without requeue, into a dead-letter exchange")
+@rule("reject the message without requeue, and set a dead-letter exchange")
 def requeue_loop(usage: Usage) -> Findings:
     """A message was requeued ten or more times."""
     for each in usage.publications:
@@ -330,8 +331,9 @@ def requeue_loop(usage: Usage) -> Findings:
             name = each.message.properties.message_id
             what = "a message" if name is None else f"message {name!r}"
             text = (
-                f"{what} with routing key {each.message.routing_key!r} was requeued {times} times: "
-                "who cannot take it should reject it without requeue, into a dead-letter exchange"
+                f"{what} with routing key {each.message.routing_key!r} was requeued {times} "
+                "times; if it cannot be processed, reject it without requeue and set a "
+                "dead-letter exchange"
             )
             yield queue, text
 
@@ -345,10 +347,10 @@ def _is_expendable(usage: Usage, death: DeadMessage) -> bool:
     return declaration.auto_delete or declaration.exclusive or queue.settings.expires is not None
 
 
-SINCE = ", and its client has neither opened another channel nor connected anew since"
+SINCE = ", and the client has not opened a new channel or reconnected since"
 
 
-@rule("close it, with `with`")
+@rule("close the connection, for example by using it as a context manager")
 def leaked_connection(usage: Usage) -> Findings:
     """A connection is still open at the end of the test."""
     for connection in sorted(usage.vhost.connections, key=name_of_connection):
@@ -358,23 +360,29 @@ def leaked_connection(usage: Usage) -> Findings:
         yield name, f"{name} is still open, with {there} and {counted(consumers, 'consumer')}"
 
 
-@rule("look at the channel, and open another one; `unhandled-error:404` is one reply code")
+@rule(
+    "watch for channel closure, and open a new channel; ignore `unhandled-error:404` to allow a "
+    "single reply code"
+)
 def unhandled_error(usage: Usage) -> Findings:
     """A client received an asynchronous error, and did not open a new channel or reconnect."""
     for each in _errors(usage):
         if not each.awaited:
-            text = f"{each.to} got {_error(each)}, while it waited for no answer{SINCE}"
+            text = f"{each.to} received the asynchronous error {_error(each)}{SINCE}"
             yield _subject(each), text
 
 
-@rule("handle it; where the test provokes it, ask for it: `broker.errors(404)`", optional=True)
+@rule(
+    "handle the error; if the test provokes it, check for it with `broker.errors(404)`",
+    optional=True,
+)
 def swallowed_error(usage: Usage) -> Findings:
     """A client's call failed with an error, and the client did not open a new channel
     or reconnect.
     """
     for each in _errors(usage):
         if each.awaited:
-            yield _subject(each), f"{each.to} got {_error(each)}{SINCE}"
+            yield _subject(each), f"{each.to} received {_error(each)}{SINCE}"
 
 
 def _errors(usage: Usage) -> Iterator[SentError]:
@@ -392,18 +400,18 @@ def _error(error: SentError) -> str:
     return f"{error.code} {error.text}" if error.code else error.text
 
 
-@rule("ack it, also where the consumer fails")
+@rule("ack or reject every delivery, even when the consumer fails")
 def leaked_unacked(usage: Usage) -> Findings:
     """A delivery was neither acked nor rejected."""
     for connection in sorted(usage.vhost.connections, key=name_of_connection):
         for channel in connection.channels:
             held = Counter(entry.queue.name for entry in channel.unacked.values())
             for queue, number in held.items():
-                text = f"{counted(number, 'delivery', 'deliveries')} of queue {queue!r} on"
+                text = f"{counted(number, 'delivery', 'deliveries')} from queue {queue!r} on"
                 yield queue, f"{text} {name_of_channel(channel)} {_was(number)} never acked"
 
 
-@rule("make it `exclusive`, or set `x-expires`")
+@rule("make the queue `exclusive`, or set `x-expires`")
 def leaked_queue(usage: Usage) -> Findings:
     """A temporary queue was left behind without consumers: an auto-delete queue that never had a
     consumer, or a server-named queue.
@@ -413,27 +421,28 @@ def leaked_queue(usage: Usage) -> Findings:
             continue
         if queue.declaration.auto_delete:
             text = (
-                f"queue {queue.name!r} is auto-delete and never had a consumer, so it stays; "
-                "x-expires would end it"
+                f"auto-delete queue {queue.name!r} never had a consumer, so it was not "
+                "deleted; set x-expires to have it deleted"
             )
             yield queue.name, text
         elif queue.name.startswith(GENERATED):
             text = (
-                f"queue {queue.name!r}, which the broker named, is left behind: exclusive, "
-                "auto-delete or x-expires would end it"
+                f"server-named queue {queue.name!r} was left behind; make it exclusive or "
+                "auto-delete, or set x-expires"
             )
             yield queue.name, text
 
 
-@rule("ack, or leave it out", optional=True)
+@rule("use manual acks, or remove the prefetch limit", optional=True)
 def prefetch_without_ack(usage: Usage) -> Findings:
     """An auto-ack consumer has a prefetch limit, which has no effect."""
     for queue in usage.vhost.queues.values():
         for consumer in queue.consumers.all:
             if consumer.no_ack and consumer.prefetch:
                 text = (
-                    f"{name_of_consumer(consumer)} has a prefetch of {consumer.prefetch}, which "
-                    f"has no effect, as it does not ack: queue {queue.name!r} gives it everything"
+                    f"{name_of_consumer(consumer)} has a prefetch of {consumer.prefetch}, "
+                    f"which has no effect with auto-ack: queue {queue.name!r} delivers to it "
+                    "without a limit"
                 )
                 yield queue.name, text
 
@@ -447,14 +456,14 @@ def priority_with_max_length(usage: Usage) -> Findings:
         limit = ", ".join(f"{name} {most}" for name, most in limits.items() if most is not None)
         if settings.max_priority and limit and settings.overflow == "drop-head":
             text = (
-                f"queue {queue.name!r} has x-max-priority {settings.max_priority} and {limit}: "
-                "once it is full, drop-head drops the message of the highest priority first; "
-                "x-overflow reject-publish refuses the new one instead"
+                f"queue {queue.name!r} has x-max-priority {settings.max_priority} and "
+                f"{limit}: when it is full, drop-head drops the highest-priority message "
+                "first; set x-overflow to reject-publish to reject new messages instead"
             )
             yield queue.name, text
 
 
-@rule("declare it")
+@rule("declare the alternate exchange")
 def alternate_exchange_missing(usage: Usage) -> Findings:
     """An exchange's alternate exchange does not exist."""
     exchanges = usage.vhost.exchanges
@@ -487,8 +496,8 @@ def missing_plugin(
 
 
 @rule(
-    "name the plugin in `minibroker_plugins` if yours has it; instead of `x-delayed-message` wait "
-    "in a queue with `x-message-ttl`"
+    "if your RabbitMQ has the plugin, add it to `minibroker_plugins`; instead of "
+    "`x-delayed-message`, you can delay messages in a queue with `x-message-ttl`"
 )
 def needs_plugin(usage: Usage) -> Findings:
     """An exchange has a type that RabbitMQ only supports with a plugin."""
@@ -497,7 +506,8 @@ def needs_plugin(usage: Usage) -> Findings:
         if missing is not None:
             kind, plugin = missing
             text = (
-                f"exchange {exchange.name!r} needs the type {kind}, which a RabbitMQ has only with "
-                f"the plugin {plugin}: where yours has it, name it in minibroker_plugins"
+                f"exchange {exchange.name!r} uses the type {kind}, which requires the "
+                f"RabbitMQ plugin {plugin}; if yours has that plugin, add it to "
+                "minibroker_plugins"
             )
             yield exchange.name, text

@@ -74,8 +74,8 @@ def _target(host: object, port: object) -> int | None:
             return target
     if _threads.get(threading.current_thread(), inf) < _ended.get(place, -1):
         raise ConnectionRefusedError(
-            f"{host}:{port} was a broker of a test that has ended; a thread of that test still "
-            "connects to it"
+            f"{host}:{port} was redirected to the broker of a test that has finished, but a "
+            "thread from that test is still connecting to it"
         )
     return None
 

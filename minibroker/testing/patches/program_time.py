@@ -61,8 +61,8 @@ def _frozen(now: int) -> Iterator[Callable[[int], None]]:
             yield lambda now: frozen.move_to(as_datetime(now))
     else:
         raise ImportError(
-            "neither time-machine nor freezegun is there to move the time of the program: "
-            "pip install time-machine"
+            "sharing the broker's clock requires time-machine or freezegun: pip install "
+            "time-machine"
         )
 
 

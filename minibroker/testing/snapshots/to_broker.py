@@ -60,19 +60,19 @@ def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> No
 def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
     if broker.model.journal is not None:
         raise ValueError(
-            "a broker with a log (data=...) cannot be set back to a snapshot: "
-            "give it to one without, or open a copy of the log that Broker.snapshot made"
+            "cannot restore a snapshot into a broker with a data directory (data=...): use "
+            "an in-memory broker, or open a copy of the directory made with Broker.snapshot"
         )
     if broker.profile != snapshot.profile:
         raise ValueError(
-            f"the snapshot is of a broker with profile {snapshot.profile.name!r}, this one has "
-            f"{broker.profile.name!r}: make it with the profile of the snapshot"
+            f"the snapshot has profile {snapshot.profile.name!r}, but this broker has "
+            f"{broker.profile.name!r}: create the broker with the snapshot's profile"
         )
 
 
 def _clear(broker: Broker) -> dict[str, VHost]:
     """Delete all virtual hosts, and return the pristine ones for reuse."""
-    gone = ConnectionForced("the broker is set back to a snapshot")
+    gone = ConnectionForced("the broker is being restored from a snapshot")
     close_all(broker.model, gone)
     vhosts = broker.model.vhosts
     unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_new(vhosts[name])}

@@ -100,7 +100,7 @@ class ClockWaits:
         begins = has_unstarted_task()  # a task may be about to process data that was read
         held = [each for each in self._held() if begins or each.connection in unread]
         if held:
-            lines = [hint, "the clock went on without:", *self._settler.holders(held)]
+            lines = [hint, "the clock advanced without waiting for:", *self._settler.holders(held)]
             warn_at("\n  ".join(lines), line_of_caller())
 
     def _wait(self) -> None:
@@ -160,5 +160,8 @@ class ClockWaits:
     def _leave(self, held: dict[Channel, Entry]) -> None:
         """Stop waiting for consumers that take too long, and emit a warning."""
         self._left.update(held)
-        lines = ["the clock goes on without who is still at work:", *self._settler.holders(held)]
+        lines = [
+            "the clock stopped waiting for consumers that are still busy:",
+            *self._settler.holders(held),
+        ]
         warnings.warn("\n  ".join(lines), stacklevel=ADVANCE)

@@ -37,7 +37,7 @@ def set_patience(seconds: float) -> None:
         ValueError: `seconds` is negative.
     """
     if not seconds >= 0:
-        raise ValueError(f"a wait of {seconds!r} seconds: 0 or more are wanted")
+        raise ValueError(f"the default timeout must be at least 0 seconds, not {seconds!r}")
     _patience[0] = seconds
 
 
@@ -50,7 +50,7 @@ class Deadline:
 
     def __init__(self, timeout: float | None) -> None:
         if not isinstance(timeout, int | float | None):
-            raise TypeError(f"how long to wait is a number of real seconds, not {timeout!r}")
+            raise TypeError(f"the timeout must be a number of seconds (real time), not {timeout!r}")
         self.seconds = _patience[0] if timeout is None else timeout
         self._is_set = timeout is not None
         self._end = monotonic() + self.seconds

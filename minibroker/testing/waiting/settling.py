@@ -192,7 +192,7 @@ class Settler:
             held += self.broker.faults.late_confirms.reasons(vhosts)
             queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
             busy = {queue.name for queue in queues if queue.consumers} if consumed else ()
-        held += [f"nobody consumes queue {name!r}" for name in consumed if name not in busy]
+        held += [f"queue {name!r} has no consumer" for name in consumed if name not in busy]
         for more in self._extra:
             held += more()
         return held
@@ -227,8 +227,9 @@ class Settler:
             return []
         tasks = "a task" if len(times) == 1 else f"{len(times)} tasks"
         hint = (
-            f"a worker of Celery holds {tasks} until {times[0]}, by its own clock: only within "
-            "minibroker.testing.celery.follow_clock(app, broker) the broker's clock counts"
+            f"a Celery worker is holding {tasks} until {times[0]} in real time: use "
+            "minibroker.testing.celery.follow_clock(app, broker) to make it follow the "
+            "broker's clock"
         )
         return [hint]
 
@@ -240,18 +241,18 @@ class Settler:
     ) -> NotSettled:
         reasons = [*self._reasons(vhosts, consumed), *unread_by(self.broker.hosted)]
         if not reasons:
-            reasons.append("messages go round without end, or something new happens all the time")
+            reasons.append("messages are circulating endlessly, or new activity keeps occurring")
         lines: list[str] = []
         due = self.broker.next_deadline()
         if due is not None:
             now = shown_time(self.broker.clock.now())
-            lines.append(f"next thing that falls due: {shown_time(due)}; the clock stands at {now}")
+            lines.append(f"next deadline: {shown_time(due)}; current clock time: {now}")
         with self._changed:
             lines += self.celery_hint(vhosts)
             message, times = self.broker.recorder.most_requeued([vhost.name for vhost in vhosts])
         if message is not None and times > 1:
-            lines.append(f"given back most often: {MessageView(message)}{requeued_text(times)}")
-        lines += section("faults of the test", self.broker.faults.happened[-LATEST:])
+            lines.append(f"most often requeued: {MessageView(message)}{requeued_text(times)}")
+        lines += section("injected faults", self.broker.faults.happened[-LATEST:])
         return not_settled(deadline, reasons, *lines, hint)
 
 
@@ -262,8 +263,8 @@ def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()")
     except RuntimeError:
         return ""
     return (
-        f"{called} was called in a coroutine, so that nothing else went on in its event loop: "
-        f"use `await {instead}` there"
+        f"{called} was called in a coroutine and blocked its event loop: use `await "
+        f"{instead}` instead"
     )
 
 
@@ -281,7 +282,7 @@ def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -
         if waiting := list(_not_taken(connection)):
             name = name_of_connection(connection)
             bodies = samples([item.message.body for item in waiting])
-            yield f"{len(waiting)} deliveries for {name} were not taken yet{bodies}"
+            yield f"{len(waiting)} auto-ack deliveries for {name} have not been read yet{bodies}"
 
 
 def _not_taken(connection: Connection) -> Iterator[Entry]:
@@ -301,4 +302,4 @@ def _held_by(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]
         who = name_of_channel(channel) if consumer is None else name_of_consumer(consumer)
         held = samples([each.message.body for each in entries])
         behind = f", {queue.message_count} more are ready" if queue.message_count else ""
-        yield f"{who} holds {len(entries)} unacked of queue {queue.name!r}{held}{behind}"
+        yield f"{who} holds {len(entries)} unacked from queue {queue.name!r}{held}{behind}"

@@ -172,7 +172,9 @@ def unread_by(servers: Iterable[HostedServer]) -> list[str]:
             try:
                 found += server.ask(_unread, ANSWER)
             except TimeoutError:
-                found.append(f"the server on {server.url} does not answer: it may wait for a lock")
+                found.append(
+                    f"the server on {server.url} is not responding: it may be waiting for a lock"
+                )
     return found
 
 
@@ -189,8 +191,13 @@ def _unread(server: Server) -> list[str]:
             found.append(f"the server is about to write to {each.name}")
         waiting = each.transport.get_write_buffer_size()
         if waiting:
-            found.append(f"{each.name} does not take {waiting} bytes that are written to it")
+            found.append(
+                f"{each.name} is not reading: {waiting} bytes are waiting to be sent to it"
+            )
         if not each.protocol.reading:
-            found.append(f"{each.name} sent more than the broker takes now")
-    found += [f"{sockets[number].name} sent something" for number in readable(list(sockets))]
+            found.append(f"{each.name} sent more data than the broker currently accepts")
+    found += [
+        f"{sockets[number].name} sent data that has not been read yet"
+        for number in readable(list(sockets))
+    ]
     return found

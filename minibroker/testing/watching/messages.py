@@ -188,12 +188,12 @@ class DeadMessage(MessageView):
         letter, wanted = self.letter, self.wanted
         if letter is None:
             missing = "dead-letter exchange" if wanted is None else exchange_name(wanted)
-            return f"dropped as there is no {missing}"
+            return f"dropped because there is no {missing}"
         refused = "".join(f"; {why}" for why in self.refusals.values())
         if self.to:
             return f"dead-lettered to {', '.join(map(repr, self.to))}{refused}"
         by = f"{exchange_name(letter.exchange)} with routing key {letter.routing_key!r}"
-        return f"dead-lettered by {by} to no queue{refused}"
+        return f"dead-lettered to {by}, but reached no queue{refused}"
 
 
 def ready_entries(queue: BaseQueue) -> list[Entry]:

@@ -101,10 +101,11 @@ class Recorder:
         count = self._forgotten[vhost]
         if not count:
             return ""
-        what = "message is" if count == 1 else f"{count} messages are"
+        what = "message has" if count == 1 else f"{count} messages have"
         return (
-            f"of virtual host {vhost!r} the oldest {what} forgotten, dead letters included: a test "
-            f"broker remembers the last {self.limit}, and fewer where they are large"
+            f"the history of virtual host {vhost!r} is incomplete: the oldest {what} been "
+            f"discarded (dead letters included); a test broker stores the last {self.limit} "
+            "messages, or fewer if they are large"
         )
 
     # -- trails
@@ -216,10 +217,10 @@ def set_back(broker: Broker, recorder: Recorder, why: str) -> Iterator[None]:
         after = _places(recorder, _ready(broker))
         for trail, queue in {**unacked, **ready}:
             if (trail, queue) not in after:
-                recorder.add(trail, "removed", f"gone from queue {queue!r}: {why}", queue)
+                recorder.add(trail, "removed", f"removed from queue {queue!r}: {why}", queue)
         for trail, queue in after:
             if (trail, queue) not in ready:
-                recorder.add(trail, "restored", f"back in queue {queue!r}: {why}", queue)
+                recorder.add(trail, "restored", f"restored to queue {queue!r}: {why}", queue)
 
 
 def _ready(broker: Broker) -> Iterator[Entry]:

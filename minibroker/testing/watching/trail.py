@@ -98,7 +98,7 @@ class Trail:
         if self.left_out is None:
             return self.steps
         last = self.steps[ENDS - 1]
-        counts = ", ".join(f"{count} times {what}" for what, count in self.left_out.items())
-        text = f"... and then {counts} ..."
+        counts = ", ".join(f"{count} {what}" for what, count in self.left_out.items())
+        text = f"... steps omitted: {counts} ..."
         gap = Step(last.time, "left out", text, last.queue, last.number)
         return [*self.steps[:ENDS], gap, *self.steps[ENDS:]]

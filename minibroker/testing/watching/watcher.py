@@ -29,17 +29,17 @@ from .trail import Trail
 
 WAYS = {
     "expired": "expired in queue {queue!r}",
-    "rejected": "{by} without requeue, out of queue {queue!r}",
-    "maxlen": "dropped by queue {queue!r}, which was too full",
-    "delivery_limit": "dropped by queue {queue!r}, as it came back too often",
+    "rejected": "{by} without requeue, removed from queue {queue!r}",
+    "maxlen": "dropped by queue {queue!r} because of its length limit",
+    "delivery_limit": "dropped by queue {queue!r} because of its delivery limit",
 }
 ANSWERS = {"ack": "acked", "nack": "nacked", "reject": "rejected"}
 ENDS = {
-    "lost": "ended",
-    "recover": "asked for all of its own",
-    "unseen": "ended a consumer that had not seen it",
+    "lost": "closed",
+    "recover": "called basic.recover",
+    "unseen": "cancelled a consumer that had not processed it",
 }
-GONE = "no queue: it is gone"
+GONE = "no queue (dropped)"
 
 
 class RecordingWatcher:
@@ -77,9 +77,9 @@ class RecordingWatcher:
         trail.published = PublishedMessage(
             message, self.recorder.now(), vhost, names, queues is HELD, mandatory, heard, by
         )
-        to = _to(message, queues, names, "no queue: it is unroutable")
+        to = _to(message, queues, names, "no queue (unroutable)")
         if any(step.what == "delivered" for step in before):
-            to = "went to a direct reply-to address at once"
+            to = "delivered immediately to a direct reply-to address"
         text = (
             f"published to {exchange_name(message.exchange)} with routing key "
             f"{message.routing_key!r} by {by}; {to}"
@@ -96,7 +96,7 @@ class RecordingWatcher:
 
     def refused(self, queue: BaseQueue, message: Message) -> None:
         """Record that a full queue rejected a message."""
-        text = f"refused by queue {queue.name!r}, which is full"
+        text = f"rejected by queue {queue.name!r}, which is full"
         trail = self.recorder.trail(message, queue.vhost.name)
         self._keep_out(trail, queue.name, text)
         self.recorder.add(trail, "refused", text, queue.name)
@@ -104,9 +104,9 @@ class RecordingWatcher:
     def dropped(self, message: Message, vhost: str, how: str) -> None:
         """Record that a fault discarded a published message. `how` is the verb for the report."""
         trail = self.recorder.trail(message, vhost)
-        text = f"{how} by a fault of the test"
+        text = f"{how} by an injected fault"
         for name in () if trail.published is None else trail.published.queues:
-            self._keep_out(trail, name, f"{text}, on its way to queue {name!r}")
+            self._keep_out(trail, name, f"{text} before it entered queue {name!r}")
         self.recorder.add(trail, "lost", f"{text}: it entered no queue")
 
     def _keep_out(self, trail: Trail, queue: str, why: str) -> None:
@@ -139,7 +139,7 @@ class RecordingWatcher:
         elif trail.death is not None:
             trail.death.held = False
             trail.death.to += names
-        text = f"let go by {exchange_name(exchange.name)}; {_to(message, to, names, GONE)}"
+        text = f"released by {exchange_name(exchange.name)}; {_to(message, to, names, GONE)}"
         self.recorder.add(trail, "released", text)
 
     def moved(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
@@ -148,7 +148,7 @@ class RecordingWatcher:
         what = "copied" if stays else "moved" if to else "deleted"
         where = f" to {queue_names([each.name for each in to])}" if to else ""
         self.recorder.add(
-            trail, what, f"{what} from queue {queue.name!r}{where} by hand", queue.name
+            trail, what, f"manually {what} from queue {queue.name!r}{where}", queue.name
         )
         if not stays:
             self._leaving = entry
@@ -165,7 +165,7 @@ class RecordingWatcher:
             trail = self.recorder.trail(message, vhost)
             if (sent := trail.published or trail.death) is not None:
                 sent.held = False
-            text = f"gone with {exchange_name(exchange)}, which held it and was deleted"
+            text = f"dropped when {exchange_name(exchange)}, which was delaying it, was deleted"
             self.recorder.add(trail, "removed", text)
 
     # -- in queues
@@ -202,7 +202,7 @@ class RecordingWatcher:
         self.recorder.was_read(queue.vhost.name, queue.name)
         text = f"delivered from queue {queue.name!r} to {name_of_consumer(consumer)}"
         if consumer.no_ack:
-            text += ", which does not ack"
+            text += " (auto-ack)"
         if entry.redelivered:
             text += ", redelivered"
         self._note(entry, "delivered", text)
@@ -210,7 +210,7 @@ class RecordingWatcher:
     def _taken(self, channel: Channel, entry: Entry, how: str) -> None:
         queue = entry.queue
         self.recorder.was_read(queue.vhost.name, queue.name)
-        text = f"got from queue {queue.name!r} by {name_of_channel(channel)}{how}"
+        text = f"fetched from queue {queue.name!r} by {name_of_channel(channel)}{how}"
         text += ", redelivered" if entry.redelivered else ""
         self._note(entry, "delivered", text)
 
@@ -229,7 +229,7 @@ class RecordingWatcher:
             if queue.kind == "stream":
                 self.answered(channel, entry, cause)
             elif settlement.requeue and not queue.deleted:
-                self._note(entry, "requeued", f"{by}: back in queue {queue.name!r}")
+                self._note(entry, "requeued", f"{by}: requeued to queue {queue.name!r}")
 
     def settled(self) -> None:
         """Mark the end of the settlement that `settling` started."""
@@ -239,7 +239,7 @@ class RecordingWatcher:
         """Record that a stream delivery was settled, which does not remove it from the stream."""
         if cause in ANSWERS:
             by = f"{ANSWERS[cause]} by {number_of_channel(channel)}"
-            self._note(entry, "acked", f"{by}; stream {entry.queue.name!r} keeps it")
+            self._note(entry, "acked", f"{by}; remains in stream {entry.queue.name!r}")
 
     def given_up(self, entry: Entry, reason: str) -> None:
         """Record that a queue is dead-lettering or dropping an entry, for an `x-death` reason."""
@@ -249,7 +249,7 @@ class RecordingWatcher:
         self._leaving = entry
         text = WAYS[reason].format(queue=queue.name, by=self._by)
         if death.wanted is None:
-            text += "; there is no dead-letter exchange: it is gone"
+            text += "; discarded because there is no dead-letter exchange"
         else:
             self._given_up[queue, death.message] = death
         self.recorder.add(trail, reason, text, queue.name)
@@ -262,17 +262,21 @@ class RecordingWatcher:
         elif not hasattr(entry, "tag"):  # it was never delivered
             text = f"{'deleted with' if queue.deleted else 'removed from'} queue {queue.name!r}"
             if not queue.deleted:
-                text += ", which was purged" if queue.kind != "stream" else ": purged, or too old"
+                text += (
+                    ", which was purged"
+                    if queue.kind != "stream"
+                    else ": purged or past its retention"
+                )
             self._note(entry, "removed", text)
         elif consumer is None and self.getter is not None:
-            self._taken(self.getter, entry, ", which does not ack")
+            self._taken(self.getter, entry, " (auto-ack)")
         elif consumer is not None and consumer.no_ack:
             self.recorder.changed()  # `delivered` records the step
         elif queue.deleted and self._cause not in {"", "ack"}:
-            text = f"{self._by}: gone with queue {queue.name!r}, which was deleted"
+            text = f"{self._by}: dropped because queue {queue.name!r} was deleted"
             self._note(entry, "removed", text)
         else:
-            self._note(entry, "acked", f"acked, and out of queue {queue.name!r}")
+            self._note(entry, "acked", f"acked and removed from queue {queue.name!r}")
 
     # -- dead letters
 
@@ -315,14 +319,17 @@ class RecordingWatcher:
             f"{letter.routing_key!r}; {_to(letter, to, death.to, GONE)}"
         )
         if death.cycle:
-            text += f" ({queue_names(death.cycle)} had it already, and nobody rejected it since)"
+            text += (
+                f" (dead-letter cycle: skipped {queue_names(death.cycle)}, as no consumer has "
+                "rejected the message since it was there)"
+            )
         self.recorder.add(made, "dead-lettered", text, queue.name)
 
     def undeliverable(self, queue: BaseQueue, message: Message, exchange: str) -> None:
         """Record that a message was dropped because its dead-letter exchange does not exist."""
         vhost = queue.vhost.name
         self._death_of(self.recorder.trail(message, vhost), queue, message)
-        text = f"gone: there is no dead-letter exchange {exchange!r}"
+        text = f"dropped: dead-letter exchange {exchange!r} does not exist"
         self.recorder.note(message, vhost, "gone", text, queue.name)
 
 
@@ -333,5 +340,5 @@ def _without(name: str, names: tuple[str, ...]) -> tuple[str, ...]:
 def _to(message: Message, queues: Sequence[BaseQueue], names: Sequence[str], nowhere: str) -> str:
     """Describe where a message is going, using `nowhere` if it reaches no queue."""
     if queues is HELD:
-        return f"an exchange holds it for {milliseconds_in(message.headers[X_DELAY])} ms"
-    return f"goes to {queue_names(names) or nowhere}"
+        return f"delayed by an exchange for {milliseconds_in(message.headers[X_DELAY])} ms"
+    return f"routed to {queue_names(names) or nowhere}"

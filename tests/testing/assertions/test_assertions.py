@@ -20,7 +20,10 @@ TWO = """\
   1. default exchange, routing key 'orders': {'n': 1}
   2. default exchange, routing key 'orders': {'n': 2}"""
 ONE = "  1. default exchange, routing key 'orders': {'n': 1}"
-DEAD = "given up were:\n  1. queue 'orders' (rejected, dead-lettered to 'dead'): {'n': 1}"
+DEAD = (
+    "dead-lettered or dropped messages:\n  1. queue 'orders' (rejected, dead-lettered to "
+    "'dead'): {'n': 1}"
+)
 
 
 @pytest.fixture
@@ -77,13 +80,19 @@ class TestPublished:
             broker.assert_published(routing_key="orders", body={"n": 3})
         assert str(failed.value) == (
             "no message was published with routing_key='orders' and body={'n': 3}\n"
-            "published were 2:\n"
+            "published messages (2):\n"
             "  1. default exchange, routing key 'orders': {'n': 1}\n"
-            "     body is another one:\n"
-            "       - {'n': 3}\n       ?       ^\n       + {'n': 1}\n       ?       ^\n"
+            "     body differs:\n"
+            "       - {'n': 3}\n"
+            "       ?       ^\n"
+            "       + {'n': 1}\n"
+            "       ?       ^\n"
             "  2. default exchange, routing key 'orders': {'n': 2}\n"
-            "     body is another one:\n"
-            "       - {'n': 3}\n       ?       ^\n       + {'n': 2}\n       ?       ^"
+            "     body differs:\n"
+            "       - {'n': 3}\n"
+            "       ?       ^\n"
+            "       + {'n': 2}\n"
+            "       ?       ^"
         )
 
     def test_true_in_a_header_is_not_1_and_the_property_is_shown_too(
@@ -92,33 +101,48 @@ class TestPublished:
         with pytest.raises(AssertionError) as failed:
             broker.assert_published(headers={"a": True}, correlation_id="8")
         differs = (
-            "     headers is another one:\n       - {'a': True}\n       + {'a': 1, 'b': True}\n"
-            "     correlation_id is another one:\n       - '8'\n       + '7'"
+            "     headers differs:\n"
+            "       - {'a': True}\n"
+            "       + {'a': 1, 'b': True}\n"
+            "     correlation_id differs:\n"
+            "       - '8'\n"
+            "       + '7'"
         )
         first, second = TWO.splitlines()
         assert str(failed.value) == (
-            "no message was published with headers={'a': True} and correlation_id='8'\n"
-            f"published were 2:\n{first}\n{differs}\n{second}\n{differs}"
+            f"no message was published with headers={{'a': True}} and correlation_id='8'\n"
+            f"published messages (2):\n"
+            f"{first}\n"
+            f"{differs}\n"
+            f"{second}\n"
+            f"{differs}"
         )
 
     def test_another_number_of_them_is_told(self, broker: TestBroker) -> None:
         with pytest.raises(AssertionError) as failed:
             broker.assert_published("", times=3)
-        assert str(failed.value) == f"2 messages were published with exchange='', not 3:\n{TWO}"
+        assert (
+            str(failed.value) == f"2 messages were published with exchange='', expected 3:\n{TWO}"
+        )
         with pytest.raises(AssertionError) as failed:
             broker.assert_published(body={"n": 1}, times=2)
-        assert str(failed.value) == (f"1 message was published with body={{'n': 1}}, not 2:\n{ONE}")
+        assert str(failed.value) == (
+            f"1 message was published with body={{'n': 1}}, expected 2:\n{ONE}"
+        )
 
     def test_zero_times_is_not_at_all(self, broker: TestBroker) -> None:
         assert broker.assert_published("invoices", times=0) is None
-        with pytest.raises(AssertionError, match="^a message was published with body"):
+        with pytest.raises(AssertionError, match="^a message was unexpectedly published with body"):
             broker.assert_published(body={"n": 1}, times=0)
 
     def test_what_should_not_have_been_published_is_shown(self, broker: TestBroker) -> None:
         broker.assert_not_published(body={"n": 3})
         with pytest.raises(AssertionError) as failed:
             broker.assert_not_published(body={"n": 1})
-        assert str(failed.value) == f"a message was published with body={{'n': 1}}:\n{ONE}"
+        assert (
+            str(failed.value)
+            == f"a message was unexpectedly published with body={{'n': 1}}:\n{ONE}"
+        )
         with pytest.raises(AssertionError) as failed:
             broker.assert_not_published(correlation_id="7")
         assert str(failed.value) == (f"2 messages were published with correlation_id='7':\n{TWO}")
@@ -126,21 +150,26 @@ class TestPublished:
     def test_a_property_that_there_is_not_is_a_mistake_of_the_test(
         self, broker: TestBroker
     ) -> None:
-        said = "a message has no property 'corelation_id'; did you mean 'correlation_id'\\?"
+        said = "unknown message property 'corelation_id'; did you mean 'correlation_id'\\?"
         for ask in (broker.published, broker.assert_published, broker.assert_not_published):
             with pytest.raises(TypeError, match=said):
                 ask(corelation_id="7")
-        with pytest.raises(TypeError, match="no property 'zzz'$"):
+        with pytest.raises(TypeError, match="unknown message property 'zzz'$"):
             broker.published(zzz=1)
 
 
 def test_where_nothing_happened_that_is_said(broker: TestBroker) -> None:
     broker.assert_not_published()
-    with pytest.raises(AssertionError, match=r"^no message was published\nnone was published$"):
+    with pytest.raises(
+        AssertionError, match=r"^no message was published\nno messages were published at all$"
+    ):
         broker.assert_published()
-    with pytest.raises(AssertionError, match=r"^no message was dead-lettered\nnone was given up$"):
+    with pytest.raises(
+        AssertionError,
+        match=r"^no message was dead-lettered\nno queue dead-lettered or dropped any message$",
+    ):
         broker.assert_dead_lettered()
-    with pytest.raises(AssertionError, match=r"^there is no queue 'x'\nthe queues are: none$"):
+    with pytest.raises(AssertionError, match=r"^queue 'x' does not exist\nexisting queues: none$"):
         broker.assert_queue("x")
 
 
@@ -166,9 +195,9 @@ class TestQueues:
     @pytest.mark.parametrize(
         ("asked", "said"),
         [
-            ({"ready": 3}, "  ready: 2, not 3"),
-            ({"unacked": 1}, "  unacked: 0, not 1"),
-            ({"consumers": 1}, "  consumers: 0, not 1"),
+            ({"ready": 3}, "  ready: 2, expected 3"),
+            ({"unacked": 1}, "  unacked: 0, expected 1"),
+            ({"consumers": 1}, "  consumers: 0, expected 1"),
             (
                 {"bodies": [{"n": 1}]},
                 "  bodies:\n     - [{'n': 1}]\n     + [{'n': 1}, {'n': 2}]",
@@ -191,7 +220,7 @@ class TestQueues:
         with pytest.raises(AssertionError) as failed:
             broker.assert_queue("orders", **asked)
         assert str(failed.value) == (
-            f"queue 'orders' is not as expected\n{said}\nready in 'orders', 2:\n{TWO}"
+            f"queue 'orders' is not as expected\n{said}\nready messages in 'orders' (2):\n{TWO}"
         )
 
     def test_the_nearest_name_is_offered_for_a_queue_that_there_is_not(
@@ -201,8 +230,8 @@ class TestQueues:
             with pytest.raises(AssertionError) as failed:
                 ask("order")
             assert str(failed.value) == (
-                "there is no queue 'order'; did you mean 'orders'?\n"
-                "the queues are: 'dead', 'orders'"
+                "queue 'order' does not exist; did you mean 'orders'?\n"
+                "existing queues: 'dead', 'orders'"
             )
 
 
@@ -229,14 +258,18 @@ def test_a_message_that_is_rejected_is_dead_lettered(broker: TestBroker, orders:
     )
     with pytest.raises(AssertionError) as failed:
         broker.assert_dead_lettered("orders", times=2)
-    assert str(failed.value) == (f"1 message was dead-lettered with queue='orders', not 2\n{DEAD}")
+    assert str(failed.value) == (
+        f"1 message was dead-lettered with queue='orders', expected 2\n{DEAD}"
+    )
     assert broker.assert_dead_lettered("orders", "expired", times=0) is None
-    with pytest.raises(AssertionError, match="^1 message was dead-lettered .*, not 0\n"):
+    with pytest.raises(AssertionError, match="^1 message was dead-lettered .*, expected 0\n"):
         broker.assert_dead_lettered("orders", times=0)
 
 
 def test_a_reason_that_there_is_not_is_an_error_and_no_answer(broker: TestBroker) -> None:
-    with pytest.raises(ValueError, match="^'expird' is no reason .* there are 'expired', 'rej"):
+    with pytest.raises(
+        ValueError, match="^unknown dead-letter reason 'expird'; expected one of 'expired', 'rej"
+    ):
         broker.dead_letters(reason="expird")
     assert broker.dead_letters(reason=lambda reason: "expird" in reason) == []
 
@@ -253,8 +286,8 @@ def test_a_message_that_is_dropped_is_given_up_and_not_dead_lettered(
         broker.assert_dead_lettered("q")
     assert str(failed.value) == (
         "no message was dead-lettered with queue='q'\n"
-        "given up were:\n"
-        "  1. queue 'q' (rejected, dropped as there is no dead-letter exchange): b'1'"
+        "dead-lettered or dropped messages:\n"
+        "  1. queue 'q' (rejected, dropped because there is no dead-letter exchange): b'1'"
     )
 
 
@@ -270,9 +303,9 @@ class TestForgotten:
             channel.publish("", "orders", b"%d" % number)
 
     def test_who_asks_is_warned(self, broker: TestBroker) -> None:
-        with pytest.warns(UserWarning, match="oldest message is forgotten"):
+        with pytest.warns(UserWarning, match="oldest message has been discarded"):
             assert [each.raw for each in broker.published()] == [b"1", b"2"]
-        with pytest.warns(UserWarning, match="oldest message is forgotten"):
+        with pytest.warns(UserWarning, match="oldest message has been discarded"):
             assert len(broker.dead_letters()) == 1
 
     def test_what_is_found_was_published(self, broker: TestBroker) -> None:
@@ -284,22 +317,25 @@ class TestForgotten:
         with pytest.raises(AssertionError) as caught:
             broker.assert_not_published(body=b"0")
         assert str(caught.value) == (
-            "nobody knows whether one was published with body=b'0'\n"
-            "of virtual host '/' the oldest message is forgotten, dead letters included: a test "
-            "broker remembers the last 2, and fewer where they are large"
+            "cannot determine whether a message was published with body=b'0'\n"
+            "the history of virtual host '/' is incomplete: the oldest message has been "
+            "discarded (dead letters included); a test broker stores the last 2 messages, or "
+            "fewer if they are large"
         )
 
     def test_no_count_holds_and_the_text_says_why(self, broker: TestBroker) -> None:
         with pytest.raises(AssertionError) as caught:
             broker.assert_published(body=b"1", times=1)
         first, *_, last = str(caught.value).splitlines()
-        assert first == "1 message was published with body=b'1', but perhaps more:"
-        assert last.startswith("of virtual host '/' the oldest message is forgotten")
+        assert first == "1 message was published with body=b'1', but there may have been more:"
+        assert last.startswith(
+            "the history of virtual host '/' is incomplete: the oldest message has been discarded"
+        )
 
     def test_what_is_missing_is_said_to_be_forgotten_perhaps(self, broker: TestBroker) -> None:
-        with pytest.raises(AssertionError, match="oldest message is forgotten"):
+        with pytest.raises(AssertionError, match="oldest message has been discarded"):
             broker.assert_published(body=b"0")
-        with pytest.raises(AssertionError, match="oldest message is forgotten"):
+        with pytest.raises(AssertionError, match="oldest message has been discarded"):
             broker.assert_dead_lettered(body=b"0")
-        with pytest.raises(AssertionError, match="but perhaps more"):
+        with pytest.raises(AssertionError, match="but there may have been more"):
             broker.assert_dead_lettered(body=b"0", times=0)

@@ -86,7 +86,7 @@ def test_a_function_is_not_asked_about_bodies_of_other_messages(
         return order["id"] == 7
 
     channel.publish("", "log", b"started")
-    with pytest.raises(AssertionError, match="routing_key is another one"):
+    with pytest.raises(AssertionError, match="routing_key differs"):
         broker.assert_published(routing_key="orders", body=is_seven)
     channel.publish("", "orders", b'{"id": 7}', Properties(content_type="application/json"))
     broker.assert_published(routing_key="orders", body=is_seven, times=1)
@@ -100,7 +100,7 @@ def test_json_without_a_content_type_does_not_pass_for_not_published(
     channel.publish("", "orders", b"\xff")
     broker.assert_not_published(body={"id": 8})
     broker.assert_not_published(routing_key="bills", body={"id": 7})
-    with pytest.raises(AssertionError, match="a message was published"):
+    with pytest.raises(AssertionError, match="a message was unexpectedly published"):
         broker.assert_not_published(body={"id": 7})
 
 
@@ -111,7 +111,7 @@ def test_json_without_a_content_type_does_not_pass_for_not_dead_lettered(
     channel.publish("", "brief", b'{"id": 7}')
     broker.assert_dead_lettered(body={"id": 8}, times=0)
     broker.assert_dead_lettered("bills", body={"id": 7}, times=0)
-    with pytest.raises(AssertionError, match="1 message was dead-lettered .*, not 0"):
+    with pytest.raises(AssertionError, match="1 message was dead-lettered .*, expected 0"):
         broker.assert_dead_lettered(body={"id": 7}, times=0)
 
 

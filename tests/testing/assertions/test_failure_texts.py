@@ -48,16 +48,16 @@ def test_a_body_that_says_what_it_is_has_no_such_excuse(broker, channel):
 def test_a_property_that_was_not_set_is_missing_rather_than_different(broker, channel):
     channel.publish("", "q", b"7")
     text = failed(broker.assert_published, content_type="text/plain")
-    assert "content_type is missing: it was published without one" in text
+    assert "content_type is missing: the message was published without it" in text
 
 
 def test_one_text_is_no_list_of_them(broker, channel):
     channel.publish("", "q", b"7", JSON)
     text = failed(broker.assert_queue, "q", bodies=b"7")
-    assert "one body where a list is wanted: bodies=[b'7']" in text
-    with pytest.raises(TypeError, match=r"consumed='jobs' is one text .*: consumed=\['jobs'\]"):
+    assert "bodies must be a list, not a single body: bodies=[b'7']" in text
+    with pytest.raises(TypeError, match=r"consumed must be a list, .*: use consumed=\['jobs'\]"):
         broker.settle(consumed="jobs")
-    with pytest.raises(TypeError, match="headers='a' is no mapping"):
+    with pytest.raises(TypeError, match="headers must be a mapping .*, not 'a'"):
         broker.published(headers="a")
 
 
@@ -71,7 +71,7 @@ def test_a_message_says_how_often_it_was_given_back(broker, channel):
     assert str(there).endswith("b'7' (requeued 3 times)")
     assert "b'7' -> 'q' (requeued 3 times)" in broker._summary()
     channel.get("q")
-    assert "given back most often: default exchange, routing key 'q': b'7' (requeued 3 times)" in (
+    assert "most often requeued: default exchange, routing key 'q': b'7' (requeued 3 times)" in (
         failed(broker.settle, 0)
     )
 
@@ -80,7 +80,7 @@ def test_a_task_of_celery_waits_for_its_own_clock_without_follow_clock(broker, c
     eta = "2026-01-01T00:20:00+00:00"
     channel.publish("", "q", b"", Properties(headers={"task": "mail", "eta": eta, "id": "1"}))
     channel.consume("q", tag="celery")
-    text = f"a worker of Celery holds a task until {eta}, by its own clock: only within"
+    text = f"a Celery worker is holding a task until {eta} in real time: use"
     assert text in broker._summary()
     with pytest.raises(NotSettled, match=r"follow_clock\(app, broker\)"):
         broker.settle(0)
@@ -112,9 +112,9 @@ def test_things_are_numbered_and_only_20_of_them_are_listed() -> None:
 
 def test_a_queue_that_is_not_there_may_be_a_slip() -> None:
     assert no_queue("oders", ["orders", "dead"]) == (
-        "there is no queue 'oders'; did you mean 'orders'?\nthe queues are: 'dead', 'orders'"
+        "queue 'oders' does not exist; did you mean 'orders'?\nexisting queues: 'dead', 'orders'"
     )
-    assert no_queue("q", [], "these are") == "there is no queue 'q'\nthese are: none"
+    assert no_queue("q", [], "these are") == "queue 'q' does not exist\nthese are: none"
 
 
 def test_a_difference_points_at_it() -> None:

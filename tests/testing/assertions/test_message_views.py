@@ -125,21 +125,21 @@ class TestDeadMessage:
         channel.delete_queue("dead")
         channel.publish("", "orders", b"1", Properties(expiration="0"))
         assert str(given_up(broker)) == (
-            "queue 'orders' (expired, dead-lettered by the default exchange with routing key "
-            "'dead' to no queue): b'1'"
+            "queue 'orders' (expired, dead-lettered to the default exchange with routing key "
+            "'dead', but reached no queue): b'1'"
         )
 
     def test_it_says_that_it_was_dropped(self, broker: TestBroker, channel: Channel) -> None:
         channel.publish("", "dead", b"1", Properties(expiration="0"))
         death = given_up(broker)
         assert (death.dead_lettered, death.to) == (False, ())
-        why = "dropped as there is no dead-letter exchange"
+        why = "dropped because there is no dead-letter exchange"
         assert str(death) == f"queue 'dead' (expired, {why}): b'1'"
 
     def test_it_says_which_exchange_was_missing(self, broker: TestBroker, channel: Channel) -> None:
         channel.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
         channel.publish("", "q", b"1", Properties(expiration="0"))
-        assert "(expired, dropped as there is no exchange 'dlx')" in str(given_up(broker))
+        assert "(expired, dropped because there is no exchange 'dlx')" in str(given_up(broker))
 
 
 def test_a_long_value_is_cut_and_says_how_long_it_is() -> None:

@@ -13,8 +13,8 @@ LIMITS = {
     "with-dlx": {"x-max-length": 0, "x-overflow": "reject-publish-dlx"},
     "quorum": {**FULL, "x-queue-type": "quorum"},
 }
-IS_FULL = "-> refused by queue 'orders', which is full"
-BY_FAULT = "by a fault of the test, on its way to queue 'orders'"
+IS_FULL = "-> rejected by queue 'orders', which is full"
+BY_FAULT = "by an injected fault before it entered queue 'orders'"
 
 
 @pytest.mark.parametrize("arguments", LIMITS.values(), ids=LIMITS)
@@ -34,7 +34,7 @@ def test_a_full_queue_does_not_have_what_it_refused(broker, channel, arguments, 
     assert IS_FULL in broker._summary()
 
 
-@pytest.mark.parametrize(("action", "how"), [("nack", "refused"), ("drop_message", "lost")])
+@pytest.mark.parametrize(("action", "how"), [("nack", "nacked"), ("drop_message", "dropped")])
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_what_a_fault_refuses_is_in_no_queue(broker, channel, action, how, in_transaction):
     channel.declare_queue("orders")
@@ -60,7 +60,7 @@ def test_of_several_queues_those_that_took_it_have_it(broker, channel):
     channel.publish("amq.fanout", "", b"7")
     (seen,) = broker.published()
     assert (seen.queues, seen.refused) == (("audit",), ("orders",))
-    assert "-> 'audit'; refused by queue 'orders', which is full" in broker._summary()
+    assert "-> 'audit'; rejected by queue 'orders', which is full" in broker._summary()
 
 
 def test_what_a_delayed_exchange_lets_go_may_be_refused_then(broker, channel):
@@ -68,7 +68,7 @@ def test_what_a_delayed_exchange_lets_go_may_be_refused_then(broker, channel):
     channel.declare_queue("orders", arguments=FULL)
     channel.bind_queue("orders", "later")
     channel.publish("later", "", b"7", Properties(headers={"x-delay": 1000}))
-    assert "held by an exchange for later" in broker._summary()
+    assert "held by a delayed-message exchange" in broker._summary()
     broker.clock.advance("1s")
     (seen,) = broker.published()
     assert (seen.queues, seen.refused) == ((), ("orders",))
@@ -82,7 +82,7 @@ def test_a_dead_letter_that_is_refused_did_not_come_to_its_queue(broker, channel
     channel.reject(channel.get("orders").entry.tag, requeue=False)
     (death,) = broker.dead_letters()
     assert death.to == ()
-    assert "to no queue; refused by queue 'dead', which is full" in str(death)
+    assert "reached no queue; rejected by queue 'dead', which is full" in str(death)
 
 
 def test_a_second_copy_that_is_refused_does_not_take_the_first_one_out(broker, channel):

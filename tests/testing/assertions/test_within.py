@@ -54,14 +54,14 @@ def test_a_queue_may_still_be_declared() -> None:
 def test_one_that_does_not_come_true_says_what_there_is() -> None:
     with TestBroker() as broker:
         broker.connect().channel().declare_queue("q")
-        with pytest.raises(AssertionError, match="ready: 0, not 1"):
+        with pytest.raises(AssertionError, match="ready: 0, expected 1"):
             broker.assert_queue("q", ready=1, within=0.01)
 
 
 def test_that_there_is_none_is_nothing_to_wait_for() -> None:
     with TestBroker() as broker:
         for assertion in (broker.assert_published, broker.assert_dead_lettered):
-            with pytest.raises(ValueError, match=r"times=0 .* within=2 .*: settle\(\) first"):
+            with pytest.raises(ValueError, match=r"times=0 .* within=2, .*: call settle\(\) first"):
                 assertion(times=0, within=2)
         with pytest.raises(TypeError, match="within"):
             broker.assert_not_published(within=2)

@@ -155,7 +155,7 @@ def test_afterwards_celery_is_as_it_was(application: Application) -> None:
 def test_a_clock_that_nobody_moves_is_refused(application: Application) -> None:
     with (
         TestBroker(clock=SystemClock()) as broker,
-        pytest.raises(ValueError, match="^follow_clock needs a broker with a ManualClock"),
+        pytest.raises(ValueError, match="^follow_clock[(][)] requires a broker with a ManualClock"),
         follow_clock(application.app, broker),
     ):
         pass

@@ -35,7 +35,7 @@ def test_settling_waits_for_tasks_that_were_acked_when_they_began(
         assert started.wait(100)
         with pytest.raises(NotSettled) as failed:
             application.broker.settle(timeout=0)
-        assert f"task slow[{result.id}] runs in a worker" in str(failed.value)
+        assert f"task slow[{result.id}] is running in a worker" in str(failed.value)
         gate.set()
         application.broker.settle()
         assert application.done == [("slow", 0)]
@@ -64,8 +64,10 @@ def test_the_clock_says_for_which_task_it_waits_in_vain(
             application.clock.advance("1m")
         gate.set()
     first, *reasons = str(failed.value).splitlines()
-    assert first == "the clock waits for tasks, and after 0.1 seconds there are still:"
-    assert f"  task stuck[{result.id}] runs in a worker" in reasons  # the server may be busy, too
+    assert first == "cannot advance the clock, because tasks did not finish within 0.1 seconds:"
+    assert (
+        f"  task stuck[{result.id}] is running in a worker" in reasons
+    )  # the server may be busy, too
 
 
 def test_the_clock_waits_for_what_a_task_sends_just_before_it_ends(

@@ -48,19 +48,20 @@ def sentence(channel: Channel, vhost: VHost) -> Callable[..., str]:
 @pytest.mark.parametrize(
     ("type", "bound", "key", "said"),
     [
-        ("fanout", "a", "b", "+ fanout takes everything"),
+        ("fanout", "a", "b", "+ fanout matches every message"),
         ("direct", "a.b", "a.b", "+ routing key 'a.b' is the binding key"),
         ("direct", "a.c", "a.b", "- routing key 'a.b' is not 'a.c'"),
         ("direct", "a", "A", "- routing key 'A' is not 'a'; they differ only in case"),
-        ("direct", "a", "a ", "- routing key 'a ' is not 'a'; they differ only in white space"),
+        ("direct", "a", "a ", "- routing key 'a ' is not 'a'; they differ only in whitespace"),
         (
             "direct",
             "a.#",
             "a.b",
-            "- routing key 'a.b' is not 'a.#'; only a topic exchange would take it for a pattern",
+            "- routing key 'a.b' is not 'a.#'; only a topic exchange treats the binding key "
+            "as a pattern",
         ),
         ("topic", "a.b", "a.b", "+ routing key 'a.b' matches, word for word"),
-        ("topic", "a.#", "a.b.c", "+ routing key 'a.b.c' matches: '#' takes 'b.c'"),
+        ("topic", "a.#", "a.b.c", "+ routing key 'a.b.c' matches: '#' matches 'b.c'"),
         ("topic", "a.y", "a.x", "- routing key 'a.x' does not match: word 2 'x' is not 'y'"),
     ],
 )
@@ -76,20 +77,20 @@ def test_a_binding_by_keys_says_how_they_compare(
         (
             {"x-match": "all", "type": "doc"},
             {"type": "pdf"},
-            "- x-match all: header 'type' is 'pdf', wanted 'doc'",
+            "- x-match all: header 'type' is 'pdf', expected 'doc'",
         ),
         ({"x-match": "all", "n": 1}, {}, "- x-match all: header 'n' is missing"),
         (
             {"x-match": "all", "n": 1, "m": None},
             {"n": 1, "m": "?"},
-            "+ x-match all: header 'n' is 1; header 'm' is there",
+            "+ x-match all: header 'n' is 1; header 'm' is present",
         ),
-        ({"n": 1}, {"n": "1"}, "- without x-match all count: header 'n' is '1', wanted 1"),
+        ({"n": 1}, {"n": "1"}, "- x-match defaults to all: header 'n' is '1', expected 1"),
         (
             {"t": "PDF"},
             {"t": "pdf"},
-            "- without x-match all count: header 't' is 'pdf', wanted 'PDF'; they differ only in "
-            "case",
+            "- x-match defaults to all: header 't' is 'pdf', expected 'PDF'; they differ "
+            "only in case",
         ),
         (
             {"x-match": "any", "n": 1, "m": 2},
@@ -99,19 +100,23 @@ def test_a_binding_by_keys_says_how_they_compare(
         (
             {"x-match": "any", "n": 1, "m": 2},
             {"n": 2},
-            "- x-match any: header 'n' is 2, wanted 1; header 'm' is missing",
+            "- x-match any: header 'n' is 2, expected 1; header 'm' is missing",
         ),
         (
             {"x-match": "any"},
             {"n": 2},
-            "- x-match any: it asks for no header, so it takes nothing",
+            "- x-match any: the binding names no headers, so it matches nothing",
         ),
-        ({}, {}, "+ without x-match all count: it asks for no header, so it takes everything"),
+        (
+            {},
+            {},
+            "+ x-match defaults to all: the binding names no headers, so it matches everything",
+        ),
         (
             {"x-match": "any", "x-n": 1},
             {"x-n": 1},
-            "- x-match any: it asks for no header, so it takes nothing ('x-n' would count only "
-            "with x-match any-with-x)",
+            "- x-match any: the binding names no headers, so it matches nothing ('x-n' "
+            "ignored unless x-match is any-with-x)",
         ),
         (
             {"x-match": "any-with-x", "x-n": 1},
@@ -121,7 +126,7 @@ def test_a_binding_by_keys_says_how_they_compare(
         (
             {"x-match": "all-with-x", "x-n": 1},
             {"x-n": 2},
-            "- x-match all-with-x: header 'x-n' is 2, wanted 1",
+            "- x-match all-with-x: header 'x-n' is 2, expected 1",
         ),
     ],
 )
@@ -148,11 +153,11 @@ def test_a_binding_by_hash_says_who_has_the_bucket(channel: Channel, vhost: VHos
     buckets = {"q": 2, "r": 3}
     said = {binding.destination: binding.because for binding in told.hops[0].bindings}
     assert said[winner] == (
-        f"the hash of routing key 'k' falls to this binding, which has {buckets[winner]} of 5 "
+        f"the hash of routing key 'k' maps to this binding, which has {buckets[winner]} of 5 "
         "buckets"
     )
     assert said[loser] == (
-        f"the hash of routing key 'k' falls to queue '{winner}'; this binding has "
+        f"the hash of routing key 'k' maps to queue '{winner}'; this binding has "
         f"{buckets[loser]} of 5 buckets"
     )
     channel.publish("x", "k", b"")
@@ -171,7 +176,7 @@ def test_a_binding_says_whose_turn_it_is_and_asking_takes_none(
         for _ in range(2):
             told = explain(vhost, "x", "k")
             assert list(told.queues) == [queue]
-            assert told.hops[0].bindings[0].because == f"it is the turn of queue '{queue}'"
+            assert told.hops[0].bindings[0].because == f"round-robin selects queue '{queue}'"
         before = vhost.queues[queue].message_count
         channel.publish("x", "k", b"")
         assert vhost.queues[queue].message_count == before + 1
@@ -200,6 +205,4 @@ def test_what_is_hashed_is_named(
     channel.declare_exchange("x", "x-consistent-hash", arguments=arguments)
     channel.bind_queue("q", "x", "1")
     (binding,) = explain(vhost, "x", "k", properties=properties).hops[0].bindings
-    assert binding.because == (
-        f"the hash of {what} falls to this binding, which has 1 of 1 buckets"
-    )
+    assert binding.because == (f"the hash of {what} maps to this binding, which has 1 of 1 buckets")

@@ -36,15 +36,15 @@ def prepared(broker: TestBroker, arguments: Table, ready: int) -> Channel:
             1,
             None,
             True,
-            "is full (max-length 1, 1 ready): to make room the head, the oldest one, is dropped, "
-            "as there is no dead-letter exchange",
+            "is full (max-length 1, 1 ready): to make room, its oldest message is dropped "
+            "(no dead-letter exchange)",
         ),
         (
             {**FULL, "x-max-priority": 3, "x-dead-letter-exchange": "dlx"},
             1,
             None,
             True,
-            "is full (max-length 1, 1 ready): to make room the head, the most important one, is "
+            "is full (max-length 1, 1 ready): to make room, its highest-priority message is "
             "dead-lettered to exchange 'dlx'",
         ),
         (
@@ -52,24 +52,24 @@ def prepared(broker: TestBroker, arguments: Table, ready: int) -> Channel:
             1,
             None,
             False,
-            "is full (max-length 1, 1 ready) and refuses it, as its overflow is reject-publish: "
-            "the publisher gets a nack",
+            "is full (max-length 1, 1 ready) and rejects it because overflow is "
+            "reject-publish: the publisher gets a nack",
         ),
         (
             {**FULL, "x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "dlx"},
             1,
             None,
             False,
-            "is full (max-length 1, 1 ready) and refuses it, as its overflow is "
-            "reject-publish-dlx: the publisher gets a nack, and it is dead-lettered to exchange "
-            "'dlx'",
+            "is full (max-length 1, 1 ready) and rejects it because overflow is "
+            "reject-publish-dlx: the publisher gets a nack, and it is dead-lettered to "
+            "exchange 'dlx'",
         ),
         (
             {"x-max-length-bytes": 5, "x-overflow": "reject-publish"},
             1,
             None,
             False,
-            "is full (max-length-bytes 5, 5 bytes ready) and refuses it, as its overflow is "
+            "is full (max-length-bytes 5, 5 bytes ready) and rejects it because overflow is "
             "reject-publish: the publisher gets a nack",
         ),
         ({"x-max-length-bytes": 6, "x-overflow": "reject-publish"}, 1, None, True, None),
@@ -78,23 +78,23 @@ def prepared(broker: TestBroker, arguments: Table, ready: int) -> Channel:
             0,
             None,
             False,
-            "has max-length 0 and no consumer that could take it: dropped, as there is no "
-            "dead-letter exchange",
+            "has max-length 0 and no available consumer, so the message is dropped (no "
+            "dead-letter exchange)",
         ),
         (
             {"x-message-ttl": 0},
             0,
             None,
             False,
-            "has no consumer that could take it, and its time to live is 0: dropped, as there is "
-            "no dead-letter exchange",
+            "has no available consumer and the TTL is 0, so the message is dropped (no "
+            "dead-letter exchange)",
         ),
         (
             {"x-message-ttl": 5, "x-dead-letter-exchange": "dlx"},
             0,
             "0",
             False,
-            "has no consumer that could take it, and its time to live is 0: dead-lettered to "
+            "has no available consumer and the TTL is 0, so the message is dead-lettered to "
             "exchange 'dlx'",
         ),
     ],
@@ -126,7 +126,7 @@ def test_a_consumer_that_waits_gets_it_even_from_a_queue_that_keeps_nothing() ->
         channel.consume("q")
         told = explain(broker.vhosts["/"], "", "q")
         assert told.reports[0].takes
-        assert told.reports[0].notes == ["hands it to a consumer at once; 1 there"]
+        assert told.reports[0].notes == ["delivers it to a consumer immediately (consumers: 1)"]
         channel.publish("", "q", b"")
         assert len(channel.unacked) == 1
 
@@ -137,5 +137,10 @@ def test_consumers_without_credit_leave_it_in_the_queue() -> None:
         channel.qos(1)
         channel.consume("q")
         told = explain(broker.vhosts["/"], "", "q")
-        assert told.reports[0].notes == ["keeps it: its consumers have no credit, or stand by"]
-        assert "queue 'q' keeps it: its consumers have no credit, or stand by" in str(told)
+        assert told.reports[0].notes == [
+            "stores it: its consumers are at their prefetch limit or on standby"
+        ]
+        assert (
+            "queue 'q' stores it: its consumers are at their prefetch limit or on standby"
+            in str(told)
+        )

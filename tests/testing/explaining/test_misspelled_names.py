@@ -12,8 +12,8 @@ from minibroker.model.explaining.hints import nearest, only_in, suggestion
     [
         ("jbos", "; did you mean 'jobs'?"),
         ("JOBS", "; did you mean 'jobs'? (it differs only in case)"),
-        (" jobs", "; did you mean 'jobs'? (it differs only in white space)"),
-        ("Jobs ", "; did you mean 'jobs'? (it differs only in case and white space)"),
+        (" jobs", "; did you mean 'jobs'? (it differs only in whitespace)"),
+        ("Jobs ", "; did you mean 'jobs'? (it differs only in case and whitespace)"),
         ("something else", ""),
         ("", ""),
     ],

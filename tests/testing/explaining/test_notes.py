@@ -34,7 +34,7 @@ def test_a_queue_that_is_nearly_there_is_suggested(vhost: VHost) -> None:
 def test_an_exchange_as_a_key_of_the_default_exchange_is_told_from_a_queue(vhost: VHost) -> None:
     assert explain(vhost, "", "events").hops[0].notes == [
         "there is no queue 'events'",
-        "'events' is an exchange; the default exchange leads to queues alone",
+        "'events' is an exchange; the default exchange routes only to queues",
     ]
 
 
@@ -50,9 +50,9 @@ def test_a_queue_as_an_exchange_is_told_from_one(vhost: VHost) -> None:
 @pytest.mark.usefixtures("channel")
 def test_a_queue_that_is_not_bound_is_named(vhost: VHost) -> None:
     assert explain(vhost, "events", "jobs").hops[0].notes == [
-        "nothing is bound to it",
-        "there is a queue 'jobs', but it is not bound here: only the default exchange leads to a "
-        "queue by its name",
+        "the exchange has no bindings",
+        "queue 'jobs' exists but is not bound to this exchange; only the default exchange "
+        "routes by queue name",
     ]
 
 
@@ -65,15 +65,15 @@ def test_what_matched_needs_no_notes(channel: Channel, vhost: VHost) -> None:
 @pytest.mark.parametrize(
     ("headers", "note"),
     [
-        ({}, "there is no header 'x-delay': it is routed at once, as topic"),
+        ({}, "there is no header 'x-delay': it is routed immediately, as topic"),
         (
             {"x-delay": "soon"},
-            "header 'x-delay' is 'soon', not a number from 1 to 4294967295: it is routed at once, "
-            "as topic",
+            "header 'x-delay' is 'soon', not a number from 1 to 4294967295: it is routed "
+            "immediately, as topic",
         ),
         (
             {"x-delay": -5},
-            "header 'x-delay' is -5, so the delay is over: it is routed at once, as topic",
+            "header 'x-delay' is -5, so the delay has elapsed: it is routed immediately, as topic",
         ),
     ],
 )
@@ -91,5 +91,5 @@ def test_keys_that_are_not_hashed_are_mentioned(channel: Channel, vhost: VHost) 
     channel.declare_exchange("spread", "x-consistent-hash")
     channel.bind_queue("jobs", "spread", "1")
     assert explain(vhost, "spread", "k", {"CC": ["l"]}).hops[0].notes == [
-        "only the routing key is hashed, not those of CC and BCC"
+        "only the routing key is hashed, not the CC and BCC keys"
     ]

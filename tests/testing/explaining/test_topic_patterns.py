@@ -43,13 +43,13 @@ def test_a_pattern_takes_what_the_exchange_takes_and_its_words_add_up(
 @pytest.mark.parametrize(
     ("pattern", "key", "text"),
     [
-        ("a.*", "a.b", "'*' takes 'b'"),
-        ("#", "a.b", "'#' takes 'a.b'"),
-        ("a.#", "a", "'#' takes nothing"),
-        ("*.#.c", "a.b.c", "'*' takes 'a', '#' takes 'b'"),
+        ("a.*", "a.b", "'*' matches 'b'"),
+        ("#", "a.b", "'#' matches 'a.b'"),
+        ("a.#", "a", "'#' matches nothing"),
+        ("*.#.c", "a.b.c", "'*' matches 'a', '#' matches 'b'"),
         ("*", ".", None),
         ("a.b", "a.b", ""),
-        ("#", "", "'#' takes nothing"),
+        ("#", "", "'#' matches nothing"),
     ],
 )
 def test_what_wildcards_take_is_said_in_their_order(
@@ -64,10 +64,10 @@ def test_what_wildcards_take_is_said_in_their_order(
     [
         ("a.y", "a.x", "word 2 'x' is not 'y'"),
         ("a.Error", "a.error", "word 2 'error' is not 'Error'; they differ only in case"),
-        ("a.*", "a", "it has 1 word, and the pattern 2"),
-        ("a", "a.b.c", "it has 3 words, and the pattern 1"),
-        ("*", "", "it has no words, and the pattern 1"),
-        ("a.#.b.*", "a.b", "it has 2 words, and the pattern at least 3"),
+        ("a.*", "a", "it has 1 word, but the pattern has 2"),
+        ("a", "a.b.c", "it has 3 words, but the pattern has 1"),
+        ("*", "", "it has no words, but the pattern has 1"),
+        ("a.#.b.*", "a.b", "it has 2 words, but the pattern needs at least 3"),
         ("#.c", "a.b", "the last word 'b' is not 'c'"),
         ("#.c.*", "a.b.d", "word 2 'b' is not 'c'"),
         ("a.#.x.#.z", "a.b.c.z", "'#.x.#' does not match 'b.c'"),

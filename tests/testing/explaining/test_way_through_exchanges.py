@@ -30,12 +30,12 @@ def test_a_way_over_exchanges_reads_as_a_tree(channel: Channel, vhost: VHost) ->
     assert str(explain(vhost, "orders", "order.paid", {"type": "doc"})).splitlines() == [
         "a message to exchange 'orders' with routing key 'order.paid', headers {'type': 'doc'}",
         "  exchange 'orders' (topic), where it is published",
-        "    + queue 'all' by 'order.#': routing key 'order.paid' matches: '#' takes 'paid'",
-        "    + exchange 'files' by '*.paid': routing key 'order.paid' matches: '*' takes 'order'",
+        "    + queue 'all' by 'order.#': routing key 'order.paid' matches: '#' matches 'paid'",
+        "    + exchange 'files' by '*.paid': routing key 'order.paid' matches: '*' matches 'order'",
         "      exchange 'files' (headers), bound to exchange 'orders'",
-        "        - queue 'pdfs' with {'x-match': 'all', 'type': 'pdf'}: x-match all: header 'type' "
-        "is 'doc', wanted 'pdf'",
-        "    - alternate exchange 'lost' is not taken: a binding matched",
+        "        - queue 'pdfs' with {'x-match': 'all', 'type': 'pdf'}: x-match all: header "
+        "'type' is 'doc', expected 'pdf'",
+        "    - alternate exchange 'lost' is not used: a binding matched",
         "  goes to queue 'all'",
     ]
 
@@ -51,7 +51,7 @@ def test_the_alternate_exchange_is_taken_where_no_binding_matched(
     assert told.queues == ("found",)
     assert told.hops[0].alternate is not None
     assert str(told.hops[0].alternate) == (
-        "+ alternate exchange 'lost' is taken: no binding matched"
+        "+ alternate exchange 'lost' is used: no binding matched"
     )
     assert str(told.hops[1]) == "exchange 'lost' (fanout), the alternate of exchange 'orders'"
 
@@ -66,8 +66,8 @@ def test_a_binding_to_an_exchange_that_leads_nowhere_keeps_the_alternate_away(
     told = explain(vhost, "orders")
     assert told.unroutable
     assert str(told.hops[0].alternate) == (
-        "- alternate exchange 'lost' is not taken: a binding matched, even if that exchange "
-        "leads nowhere"
+        "- alternate exchange 'lost' is not used: a binding matched, even if that exchange "
+        "routes to no queue"
     )
     assert "goes to no queue: unroutable, returned if it is mandatory" in str(told)
 
@@ -76,8 +76,8 @@ def test_an_alternate_exchange_that_there_is_not_is_named(channel: Channel, vhos
     channel.declare_exchange("lost-orders", "fanout")
     channel.declare_exchange("orders", "fanout", arguments={"alternate-exchange": "lost_orders"})
     assert str(explain(vhost, "orders").hops[0].alternate) == (
-        "- alternate exchange 'lost_orders' is not taken: no binding matched, but there is none; "
-        "did you mean 'lost-orders'?"
+        "- alternate exchange 'lost_orders' is not used: no binding matched, but it does not "
+        "exist; did you mean 'lost-orders'?"
     )
 
 
@@ -89,14 +89,14 @@ def test_an_alternate_exchange_that_led_here_is_not_walked_again(
     told = explain(vhost, "one", "k")
     assert [hop.exchange for hop in told.hops] == ["one", "two"]
     assert told.hops[1].alternate is not None
-    assert told.hops[1].alternate.because == "no binding matched; the message has been there"
+    assert told.hops[1].alternate.because == "no binding matched; already visited"
 
 
 def test_a_circle_of_exchanges_is_walked_once(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("one", "fanout")
     channel.bind_exchange("one", "one")
     (binding,) = explain(vhost, "one").hops[0].bindings
-    assert binding.because == "fanout takes everything; the message has been there"
+    assert binding.because == "fanout matches every message; already visited"
 
 
 def test_cc_and_bcc_are_further_keys_and_bcc_is_no_header_for_bindings(
@@ -117,9 +117,7 @@ def test_cc_and_bcc_are_further_keys_and_bcc_is_no_header_for_bindings(
         "none of routing key 'two', CC key 'one', BCC key 'one' is 'three'",
         "CC key 'one' and BCC key 'one' are the binding key",
     ]
-    assert told.hops[1].bindings[0].because == (
-        "without x-match all count: header 'BCC' is missing"
-    )
+    assert told.hops[1].bindings[0].because == ("x-match defaults to all: header 'BCC' is missing")
 
 
 def test_a_held_message_is_explained_as_of_its_time(channel: Channel, vhost: VHost) -> None:
@@ -204,7 +202,7 @@ def test_a_direct_reply_to_address_is_told_from_a_queue(profile: str) -> None:
         channel.close()
         dead = explain(vhost, "", address)
         assert dead.hops[0].notes == [
-            f"the direct reply-to address {address!r} is dead: its consumer is gone"
+            f"the direct reply-to address {address!r} is inactive: its consumer is gone"
         ]
 
 

@@ -33,7 +33,7 @@ def test_a_connection_is_closed_after_the_publish_and_before_its_confirm(
 ) -> None:
     faults.after(publish=3).close_connection(320)
     publish(channel, b"1", b"2")
-    with pytest.raises(ConnectionForced, match="^a fault of the test$"):
+    with pytest.raises(ConnectionForced, match="^an injected fault$"):
         publish(channel, b"3")
     assert bodies(broker) == [b"1", b"2", b"3"]
     assert confirms(channel) == [(1, True), (2, True)]
@@ -70,17 +70,17 @@ def test_an_end_can_be_at_everything_that_a_client_does(
 ) -> None:
     publish(channel, b"1", b"2")
     faults.after(get=1).close_channel(404)
-    with pytest.raises(Exception, match="a fault of the test") as raised:
+    with pytest.raises(Exception, match="an injected fault") as raised:
         channel.get("q")
     assert raised.value.reply_code == 404  # type: ignore[attr-defined]  # an AMQPError
     assert list(channel.unacked) == [1]  # it was taken out before
     faults.after(ack=1).close_connection(541)
-    with pytest.raises(Exception, match="a fault of the test"):
+    with pytest.raises(Exception, match="an injected fault"):
         channel.ack(1)
     assert not channel.unacked
     faults.after(declare=2).close_connection(506)
     channel.declare_queue("q", durable=True)
-    with pytest.raises(Exception, match="a fault of the test"):
+    with pytest.raises(Exception, match="an injected fault"):
         channel.declare_exchange("x")
     assert "x" in broker.vhosts["/"].exchanges
     faults.after(connect=1).close_connection(530, "no room")
@@ -328,7 +328,9 @@ def test_a_socket_is_what_a_connection_in_this_process_does_not_have(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     faults.after(publish=1).half_open()
-    with pytest.raises(ValueError, match="^connection 1 is within this process: it has no socket"):
+    with pytest.raises(
+        ValueError, match="^connection 1 is an in-process connection: .* requires a socket"
+    ):
         publish(channel, b"1")
     assert bodies(broker) == [b"1"]
 
@@ -363,7 +365,9 @@ def actions(fault: Fault) -> list[str]:
 
 def test_what_cannot_be_at_a_trigger_is_refused_and_not_added(faults: Faults) -> None:
     fault = faults.after(publish=1)
-    with pytest.raises(ValueError, match=r"^lose_ack\(\) cannot be at a publish, only at a ack$"):
+    with pytest.raises(
+        ValueError, match=r"^lose_ack\(\) does not apply to publish events, only to: ack$"
+    ):
         fault.lose_ack()
     with pytest.raises(ValueError, match=r"404 NOT_FOUND closes a channel, not a connection"):
         fault.close_connection(404)
@@ -374,13 +378,13 @@ def test_what_cannot_be_at_a_trigger_is_refused_and_not_added(faults: Faults) ->
     with pytest.raises(ValueError, match="'long' is not a duration"):
         fault.block("long")
     assert actions(fault) == []
-    with pytest.raises(ValueError, match=r"^close_channel\(406\) cannot be at a connect"):
+    with pytest.raises(ValueError, match=r"^close_channel\(406\) does not apply to connect events"):
         faults.after(connect=1).close_channel(406)
-    with pytest.raises(ValueError, match=r"^nack\(\) cannot be at a delivery"):
+    with pytest.raises(ValueError, match=r"^nack\(\) does not apply to delivery events"):
         faults.after(delivery=1).nack()
-    with pytest.raises(ValueError, match=r"^abort\(\) cannot be at a requeue"):
+    with pytest.raises(ValueError, match=r"^abort\(\) does not apply to requeue events"):
         faults.after(requeue=1).abort()
-    with pytest.raises(ValueError, match=r"^out_of_order\(\) cannot be at a delivery"):
+    with pytest.raises(ValueError, match=r"^out_of_order\(\) does not apply to delivery events"):
         faults.after(delivery=1).out_of_order()
     with pytest.raises(ValueError, match=r"^times\(0\)"):
         fault.times(0)
@@ -389,7 +393,7 @@ def test_what_cannot_be_at_a_trigger_is_refused_and_not_added(faults: Faults) ->
 def test_a_fault_is_readable(faults: Faults) -> None:
     fault = faults.after(publish=3).nack().close_channel(406)
     assert repr(fault) == "<Fault at publish 3: nack().close_channel(406)>"
-    assert repr(faults.on("ack")) == "<Fault at ack 1: nothing yet>"
+    assert repr(faults.on("ack")) == "<Fault at ack 1: no actions>"
 
 
 # -- what faults hit, in words, and what becomes of it
@@ -452,11 +456,11 @@ def test_a_case_says_what_it_is(channel: Channel) -> None:
         "publish to exchange 'x' with routing key 'k' by channel 1 of connection 1",
         "publish to the default exchange with routing key 'k' by channel 1 of connection 1",
         "delivery from queue 'q' to consumer 'c' on channel 1 of connection 1",
-        "ack of queue 'q' by channel 1 of connection 1",
-        "requeue of queue 'q' by channel 1 of connection 1",
-        "declare of queue 'q' by channel 1 of connection 1",
-        "declare of exchange 'x' by channel 1 of connection 1",
-        "connect of connection 1",
+        "ack on queue 'q' by channel 1 of connection 1",
+        "requeue on queue 'q' by channel 1 of connection 1",
+        "declaration of queue 'q' by channel 1 of connection 1",
+        "declaration of exchange 'x' by channel 1 of connection 1",
+        "opening of connection 1",
     ]
 
 
@@ -466,7 +470,7 @@ def test_a_case_says_what_it_is(channel: Channel) -> None:
 def test_a_code_makes_the_error_that_the_broker_itself_would_raise() -> None:
     assert type(error_of("connection", 320)) is ConnectionForced
     assert type(error_of("channel", 406)) is PreconditionFailed
-    assert error_of("connection", 320).reply_text == "CONNECTION_FORCED - a fault of the test"
+    assert error_of("connection", 320).reply_text == "CONNECTION_FORCED - an injected fault"
     assert error_of("channel", 406, "too late").reply_text == "PRECONDITION_FAILED - too late"
 
 
@@ -486,9 +490,9 @@ def test_a_code_of_a_connection_closes_no_channel(code: int) -> None:
 
 @pytest.mark.parametrize("code", [0, 200, 321, 999])
 def test_a_code_that_there_is_not_is_named_with_those_that_there_are(code: int) -> None:
-    with pytest.raises(ValueError, match=rf"^{code} is no reply code .* 320 CONNECTION_FORCED"):
+    with pytest.raises(ValueError, match=rf"^{code} is not a reply code .* 320 CONNECTION_FORCED"):
         error_of("connection", code)
-    with pytest.raises(ValueError, match=rf"^{code} is no reply code .* 404 NOT_FOUND"):
+    with pytest.raises(ValueError, match=rf"^{code} is not a reply code .* 404 NOT_FOUND"):
         error_of("channel", code)
 
 

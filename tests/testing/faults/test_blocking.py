@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 
 def test_a_publisher_waits_and_is_told_why(faults: Faults, channel: Channel) -> None:
     faults.block("1m")
-    with pytest.raises(PublisherBlocked, match="low on memory: a fault of the test blocks"):
+    with pytest.raises(
+        PublisherBlocked, match="low on memory: publishers are blocked by an injected fault"
+    ):
         channel.publish("", "q", b"1", timeout=0)
     faults.release()
     channel.publish("", "q", b"1", timeout=0)

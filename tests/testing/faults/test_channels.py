@@ -90,7 +90,7 @@ def test_a_journey_tells_of_the_faults_on_its_way(
     faults.after(publish=1).drop_message()
     channel.publish("", "q", b"1", Properties(message_id="1"))
     assert broker.journey("1").what == ["published", "fault", "lost"]
-    assert "a fault of the test at its publish: drop_message()" in str(broker.journey("1"))
+    assert "fault injected at publish: drop_message()" in str(broker.journey("1"))
     faults.after(delivery=1).deliver_twice()
     channel.publish("", "q", b"2", Properties(message_id="2"))
     channel.consume("q")

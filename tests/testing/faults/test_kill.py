@@ -135,7 +135,7 @@ def test_a_journey_goes_on_after_a_kill_or_ends_there(tmp_path: Path) -> None:
             assert got.entry.message.body == b"1"
             assert broker.journey("kept").what == ["published", "entered", "delivered"]
             assert broker.journey("lost").what == ["published", "entered", "removed"]
-            assert "the broker was killed by its test" in str(broker.journey("lost"))
+            assert "the broker was killed by the test" in str(broker.journey("lost"))
 
 
 def test_faults_do_not_happen_to_those_who_are_cut_by_a_kill(broker: TestBroker) -> None:
@@ -213,7 +213,9 @@ def test_a_killed_broker_can_be_looked_at_and_not_used(
     assert broker.killed
     assert channel.connection.closed
     assert bodies(broker) == [b"1"]
-    with pytest.raises(ConnectionForced, match=r"^the broker was killed by its test: restart\(\)"):
+    with pytest.raises(
+        ConnectionForced, match=r"^the broker was killed by the test: call restart\(\)"
+    ):
         broker.connect()
     broker.restart()
     assert broker.connect().channel().get("q") is not None
@@ -235,14 +237,18 @@ def test_without_its_data_nothing_is_left_but_virtual_hosts_and_users(
     broker.kill(keep=False)
     assert list(broker.vhosts) == ["/", "shop"]
     assert not broker.vhosts["/"].queues
-    assert str(broker.faults).endswith("killed the broker, without its data kept")
+    assert str(broker.faults).endswith("killed the broker, discarding its data")
 
 
 def test_a_log_cannot_be_forgotten(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
-        with pytest.raises(ValueError, match=r"kill\(keep=False\) with a log"):
+        with pytest.raises(
+            ValueError, match=r"kill\(keep=False\) is not supported with a data directory"
+        ):
             broker.kill(keep=False)
-        with pytest.raises(ValueError, match=r"kill\(keep=False\) with a log"):
+        with pytest.raises(
+            ValueError, match=r"kill\(keep=False\) is not supported with a data directory"
+        ):
             broker.faults.after(publish=1).optional().kill(keep=False)
         assert not broker.killed
 
@@ -259,7 +265,9 @@ def test_a_function_that_a_fault_calls_cannot_kill_it(
 ) -> None:
     for function in (broker.kill, broker.restart):
         faults.after(publish=1).call(lambda _, function=function: function())  # type: ignore[misc]  # each its own
-        with pytest.raises(RuntimeError, match=r"would wait for that fault: use faults\.after"):
+        with pytest.raises(
+            RuntimeError, match=r"would deadlock in a fault callback: use faults\.after"
+        ):
             channel.publish("", "q", b"1")
     broker.kill()  # the test itself can
 

@@ -30,9 +30,7 @@ def test_a_test_is_not_settled_before_they_have_come(
     name = "on channel 1 of connection 1"
     assert f"the confirm of publish 1 {name} is delayed until 2024-01-01 00:01:30.000" in text
     assert f"the confirm of publish 2 {name} is held until faults.release()" in text
-    assert (
-        "faults of the test:\n  2024-01-01 00:00:00.000  delay_confirm('90s') at publish to" in text
-    )
+    assert "injected faults:\n  2024-01-01 00:00:00.000  delay_confirm('90s') at publish to" in text
     clock.advance("2m")
     faults.release()
     broker.settle(timeout=0)

@@ -138,7 +138,7 @@ def test_those_who_cannot_be_told_are_cut_by_a_reset(
     broker.reset()
     with pytest.raises(pika.exceptions.StreamLostError):
         silent.process_data_events(20)
-    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="reset by its test"):
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="reset by the test"):
         other.process_data_events(20)
 
 
@@ -171,12 +171,16 @@ def test_those_of_all_virtual_hosts_are_meant(broker: TestBroker, faults: Faults
 def test_a_name_that_nobody_has_is_named_with_those_that_there_are(
     broker: TestBroker, faults: Faults
 ) -> None:
-    with pytest.raises(LookupError, match="^no connection 'x'; those that are open: none$"):
+    with pytest.raises(
+        LookupError, match="^no open connection matches 'x'; open connections: none$"
+    ):
         faults.now("x").abort()
     broker.connect()
-    with pytest.raises(LookupError, match="^no connection 'x'; .* open: connection 1$"):
+    with pytest.raises(
+        LookupError, match="^no open connection matches 'x'; open connections: connection 1$"
+    ):
         faults.now("x").half_open()
     with pytest.raises(ValueError, match="406 PRECONDITION_FAILED closes a channel"):
         faults.now().close_connection(406)
-    with pytest.raises(ValueError, match="no socket to be half open"):
+    with pytest.raises(ValueError, match="requires a socket"):
         faults.now().half_open()

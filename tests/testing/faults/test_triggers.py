@@ -90,7 +90,9 @@ def test_what_is_over_costs_nothing_any_more(faults: Faults, channel: Channel) -
 def test_logins_are_refused_so_often_and_for_whom(broker: TestBroker, faults: Faults) -> None:
     faults.refuse_logins(times=2, user="guest")
     for _ in range(2):
-        with pytest.raises(AccessRefused, match="the login of user 'guest' is refused by a fault"):
+        with pytest.raises(
+            AccessRefused, match="the login of user 'guest' was refused by an injected fault"
+        ):
             broker.connect()
     broker.connect()
     faults.refuse_logins()
@@ -105,7 +107,7 @@ def test_logins_are_refused_so_often_and_for_whom(broker: TestBroker, faults: Fa
 def test_what_happened_is_there_for_asserts_and_for_reading(
     faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
-    assert str(faults) == "no fault has happened"
+    assert str(faults) == "no fault has fired"
     faults.after(publish=1).close_connection(320)
     clock.advance("1.5s")
     with pytest.raises(ConnectionForced):
@@ -129,11 +131,11 @@ def test_only_so_much_of_what_happened_is_remembered(
         channel.publish("", key, b"1")
     assert (len(faults.happened), faults.count) == (2, 3)
     first, second, third = str(faults).split("\n")
-    assert first == "(1 before that)"
+    assert first == "(1 earlier records omitted)"
     assert "'b'" in second
     assert "'c'" in third
     faults.forget()
-    assert str(faults) == "no fault has happened"
+    assert str(faults) == "no fault has fired"
 
 
 def test_tests_that_share_a_broker_have_faults_of_their_own(
@@ -181,24 +183,28 @@ def test_writes_are_split_by_one_rule(faults: Faults) -> None:
     faults.split_writes(seed=0)
     assert faults.clients.split == Split(None, 0)
     for given in ({}, {"size": 1, "seed": 1}):
-        with pytest.raises(ValueError, match="a size in bytes, or a seed: one of them"):
+        with pytest.raises(ValueError, match="exactly one of size .* and seed"):
             faults.split_writes(**given)
-    with pytest.raises(ValueError, match=r"split_writes\(size=0\): a piece has at least one byte"):
+    with pytest.raises(
+        ValueError, match=r"split_writes\(size=0\): the size must be at least 1 byte"
+    ):
         faults.split_writes(size=0)
 
 
 def test_a_trigger_is_one_of_a_kind(faults: Faults) -> None:
-    with pytest.raises(ValueError, match=r"^after\(nothing\): name one of publish, delivery, ack"):
+    with pytest.raises(
+        ValueError, match=r"^after\(\): specify exactly one of publish, delivery, ack"
+    ):
         faults.after()
-    with pytest.raises(ValueError, match=r"^after\(publish and ack\): name one of"):
+    with pytest.raises(ValueError, match=r"^after\(publish and ack\): specify exactly one of"):
         faults.after(publish=1, ack=1)
-    with pytest.raises(ValueError, match=r"^after\(publish=0\): the first one is number 1$"):
+    with pytest.raises(ValueError, match=r"^after\(publish=0\): events are numbered from 1$"):
         faults.after(publish=0)
-    with pytest.raises(ValueError, match="'publishes' is nothing that a fault can be at"):
+    with pytest.raises(ValueError, match="unknown kind of event 'publishes'"):
         faults.on("publishes")  # type: ignore[arg-type]  # that is the point
-    with pytest.raises(ValueError, match="a connect has no queue"):
+    with pytest.raises(ValueError, match="the queue filter does not apply to connect events"):
         faults.after(connect=1, queue="q")
-    with pytest.raises(ValueError, match=r"chance=1.5: a chance is between 0 and 1"):
+    with pytest.raises(ValueError, match=r"chance=1.5: the probability must be between 0 and 1"):
         faults.randomly("publish", chance=1.5, seed=1)
     with pytest.raises(ValueError, match=r"refuse_logins\(times=0\)"):
         faults.refuse_logins(times=0)
@@ -208,7 +214,7 @@ def test_a_trigger_is_one_of_a_kind(faults: Faults) -> None:
 def test_another_order_needs_a_broker_in_memory(tmp_path: Path) -> None:
     with (
         TestBroker(data=tmp_path) as broker,
-        pytest.raises(ValueError, match=r"out_of_order\(\) is not possible with a log"),
+        pytest.raises(ValueError, match=r"out_of_order\(\) is not supported with a data directory"),
     ):
         broker.faults.on("requeue").optional().out_of_order()
 
@@ -316,18 +322,20 @@ def test_a_connection_is_itself_and_no_other(broker: TestBroker, connection: Con
 
 
 def test_a_filter_by_what_a_thing_does_not_have_is_refused() -> None:
-    with pytest.raises(ValueError, match="a connect has no queue"):
+    with pytest.raises(ValueError, match="the queue filter does not apply to connect events"):
         Filters(queue="q").check("connect")
-    with pytest.raises(ValueError, match="a declare has no routing_key"):
+    with pytest.raises(ValueError, match="the routing_key filter does not apply to declare events"):
         Filters(routing_key="q").check("declare")
-    with pytest.raises(ValueError, match="a requeue has no exchange"):
+    with pytest.raises(ValueError, match="the exchange filter does not apply to requeue events"):
         Filters(exchange="q").check("requeue")
     Filters("x", "q", "key", "connection 1").check("publish")
 
 
 def test_only_what_there_is_can_be_waited_for() -> None:
     assert checked_kind("publish") == "publish"
-    with pytest.raises(ValueError, match=r"^'publishes' is nothing .* publish, delivery, ack"):
+    with pytest.raises(
+        ValueError, match=r"^unknown kind of event 'publishes'; .* publish, delivery, ack"
+    ):
         checked_kind("publishes")
 
 

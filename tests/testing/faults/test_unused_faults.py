@@ -29,12 +29,12 @@ def only(broker):
 def test_what_came_nearest_is_named(broker):
     broker.faults.on("publish", queue="ordres").nack()
     assert only(broker) == (
-        "faults.on('publish', queue='ordres').nack() never happened: there was no publish"
+        "faults.on('publish', queue='ordres').nack() never fired: there was no publish"
     )
     publish(broker)
     assert only(broker) == (
-        "faults.on('publish', queue='ordres').nack() never happened: no publish was of queue "
-        "'ordres': there is 'orders'"
+        "faults.on('publish', queue='ordres').nack() never fired: no publish matched queue "
+        "'ordres' (did you mean 'orders'?)"
     )
 
 
@@ -42,7 +42,7 @@ def test_a_queue_that_there_is_explains_a_name_also_where_nothing_came(broker):
     broker.connect().channel().declare_queue("orders")
     broker.faults.on("delivery", queue="Orders").abort()
     assert only(broker).endswith(
-        "never happened: there was no delivery; queue 'Orders': there is 'orders'"
+        "never fired: there was no delivery; queue 'Orders' (did you mean 'orders'?)"
     )
 
 
@@ -50,33 +50,31 @@ def test_the_things_that_miss_by_the_fewest_filters_are_nearest(broker):
     broker.faults.on("publish", queue="a", routing_key=lambda key: key == "x").nack()
     for name in ("a", "b"):
         publish(broker, name)
-    assert "never happened: no publish was of routing_key <function" in only(broker)
-    assert only(broker).endswith(": there was 'a'")
+    assert "never fired: no publish matched routing_key <function" in only(broker)
+    assert only(broker).endswith(" (seen: 'a')")
 
 
 def test_one_that_was_to_be_at_a_later_one_says_how_many_came(broker):
     broker.faults.after(publish=3, queue="orders").abort()
     publish(broker, count=2)
     assert only(broker) == (
-        "faults.after(publish=3, queue='orders').abort() never happened: it was to be at number 3, "
-        "and only 2 came"
+        "faults.after(publish=3, queue='orders').abort() never fired: it was set for publish "
+        "number 3, but only 2 occurred"
     )
 
 
 def test_one_that_does_nothing_is_told_even_if_it_was_hit(broker):
     broker.faults.on("publish")
     publish(broker)
-    assert only(broker) == (
-        "faults.on('publish') does nothing: say what is to happen, such as .abort()"
-    )
+    assert only(broker) == ("faults.on('publish') has no action: add one, such as .abort()")
 
 
 def test_a_confirm_that_nobody_waits_for_is_not_lost(broker):
     broker.faults.on("publish").lose_confirm()
     publish(broker)
     assert only(broker) == (
-        "faults.on('publish').lose_confirm() changed nothing: it needs its publisher to turn "
-        "confirms on"
+        "faults.on('publish').lose_confirm() had no effect: it requires publisher confirms "
+        "to be enabled on the channel"
     )
     channel = broker.connect().channel()
     channel.confirm_select()
@@ -87,7 +85,9 @@ def test_a_confirm_that_nobody_waits_for_is_not_lost(broker):
 def test_a_login_that_was_to_be_refused_has_to_come(broker):
     broker.faults.refuse_logins(user="ann")
     publish(broker)
-    assert only(broker) == ("faults.refuse_logins(user='ann') never happened: nobody logged in so")
+    assert only(broker) == (
+        "faults.refuse_logins(user='ann') never fired: there was no matching login"
+    )
     broker.faults.refuse_logins(times=1)
     with pytest.raises(Exception, match="refused"):
         broker.connect()
@@ -108,7 +108,7 @@ def test_one_that_happened_once_is_no_matter_any_more(broker, taken_back):
 def test_taking_a_fault_back_does_not_make_it_happen(broker):
     broker.faults.on("publish").nack()
     broker.faults.clear()
-    assert "never happened" in only(broker)
+    assert "never fired" in only(broker)
     broker.faults.take_unused()
 
 
@@ -133,7 +133,7 @@ def test_where_warnings_are_errors_it_is_a_warning_all_the_same():
 def test_a_strict_broker_fails_after_it_is_closed():
     broker = TestBroker(strict=True)
     broker.faults.on("publish").nack()
-    with pytest.raises(AssertionError, match=r"never happened(.|\n)*\.optional\(\)"):
+    with pytest.raises(AssertionError, match=r"never fired(.|\n)*\.optional\(\)"):
         broker.close()
     assert broker.closed
 

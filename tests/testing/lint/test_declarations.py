@@ -26,9 +26,9 @@ def test_a_full_queue_with_priorities_drops_the_most_important_message_and_is_fo
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-priority": 9, "x-max-length": 1})
     assert found("priority-with-max-length") == [
-        "priority-with-max-length: queue 'q' has x-max-priority 9 and max-length 1: once it is "
-        "full, drop-head drops the message of the highest priority first; x-overflow "
-        "reject-publish refuses the new one instead"
+        "priority-with-max-length: queue 'q' has x-max-priority 9 and max-length 1: when it "
+        "is full, drop-head drops the highest-priority message first; set x-overflow to "
+        "reject-publish to reject new messages instead"
     ]
     channel.publish("", "q", b"low", Properties(priority=1))
     channel.publish("", "q", b"high", Properties(priority=9))
@@ -74,8 +74,8 @@ def test_an_exchange_that_a_rabbitmq_has_only_with_a_plugin_is_found(
     channel.declare_exchange("later", kind, arguments=arguments)
     texts = [str(each) for each in broker.lint() if each.code == "needs-plugin"]
     assert texts == [
-        f"needs-plugin: exchange 'later' needs the type {kind}, which a RabbitMQ has only with the "
-        f"plugin {plugin}: where yours has it, name it in minibroker_plugins"
+        f"needs-plugin: exchange 'later' uses the type {kind}, which requires the RabbitMQ "
+        f"plugin {plugin}; if yours has that plugin, add it to minibroker_plugins"
     ]
     with TestBroker(plugins=[plugin]) as other:
         other.connect().channel().declare_exchange("later", kind, arguments=arguments)

@@ -44,13 +44,13 @@ def test_a_rule_is_silenced_by_its_code_for_all_or_for_some_names(
 def test_a_code_that_there_is_not_is_refused_with_those_that_there_are(
     broker: TestBroker, where: str
 ) -> None:
-    with pytest.raises(ValueError, match="there is no rule 'unread'; there are unread-queue, "):
+    with pytest.raises(ValueError, match="unknown lint rule 'unread'; valid rules: unread-queue, "):
         lint(broker.vhosts["/"], broker.recorder, **{where: ["unread"]})
 
 
 @pytest.mark.parametrize("where", ["ignore", "also"])
 def test_a_text_in_place_of_a_list_is_refused(broker: TestBroker, where: str) -> None:
-    with pytest.raises(TypeError, match=rf"{where}='unread-queue' is one text where a list is"):
+    with pytest.raises(TypeError, match=rf"{where} must be a list, .*{where}=\['unread-queue'\]"):
         broker.lint(**{where: "unread-queue"})
 
 
@@ -99,9 +99,12 @@ def test_findings_read_as_a_numbered_list_with_how_to_silence_them() -> None:
         "1. unread-queue: queue 'jobs' has 1 message",
         "2. unread-queue: queue 'mails' has 2 messages",
         "3. leaked-queue: queue 'tmp' stays",
-        'what is meant to be so: @pytest.mark.broker_lint(ignore=["unread-queue", "leaked-queue"])',
-        'or for one name alone: ignore=["unread-queue:jobs"]',
-        "or for all tests: minibroker_lint_ignore in pytest's configuration",
+        (
+            "to ignore these findings: "
+            '@pytest.mark.broker_lint(ignore=["unread-queue", "leaked-queue"])'
+        ),
+        'or for a single name: ignore=["unread-queue:jobs"]',
+        "or for all tests: set minibroker_lint_ignore in the pytest configuration",
     ]
     assert describe([]) == ""
 

@@ -42,7 +42,7 @@ def test_deliveries_that_are_never_acked_are_found_by_channel_and_queue(
     channel.qos(2)
     channel.consume("q")
     assert found("leaked-unacked") == [
-        "leaked-unacked: 2 deliveries of queue 'q' on channel 1 of connection 1 were never acked"
+        "leaked-unacked: 2 deliveries from queue 'q' on channel 1 of connection 1 were never acked"
     ]
     channel.ack(0, multiple=True)
     channel.ack(0, multiple=True)
@@ -52,8 +52,8 @@ def test_deliveries_that_are_never_acked_are_found_by_channel_and_queue(
 def test_an_auto_delete_queue_without_a_consumer_stays(channel: Channel, found: Found) -> None:
     channel.declare_queue("q", auto_delete=True)
     assert found("leaked-queue") == [
-        "leaked-queue: queue 'q' is auto-delete and never had a consumer, so it stays; x-expires "
-        "would end it"
+        "leaked-queue: auto-delete queue 'q' never had a consumer, so it was not deleted; "
+        "set x-expires to have it deleted"
     ]
     channel.consume("q")
     assert found("leaked-queue") == []
@@ -62,8 +62,8 @@ def test_an_auto_delete_queue_without_a_consumer_stays(channel: Channel, found: 
 def test_a_queue_that_the_broker_named_is_left_behind(channel: Channel, found: Found) -> None:
     name = channel.declare_queue("").queue
     assert found("leaked-queue") == [
-        f"leaked-queue: queue '{name}', which the broker named, is left behind: exclusive, "
-        "auto-delete or x-expires would end it"
+        f"leaked-queue: server-named queue '{name}' was left behind; make it exclusive or "
+        "auto-delete, or set x-expires"
     ]
 
 
@@ -84,6 +84,6 @@ def test_a_prefetch_without_acks_is_found_where_that_is_asked_for(
     channel.consume("q", tag="t", no_ack=True)
     channel.consume("q", tag="u")
     assert found("prefetch-without-ack") == [
-        "prefetch-without-ack: consumer 't' on channel 1 of connection 1 has a prefetch of 5, "
-        "which has no effect, as it does not ack: queue 'q' gives it everything"
+        "prefetch-without-ack: consumer 't' on channel 1 of connection 1 has a prefetch of "
+        "5, which has no effect with auto-ack: queue 'q' delivers to it without a limit"
     ]

@@ -31,8 +31,8 @@ def test_a_reject_in_a_queue_without_a_dead_letter_exchange_loses_the_message(
         channel.publish("", "q", b"")
         reject(channel, "q")
     assert found("reject-without-dlx") == [
-        "reject-without-dlx: 2 messages rejected without requeue, out of queue 'q', which has no "
-        "dead-letter exchange: lost"
+        "reject-without-dlx: 2 messages were dropped from queue 'q' after a rejection "
+        "without requeue, and the queue has no dead-letter exchange"
     ]
 
 
@@ -69,8 +69,8 @@ def test_what_expires_is_lost_unless_the_queue_goes_away_by_itself(
     channel.publish("", "q", b"")
     clock.advance(1)
     wanted = [
-        "expired-without-dlx: 1 message expired in queue 'q', which has no dead-letter exchange: "
-        "lost"
+        "expired-without-dlx: 1 message was dropped from queue 'q' on expiration, and the "
+        "queue has no dead-letter exchange"
     ]
     assert found("expired-without-dlx") == ([] if passing else wanted)
 
@@ -80,8 +80,8 @@ def test_what_a_full_queue_drops_is_lost(channel: Channel, found: Found) -> None
     for _ in range(3):
         channel.publish("", "q", b"")
     assert found("overflow-without-dlx") == [
-        "overflow-without-dlx: 2 messages dropped to make room in queue 'q', which has no "
-        "dead-letter exchange: lost"
+        "overflow-without-dlx: 2 messages were dropped from queue 'q' because of its length "
+        "limit, and the queue has no dead-letter exchange"
     ]
 
 
@@ -93,8 +93,8 @@ def test_what_comes_back_too_often_is_lost(channel: Channel, found: Found) -> No
     for _ in range(2):
         reject(channel, "q", requeue=True)
     assert found("delivery-limit-without-dlx") == [
-        "delivery-limit-without-dlx: 1 message over the delivery limit dropped by queue 'q', which "
-        "has no dead-letter exchange: lost"
+        "delivery-limit-without-dlx: 1 message was dropped from queue 'q' because of its "
+        "delivery limit, and the queue has no dead-letter exchange"
     ]
 
 
@@ -109,7 +109,7 @@ def test_a_dead_letter_exchange_that_there_is_not_is_found_before_anything_is_lo
     assert found("dead-letter-exchange-missing") == [f"{said} does not exist: 1 message lost"]
     channel.declare_exchange("dlx", "fanout")
     assert found("dead-letter-exchange-missing") == [
-        f"{said} was not there when it was needed: 1 message lost"
+        f"{said} did not exist when it was needed: 1 message lost"
     ]
 
 
@@ -119,8 +119,8 @@ def test_a_dead_letter_that_no_queue_took_is_lost(channel: Channel, found: Found
     channel.publish("", "q", b"")
     reject(channel, "q")
     assert found("dead-letter-unroutable") == [
-        "dead-letter-unroutable: 1 dead letter of queue 'q' went to exchange 'dlx' with routing "
-        "key 'q', and no queue took it: lost"
+        "dead-letter-unroutable: 1 dead letter from queue 'q' was lost: it went to exchange "
+        "'dlx' with routing key 'q', but no queue received it"
     ]
 
 
@@ -145,8 +145,8 @@ def test_a_dead_letter_that_an_exchange_held_and_no_queue_took_is_lost(
     reject(channel, "q")
     clock.advance("5ms")
     assert found("dead-letter-unroutable") == [
-        "dead-letter-unroutable: 1 dead letter of queue 'q' went to exchange 'later' with routing "
-        "key 'q', and no queue took it: lost"
+        "dead-letter-unroutable: 1 dead letter from queue 'q' was lost: it went to exchange "
+        "'later' with routing key 'q', but no queue received it"
     ]
 
 
@@ -158,9 +158,9 @@ def test_dead_letters_that_would_go_round_are_lost_for_that_reason(
     channel.publish("", "q", b"")
     clock.advance("5ms")
     assert found("dead-letter-unroutable") == [
-        "dead-letter-unroutable: 1 dead letter of queue 'q' would have come to queue 'q' again, "
-        "where it had been, and no consumer rejected it on the way: a broker ends such a cycle: "
-        "lost"
+        "dead-letter-unroutable: 1 dead letter from queue 'q' was dropped to end a "
+        "dead-letter cycle: it would have returned to queue 'q', and no consumer rejected it "
+        "on the way"
     ]
 
 
@@ -172,8 +172,8 @@ def test_a_message_that_comes_back_ten_times_is_a_loop(channel: Channel, found: 
     assert found("requeue-loop") == []
     reject(channel, "q", requeue=True)
     assert found("requeue-loop") == [
-        "requeue-loop: message 'm1' with routing key 'q' was requeued 10 times: who cannot take it "
-        "should reject it without requeue, into a dead-letter exchange"
+        "requeue-loop: message 'm1' with routing key 'q' was requeued 10 times; if it cannot "
+        "be processed, reject it without requeue and set a dead-letter exchange"
     ]
 
 

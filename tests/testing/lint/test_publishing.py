@@ -34,7 +34,7 @@ class TestUnreadQueue:
         channel.publish("", "q", b"")
         channel.publish("", "q", b"")
         assert found("unread-queue") == [
-            "unread-queue: queue 'q' has 2 messages, but nobody consumed or got from it"
+            "unread-queue: queue 'q' has 2 messages, but no client has read from it"
         ]
 
     def test_one_get_or_delivery_makes_it_a_queue_that_is_read(
@@ -109,7 +109,7 @@ class TestUnreadQueue:
         assert isinstance(broker.clock, ManualClock)
         broker.clock.advance(1)
         assert found("unread-queue") == [
-            "unread-queue: queue 'q' has 1 message, but nobody consumed or got from it"
+            "unread-queue: queue 'q' has 1 message, but no client has read from it"
         ]
 
 
@@ -125,10 +125,11 @@ class TestUnroutablePublish:
         channel.publish("x", "b", b"", mandatory=mandatory)
         channel.publish("x", "b", b"", mandatory=mandatory)
         wanted = [
-            "unroutable-publish: 1 message was published to the default exchange with routing key "
-            f"'jbos' by {BY}, and no queue took it: there is no queue 'jbos'; did you mean 'jobs'?",
-            f"unroutable-publish: 2 messages were published to exchange 'x' with routing key 'b' "
-            f"by {BY}, and no queue took them: routing key 'b' is not 'a'",
+            "unroutable-publish: 1 message was published to the default exchange with "
+            f"routing key 'jbos' by {BY}, but no queue received it: there is no queue 'jbos'; "
+            "did you mean 'jobs'?",
+            "unroutable-publish: 2 messages were published to exchange 'x' with routing key "
+            f"'b' by {BY}, but no queue received them: routing key 'b' is not 'a'",
         ]
         assert found("unroutable-publish") == ([] if mandatory else wanted)
 
@@ -139,7 +140,8 @@ class TestUnroutablePublish:
         channel.bind_queue("q", "x")
         (text,) = found("unroutable-publish")
         assert text.endswith(
-            "no queue took it: by now it would go to 'q', so the binding came too late"
+            "no queue received it: it would now be routed to 'q', so the binding was created "
+            "too late"
         )
 
     def test_an_exchange_that_is_gone_is_said_to_be(self, channel: Channel, found: Found) -> None:
@@ -147,7 +149,7 @@ class TestUnroutablePublish:
         channel.publish("x", "", b"")
         channel.delete_exchange("x")
         (text,) = found("unroutable-publish")
-        assert text.endswith("no queue took it: the exchange is gone by now")
+        assert text.endswith("no queue received it: the exchange has since been deleted")
 
     def test_of_many_bindings_that_did_not_match_three_are_told(
         self, channel: Channel, found: Found
@@ -170,7 +172,7 @@ class TestUnroutablePublish:
         channel.bind_queue("q", "y", "a")
         channel.publish("x", "b", b"")
         (text,) = found("unroutable-publish")
-        assert text.endswith("no queue took it: routing key 'b' is not 'a'")
+        assert text.endswith("no queue received it: routing key 'b' is not 'a'")
 
     def test_what_is_held_or_taken_by_an_alternate_exchange_is_no_finding(
         self, channel: Channel, found: Found
@@ -205,8 +207,8 @@ class TestUnroutablePublish:
         channel.publish("x", "", b"")
         (text,) = found("unroutable-publish")
         assert text.endswith(
-            "no queue took it: exchange 'x': nothing is bound to it; exchange 'ae': nothing is "
-            "bound to it"
+            "no queue received it: exchange 'x': the exchange has no bindings; exchange "
+            "'ae': the exchange has no bindings"
         )
         assert found("unbound-exchange") == []
 
@@ -223,10 +225,10 @@ class TestUnroutablePublish:
         assert isinstance(broker.clock, ManualClock)
         broker.clock.advance("5ms")
         (text,) = found("unroutable-publish")
-        assert text.endswith("no queue took it: routing key 'b' is not 'a'")
+        assert text.endswith("no queue received it: routing key 'b' is not 'a'")
         channel.bind_queue("q", "d", "b")
         (text,) = found("unroutable-publish")
-        assert text.endswith("by now it would go to 'q', so the binding came too late")
+        assert text.endswith("it would now be routed to 'q', so the binding was created too late")
 
     def test_a_reply_to_an_address_alive_or_dead_is_no_finding(
         self, channel: Channel, found: Found
@@ -254,8 +256,8 @@ class TestUnboundExchange:
         channel.publish("events", "a", b"")
         channel.publish("events", "b", b"")
         assert found("unbound-exchange") == [
-            "unbound-exchange: 2 messages were published to exchange 'events', and nothing is "
-            "bound to it"
+            "unbound-exchange: 2 messages were published to exchange 'events', which has no "
+            "bindings"
         ]
         assert found("unroutable-publish") == []
 
@@ -280,8 +282,8 @@ def test_what_a_full_queue_refused_is_lost_unless_there_are_confirms(
     for _ in range(3):
         channel.publish("", "q", b"")
     wanted = [
-        "refused-without-confirms: queue 'q' was full and refused 2 messages, and the publisher "
-        "cannot know, as its channel has no confirms"
+        "refused-without-confirms: queue 'q' was full and rejected 2 messages; the publisher "
+        "was not notified, because confirms are not enabled"
     ]
     assert found("refused-without-confirms") == ([] if confirms else wanted)
 
@@ -300,7 +302,7 @@ def test_a_persistent_message_without_confirms_is_found_where_that_is_asked_for(
         channel.tx_commit()
     wanted = [
         f"unconfirmed-publish: {BY} published 1 persistent message to durable queues without "
-        "confirms: it cannot know whether the broker has them"
+        "confirms, so it cannot detect lost messages"
     ]
     assert found("unconfirmed-publish") == (wanted if mode == "plain" else [])
     assert not [text for text in found() if text.startswith("unconfirmed-publish")]
@@ -316,6 +318,6 @@ def test_a_transient_message_in_a_durable_classic_queue_is_found_where_that_is_a
         channel.publish("", name, b"")
     channel.publish("", "q", b"", PERSISTENT)
     assert found("transient-in-durable") == [
-        "transient-in-durable: durable queue 'q' got 1 message without delivery_mode 2: a restart "
-        "of the broker loses such"
+        "transient-in-durable: durable queue 'q' received 1 transient message; without "
+        "delivery_mode=2, a message does not survive a broker restart"
     ]

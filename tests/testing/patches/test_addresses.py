@@ -129,7 +129,7 @@ def test_what_a_test_leaves_behind_reaches_nobody(taken: socket.socket) -> None:
     ended.set()
     worker.join()
     assert nobody_came(taken)
-    assert "was a broker of a test that has ended" in told[0]
+    assert "was redirected to the broker of a test that has finished" in told[0]
 
 
 def test_the_virtual_host_and_the_user_of_the_url_are_there() -> None:

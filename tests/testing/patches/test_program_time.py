@@ -74,7 +74,7 @@ def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         program_time, "find_spec", lambda name: None if name in missing else real(name)
     )
     with (
-        pytest.raises(ImportError, match="neither time-machine nor freezegun .* pip install"),
+        pytest.raises(ImportError, match="requires time-machine or freezegun: pip install"),
         move_program(ManualClock()),
     ):
         raise AssertionError

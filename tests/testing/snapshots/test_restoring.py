@@ -87,7 +87,7 @@ def test_a_broker_is_set_back_to_what_it_was_and_its_connections_are_closed(
             broker._check()
             assert contents(broker) == before
         assert other.closed
-        with pytest.raises(ConnectionForced, match="set back to a snapshot"):
+        with pytest.raises(ConnectionForced, match="restored from a snapshot"):
             raise other.ended_by()
     assert channel.closed
     assert bodies(broker, "q") == [b"1"]
@@ -102,7 +102,9 @@ def test_a_client_on_a_socket_is_told_and_can_come_back(broker: Broker) -> None:
         snapshot = take(broker)
         connection.channel().queue_delete("q")
         apply(broker, snapshot)
-        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="set back") as caught:
+        with pytest.raises(
+            pika.exceptions.ConnectionClosedByBroker, match="restored from a snapshot"
+        ) as caught:
             connection.process_data_events(time_limit=5)
         assert caught.value.reply_code == 320
         with pika.BlockingConnection(parameters) as again:
@@ -146,7 +148,9 @@ def test_a_broker_with_a_log_is_refused_and_nothing_changed(
 ) -> None:
     logged = make(data=tmp_path)
     logged.connect().channel().declare_queue("q", durable=True)
-    with pytest.raises(ValueError, match=r"with a log \(data=\.\.\.\).*Broker\.snapshot"):
+    with pytest.raises(
+        ValueError, match=r"with a data directory \(data=\.\.\.\).*Broker\.snapshot"
+    ):
         apply(logged, take(broker))
     assert list(logged.vhosts["/"].queues) == ["q"]
 

@@ -341,14 +341,14 @@ def test_who_is_at_work_for_too_long_is_named_and_waited_for_once(
 
     with blocking_worker(broker.url, "jobs", hang):
         publish(broker, "jobs")
-        with pytest.warns(UserWarning, match="goes on without") as told:
+        with pytest.warns(UserWarning, match="stopped waiting for consumers") as told:
             broker.clock.advance("1m")
         broker.clock.advance("1m")
         done.set()
     (warning,) = told
     assert "consumer 'ctag1." in str(warning.message)
     assert "of connection " in str(warning.message)
-    assert "holds 1 unacked of queue 'jobs': b'7'" in str(warning.message)
+    assert "holds 1 unacked from queue 'jobs': b'7'" in str(warning.message)
     assert warning.filename == __file__
 
 

@@ -41,10 +41,10 @@ def test_an_unacked_delivery_is_named_with_who_holds_it() -> None:
             broker.settle(timeout=0)
         assert str(caught.value) == (
             "not settled within 0 seconds:\n"
-            "  consumer 'worker' on channel 1 of connection 1 holds 1 unacked of queue 'q': "
-            "b'one', 1 more are ready\n"
-            "next thing that falls due: 2026-01-01 00:01:00.000; "
-            "the clock stands at 2026-01-01 00:00:00.000"
+            "  consumer 'worker' on channel 1 of connection 1 holds 1 unacked from queue "
+            "'q': b'one', 1 more are ready\n"
+            "next deadline: 2026-01-01 00:01:00.000; current clock time: 2026-01-01 "
+            "00:00:00.000"
         )
 
 
@@ -54,7 +54,9 @@ def test_a_delivery_that_need_not_be_acked_is_in_flight_until_it_is_drained() ->
         channel.declare_queue("q")
         channel.consume("q", no_ack=True)
         channel.publish("", "q", b"1")
-        with pytest.raises(NotSettled, match="1 deliveries for connection 1 were not taken yet"):
+        with pytest.raises(
+            NotSettled, match="1 auto-ack deliveries for connection 1 have not been read yet"
+        ):
             broker.settle(timeout=0)
         connection.drain(timeout=0)
         broker.settle(timeout=0)
@@ -71,7 +73,7 @@ def test_what_is_got_and_what_a_transaction_holds_are_in_flight() -> None:
         channel.publish("", "q", b"2")
         with pytest.raises(NotSettled) as caught:
             broker.settle(timeout=0)
-        assert "channel 1 of connection 1 holds 1 unacked of queue 'q'" in str(caught.value)
+        assert "channel 1 of connection 1 holds 1 unacked from queue 'q'" in str(caught.value)
         assert "channel 1 of connection 1 has not committed 1 publishes" in str(caught.value)
         channel.ack(got.entry.tag)
         channel.tx_commit()
@@ -89,7 +91,7 @@ def test_who_waits_in_a_coroutine_is_told_how_to() -> None:
         channel.get("q")
         with pytest.raises(NotSettled) as caught:
             asyncio.run(wait(broker))
-        assert str(caught.value).endswith("use `await settle_async()` there")
+        assert str(caught.value).endswith("use `await settle_async()` instead")
         with pytest.raises(NotSettled) as caught:
             asyncio.run(broker.settle_async(timeout=0))
         assert "coroutine" not in str(caught.value)
@@ -178,7 +180,7 @@ def test_a_coroutine_hears_who_holds_what() -> None:
         channel.declare_queue("q")
         channel.publish("", "q", b"1")
         channel.get("q")
-        with pytest.raises(NotSettled, match="holds 1 unacked of queue 'q'"):
+        with pytest.raises(NotSettled, match="holds 1 unacked from queue 'q'"):
             asyncio.run(broker.settle_async(timeout=0))
 
 
@@ -187,8 +189,8 @@ def test_a_queue_that_nobody_consumes_yet_can_be_waited_for() -> None:
         with pytest.raises(NotSettled) as failed:
             broker.settle(timeout=0, consumed=["orders", "letters"])
         assert str(failed.value).splitlines()[1:3] == [
-            "  nobody consumes queue 'orders'",
-            "  nobody consumes queue 'letters'",
+            "  queue 'orders' has no consumer",
+            "  queue 'letters' has no consumer",
         ]
         channel = broker.connect().channel()
         channel.declare_queue("orders")

@@ -116,7 +116,7 @@ def test_who_holds_the_brokers_lock_waits_for_its_server_no_longer_than_told(mon
         with broker.model.guard:
             server.tell(lambda _: broker.published())  # it needs the lock
             began = time.monotonic()
-            with pytest.raises(AssertionError, match="does not answer"):
+            with pytest.raises(AssertionError, match="is not responding"):
                 broker.settle(0.01)
             with pytest.raises(TimeoutError):
                 broker.kill()

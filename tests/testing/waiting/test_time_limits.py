@@ -26,7 +26,7 @@ def test_one_setting_is_for_all_waits_that_are_not_told_how_long() -> None:
     set_patience(60)
     assert 50 < Deadline(None).left <= 60
     assert 2 < Deadline(3).left <= 3
-    with pytest.raises(ValueError, match="a wait of -1 seconds"):
+    with pytest.raises(ValueError, match="at least 0 seconds, not -1"):
         set_patience(-1)
 
 
@@ -90,5 +90,5 @@ def test_no_wait_of_the_kit_goes_by_a_clock_that_a_test_can_freeze() -> None:
 def test_how_long_to_wait_is_a_number_and_else_refused_by_what_it_is(text: str) -> None:
     with TestBroker() as broker:
         for wait in (broker.settle, lambda within: broker.assert_published(within=within)):
-            with pytest.raises(TypeError, match=f"a number of real seconds, not '{text}'"):
+            with pytest.raises(TypeError, match=f"a number of seconds .real time., not '{text}'"):
                 wait(text)

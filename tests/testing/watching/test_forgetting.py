@@ -141,8 +141,9 @@ def test_what_is_forgotten_of_a_virtual_host_is_said(
     broker.at("other").connect().channel().publish("", "nowhere", b"")
     assert recorder.gap("other") == ""
     assert recorder.gap("/") == (
-        "of virtual host '/' the oldest message is forgotten, dead letters included: a test "
-        "broker remembers the last 3, and fewer where they are large"
+        "the history of virtual host '/' is incomplete: the oldest message has been "
+        "discarded (dead letters included); a test broker stores the last 3 messages, or "
+        "fewer if they are large"
     )
     recorder.forget("/")
     assert recorder.gap("/") == ""

@@ -19,20 +19,20 @@ MIDNIGHT = 1_704_067_200_000
 WHOLE = """\
 message 'm1' to exchange 'orders', routing key 'new'
   DAY 00:00:00.000  published to exchange 'orders' with routing key 'new' by channel 1 of \
-connection 1; goes to queue 'work'
+connection 1; routed to queue 'work'
   DAY 00:00:00.000  entered queue 'work'
   DAY 00:00:01.500  delivered from queue 'work' to consumer 'worker' on channel 1 of connection 1
-  DAY 00:00:01.500  rejected by channel 1 of connection 1 without requeue, out of queue 'work'
-    DAY 00:00:01.500  dead-lettered to the default exchange with routing key 'retry'; goes to \
+  DAY 00:00:01.500  rejected by channel 1 of connection 1 without requeue, removed from queue 'work'
+    DAY 00:00:01.500  dead-lettered to the default exchange with routing key 'retry'; routed to \
 queue 'retry'
     DAY 00:00:01.500  entered queue 'retry'
     DAY 00:30:01.500  expired in queue 'retry'
-      DAY 00:30:01.500  dead-lettered to the default exchange with routing key 'work'; goes to \
+      DAY 00:30:01.500  dead-lettered to the default exchange with routing key 'work'; routed to \
 queue 'work'
       DAY 00:30:01.500  entered queue 'work'
       DAY 00:30:01.500  delivered from queue 'work' to consumer 'worker' on channel 1 of \
 connection 1
-      DAY 00:30:01.500  acked, and out of queue 'work'""".replace("DAY", "2024-01-01")
+      DAY 00:30:01.500  acked and removed from queue 'work'""".replace("DAY", "2024-01-01")
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def test_what_an_administrator_moves_and_deletes_goes_on_with_its_journey(
     journey = broker.journey("m1")
     ways = ["copied", "entered", "moved", "entered", "deleted"]
     assert journey.what == ["published", "entered", *ways]
-    assert "moved from queue 'from' to queue 'to' by hand" in str(journey)
+    assert "manually moved from queue 'from' to queue 'to'" in str(journey)
 
 
 def test_a_journey_has_its_steps_in_a_word_each(
@@ -151,7 +151,7 @@ def test_a_message_that_was_not_published_is_refused_with_those_that_were(
     with pytest.raises(LookupError) as caught:
         broker.journey("m3")
     assert caught.value.args == (
-        "no message with message_id 'm3' was published; known are: 'm1', 'm2'",
+        "no message with message_id 'm3' was published; known message IDs: 'm1', 'm2'",
     )
 
 
@@ -173,17 +173,20 @@ def test_a_message_may_be_unknown_because_it_is_forgotten(
     broker.recorder.limit = 1
     for name in ("m1", "m2"):
         channel.publish("", "work", b"1", Properties(message_id=name))
-    with pytest.raises(LookupError, match="known are: 'm2'\nof virtual host '/' the oldest"):
+    with pytest.raises(
+        LookupError,
+        match="known message IDs: 'm2'\nthe history of virtual host '/' is incomplete: the oldest",
+    ):
         broker.journey("m1")
 
 
 def test_messages_of_another_virtual_host_are_not_known_here(broker: TestBroker) -> None:
     named = Properties(message_id="m1")
     broker.at("other").connect().channel().publish("", "nowhere", b"", named)
-    with pytest.raises(LookupError, match="known are: none$"):
+    with pytest.raises(LookupError, match="known message IDs: none$"):
         broker.journey("m2")
 
 
 def test_where_no_message_has_a_name_none_is_known(broker: TestBroker) -> None:
-    with pytest.raises(LookupError, match="was published; known are: none$"):
+    with pytest.raises(LookupError, match="was published; known message IDs: none$"):
         broker.journey("m1")

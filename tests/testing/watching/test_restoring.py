@@ -38,12 +38,15 @@ def test_what_a_snapshot_takes_away_and_brings_back_is_told_once_and_why(
     }
     assert texts == {
         "acked": [
-            "got from queue 'q' by channel 1 of connection 1, which does not ack",
-            f"back in queue 'q': {BACK}",
+            "fetched from queue 'q' by channel 1 of connection 1 (auto-ack)",
+            f"restored to queue 'q': {BACK}",
         ],
-        "held": ["got from queue 'q' by channel 1 of connection 1", f"back in queue 'q': {BACK}"],
+        "held": [
+            "fetched from queue 'q' by channel 1 of connection 1",
+            f"restored to queue 'q': {BACK}",
+        ],
         "stays": [],
-        "new": [f"gone from queue 'q': {BACK}"],
+        "new": [f"removed from queue 'q': {BACK}"],
     }
     assert broker.dead_letters() == []
 

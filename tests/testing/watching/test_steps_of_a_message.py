@@ -99,6 +99,6 @@ def test_of_very_many_steps_those_in_the_middle_are_counted() -> None:
     lines = made.lines()
     assert lines[99:102] == [
         "2024-01-01 00:00:00.000  99",
-        "2024-01-01 00:00:00.000  ... and then 400 times a, 400 times b ...",
+        "2024-01-01 00:00:00.000  ... steps omitted: 400 a, 400 b ...",
         "2024-01-01 00:00:00.000  900",
     ]

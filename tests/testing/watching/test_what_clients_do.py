@@ -66,7 +66,7 @@ def test_a_message_that_no_queue_takes_is_unroutable(channel: Channel, recorder:
     assert (told.queues, told.unroutable, told.mandatory) == ((), True, True)
     assert texts(recorder)[0] == (
         "published to exchange 'amq.direct' with routing key 'nowhere' by channel 1 of "
-        "connection 1; goes to no queue: it is unroutable"
+        "connection 1; routed to no queue (unroutable)"
     )
 
 
@@ -89,7 +89,7 @@ def test_a_message_that_an_exchange_holds_is_not_unroutable(
     channel.publish(later, "k", b"1", delayed(30))
     (told,) = recorder.publications("/")
     assert (told.queues, told.held, told.unroutable) == ((), True, False)
-    assert texts(recorder)[0].endswith("; an exchange holds it for 1800000 ms")
+    assert texts(recorder)[0].endswith("; delayed by an exchange for 1800000 ms")
     clock.advance("29m59s")
     assert whats(recorder) == ["published"]
     assert channel.declare_queue("q").message_count == 0
@@ -107,10 +107,10 @@ def test_the_journey_of_a_message_goes_on_when_an_exchange_lets_go_of_it(
     assert got is not None
     channel.ack(got.entry.tag)
     assert texts(recorder)[1:] == [
-        "let go by exchange 'later'; goes to queue 'q'",
+        "released by exchange 'later'; routed to queue 'q'",
         "entered queue 'q'",
-        "got from queue 'q' by channel 1 of connection 1",
-        "acked, and out of queue 'q'",
+        "fetched from queue 'q' by channel 1 of connection 1",
+        "acked and removed from queue 'q'",
     ]
 
 
@@ -121,7 +121,7 @@ def test_a_message_that_no_queue_takes_when_an_exchange_lets_go_of_it_is_unrouta
     clock.advance("30m")
     (told,) = recorder.publications("/")
     assert told.unroutable
-    assert texts(recorder)[1:] == ["let go by exchange 'later'; goes to no queue: it is gone"]
+    assert texts(recorder)[1:] == ["released by exchange 'later'; routed to no queue (dropped)"]
 
 
 def test_what_an_exchange_held_that_is_deleted_is_gone(
@@ -131,7 +131,9 @@ def test_what_an_exchange_held_that_is_deleted_is_gone(
     channel.delete_exchange(later)
     (told,) = recorder.publications("/")
     assert told.unroutable
-    assert texts(recorder)[1:] == ["gone with exchange 'later', which held it and was deleted"]
+    assert texts(recorder)[1:] == [
+        "dropped when exchange 'later', which was delaying it, was deleted"
+    ]
 
 
 # -- transactions
@@ -210,7 +212,7 @@ def test_a_delivery_that_is_acked_leaves_its_queue(channel: Channel, recorder: R
     channel.publish("", "q", b"1")
     channel.ack(delivery(channel).tag)
     assert whats(recorder) == ["published", "entered", "delivered", "acked"]
-    assert texts(recorder)[-1] == "acked, and out of queue 'q'"
+    assert texts(recorder)[-1] == "acked and removed from queue 'q'"
 
 
 def test_all_that_is_acked_at_once_is_told_one_by_one(channel: Channel, recorder: Recorder) -> None:
@@ -236,9 +238,9 @@ def test_a_message_that_is_got_is_told_with_who_got_it(
     got = channel.get("q")
     assert got is not None
     assert list(recorder.read) == [("/", "q")]
-    assert texts(recorder)[-1] == "got from queue 'q' by channel 1 of connection 1"
+    assert texts(recorder)[-1] == "fetched from queue 'q' by channel 1 of connection 1"
     channel.ack(got.entry.tag)
-    assert texts(recorder)[-1] == "acked, and out of queue 'q'"
+    assert texts(recorder)[-1] == "acked and removed from queue 'q'"
 
 
 def test_a_message_that_is_nacked_goes_back_and_comes_redelivered(
@@ -248,7 +250,7 @@ def test_a_message_that_is_nacked_goes_back_and_comes_redelivered(
     channel.publish("", "q", b"1")
     channel.nack(delivery(channel).tag)
     assert texts(recorder)[-2:] == [
-        "nacked by channel 1 of connection 1: back in queue 'q'",
+        "nacked by channel 1 of connection 1: requeued to queue 'q'",
         "delivered from queue 'q' to consumer 'c' on channel 1 of connection 1, redelivered",
     ]
 
@@ -260,21 +262,21 @@ def test_a_message_that_is_rejected_for_another_try_goes_back(
     got = channel.get("q")
     assert got is not None
     channel.reject(got.entry.tag)
-    assert texts(recorder)[-1] == "rejected by channel 1 of connection 1: back in queue 'q'"
+    assert texts(recorder)[-1] == "rejected by channel 1 of connection 1: requeued to queue 'q'"
 
 
 def test_what_a_lost_channel_held_goes_back(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q")
     channel.close()
-    assert texts(recorder)[-1] == "channel 1 of connection 1 ended: back in queue 'q'"
+    assert texts(recorder)[-1] == "channel 1 of connection 1 closed: requeued to queue 'q'"
 
 
 def test_what_a_lost_connection_held_goes_back(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q")
     channel.connection.close()
-    assert texts(recorder)[-1] == "channel 1 of connection 1 ended: back in queue 'q'"
+    assert texts(recorder)[-1] == "channel 1 of connection 1 closed: requeued to queue 'q'"
 
 
 def test_what_a_channel_recovers_goes_back(channel: Channel, recorder: Recorder) -> None:
@@ -283,7 +285,7 @@ def test_what_a_channel_recovers_goes_back(channel: Channel, recorder: Recorder)
     channel.recover()
     assert whats(recorder)[-1] == "requeued"
     assert texts(recorder)[-1] == (
-        "channel 1 of connection 1 asked for all of its own: back in queue 'q'"
+        "channel 1 of connection 1 called basic.recover: requeued to queue 'q'"
     )
 
 
@@ -297,7 +299,7 @@ def test_what_is_nacked_after_its_queue_was_deleted_is_gone_with_it(
     channel.delete_queue("q")
     channel.nack(got.entry.tag, requeue=requeue)
     assert texts(recorder)[3:] == [
-        "nacked by channel 1 of connection 1: gone with queue 'q', which was deleted"
+        "nacked by channel 1 of connection 1: dropped because queue 'q' was deleted"
     ]
 
 
@@ -307,9 +309,7 @@ def test_a_message_that_is_got_without_an_ack_ends_with_that(
     channel.publish("", "q", b"1")
     channel.get("q", no_ack=True)
     assert whats(recorder) == ["published", "entered", "delivered"]
-    assert texts(recorder)[-1] == (
-        "got from queue 'q' by channel 1 of connection 1, which does not ack"
-    )
+    assert texts(recorder)[-1] == ("fetched from queue 'q' by channel 1 of connection 1 (auto-ack)")
     assert list(recorder.read) == [("/", "q")]
 
 
@@ -343,7 +343,7 @@ def test_a_message_of_a_stream_is_followed_to_each_reader_and_stays(
         "entered queue 's'",
         "delivered from queue 's' to consumer 'a' on channel 1 of connection 1",
         "delivered from queue 's' to consumer 'b' on channel 1 of connection 1",
-        f"{word} by channel 1 of connection 1; stream 's' keeps it",
+        f"{word} by channel 1 of connection 1; remains in stream 's'",
     ]
     assert len(recorder.trails) == 1
 
@@ -412,7 +412,7 @@ def test_a_delivery_to_a_consumer_that_does_not_ack_is_told_as_such(
     channel.consume("q", tag="c", no_ack=True)
     channel.publish("", "q", b"1")
     assert texts(recorder)[-1] == (
-        "delivered from queue 'q' to consumer 'c' on channel 1 of connection 1, which does not ack"
+        "delivered from queue 'q' to consumer 'c' on channel 1 of connection 1 (auto-ack)"
     )
 
 

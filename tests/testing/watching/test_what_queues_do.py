@@ -63,7 +63,7 @@ def test_a_message_that_expires_is_told_with_the_time_and_where_it_came_to(
     assert death.letter.routing_key == "dead"
     assert texts(recorder)[2:] == [
         "expired in queue 'q'",
-        "dead-lettered to the default exchange with routing key 'dead'; goes to queue 'dead'",
+        "dead-lettered to the default exchange with routing key 'dead'; routed to queue 'dead'",
         "entered queue 'dead'",
     ]
 
@@ -77,7 +77,7 @@ def test_a_message_that_expires_without_a_dead_letter_exchange_is_gone(
     death = only_death(recorder)
     assert (death.reason, death.wanted, death.letter, death.to) == ("expired", None, None, ())
     assert texts(recorder)[-1] == (
-        "expired in queue 'q'; there is no dead-letter exchange: it is gone"
+        "expired in queue 'q'; discarded because there is no dead-letter exchange"
     )
 
 
@@ -108,8 +108,8 @@ def test_a_message_that_is_rejected_without_a_dead_letter_exchange_is_gone(
     reject(channel, "q")
     assert (only_death(recorder).reason, only_death(recorder).letter) == ("rejected", None)
     assert texts(recorder)[-1] == (
-        "rejected by channel 1 of connection 1 without requeue, out of queue 'q'; there is no "
-        "dead-letter exchange: it is gone"
+        "rejected by channel 1 of connection 1 without requeue, removed from queue 'q'; "
+        "discarded because there is no dead-letter exchange"
     )
 
 
@@ -119,7 +119,7 @@ def test_the_oldest_message_dies_of_one_too_many(channel: Channel, recorder: Rec
         channel.publish("", "q", body)
     death = only_death(recorder)
     assert (death.reason, death.message.body, death.to) == ("maxlen", b"1", ("dead",))
-    assert "dropped by queue 'q', which was too full" in texts(recorder)
+    assert "dropped by queue 'q' because of its length limit" in texts(recorder)
     assert [step.what for step in trail(recorder, 1).steps] == ["published", "entered"]
 
 
@@ -134,7 +134,7 @@ def test_a_message_dies_of_too_many_tries_in_a_quorum_queue(
     reject(channel, "q", requeue=True)
     death = only_death(recorder)
     assert (death.reason, death.to) == ("delivery_limit", ("dead",))
-    assert "dropped by queue 'q', as it came back too often" in texts(recorder)
+    assert "dropped by queue 'q' because of its delivery limit" in texts(recorder)
 
 
 def test_a_dead_letter_exchange_that_is_missing_is_named(
@@ -146,8 +146,8 @@ def test_a_dead_letter_exchange_that_is_missing_is_named(
     death = only_death(recorder)
     assert (death.wanted, death.letter, death.to) == ("missing", None, ())
     assert texts(recorder)[-2:] == [
-        "rejected by channel 1 of connection 1 without requeue, out of queue 'q'",
-        "gone: there is no dead-letter exchange 'missing'",
+        "rejected by channel 1 of connection 1 without requeue, removed from queue 'q'",
+        "dropped: dead-letter exchange 'missing' does not exist",
     ]
 
 
@@ -159,7 +159,7 @@ def test_a_dead_letter_that_no_queue_takes_is_gone(channel: Channel, recorder: R
     assert death.letter is not None
     assert death.to == ()
     assert texts(recorder)[-1] == (
-        "dead-lettered to exchange 'amq.fanout' with routing key 'q'; goes to no queue: it is gone"
+        "dead-lettered to exchange 'amq.fanout' with routing key 'q'; routed to no queue (dropped)"
     )
 
 
@@ -173,8 +173,9 @@ def test_a_dead_letter_that_goes_round_without_being_rejected_is_said_to(
     death = only_death(recorder)
     assert (death.to, death.cycle) == ((), ("q",))
     assert texts(recorder)[-1] == (
-        "dead-lettered to the default exchange with routing key 'q'; goes to no queue: it is gone "
-        "(queue 'q' had it already, and nobody rejected it since)"
+        "dead-lettered to the default exchange with routing key 'q'; routed to no queue "
+        "(dropped) (dead-letter cycle: skipped queue 'q', as no consumer has rejected the "
+        "message since it was there)"
     )
 
 
@@ -187,11 +188,11 @@ def test_a_dead_letter_that_an_exchange_holds_is_followed_further(
     channel.publish("", "q", b"1", Properties(headers={"x-delay": 5000}))
     reject(channel, "q")
     assert (only_death(recorder).to, only_death(recorder).held) == ((), True)
-    assert texts(recorder)[-1].endswith("; an exchange holds it for 5000 ms")
+    assert texts(recorder)[-1].endswith("; delayed by an exchange for 5000 ms")
     clock.advance("5s")
     assert (only_death(recorder).to, only_death(recorder).held) == (("dead",), False)
     assert texts(recorder)[-2:] == [
-        "let go by exchange 'later'; goes to queue 'dead'",
+        "released by exchange 'later'; routed to queue 'dead'",
         "entered queue 'dead'",
     ]
 
@@ -208,7 +209,7 @@ def test_a_full_queue_that_refuses_is_told_with_the_time(
     assert recorder.dead_letters("/") == []
     refused = trail(recorder, 1).steps[-1]
     assert (refused.time, refused.what, refused.queue) == (clock.now(), "refused", "q")
-    assert refused.text == "refused by queue 'q', which is full"
+    assert refused.text == "rejected by queue 'q', which is full"
 
 
 def test_a_full_queue_may_dead_letter_what_it_refuses(channel: Channel, recorder: Recorder) -> None:
@@ -219,8 +220,8 @@ def test_a_full_queue_may_dead_letter_what_it_refuses(channel: Channel, recorder
     death = only_death(recorder)
     assert (death.reason, death.message.body, death.to) == ("maxlen", b"2", ("dead",))
     assert texts(recorder, 1)[1:] == [
-        "refused by queue 'q', which is full",
-        "dead-lettered to the default exchange with routing key 'dead'; goes to queue 'dead'",
+        "rejected by queue 'q', which is full",
+        "dead-lettered to the default exchange with routing key 'dead'; routed to queue 'dead'",
         "entered queue 'dead'",
     ]
 
@@ -250,5 +251,5 @@ def test_what_a_stream_lets_go_of_is_removed(channel: Channel, recorder: Recorde
     channel.declare_queue("s", durable=True, arguments=arguments)
     for body in (b"1", b"2"):
         channel.publish("", "s", body)
-    assert texts(recorder)[-1] == "removed from queue 's': purged, or too old"
+    assert texts(recorder)[-1] == "removed from queue 's': purged or past its retention"
     assert texts(recorder, 1)[-1] == "entered queue 's'"
