@@ -1,4 +1,4 @@
-"""Brokers for the tests of the server: on a clock that stands still, or served on real sockets."""
+"""Broker fixtures for the server tests: with a manual clock, or listening on real sockets."""
 
 from __future__ import annotations
 

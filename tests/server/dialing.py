@@ -1,6 +1,4 @@
-"""A client of a server on a real socket, of which the tests see every byte. It reads only when it
-is asked to.
-"""
+"""A raw test client on a real socket. It exposes every byte, and reads only on request."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""A client and the server's side of its connection, without sockets: what is sent comes back
-decoded, and everything that the server says is checked to be whole frames of at most the size that
-was negotiated.
+"""An AMQP 0-9-1 test client wired directly to a server connection, without sockets.
+
+It decodes the server's output, and checks that it consists of complete frames within the negotiated
+size.
 """
 
 from __future__ import annotations

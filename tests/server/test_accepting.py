@@ -1,4 +1,4 @@
-"""New clients, and a process that has no file left for one."""
+"""Accepting clients, including when the process has run out of file descriptors."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
-def test_without_files_it_says_so_once_and_goes_on_when_there_are_some(
+def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
     listening: Scarce, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(accepting, "RETRY", 0.001)
@@ -81,7 +81,7 @@ def test_without_files_it_says_so_once_and_goes_on_when_there_are_some(
     assert "accepting connections again" in end
 
 
-def test_it_waits_between_attempts(listening: Scarce) -> None:
+def test_accept_backs_off_between_attempts(listening: Scarce) -> None:
     listening.left = 1000
 
     async def run() -> None:
@@ -96,7 +96,7 @@ def test_it_waits_between_attempts(listening: Scarce) -> None:
     assert listening.asked == 1
 
 
-def test_a_shortage_that_comes_and_goes_is_told_once_a_minute(
+def test_a_recurring_outage_is_logged_once_a_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 1000.0
@@ -111,7 +111,7 @@ def test_a_shortage_that_comes_and_goes_is_told_once_a_minute(
     assert len(caplog.records) == 4
 
 
-def test_the_last_descriptors_are_left_to_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_last_descriptors_are_reserved_for_storage(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as made:
         ensure_some_are_left(made.fileno())
         free = os.dup(made.fileno())
@@ -125,13 +125,13 @@ def test_the_last_descriptors_are_left_to_the_log(monkeypatch: pytest.MonkeyPatc
         ensure_some_are_left(made.fileno())
 
 
-def test_errors_are_explained_where_a_limit_is_behind_them() -> None:
+def test_errors_caused_by_a_resource_limit_are_explained() -> None:
     assert "fs.file-max" in explained(OSError(errno.ENFILE, "Too many open files in system"))
     assert explained(OSError(errno.ENOSPC, "full")) == "[Errno 28] full"
     assert explained(ValueError("nonsense")) == "nonsense"
 
 
-def test_a_client_that_cannot_be_welcomed_is_hung_up_on_and_the_next_one_is_served(
+def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
     listening: Scarce,
 ) -> None:
     told: list[str] = []
@@ -161,7 +161,7 @@ def test_a_client_that_cannot_be_welcomed_is_hung_up_on_and_the_next_one_is_serv
     assert told == ["setting up a new client connection: on purpose"]
 
 
-def test_a_socket_that_cannot_be_watched_for_now_is_watched_later(
+def test_a_failed_socket_registration_is_retried(
     listening: Scarce, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(accepting, "RETRY", 0.001)

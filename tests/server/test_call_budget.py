@@ -1,4 +1,4 @@
-"""Python calls per message from bytes to bytes, counted: they do not depend on the machine."""
+"""The number of Python calls per message, end to end: a cost that is independent of the machine."""
 
 from __future__ import annotations
 

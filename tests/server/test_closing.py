@@ -1,4 +1,4 @@
-"""Orders that a slow machine brings about while a server begins, or ends."""
+"""Races while a server starts or stops, as they occur on a slow machine."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ async def with_a_client_at_the_door(
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_closing_ends_clients_that_have_no_connection_yet(running: Broker, has_tls: bool) -> None:
+def test_closing_drops_clients_that_are_still_being_set_up(running: Broker, has_tls: bool) -> None:
     context = ServerContext(ssl.PROTOCOL_TLS_SERVER) if has_tls else None
     asyncio.run(with_a_client_at_the_door(running, context, lambda server: server.close()))
 
 
 @pytest.mark.parametrize("loops", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("turns", range(4))
-def test_closing_ends_while_a_client_gets_its_connection(
+def test_closing_completes_while_a_client_is_being_set_up(
     running: Broker, loops: str, turns: int
 ) -> None:
     async def close(server: Server) -> None:
@@ -69,7 +69,7 @@ def test_closing_ends_while_a_client_gets_its_connection(
     run(with_a_client_at_the_door(running, None, close, turns))
 
 
-def test_hanging_up_ends_clients_that_have_no_connection_yet(running: Broker) -> None:
+def test_abort_all_drops_clients_that_are_still_being_set_up(running: Broker) -> None:
     async def hang_up(server: Server) -> None:
         server.hang_up()
         for _ in range(10):
@@ -108,7 +108,7 @@ def test_two_threads_may_close_a_server(
     server.close()
 
 
-def test_an_error_of_a_question_is_its_answer_also_if_that_is_a_timeout(
+def test_an_error_from_a_call_in_the_loop_propagates_even_if_it_is_a_timeout(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     def late(_: Server) -> None:
@@ -118,7 +118,7 @@ def test_an_error_of_a_question_is_its_answer_also_if_that_is_a_timeout(
         serve(running).ask(late)
 
 
-def test_a_server_that_begins_while_its_broker_closes_ends_with_it(
+def test_a_server_that_starts_while_its_broker_closes_is_closed_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     broker = Broker()

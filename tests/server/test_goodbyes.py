@@ -1,4 +1,4 @@
-"""The end of a connection on its socket: the side that was told closes last."""
+"""Socket shutdown order: the side that receives `close-ok` closes the socket first."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LATE = publishing(1, bytes(100_000), key="q") * 100
 """More than the buffers of both sockets hold."""
 
 
-def test_what_is_on_its_way_behind_a_close_is_discarded_and_the_client_closes_first(
+def test_input_after_a_close_is_discarded_and_the_client_closes_the_socket_first(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -43,7 +43,7 @@ def test_what_is_on_its_way_behind_a_close_is_discarded_and_the_client_closes_fi
     assert queue.message_count == 1
 
 
-def test_the_same_holds_for_the_native_protocol(
+def test_a_native_client_also_closes_the_socket_first(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -58,7 +58,7 @@ def test_the_same_holds_for_the_native_protocol(
         assert caller.receive() == b""
 
 
-def test_what_comes_before_the_answer_to_a_close_of_the_broker_is_discarded(
+def test_input_before_the_reply_to_the_brokers_close_is_discarded(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -73,7 +73,7 @@ def test_what_comes_before_the_answer_to_a_close_of_the_broker_is_discarded(
     assert running.vhosts["/"].queues["q"].message_count == 0
 
 
-def test_a_client_that_never_closes_its_socket_is_dropped_after_a_time(
+def test_a_client_that_never_closes_its_socket_is_dropped_after_a_timeout(
     stopped: Broker, clock: ManualClock, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(stopped, ServerSettings(close_timeout=5))

@@ -1,4 +1,4 @@
-"""A server in a thread of its own, or in the loop of an application: how it begins and ends."""
+"""Starting and stopping a server in its own thread or in an application's event loop."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def refused(url: str) -> None:
 # -- a thread of its own
 
 
-def test_a_server_listens_until_the_end_of_with(broker: Broker) -> None:
+def test_a_server_listens_until_its_with_block_ends(broker: Broker) -> None:
     with broker.listen(port=0) as server:
         assert server.url == server.urls[0]
         assert server.url.startswith("amqp://127.0.0.1:")
@@ -63,7 +63,7 @@ def test_a_server_listens_until_the_end_of_with(broker: Broker) -> None:
         refused(url)
 
 
-def test_it_may_be_closed_twice(broker: Broker) -> None:
+def test_a_server_may_be_closed_twice(broker: Broker) -> None:
     server = broker.listen(port=0)
     server.close()
     server.close()
@@ -88,7 +88,7 @@ def test_a_broker_that_closes_ends_its_servers() -> None:
     assert [each for each in threading.enumerate() if each.name == "minibroker-server"] == []
 
 
-def test_closing_drops_who_does_not_answer(broker: Broker) -> None:
+def test_closing_disconnects_clients_that_do_not_reply(broker: Broker) -> None:
     server = broker.listen(port=0)
     with Caller(server.url) as caller:
         caller.open()
@@ -96,7 +96,7 @@ def test_closing_drops_who_does_not_answer(broker: Broker) -> None:
         assert len(caller.rest()) == 1
 
 
-def test_several_servers_are_one_broker(broker: Broker, tmp_path: Path) -> None:
+def test_several_servers_share_one_broker(broker: Broker, tmp_path: Path) -> None:
     path = str(tmp_path / "s")
     with broker.listen(port=0) as one, broker.listen(port=0) as other, broker.listen(unix=path):
         assert one.url != other.url
@@ -112,7 +112,7 @@ def test_several_servers_are_one_broker(broker: Broker, tmp_path: Path) -> None:
         working(other.url)
 
 
-def test_a_unix_socket_is_gone_when_the_server_is(broker: Broker, tmp_path: Path) -> None:
+def test_a_unix_socket_is_removed_when_the_server_closes(broker: Broker, tmp_path: Path) -> None:
     path = tmp_path / "s"
     with broker.listen(unix=str(path)) as server:
         assert server.url == f"amqp+unix://{path}"
@@ -123,7 +123,7 @@ def test_a_unix_socket_is_gone_when_the_server_is(broker: Broker, tmp_path: Path
     refused(server.url)
 
 
-def test_a_port_in_use_is_an_error_where_it_was_asked_for(broker: Broker) -> None:
+def test_a_port_in_use_raises_in_the_calling_thread(broker: Broker) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -134,7 +134,7 @@ def test_a_port_in_use_is_an_error_where_it_was_asked_for(broker: Broker) -> Non
         assert threading.active_count() == before
 
 
-def test_a_broker_that_is_closed_listens_nowhere() -> None:
+def test_a_closed_broker_cannot_listen() -> None:
     broker = Broker()
     broker.close()
     with pytest.raises(ConnectionForced):
@@ -144,14 +144,14 @@ def test_a_broker_that_is_closed_listens_nowhere() -> None:
 
 
 @pytest.mark.parametrize("uvloop", [True, False])
-def test_either_loop_will_do(broker: Broker, uvloop: bool) -> None:
+def test_both_event_loops_work(broker: Broker, uvloop: bool) -> None:
     if uvloop:
         pytest.importorskip("uvloop")
     with HostedServer(broker, ANYWHERE, uvloop=uvloop) as server:
         working(server.url)
 
 
-def test_the_settings_are_what_clients_are_offered(broker: Broker) -> None:
+def test_clients_are_offered_the_configured_settings(broker: Broker) -> None:
     settings = ServerSettings(channel_max=7)
     with broker.listen(port=0, settings=settings) as server, Caller(server.url) as caller:
         caller.send(b"AMQP\x00\x00\x09\x01")
@@ -217,7 +217,7 @@ def test_a_broker_may_close_after_the_loop_of_its_server() -> None:
     broker.close()
 
 
-def test_listening_where_it_cannot_is_an_error_in_the_application(broker: Broker) -> None:
+def test_a_listen_error_is_raised_in_the_application(broker: Broker) -> None:
     async def application() -> None:
         with pytest.raises(OSError, match="."):
             await broker.serve(unix="/no/such/folder/s")
@@ -235,7 +235,7 @@ def test_a_server_in_a_loop_and_one_in_a_thread_share_the_broker(broker: Broker)
     asyncio.run(application())
 
 
-def test_a_path_that_was_refused_stays_with_its_owner(broker: Broker, tmp_path: Path) -> None:
+def test_a_socket_path_in_use_stays_with_its_owner(broker: Broker, tmp_path: Path) -> None:
     here = tmp_path / "socket"
     path = str(here)
 
@@ -249,7 +249,7 @@ def test_a_path_that_was_refused_stays_with_its_owner(broker: Broker, tmp_path: 
     asyncio.run(application())
 
 
-def test_a_server_goes_on_when_its_loop_was_ended_from_within(
+def test_a_server_continues_after_a_callback_stops_its_loop(
     broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:
     def leave(_: object) -> None:
@@ -273,7 +273,7 @@ def test_a_server_goes_on_when_its_loop_was_ended_from_within(
     assert len(lines) == 2
 
 
-def test_a_server_ends_though_a_connection_cannot_end_in_order(
+def test_a_server_closes_even_if_closing_a_connection_fails(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""Which event loop a server of its own gets, and what holds with each."""
+"""The choice of event loop for a hosted server, and behaviour that must hold with each loop."""
 
 from __future__ import annotations
 
@@ -22,22 +22,24 @@ def kind(uvloop: bool | None) -> str:
         loop.close()
 
 
-def test_asyncios_own_loop_is_there_for_who_asks_for_it() -> None:
+def test_the_asyncio_loop_can_be_requested() -> None:
     assert kind(uvloop=False) == "asyncio"
 
 
 @pytest.mark.parametrize("asked", [True, None])
-def test_uvloops_is_taken_where_it_is_installed(asked: bool | None) -> None:
+def test_uvloop_is_used_if_it_is_installed(asked: bool | None) -> None:
     pytest.importorskip("uvloop")
     assert kind(uvloop=asked) == "uvloop"
 
 
-def test_without_uvloop_asyncios_loop_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_uvloop_the_asyncio_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
     assert kind(uvloop=None) == "asyncio"
 
 
-def test_who_insists_on_uvloop_is_told_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_requiring_a_missing_uvloop_gives_installation_instructions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
     with pytest.raises(ImportError, match=r"pip install 'minibroker\[speed\]'"):
         new_event_loop(uvloop=True)
@@ -52,7 +54,7 @@ def test_a_new_loop_runs() -> None:
 
 
 @pytest.mark.parametrize("uvloop", [False, True], ids=["asyncio", "uvloop"])
-def test_a_delivery_does_not_wait_for_the_tcp_ack_of_what_went_before(uvloop: bool) -> None:
+def test_a_delivery_does_not_wait_for_the_tcp_ack_of_earlier_output(uvloop: bool) -> None:
     if uvloop:
         pytest.importorskip("uvloop")
     address = Address("127.0.0.1", 0, None, None)

@@ -1,4 +1,4 @@
-"""A server with a loop of its own pauses while a publisher streams, and never for who waits."""
+"""A server with its own loop pauses while a publisher streams, but never while a client waits."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Turns:
 STREAMING, ONE, WAITING = (1000, STREAM, False), (100, 1, False), (100, 0, True)
 
 
-def test_it_pauses_from_a_stream_on_until_that_is_some_time_ago() -> None:
+def test_the_server_pauses_during_a_stream_and_stops_soon_after() -> None:
     turns = Turns()
     assert not turns.pauses_after((1000, STREAM - 1, False))
     assert turns.pauses_after(STREAMING)
@@ -45,7 +45,7 @@ def test_it_pauses_from_a_stream_on_until_that_is_some_time_ago() -> None:
     assert not turns.pauses_after(ONE)
 
 
-def test_a_client_that_waits_ends_the_pauses_for_a_while() -> None:
+def test_a_waiting_client_suspends_the_pauses() -> None:
     turns = Turns()
     assert not turns.pauses_after(STREAMING, WAITING)
     assert not turns.pauses_after(STREAMING)
@@ -53,7 +53,7 @@ def test_a_client_that_waits_ends_the_pauses_for_a_while() -> None:
     assert turns.pauses_after(STREAMING)
 
 
-def test_there_is_no_pause_after_a_turn_that_read_much_or_nothing() -> None:
+def test_there_is_no_pause_after_a_large_read_or_none() -> None:
     turns = Turns()
     assert not turns.pauses_after((ENOUGH, 100, False))
     assert not turns.pauses_after()
@@ -72,7 +72,7 @@ def test_single_publishes_are_counted_for_each_read(client: NativeClient) -> Non
         assert (client.server.publishes, client.server.waits) == (count, False)
 
 
-def test_a_client_waits_that_gets_an_answer_or_a_confirm(client: NativeClient) -> None:
+def test_a_client_that_gets_a_reply_or_a_confirm_counts_as_waiting(client: NativeClient) -> None:
     client.ask(1, spec.ConfirmSelect())
     assert client.server.waits
     client.send(*[SINGLE] * STREAM)
@@ -80,7 +80,7 @@ def test_a_client_waits_that_gets_an_answer_or_a_confirm(client: NativeClient) -
 
 
 @pytest.mark.parametrize(("prefetch", "waits"), [(1, True), (10, True), (AT_HAND, False)])
-def test_a_consumer_waits_for_what_its_ack_lets_come_unless_it_has_much_at_hand(
+def test_a_consumer_whose_ack_releases_a_delivery_waits_unless_it_has_many_unacked(
     client: NativeClient, prefetch: int, waits: bool
 ) -> None:
     client.send(*[SINGLE] * (prefetch + 1))

@@ -1,4 +1,4 @@
-"""Properties that a client sends again and again are decoded once, and never encoded again."""
+"""Properties that a client sends repeatedly are decoded once and never re-encoded."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_the_same_bytes_are_the_same_properties() -> None:
     assert memo.get(data) is memo.get(bytes(bytearray(data)))
 
 
-def test_long_ones_are_not_remembered_and_many_start_anew() -> None:
+def test_long_properties_are_not_cached_and_a_full_cache_is_cleared() -> None:
     memo = PropertiesMemo(unpack_properties)
     memo.get(pack_properties(Properties(headers={"h": "x" * SHORT})))
     assert not memo.known
@@ -32,7 +32,7 @@ def test_long_ones_are_not_remembered_and_many_start_anew() -> None:
     assert 0 < len(memo.known) <= REMEMBERED
 
 
-def test_what_are_no_properties_is_refused() -> None:
+def test_malformed_properties_are_rejected() -> None:
     with pytest.raises(SyntaxInvalid):
         PropertiesMemo(unpack_properties).get(b"\xc1")
 

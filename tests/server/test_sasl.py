@@ -1,4 +1,4 @@
-"""Logging in."""
+"""SASL authentication."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def amqplain(**fields: object) -> bytes:
     return encode_table(fields)[4:]  # type: ignore[arg-type]  # some are meant to be wrong
 
 
-def test_external_is_offered_to_those_with_a_certificate() -> None:
+def test_external_is_offered_to_clients_with_a_certificate() -> None:
     assert mechanisms(HERE) == "PLAIN AMQPLAIN"
     assert mechanisms(certified("ann")) == "PLAIN AMQPLAIN EXTERNAL"
 
@@ -42,7 +42,7 @@ def test_external_is_offered_to_those_with_a_certificate() -> None:
     ("mechanism", "response"),
     [("PLAIN", b"\0ann\0secret"), ("AMQPLAIN", amqplain(LOGIN="ann", PASSWORD="secret"))],
 )
-def test_whoever_has_the_password_is_let_in(mechanism: str, response: bytes) -> None:
+def test_the_correct_password_logs_in(mechanism: str, response: bytes) -> None:
     assert authenticate(mechanism, response, users(ann="secret"), AWAY) == "ann"
 
 
@@ -57,7 +57,7 @@ def test_whoever_has_the_password_is_let_in(mechanism: str, response: bytes) -> 
     ],
 )
 @pytest.mark.semantics(10)
-def test_a_refusal_tells_the_client_nothing_and_the_log_why(
+def test_a_failed_login_gives_its_reason_only_to_the_log(
     response: bytes, user: str, reason: str
 ) -> None:
     with pytest.raises(LoginRefused) as caught:
@@ -80,18 +80,18 @@ def test_a_refusal_tells_the_client_nothing_and_the_log_why(
         amqplain(LOGIN="ann", PASSWORD=None),
     ],
 )
-def test_what_is_no_login_table_is_refused(response: bytes) -> None:
+def test_a_malformed_amqplain_table_is_rejected(response: bytes) -> None:
     with pytest.raises(LoginRefused, match="using authentication mechanism AMQPLAIN"):
         authenticate("AMQPLAIN", response, users(ann="secret"), HERE)
 
 
-def test_a_password_that_is_no_text_is_compared_as_bytes() -> None:
+def test_a_password_that_is_not_utf_8_is_compared_as_bytes() -> None:
     assert not users(ann="secret").verify("ann", b"\xff")
     with pytest.raises(LoginRefused):
         authenticate("AMQPLAIN", amqplain(LOGIN="ann", PASSWORD=b"\xff"), users(ann="x"), HERE)
 
 
-def test_an_unknown_mechanism_is_a_command_that_does_not_exist() -> None:
+def test_an_unknown_mechanism_is_an_invalid_command() -> None:
     for mechanism in ("", "plain", "EXTERNAL", "RABBIT-CR-DEMO"):
         with pytest.raises(CommandInvalid, match=f"unknown authentication mechanism '{mechanism}'"):
             authenticate(mechanism, b"", Users(), HERE)
@@ -102,13 +102,13 @@ def test_the_common_name_of_a_certificate_is_the_user() -> None:
 
 
 @pytest.mark.parametrize("peer", [certified("bob"), certified(), certified("ann", "ann")])
-def test_a_certificate_of_nobody_is_refused(peer: Peer) -> None:
+def test_a_certificate_of_an_unknown_user_is_rejected(peer: Peer) -> None:
     with pytest.raises(LoginRefused) as caught:
         authenticate("EXTERNAL", b"", users(ann="x"), peer)
     assert caught.value.reason == "the certificate's common name does not match any user"
 
 
-def test_a_certificate_without_a_subject_is_refused() -> None:
+def test_a_certificate_without_a_subject_is_rejected() -> None:
     with pytest.raises(LoginRefused):
         authenticate("EXTERNAL", b"", Users(), Peer(loopback=True, certificate={"serial": 1}))
 
@@ -125,7 +125,7 @@ def test_guest_logs_in_from_this_machine_only() -> None:
 
 
 @given(st.sampled_from(["PLAIN", "AMQPLAIN"]), st.binary(max_size=60))
-def test_any_response_is_let_in_or_refused(mechanism: str, response: bytes) -> None:
+def test_any_response_is_accepted_or_rejected(mechanism: str, response: bytes) -> None:
     try:
         assert authenticate(mechanism, response, users(ann="secret"), HERE) == "ann"
     except LoginRefused as refused:

@@ -1,4 +1,4 @@
-"""What a server offers: its defaults, and what is no setting."""
+"""`ServerSettings`: defaults and validation."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from minibroker.server import ServerSettings
 
 
 @pytest.mark.semantics(4)
-def test_the_defaults_are_those_of_rabbitmq() -> None:
+def test_the_defaults_match_rabbitmq() -> None:
     settings = ServerSettings()
     assert (settings.channel_max, settings.frame_max, settings.heartbeat) == (2047, 131_072, 60)
     assert settings.handshake_timeout == 10
@@ -31,7 +31,7 @@ def test_the_defaults_are_those_of_rabbitmq() -> None:
         ("refusal_delay", 0.0),
     ],
 )
-def test_the_ends_of_a_range_are_in_it(name: str, value: Any) -> None:
+def test_range_limits_are_inclusive(name: str, value: Any) -> None:
     assert getattr(ServerSettings(**{name: value}), name) == value
 
 
@@ -47,6 +47,6 @@ def test_the_ends_of_a_range_are_in_it(name: str, value: Any) -> None:
         ("close_timeout", -1, "close_timeout must be more than 0 seconds, not -1"),
     ],
 )
-def test_what_is_out_of_its_range_is_refused_by_name(name: str, value: Any, text: str) -> None:
+def test_an_out_of_range_value_is_rejected_by_name(name: str, value: Any, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         ServerSettings(**{name: value})

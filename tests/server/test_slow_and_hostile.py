@@ -1,4 +1,4 @@
-"""Clients that do not read, say nothing, or say what is no AMQP: none harms the others."""
+"""Clients that do not read, stay silent or send garbage do not affect other clients."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def waiting(server: Server) -> int:
     return total
 
 
-def test_who_asks_and_does_not_read_the_answers_is_not_read_either(
+def test_a_client_that_does_not_read_its_replies_is_not_read_either(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     channel = running.connect().channel()
@@ -90,7 +90,7 @@ def test_who_asks_and_does_not_read_the_answers_is_not_read_either(
 
 
 @pytest.mark.parametrize("waited", [False, True], ids=["at once", "after the gate"])
-def test_who_publishes_much_before_it_reads_its_deliveries_is_still_read(
+def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
     running: Broker, serve: Callable[..., HostedServer], waited: bool
 ) -> None:
     channel = running.connect().channel()
@@ -116,7 +116,7 @@ def test_who_publishes_much_before_it_reads_its_deliveries_is_still_read(
         slow.send(message * 1000)  # more than the kernel takes: it returns if the server reads
 
 
-def test_who_says_goodbye_without_reading_is_dropped_after_a_time(
+def test_a_client_that_closes_without_reading_is_dropped_after_a_timeout(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     channel = running.connect().channel()
@@ -139,7 +139,7 @@ def test_who_says_goodbye_without_reading_is_dropped_after_a_time(
 
 
 @pytest.mark.semantics(2)
-def test_slow_handshakes_are_dropped_and_harm_nobody(
+def test_slow_handshakes_are_dropped_without_affecting_other_clients(
     stopped: Broker, clock: ManualClock, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(stopped)
@@ -162,7 +162,7 @@ def test_slow_handshakes_are_dropped_and_harm_nobody(
         assert inside(server, lambda inner: len(inner.connections)) == 1
 
 
-def test_anything_that_is_no_amqp_is_answered_with_what_is(
+def test_input_that_is_not_amqp_is_answered_with_the_amqp_header(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -187,7 +187,7 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_a_hostile_client_gets_its_code_and_the_others_notice_nothing(
+def test_a_hostile_client_gets_a_reply_code_and_other_clients_are_unaffected(
     running: Broker, serve: Callable[..., HostedServer], name: str
 ) -> None:
     server = serve(running)
@@ -202,7 +202,7 @@ def test_a_hostile_client_gets_its_code_and_the_others_notice_nothing(
         healthy.ask(1, spec.BasicQos(), spec.BasicQosOk)
 
 
-def test_half_a_frame_and_then_nothing_is_no_harm(
+def test_half_a_frame_followed_by_silence_is_harmless(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -216,7 +216,7 @@ def test_half_a_frame_and_then_nothing_is_no_harm(
         caller.goodbye()
 
 
-def test_a_client_that_only_stops_sending_is_gone(
+def test_a_client_that_half_closes_its_socket_is_disconnected(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     with Caller(serve(running).url) as caller:

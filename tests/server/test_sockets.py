@@ -1,4 +1,4 @@
-"""Sockets that listen: on which addresses, what is refused, and what a URL says of them."""
+"""Listening sockets: their addresses, bind errors and URLs."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_name_or_an_address_is_looked_up() -> None:
         listening("no such host!", 0)
 
 
-def test_a_port_in_use_is_refused_and_nothing_stays_open() -> None:
+def test_a_port_in_use_is_an_error_and_no_socket_stays_open() -> None:
     first = listening("localhost", 0)
     port = first[0].getsockname()[1]
     with pytest.raises(OSError, match=".") as caught:
@@ -65,7 +65,7 @@ def test_a_port_in_use_is_refused_and_nothing_stays_open() -> None:
     close_all(listening("localhost", port))
 
 
-def test_a_port_that_is_taken_on_the_second_address_alone_is_refused_too() -> None:
+def test_a_port_in_use_on_only_the_second_address_is_an_error_too() -> None:
     if not has_ipv6():
         pytest.skip("this machine has no ::1")
     for _ in range(10):
@@ -111,7 +111,7 @@ def test_another_free_port_is_tried_when_one_is_not_free_everywhere(
         listening("localhost", 0)
 
 
-def test_an_address_family_that_is_not_there_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unavailable_address_family_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRNOTAVAIL, 1, socket.AF_INET6))
     made = listening("localhost", 0)
     assert [each.family for each in made] == [socket.AF_INET]
@@ -131,7 +131,7 @@ def test_a_unix_socket_listens_at_its_path(tmp_path: Path) -> None:
         assert url_of(made, tls=False) == f"amqp+unix://{path}"
 
 
-def test_a_path_at_which_somebody_listens_is_refused(tmp_path: Path) -> None:
+def test_a_socket_path_in_use_is_an_error(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
     with closing(listening_unix(path)):
         with pytest.raises(OSError, match=".") as caught:
@@ -139,14 +139,14 @@ def test_a_path_at_which_somebody_listens_is_refused(tmp_path: Path) -> None:
         assert caught.value.errno == errno.EADDRINUSE
 
 
-def test_a_path_that_nobody_listens_at_any_more_is_taken_over(tmp_path: Path) -> None:
+def test_a_stale_socket_path_is_taken_over(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
     listening_unix(path).close()
     assert Path(path).is_socket()
     listening_unix(path).close()
 
 
-def test_a_file_that_is_no_socket_is_left_alone(tmp_path: Path) -> None:
+def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "s"
     path.write_text("mine")
     with pytest.raises(OSError, match="."):
@@ -183,11 +183,11 @@ def test_a_url_says_whether_it_is_encrypted() -> None:
         (b"\0abstract", True),
     ],
 )
-def test_whether_a_peer_is_on_this_machine(peer: object, expected: bool) -> None:
+def test_loopback_peers_are_recognized(peer: object, expected: bool) -> None:
     assert is_loopback(peer) is expected
 
 
-def test_without_unix_sockets_others_work_and_those_are_refused(
+def test_without_unix_socket_support_tcp_works_and_unix_sockets_fail(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """As on Windows, where `socket.AF_UNIX` is missing."""

@@ -1,4 +1,4 @@
-"""Contexts for TLS."""
+"""Creating and reloading server TLS contexts."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return made
 
 
-def test_clients_are_asked_for_a_certificate_where_there_is_an_authority(folder: Path) -> None:
+def test_client_certificates_are_requested_if_there_is_a_ca(folder: Path) -> None:
     both = str(folder / "one.pem")
     assert server_context(both).verify_mode == ssl.CERT_NONE
     apart = server_context(str(folder / "one.crt"), str(folder / "one.key"), str(folder / "ca.pem"))
@@ -44,7 +44,7 @@ def test_clients_are_asked_for_a_certificate_where_there_is_an_authority(folder:
     assert asked.minimum_version >= ssl.TLSVersion.TLSv1_2
 
 
-def test_what_cannot_be_used_is_named(folder: Path, tmp_path: Path) -> None:
+def test_the_error_names_an_unusable_file(folder: Path, tmp_path: Path) -> None:
     with pytest.raises(ValueError, match=r"cannot load a certificate and its key from .*nowhere"):
         server_context(str(tmp_path / "nowhere"))
     with pytest.raises(ValueError, match=r"one\.crt and .*two\.key"):
@@ -85,7 +85,7 @@ def handshake(
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_no_session_from_before_a_reload_goes_on_without_the_check_of_its_certificate(
+def test_a_session_from_before_a_reload_cannot_skip_certificate_verification(
     folder: Path, tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
     both, authority, other = str(folder / "one.pem"), str(folder / "ca.pem"), tmp_path / "other.pem"
@@ -118,7 +118,7 @@ def test_a_handshake_that_fails_is_logged_with_its_reason(
     assert record.getMessage() == "TLS handshake failed reason='wrong version number'"
 
 
-def test_certificates_and_authorities_are_those_of_the_last_reload(folder: Path) -> None:
+def test_certificates_and_cas_come_from_the_last_reload(folder: Path) -> None:
     one, two = str(folder / "one.pem"), str(folder / "two.pem")
     context = server_context(one, authority=str(folder / "ca.pem"))
     first = handshake(context, trusting(folder))[1].getpeercert()

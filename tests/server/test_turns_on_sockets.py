@@ -1,4 +1,4 @@
-"""The server on real sockets: its turns, errors of the broker, what the log is told, the end."""
+"""The server on real sockets: event-loop iterations, internal errors, logging and shutdown."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_a_session_from_beginning_to_end(
     assert running.vhosts["/"].connections == set()
 
 
-def test_much_at_once_from_one_client_all_arrives_and_others_are_served_meanwhile(
+def test_a_burst_from_one_client_arrives_while_other_clients_are_served(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     url = serve(running).url
@@ -79,7 +79,7 @@ def test_a_message_that_another_thread_publishes_wakes_the_server(
         assert bodies == [str(number).encode() for number in range(100)]
 
 
-def test_confirms_of_a_broker_with_a_log_come_soon(
+def test_confirms_with_a_data_directory_arrive_promptly(
     tmp_path: object, serve: Callable[..., HostedServer]
 ) -> None:
     with Broker(data=str(tmp_path)) as running:
@@ -115,7 +115,7 @@ def test_pika_sees_nothing_unusual(running: Broker, serve: Callable[..., HostedS
 # -- an error of the broker
 
 
-def test_an_error_of_the_broker_is_541_and_in_the_log(
+def test_an_internal_error_is_541_and_is_logged(
     running: Broker,
     serve: Callable[..., HostedServer],
     monkeypatch: pytest.MonkeyPatch,
@@ -136,7 +136,7 @@ def test_an_error_of_the_broker_is_541_and_in_the_log(
     assert "on purpose" in caplog.text
 
 
-def test_an_error_while_writing_ends_one_connection_and_not_the_turn(
+def test_a_write_error_closes_one_connection_and_the_iteration_continues(
     running: Broker,
     serve: Callable[..., HostedServer],
     monkeypatch: pytest.MonkeyPatch,
@@ -173,7 +173,7 @@ def test_an_error_while_writing_ends_one_connection_and_not_the_turn(
 # -- the log
 
 
-def test_the_log_is_told_who_came_and_what_was_refused(
+def test_connections_and_errors_are_logged(
     running: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "minibroker.server")
@@ -199,7 +199,7 @@ def test_the_log_is_told_who_came_and_what_was_refused(
     assert fields["peer"].startswith("127.0.0.1:")
 
 
-def test_a_log_that_does_not_want_to_know_is_told_nothing(
+def test_nothing_is_logged_below_the_log_level(
     running: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR, "minibroker.server")
@@ -212,7 +212,7 @@ def test_a_log_that_does_not_want_to_know_is_told_nothing(
 # -- the end
 
 
-def test_closing_tells_everybody_and_waits_for_their_answers(
+def test_closing_notifies_all_clients_and_waits_for_their_replies(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -232,7 +232,7 @@ def test_closing_tells_everybody_and_waits_for_their_answers(
 
 
 @pytest.mark.semantics(16)
-def test_closing_does_not_wait_for_who_waits_at_the_gate(
+def test_closing_does_not_wait_for_a_blocked_publisher(
     serve: Callable[..., HostedServer],
 ) -> None:
     with Broker(memory_limit=0) as running:
@@ -252,7 +252,7 @@ def test_closing_does_not_wait_for_who_waits_at_the_gate(
             ending.join()
 
 
-def test_who_comes_while_a_server_closes_is_dropped(
+def test_a_client_that_connects_during_shutdown_is_dropped(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -266,7 +266,7 @@ def test_who_comes_while_a_server_closes_is_dropped(
     inside(server, lambda inner: closing(inner, False))
 
 
-def test_a_broker_may_have_something_to_say_after_the_loop_is_closed(running: Broker) -> None:
+def test_waking_a_connection_after_the_loop_is_closed_is_harmless(running: Broker) -> None:
     async def application() -> Server:
         async with running.serve("127.0.0.1", 0) as server:
             return server
@@ -278,7 +278,7 @@ def test_a_broker_may_have_something_to_say_after_the_loop_is_closed(running: Br
     server.close_soon()
 
 
-def test_closing_tells_also_those_who_came_when_all_others_had_gone(
+def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
@@ -297,7 +297,7 @@ def test_closing_tells_also_those_who_came_when_all_others_had_gone(
         ending.join()
 
 
-def test_what_a_client_sent_before_it_was_killed_is_read_when_writing_to_it_failed() -> None:
+def test_input_from_a_killed_client_is_read_after_a_write_to_it_fails() -> None:
     ours, theirs = socket.socketpair()
     heard: list[bytes] = []
     made = _Socket(cast("Any", SimpleNamespace(gone=lambda _: None)))

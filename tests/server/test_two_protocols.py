@@ -1,4 +1,4 @@
-"""One port for both protocols: the first bytes say which it is."""
+"""AMQP and the native protocol share one port, and the first bytes select the protocol."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def dialled(server: HostedServer) -> socket.socket:
 @pytest.mark.parametrize(
     ("header", "answer"), [(MAGIC, MAGIC), (PROTOCOL_HEADER, b"\x01\x00\x00\x00\x00")]
 )
-def test_the_first_bytes_say_which_protocol_it_is(
+def test_the_first_bytes_select_the_protocol(
     broker: Broker, serve: Callable[..., HostedServer], header: bytes, answer: bytes, pieces: int
 ) -> None:
     server = serve(broker)
@@ -42,7 +42,7 @@ def test_the_first_bytes_say_which_protocol_it_is(
         assert client.recv(len(answer), socket.MSG_WAITALL) == answer
 
 
-def test_what_begins_as_neither_is_told_what_amqp_is(
+def test_an_unknown_protocol_is_answered_with_the_amqp_header(
     broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(broker)
@@ -52,7 +52,7 @@ def test_what_begins_as_neither_is_told_what_amqp_is(
         assert client.recv(1) == b""
 
 
-def test_a_server_says_where_either_protocol_is_reached(
+def test_a_server_has_urls_for_both_protocols(
     broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(broker)
@@ -64,7 +64,7 @@ def test_a_server_says_where_either_protocol_is_reached(
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
-def test_both_are_reached_by_a_unix_socket(tmp_path: Path, scheme: str) -> None:
+def test_both_protocols_work_over_a_unix_socket(tmp_path: Path, scheme: str) -> None:
     path = str(tmp_path / "broker.sock")
     with Broker() as broker, broker.listen(unix=path) as server:
         url = server.native_url if scheme == "minibroker" else server.url
@@ -76,7 +76,7 @@ def test_both_are_reached_by_a_unix_socket(tmp_path: Path, scheme: str) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker", "memory"])
-def test_a_transaction_returns_what_no_queue_takes_any_more(scheme: str) -> None:
+def test_a_commit_returns_messages_that_have_become_unroutable(scheme: str) -> None:
     with Broker() as broker, broker.listen() as server:
         urls = {"amqp": server.url, "minibroker": server.native_url, "memory": broker}
         with Connection(urls[scheme]) as connection:

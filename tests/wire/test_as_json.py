@@ -1,4 +1,4 @@
-"""Field tables and properties as JSON, and back, without a loss."""
+"""Lossless conversion of field tables and properties to and from JSON."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_a_table_is_the_same_bytes_after_json(table: dict[str, Any]) -> None:
     assert encode_table(table_from_json(json.loads(written))) == encode_table(table)
 
 
-def test_what_json_has_is_written_as_it_is_and_the_rest_by_its_letter() -> None:
+def test_json_types_are_written_directly_and_other_types_are_tagged() -> None:
     table: dict[str, Any] = {
         "n": 1,
         "long": LETTERED["l"](1),
@@ -96,7 +96,7 @@ def test_what_json_has_is_written_as_it_is_and_the_rest_by_its_letter() -> None:
     }
 
 
-def test_what_is_no_number_stays_none() -> None:
+def test_nan_round_trips() -> None:
     table = {"d": math.nan, "f": Float(math.nan)}
     found = table_from_json(json.loads(json.dumps(table_to_json(table), allow_nan=False)))
     assert [repr(found["d"]), repr(found["f"])] == ["nan", "nan"]
@@ -130,7 +130,7 @@ def test_properties_are_the_same_bytes_after_json(properties: Properties) -> Non
         {"a": {"$F": 1}}, {"a" * 300: 1},
     ],
 )  # fmt: skip
-def test_what_is_no_table_is_an_error(found: Any) -> None:
+def test_an_invalid_table_is_an_error(found: Any) -> None:
     with pytest.raises((ValueError, TypeError)):
         table_from_json(found)
 
@@ -140,11 +140,11 @@ def test_what_is_no_table_is_an_error(found: Any) -> None:
     [[], {"colour": "red"}, {"headers": 1}, {"timestamp": "now"}, {"timestamp": -1},
      {"priority": 256}, {"priority": "1"}, {"type": 1}],
 )  # fmt: skip
-def test_what_are_no_properties_is_an_error(found: Any) -> None:
+def test_invalid_properties_are_an_error(found: Any) -> None:
     with pytest.raises((ValueError, TypeError)):
         properties_from_json(found)
 
 
-def test_what_is_not_base64_is_named() -> None:
+def test_invalid_base64_is_named_in_the_error() -> None:
     with pytest.raises(ValueError, match=r"'a\?' is not base64"):
         bytes_from_json("a?")

@@ -1,4 +1,4 @@
-"""Field values: their classes, their equality, and what AMQP can carry."""
+"""Field values: type classes, equivalence, validation and copying."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_values_of_one_class_that_are_equal_are_the_same(a: object, b: object) -
         ([], {}),
     ],
 )
-def test_values_that_only_python_takes_for_equal_are_not_the_same(a: object, b: object) -> None:
+def test_values_that_are_equal_only_in_python_are_not_equivalent(a: object, b: object) -> None:
     assert not same_value(a, b)
     assert not same_value(b, a)
 

@@ -1,4 +1,4 @@
-"""MQTT's packets: whatever is written is read again, and a cut one is no other."""
+"""The MQTT codec: packets round-trip, and truncated ones are errors."""
 
 from __future__ import annotations
 
@@ -41,9 +41,7 @@ def test_a_message_is_read_as_it_was_written(
 
 
 @given(VALUES.filter(bool), st.data())
-def test_properties_that_are_cut_are_an_error(
-    values: dict[str, object], data: st.DataObject
-) -> None:
+def test_truncated_properties_are_an_error(values: dict[str, object], data: st.DataObject) -> None:
     written = mqtt.properties(values)
     end = data.draw(st.integers(0, len(written) - 1))
     with pytest.raises(MQTTError) as raised:

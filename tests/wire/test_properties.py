@@ -1,4 +1,4 @@
-"""The basic properties, decoded."""
+"""The `Properties` class."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_a_copy_has_the_changes_and_the_original_has_not() -> None:
         original.replace(nonsense=1)
 
 
-def test_the_text_of_properties_shows_those_that_are_present() -> None:
+def test_repr_shows_only_the_properties_that_are_present() -> None:
     assert repr(PLAIN) == "Properties()"
     assert repr(Properties(priority=0, type="t")) == "Properties(priority=0, type='t')"
 
@@ -73,11 +73,11 @@ def test_only_delivery_mode_2_is_persistent() -> None:
         Properties(delivery_mode=0),
     ],
 )
-def test_what_a_rule_of_the_broker_depends_on_is_inspected(properties: Properties) -> None:
+def test_properties_that_trigger_a_broker_rule_are_inspected(properties: Properties) -> None:
     assert properties.inspect
 
 
-def test_what_is_only_carried_is_not_inspected() -> None:
+def test_other_properties_are_not_inspected() -> None:
     assert not PLAIN.inspect
     assert not Properties(headers={}).inspect
     carried = Properties(

@@ -1,4 +1,4 @@
-"""Numbers and texts that keep their type on the wire."""
+"""Numbers and strings that keep their wire type."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_each_has_the_name_that_rabbitmq_gives_its_letter(letter: str) -> None:
     assert type_name(value) == NAMES[letter]
 
 
-def test_in_comparisons_they_are_what_they_derive_from() -> None:
+def test_typed_values_compare_like_their_base_types() -> None:
     assert Long(5) == 5
     assert {5: "five"}[Long(5)] == "five"
     assert OddText(b"\xff") == b"\xff"

@@ -1,4 +1,4 @@
-"""A client's protocol and the server's, byte for byte, without sockets."""
+"""The client's protocol wired directly to the server's, without sockets."""
 
 from __future__ import annotations
 

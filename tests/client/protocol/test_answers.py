@@ -1,4 +1,4 @@
-"""An answer that is still to come."""
+"""`PendingAnswer`, the future for one broker reply."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from minibroker_client.protocol.shell import PendingAnswer
 
 
-def test_an_answer_is_converted_and_told() -> None:
+def test_a_reply_is_converted_and_the_callback_runs() -> None:
     told: list[PendingAnswer] = []
     pending = PendingAnswer("queue.declare", lambda answer: answer + 1)
     pending.callback = lambda: told.append(pending)
@@ -17,13 +17,13 @@ def test_an_answer_is_converted_and_told() -> None:
     assert told == [pending]
 
 
-def test_an_answer_without_a_conversion_is_itself() -> None:
+def test_a_reply_without_a_conversion_is_returned_unchanged() -> None:
     pending = PendingAnswer("basic.qos")
     pending.succeed("ok")
     assert pending.result() == "ok"
 
 
-def test_an_error_is_raised_and_comes_too_late_after_an_answer() -> None:
+def test_an_error_is_raised_unless_a_reply_arrived_first() -> None:
     pending = PendingAnswer("basic.get")
     pending.fail(KeyError("x"))
     with pytest.raises(KeyError):

@@ -37,7 +37,9 @@ def unacked(pair: Pair) -> list[int]:
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @given(st.data())
-def test_settling_in_any_order_settles_what_was_meant(protocol: str, data: st.DataObject) -> None:
+def test_settling_in_any_order_settles_the_right_messages(
+    protocol: str, data: st.DataObject
+) -> None:
     with Broker() as broker:
         pair = Pair(broker, protocol).open()
         channel = pair.channel()
@@ -63,7 +65,7 @@ def test_settling_in_any_order_settles_what_was_meant(protocol: str, data: st.Da
         broker._check()
 
 
-def test_nack_and_ack_can_mean_all(pair: Pair, channel: ProtocolChannel) -> None:
+def test_nack_and_ack_support_multiple(pair: Pair, channel: ProtocolChannel) -> None:
     tags = consume(pair, channel, b"1", b"2", b"3", b"4", b"5")
     channel.ack(tags[0])
     channel.nack(tags[2], multiple=True, requeue=False)
@@ -90,15 +92,13 @@ def test_an_ack_before_a_publish_is_sent_before_it(pair: Pair, channel: Protocol
     assert at == sorted(set(at))
 
 
-def test_a_broken_ack_is_raised_by_what_is_called_next(
-    pair: Pair, channel: ProtocolChannel
-) -> None:
+def test_a_rejected_ack_is_raised_by_the_next_call(pair: Pair, channel: ProtocolChannel) -> None:
     channel.ack(99)
     with pytest.raises(PreconditionFailed, match="unknown delivery tag 99"):
         channel.call(QueueDeclare("q"))
 
 
-def test_get_says_what_is_left(pair: Pair, channel: ProtocolChannel) -> None:
+def test_get_reports_the_remaining_count(pair: Pair, channel: ProtocolChannel) -> None:
     assert channel.get("q") is None
     pair.publish(channel, bytes(300_000), b"2")
     fetched = channel.get("q")
@@ -109,14 +109,14 @@ def test_get_says_what_is_left(pair: Pair, channel: ProtocolChannel) -> None:
     assert again.delivery.redelivered
 
 
-def test_recover_brings_everything_back(pair: Pair, channel: ProtocolChannel) -> None:
+def test_recover_redelivers_everything(pair: Pair, channel: ProtocolChannel) -> None:
     consume(pair, channel, b"1", b"2")
     channel.call(BasicRecover(requeue=True))
     assert pair.drain() == [b"1", b"2", b"1", b"2"]
     assert [each.redelivered for each in pair.deliveries] == [False, False, True, True]
 
 
-def test_what_was_not_handed_out_before_recover_comes_once(
+def test_a_message_prefetched_before_recover_is_delivered_once(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     channel.consume("q", pair.deliveries.append)
@@ -137,7 +137,7 @@ def test_a_cancelled_consumer_gets_nothing_more(pair: Pair, channel: ProtocolCha
     assert pair.drain() == []
 
 
-def test_what_came_before_a_cancel_was_answered_belongs_to_who_cancels(
+def test_cancel_returns_the_messages_received_before_cancel_ok(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     channel.consume("q", pair.deliveries.append, tag="mine")
@@ -147,7 +147,7 @@ def test_what_came_before_a_cancel_was_answered_belongs_to_who_cancels(
     assert pair.drain() == []
 
 
-def test_what_is_given_back_is_there_in_order_for_the_next_one(
+def test_requeued_messages_reach_the_next_consumer_in_order(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     other = pair.channel()
@@ -158,7 +158,9 @@ def test_what_is_given_back_is_there_in_order_for_the_next_one(
     channel.give_back([])
 
 
-def test_only_what_came_for_the_consumer_goes_back(pair: Pair, channel: ProtocolChannel) -> None:
+def test_only_the_cancelled_consumers_messages_are_requeued(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
     channel.call(QueueDeclare("r"))
     channel.consume("q", pair.deliveries.append, tag="mine")
     channel.consume("r", pair.deliveries.append, tag="other")
@@ -177,7 +179,7 @@ def test_only_what_came_for_the_consumer_goes_back(pair: Pair, channel: Protocol
 
 
 @pytest.mark.parametrize("closed", ["from here", "by an error", "with the connection"])
-def test_of_a_closed_channel_only_what_the_broker_forgot_is_handed_out(
+def test_a_closed_channel_dispatches_only_auto_ack_deliveries(
     pair: Pair, channel: ProtocolChannel, closed: str
 ) -> None:
     channel.call(QueueDeclare("r"))
@@ -197,7 +199,7 @@ def test_of_a_closed_channel_only_what_the_broker_forgot_is_handed_out(
     channel.give_back([1])
 
 
-def test_the_broker_may_end_a_consumer(pair: Pair, channel: ProtocolChannel) -> None:
+def test_the_broker_may_cancel_a_consumer(pair: Pair, channel: ProtocolChannel) -> None:
     channel.consume("q", pair.deliveries.append, tag="mine")
     pair.publish(channel, b"last")
     pair.drain()
@@ -207,7 +209,7 @@ def test_the_broker_may_end_a_consumer(pair: Pair, channel: ProtocolChannel) -> 
     assert channel.consumers == {}
 
 
-def test_the_end_of_a_consumer_is_not_that_of_the_next_one_with_its_tag(
+def test_a_cancel_does_not_affect_the_next_consumer_with_the_same_tag(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     channel.consume("q", pair.deliveries.append, tag="mine")
@@ -220,7 +222,7 @@ def test_the_end_of_a_consumer_is_not_that_of_the_next_one_with_its_tag(
     assert pair.cancelled == []
 
 
-def test_tags_go_on_from_those_of_a_lost_channel(pair: Pair, channel: ProtocolChannel) -> None:
+def test_delivery_tags_continue_from_a_lost_channel(pair: Pair, channel: ProtocolChannel) -> None:
     tags = consume(pair, channel, b"1", b"2")
     again = pair.channel()
     again.go_on_from(channel)
@@ -250,7 +252,7 @@ def interrupted(request: pytest.FixtureRequest, pair: Pair) -> Callable[..., Non
     return interrupted
 
 
-def test_what_came_for_a_consumer_goes_back_if_its_cancel_is_interrupted(
+def test_prefetched_messages_are_requeued_if_cancel_is_interrupted(
     pair: Pair,
     channel: ProtocolChannel,
     interrupted: Callable[..., None],
@@ -272,7 +274,7 @@ def test_what_came_for_a_consumer_goes_back_if_its_cancel_is_interrupted(
     assert [other.get("q").delivery.body for _ in range(3)] == [b"0", b"2", b"4"]
 
 
-def test_what_comes_for_who_was_interrupted_goes_back(
+def test_messages_for_an_interrupted_call_are_requeued(
     pair: Pair,
     channel: ProtocolChannel,
     interrupted: Callable[..., None],
@@ -292,7 +294,7 @@ def test_what_comes_for_who_was_interrupted_goes_back(
     assert [other.get("q").delivery.body for _ in range(2)] == [b"1", b"2"]
 
 
-def test_properties_are_decoded_once_when_somebody_looks() -> None:
+def test_properties_are_decoded_once_on_first_access() -> None:
     decoded: list[bytes] = []
 
     def decode(data: bytes) -> Properties:

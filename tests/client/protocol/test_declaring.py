@@ -66,6 +66,6 @@ def test_errors_have_code_and_method(channel: ProtocolChannel) -> None:
     assert caught.value.method == "queue.declare"
 
 
-def test_what_is_not_there_is_not_found(channel: ProtocolChannel) -> None:
+def test_a_missing_object_raises_not_found(channel: ProtocolChannel) -> None:
     with pytest.raises(NotFound):
         channel.call(ExchangeDeclare("nowhere", passive=True))

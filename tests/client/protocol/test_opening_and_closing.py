@@ -1,4 +1,4 @@
-"""How connections and channels of both protocols begin and end, and who is told why."""
+"""Opening and closing connections and channels in both protocols, and how errors are reported."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_the_handshake_may_come_in_small_pieces(connect: Callable[..., Pair], ch
     assert pair.channel().call(QueueDeclare("q")).queue == "q"
 
 
-def test_a_refused_login_is_raised(connect: Callable[..., Pair]) -> None:
+def test_a_failed_login_is_raised(connect: Callable[..., Pair]) -> None:
     with pytest.raises(AccessRefused, match="Login was refused"):
         connect(userid="guest", password="wrong").open()
 
@@ -68,7 +68,9 @@ def test_both_mechanisms_log_in(connect: Callable[..., Pair], method: str) -> No
     assert not pair.client.closed
 
 
-def test_a_mechanism_that_is_not_offered_is_refused_here(connect: Callable[..., Pair]) -> None:
+def test_a_mechanism_that_is_not_offered_is_rejected_by_the_client(
+    connect: Callable[..., Pair],
+) -> None:
     with pytest.raises(
         AccessRefused, match="does not support login method EXTERNAL; it offers PLAIN"
     ):
@@ -77,7 +79,7 @@ def test_a_mechanism_that_is_not_offered_is_refused_here(connect: Callable[..., 
         connect(options={"login_method": "MAGIC"})
 
 
-def test_the_client_says_what_it_is(connect: Callable[..., Pair]) -> None:
+def test_the_client_sends_its_properties(connect: Callable[..., Pair]) -> None:
     options = {"connection_name": "me", "client_properties": {"team": "blue"}}
     pair = connect(options=options).open()
     said = pair.server.client_properties
@@ -86,7 +88,7 @@ def test_the_client_says_what_it_is(connect: Callable[..., Pair]) -> None:
     assert said["product"] == "MiniBroker client"
 
 
-def test_channels_have_numbers_that_are_used_again(connect: Callable[..., Pair]) -> None:
+def test_channel_numbers_are_reused(connect: Callable[..., Pair]) -> None:
     pair = connect(settings=ServerSettings(channel_max=2)).open()
     first, second = pair.channel(), pair.channel()
     assert (first.channel_id, second.channel_id) == (1, 2)
@@ -107,7 +109,7 @@ def test_closing_is_answered_and_ends_everything(pair: Pair, channel: ProtocolCh
         pair.channel()
 
 
-def test_the_broker_may_close_it(pair: Pair, channel: ProtocolChannel) -> None:
+def test_the_broker_may_close_the_connection(pair: Pair, channel: ProtocolChannel) -> None:
     pair.server.fail(Forced("shutdown"))
     pair.talk()
     with pytest.raises(ConnectionForced, match="shutdown"):
@@ -116,7 +118,9 @@ def test_the_broker_may_close_it(pair: Pair, channel: ProtocolChannel) -> None:
         channel.get("q")
 
 
-def test_who_waits_when_it_is_lost_is_told_why(pair: Pair, channel: ProtocolChannel) -> None:
+def test_a_waiting_call_gets_the_error_when_the_connection_is_lost(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
     waiting = channel.request(spec.QueueDeclare("x"))
     pair.client.end(ConnectionLost("the cable"))
     pair.client.end(ConnectionLost("again"))
@@ -126,7 +130,9 @@ def test_who_waits_when_it_is_lost_is_told_why(pair: Pair, channel: ProtocolChan
         pair.client.ensure_open()
 
 
-def test_who_was_not_waiting_is_told_once(pair: Pair, channel: ProtocolChannel) -> None:
+def test_without_a_waiting_call_the_error_is_raised_once(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
     pair.client.end(ConnectionLost("the cable"))
     with pytest.raises(ConnectionLost, match="cable"):
         pair.client.ensure_open()
@@ -135,13 +141,13 @@ def test_who_was_not_waiting_is_told_once(pair: Pair, channel: ProtocolChannel) 
     pair.client.receive(b"anything")
 
 
-def test_what_comes_for_a_channel_that_is_closed_is_ignored(pair: Pair) -> None:
+def test_frames_for_a_closed_channel_are_ignored(pair: Pair) -> None:
     pair.client.method(9, spec.BasicAck(1))
     assert not pair.client.closed
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_an_answer_that_nobody_waits_for_ends_the_connection(
+def test_an_unrequested_reply_closes_the_connection(
     pair: Pair, channel: ProtocolChannel, number: int
 ) -> None:
     with pytest.raises(UnexpectedFrame, match="received queue.purge-ok without a matching request"):
@@ -153,7 +159,7 @@ def test_channel_flow_is_answered(pair: Pair, channel: ProtocolChannel) -> None:
     assert pair.client.size
 
 
-def test_a_cancel_that_wants_an_answer_gets_it(pair: Pair, channel: ProtocolChannel) -> None:
+def test_a_cancel_without_nowait_gets_cancel_ok(pair: Pair, channel: ProtocolChannel) -> None:
     pair.take()
     pair.client.method(1, spec.BasicCancel("t", nowait=False))
     assert b"t" in pair.take()
@@ -167,14 +173,14 @@ def test_a_hard_error_names_the_method(pair: Pair, channel: ProtocolChannel) -> 
     assert pair.client.closed
 
 
-def test_heartbeats_are_bytes(pair: Pair) -> None:
+def test_a_heartbeat_is_added_to_the_output(pair: Pair) -> None:
     assert not pair.client.size
     pair.client.beat()
     assert pair.client.size
     assert pair.take() == pair.client.heartbeat_frame
 
 
-def test_unblocking_is_done_when_nothing_is_blocked(pair: Pair) -> None:
+def test_when_unblocked_is_already_done_if_not_blocked(pair: Pair) -> None:
     assert pair.client.unblocking().done
 
 
@@ -200,7 +206,7 @@ def test_closing_twice_does_nothing(pair: Pair, channel: ProtocolChannel) -> Non
         channel.call(QueueDeclare("q"))
 
 
-def test_an_error_nobody_waits_for_is_raised_by_draining(
+def test_an_error_without_a_waiting_call_is_raised_by_drain(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     pair.publish(channel, b"x", exchange="nowhere")
@@ -238,7 +244,7 @@ def test_both_sides_may_close_at_the_same_time(pair: Pair, channel: ProtocolChan
     assert pair.channel().call(QueueDeclare("q")).queue == "q"
 
 
-def test_several_that_wait_are_told_who_ended_it_and_that_it_ended(
+def test_the_failed_request_gets_the_error_and_later_ones_get_channel_closed(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     first = channel.request(_declare("nowhere"))
@@ -254,7 +260,7 @@ def _declare(name: str) -> QueueDeclare:
     return QueueDeclare(name, passive=True)
 
 
-def test_a_channel_closes_while_the_broker_refuses_what_was_asked_before(
+def test_a_channel_closes_while_the_broker_rejects_an_earlier_request(
     channel: ProtocolChannel,
 ) -> None:
     asked = channel.request(QueueDeclare("missing", passive=True))

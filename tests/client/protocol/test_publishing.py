@@ -87,7 +87,7 @@ def test_confirms_are_waited_for_one_by_one_or_together(
     assert channel.unconfirmed == 0
 
 
-def test_refused_publishes_are_said_once(pair: Pair, channel: ProtocolChannel) -> None:
+def test_nacked_publishes_are_reported_once(pair: Pair, channel: ProtocolChannel) -> None:
     channel.call(
         QueueDeclare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     )
@@ -113,7 +113,7 @@ WAITS: dict[str, Callable[[ProtocolChannel], object]] = {
 
 
 @pytest.mark.parametrize("wait", WAITS)
-def test_a_refusal_that_comes_after_a_timeout_is_told_to_the_next_who_waits(
+def test_a_nack_after_a_timeout_is_reported_to_the_next_wait(
     pair: Pair, channel: ProtocolChannel, wait: str
 ) -> None:
     arguments = {"x-max-length": 0, "x-overflow": "reject-publish"}
@@ -148,7 +148,7 @@ def test_waiting_for_a_confirm_ends_with_the_channel(pair: Pair, channel: Protoc
         channel.publish("", "q", b"x", channel.properties({}))
 
 
-def test_who_waits_for_a_confirm_hears_that_another_has_closed_the_channel(
+def test_a_confirm_wait_fails_if_another_caller_closes_the_channel(
     pair: Pair, channel: ProtocolChannel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel.call(ConfirmSelect())
@@ -161,7 +161,7 @@ def test_who_waits_for_a_confirm_hears_that_another_has_closed_the_channel(
         waiting.result()
 
 
-def test_who_waits_when_the_channel_ends_is_told(pair: Pair, channel: ProtocolChannel) -> None:
+def test_wait_for_answers_raises_the_channel_error(pair: Pair, channel: ProtocolChannel) -> None:
     channel.call(ConfirmSelect())
     channel.publish("nowhere", "q", b"x", channel.properties({}))
     with pytest.raises(NotFound):
@@ -170,7 +170,7 @@ def test_who_waits_when_the_channel_ends_is_told(pair: Pair, channel: ProtocolCh
 
 @pytest.mark.parametrize("sends", ["publish", "ack", "reject", "get", "give_back"])
 @pytest.mark.parametrize("confirming", [False, True])
-def test_nothing_follows_the_answer_to_a_close_that_another_thread_has_read(
+def test_nothing_is_sent_after_another_thread_has_answered_a_close(
     pair: Pair, channel: ProtocolChannel, sends: str, confirming: bool
 ) -> None:
     class Contended:
@@ -198,7 +198,7 @@ def test_nothing_follows_the_answer_to_a_close_that_another_thread_has_read(
     assert not pair.client.closed
 
 
-def test_a_mandatory_message_comes_back(pair: Pair, channel: ProtocolChannel) -> None:
+def test_a_mandatory_message_is_returned(pair: Pair, channel: ProtocolChannel) -> None:
     record = channel.properties({"message_id": "1"})
     channel.publish("", "nowhere", bytes(200_000), record, mandatory=True)
     channel.publish("", "nowhere", b"small", record, mandatory=True)
@@ -209,7 +209,7 @@ def test_a_mandatory_message_comes_back(pair: Pair, channel: ProtocolChannel) ->
     assert second.message.properties.message_id == "1"
 
 
-def test_who_wants_to_know_at_once_knows_what_came_back_before_its_answer(pair: Pair) -> None:
+def test_a_synchronous_listener_gets_a_return_before_its_confirm(pair: Pair) -> None:
     back: list[Returned] = []
     channel = pair.client.channel(Listener(back.append, pair.cancelled.append, at_once=True))
     channel.call(ConfirmSelect())
@@ -219,7 +219,7 @@ def test_who_wants_to_know_at_once_knows_what_came_back_before_its_answer(pair: 
     assert [each.message.body for each in back] == [b"x"]
 
 
-def test_a_name_over_255_bytes_and_what_amqp_cannot_carry_are_refused_here(
+def test_long_names_and_unencodable_values_are_rejected_by_the_client(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     record = channel.properties({})
@@ -232,7 +232,7 @@ def test_a_name_over_255_bytes_and_what_amqp_cannot_carry_are_refused_here(
     assert channel.call(QueueDeclare("q", passive=True)) == ("q", 0, 0)
 
 
-def test_a_broker_that_takes_no_messages_blocks_and_lets_go(
+def test_publish_waits_while_the_broker_is_blocking(
     pair: Pair, channel: ProtocolChannel, broker: Broker
 ) -> None:
     gate, guard = broker.model.gate, broker.model.guard
@@ -250,7 +250,7 @@ def test_a_broker_that_takes_no_messages_blocks_and_lets_go(
     assert channel.call(QueueDeclare("q", passive=True)).message_count == 2
 
 
-def test_publishers_that_gave_up_while_it_is_blocked_are_not_kept(
+def test_publishers_that_time_out_while_blocked_are_not_retained(
     pair: Pair, channel: ProtocolChannel, broker: Broker
 ) -> None:
     with broker.model.guard:
@@ -265,7 +265,9 @@ def test_publishers_that_gave_up_while_it_is_blocked_are_not_kept(
     assert sizes == [0, 0, 0]
 
 
-def test_blocking_is_told(connect: Callable[..., Pair], broker: Broker) -> None:
+def test_blocked_and_unblocked_callbacks_are_called(
+    connect: Callable[..., Pair], broker: Broker
+) -> None:
     told: list[Any] = []
     options = {"on_blocked": told.append, "on_unblocked": lambda: told.append("on")}
     pair = connect(options=options).open()

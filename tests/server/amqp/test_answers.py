@@ -1,4 +1,4 @@
-"""Every method of a channel: its answer, that it is silent where nobody waits, and each refusal."""
+"""Every channel method: its reply, its `nowait` form and each of its errors."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ ANSWERED: list[tuple[MethodRecord, MethodRecord]] = [
 
 @pytest.mark.semantics(21, 23)
 @pytest.mark.parametrize(("method", "answer"), ANSWERED, ids=lambda each: type(each).__name__)
-def test_a_method_has_its_answer(
+def test_each_method_gets_its_reply(
     prepared: Client, method: MethodRecord, answer: MethodRecord
 ) -> None:
     assert prepared.send(1, method) == [Said(1, answer)]
@@ -84,13 +84,13 @@ CAN_BE_SILENT = [method for method, _ in ANSWERED if hasattr(method, "nowait")]
 
 @pytest.mark.parametrize("method", CAN_BE_SILENT, ids=lambda each: type(each).__name__)
 @pytest.mark.semantics(133)
-def test_nobody_is_answered_who_does_not_wait(prepared: Client, method: MethodRecord) -> None:
+def test_nowait_suppresses_the_reply(prepared: Client, method: MethodRecord) -> None:
     silent: MethodRecord = method._replace(nowait=True)  # type: ignore[attr-defined]  # a NamedTuple
     assert prepared.send(1, silent) == []
     assert prepared.send(1, spec.BasicQos()) == [Said(1, spec.BasicQosOk())]
 
 
-def test_the_table_of_handlers_is_complete() -> None:
+def test_the_test_tables_cover_every_handled_method() -> None:
     asked = {type(method) for method, _ in ANSWERED} | {type(method) for method, *_ in REFUSED}
     handled = {*METHODS, *HANDLERS, spec.BasicAck, spec.BasicNack, spec.BasicReject}
     assert handled == {*asked, spec.ChannelClose} - {spec.BasicPublish}
@@ -218,7 +218,7 @@ REFUSED: list[tuple[MethodRecord, int, str]] = [
     REFUSED,
     ids=[f"{type(row[0]).__name__}-{row[1]}" for row in REFUSED],
 )
-def test_a_refusal_says_why_and_of_what(
+def test_an_error_names_its_reason_and_the_failed_method(
     broker: Broker, prepared: Client, method: MethodRecord, code: int, text: str
 ) -> None:
     owner = Client(broker).open(1)
@@ -291,7 +291,7 @@ ORDERED: list[tuple[list[MethodRecord], int, str]] = [
 
 
 @pytest.mark.parametrize(("methods", "code", "text"), ORDERED)
-def test_a_refusal_of_what_does_not_go_with_what_was(
+def test_errors_that_depend_on_earlier_methods(
     prepared: Client, methods: list[MethodRecord], code: int, text: str
 ) -> None:
     *_, said = prepared.send(1, *methods)
@@ -304,7 +304,7 @@ def test_a_refusal_of_what_does_not_go_with_what_was(
     "method",
     [spec.BasicConsume(), spec.BasicGet(), spec.QueuePurge(), spec.QueueBind("", "amq.topic")],
 )
-def test_no_name_is_the_queue_declared_last_and_without_one_not_found(
+def test_an_empty_queue_name_means_the_last_declared_queue_or_not_found(
     broker: Broker, method: MethodRecord
 ) -> None:
     client = Client(broker).open(1, 2)
@@ -315,7 +315,7 @@ def test_no_name_is_the_queue_declared_last_and_without_one_not_found(
     assert said == Said(2, spec.ChannelClose(404, text, *LAYOUTS[type(method)][:2]))
 
 
-def test_the_general_way_of_an_ack_does_the_same_as_the_quick_one(prepared: Client) -> None:
+def test_the_general_ack_path_matches_the_fast_path(prepared: Client) -> None:
     prepared.send(1, spec.BasicGet("q"), spec.BasicGet("q"))
     channel = prepared.server.channels[1]
     channel.method(spec.BasicAck(2, multiple=True))
@@ -327,7 +327,7 @@ def test_the_general_way_of_an_ack_does_the_same_as_the_quick_one(prepared: Clie
 
 
 @pytest.mark.semantics(79)
-def test_a_get_brings_the_message_and_how_many_are_left(prepared: Client) -> None:
+def test_get_returns_the_message_and_the_remaining_count(prepared: Client) -> None:
     said = prepared.send(1, spec.BasicGet("q"), spec.BasicGet("q", no_ack=True), spec.BasicGet("q"))
     assert said == [
         Said(1, spec.BasicGetOk(1, False, "", "q", 1), b"\0\0", b"1"),
@@ -337,7 +337,7 @@ def test_a_get_brings_the_message_and_how_many_are_left(prepared: Client) -> Non
 
 
 @pytest.mark.semantics(71)
-def test_rejected_messages_come_again(prepared: Client) -> None:
+def test_rejected_messages_are_redelivered(prepared: Client) -> None:
     get = spec.BasicGet("q")
     prepared.send(1, get, get)
     prepared.send(1, spec.BasicReject(1, requeue=True), spec.BasicNack(2, False, False))
@@ -350,7 +350,7 @@ def test_rejected_messages_come_again(prepared: Client) -> None:
 
 
 @pytest.mark.semantics(66)
-def test_a_transaction_shows_at_its_commit_and_returns_come_before_the_answer(
+def test_a_transaction_takes_effect_at_commit_and_returns_precede_commit_ok(
     prepared: Client,
 ) -> None:
     prepared.ask(1, spec.TxSelect(), spec.TxSelectOk)
@@ -368,7 +368,7 @@ def test_a_transaction_shows_at_its_commit_and_returns_come_before_the_answer(
     assert prepared.send(1, spec.BasicGet("mine")) == [Said(1, spec.BasicGetEmpty())]
 
 
-def test_a_cancelled_consumer_gets_its_last_messages_before_the_answer(prepared: Client) -> None:
+def test_a_cancelled_consumer_gets_its_last_messages_before_cancel_ok(prepared: Client) -> None:
     said = prepared.send(1, spec.BasicConsume("q", "t"), spec.BasicCancel("t"))
     assert [type(each.method).__name__ for each in said] == [
         "BasicConsumeOk", "BasicDeliver", "BasicDeliver", "BasicCancelOk",
@@ -380,7 +380,7 @@ def test_a_consumer_without_a_tag_gets_one(prepared: Client) -> None:
     assert ok.consumer_tag.startswith("amq.ctag-")
 
 
-def test_newer_versions_refuse_the_channel_for_an_unknown_exchange_type(
+def test_newer_profiles_close_only_the_channel_for_an_unknown_exchange_type(
     make_broker: Callable[..., Broker],
 ) -> None:
     client = Client(make_broker(profile="rabbitmq-4.2")).open(1)

@@ -1,4 +1,4 @@
-"""Connections at the gate: who publishes while the broker is short is told, held, and goes on."""
+"""Flow control over AMQP 0-9-1: during an alarm, a publisher is notified, blocked and resumed."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def opened(broker: Broker, reason: str) -> None:
 
 
 @pytest.mark.semantics(16)
-def test_who_publishes_is_told_and_held_and_goes_on_later(short: Broker) -> None:
+def test_a_publisher_is_notified_blocked_and_later_resumed(short: Broker) -> None:
     client = Client(short).open(1)
     assert client.publish(1, b"m", key="q") == [BLOCKED]
     assert ready(short) == 1
@@ -71,7 +71,7 @@ def test_who_publishes_is_told_and_held_and_goes_on_later(short: Broker) -> None
     assert client.send(1, spec.BasicGet("q"))[0].body == b"m"
 
 
-def test_a_client_that_may_go_on_is_not_told_to_wait_for_as_long_as_rabbitmq_does_not_look(
+def test_blocked_is_not_sent_again_during_the_quiet_period(
     broker: Broker, clock: ManualClock
 ) -> None:
     client = Client(broker).open(1)
@@ -93,7 +93,7 @@ def test_a_client_that_may_go_on_is_not_told_to_wait_for_as_long_as_rabbitmq_doe
 
 
 @pytest.mark.semantics(16)
-def test_who_does_not_publish_is_told_nothing(short: Broker) -> None:
+def test_a_client_that_does_not_publish_is_not_notified(short: Broker) -> None:
     client = Client(short).open(1)
     client.declare(1, "other")
     client.send(1, spec.BasicConsume("other", "t"))
@@ -102,7 +102,7 @@ def test_who_does_not_publish_is_told_nothing(short: Broker) -> None:
 
 
 @pytest.mark.semantics(16)
-def test_who_does_not_understand_is_held_and_told_nothing(short: Broker) -> None:
+def test_a_client_without_the_capability_is_blocked_without_notification(short: Broker) -> None:
     client = Client(short, capabilities=()).open(1)
     assert client.publish(1, b"m", key="q") == []
     assert not client.server.reading
@@ -116,7 +116,7 @@ def test_who_does_not_understand_is_held_and_told_nothing(short: Broker) -> None
     ("reasons", "words"),
     [((MEMORY,), "memory"), ((DISK,), "disk"), ((DISK, MEMORY), "memory & disk")],
 )
-def test_the_reason_is_said_as_rabbitmq_says_it(
+def test_the_blocked_reason_matches_rabbitmq(
     broker: Broker, reasons: tuple[str, ...], words: str
 ) -> None:
     client = Client(broker).open(1)
@@ -131,7 +131,7 @@ def test_the_reason_is_said_as_rabbitmq_says_it(
     assert client.said() == [UNBLOCKED]
 
 
-def test_where_waiting_is_no_use_a_publish_ends_its_channel_and_consumers_go_on(
+def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_continue(
     broker: Broker,
 ) -> None:
     client = Client(broker).open(1, 2)
@@ -149,7 +149,7 @@ def test_where_waiting_is_no_use_a_publish_ends_its_channel_and_consumers_go_on(
     assert client.publish(2, b"m", key="q") == [Said(2, spec.ChannelClose(406, reason, 60, 40))]
 
 
-def test_a_log_that_is_behind_holds_publishers_and_tells_nobody(broker: Broker) -> None:
+def test_a_storage_backlog_blocks_publishers_without_notification(broker: Broker) -> None:
     client = Client(broker).open(1)
     client.declare(1, "q")
     shut(broker, BEHIND)
@@ -165,7 +165,7 @@ def test_a_log_that_is_behind_holds_publishers_and_tells_nobody(broker: Broker) 
 
 
 @pytest.mark.semantics(17)
-def test_nothing_that_comes_behind_a_held_publish_is_read(short: Broker) -> None:
+def test_input_after_a_blocked_publish_is_not_read(short: Broker) -> None:
     client = Client(short).open(1, 2)
     client.send(2, spec.BasicGet("q"))
     behind = method_frame(2, spec.BasicAck(1)) + method_frame(0, spec.ConnectionClose())
@@ -180,7 +180,7 @@ def test_nothing_that_comes_behind_a_held_publish_is_read(short: Broker) -> None
 
 
 @pytest.mark.semantics(17)
-def test_heartbeats_of_a_held_client_cannot_be_heard_and_it_stays(
+def test_a_blocked_client_does_not_time_out_for_missed_heartbeats(
     short: Broker, clock: ManualClock
 ) -> None:
     client = Client(short).open(1, heartbeat=10)
@@ -195,7 +195,7 @@ def test_heartbeats_of_a_held_client_cannot_be_heard_and_it_stays(
     assert client.server.aborted
 
 
-def test_a_held_client_still_gets_its_deliveries(short: Broker) -> None:
+def test_a_blocked_client_still_receives_deliveries(short: Broker) -> None:
     client = Client(short).open(1)
     client.declare(1, "other")
     client.send(1, spec.BasicConsume("other", "t"))
@@ -214,7 +214,7 @@ def test_a_held_client_still_gets_its_deliveries(short: Broker) -> None:
 
 @pytest.mark.semantics(16)
 @pytest.mark.parametrize("cut", range(1, 63, 3))
-def test_a_publish_that_comes_in_pieces_is_held_whole(short: Broker, cut: int) -> None:
+def test_a_fragmented_publish_is_blocked_as_a_whole(short: Broker, cut: int) -> None:
     client = Client(short).open(1)
     whole = publishing(1, b"in two pieces", key="q")
     first = client.feed(whole[:cut])
@@ -226,7 +226,7 @@ def test_a_publish_that_comes_in_pieces_is_held_whole(short: Broker, cut: int) -
     assert client.send(1, spec.BasicGet("q"))[0].body == b"in two pieces"
 
 
-def test_the_gate_may_shut_between_the_frames_of_a_publish(broker: Broker) -> None:
+def test_flow_control_may_start_between_the_frames_of_a_publish(broker: Broker) -> None:
     client = Client(broker).open(1)
     client.declare(1, "q")
     whole = publishing(1, b"body", key="q")
@@ -239,7 +239,7 @@ def test_the_gate_may_shut_between_the_frames_of_a_publish(broker: Broker) -> No
     assert ready(broker) == 1
 
 
-def test_publishes_that_fill_the_broker_hold_those_behind_them(
+def test_publishes_that_raise_the_alarm_block_the_following_ones(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(memory_limit=LIMIT)
@@ -260,7 +260,7 @@ def test_publishes_that_fill_the_broker_hold_those_behind_them(
     assert client.server.reading
 
 
-def test_a_client_that_is_gone_while_it_is_held_publishes_nothing(short: Broker) -> None:
+def test_a_client_that_disconnects_while_blocked_publishes_nothing(short: Broker) -> None:
     client = Client(short).open(1)
     client.publish(1, b"m", key="q")
     client.server.lost()
@@ -271,7 +271,7 @@ def test_a_client_that_is_gone_while_it_is_held_publishes_nothing(short: Broker)
     assert ready(short) == 0
 
 
-def test_content_for_a_channel_that_was_closed_does_not_wait(short: Broker) -> None:
+def test_content_for_a_closed_channel_is_not_blocked(short: Broker) -> None:
     client = Client(short).open(1)
     client.send(1, spec.BasicGet("nowhere"))
     assert client.publish(1, b"m", key="q") == []
@@ -279,7 +279,7 @@ def test_content_for_a_channel_that_was_closed_does_not_wait(short: Broker) -> N
 
 
 @pytest.mark.parametrize("header", [PLAIN, b"\x08\x00\x05"])
-def test_a_held_publish_is_refused_when_it_goes_on(short: Broker, header: bytes) -> None:
+def test_an_invalid_blocked_publish_fails_after_unblocking(short: Broker, header: bytes) -> None:
     client = Client(short).open(1)
     assert client.publish(1, b"m", exchange="nowhere", header=header) == [BLOCKED]
     relieve(short)
@@ -289,7 +289,7 @@ def test_a_held_publish_is_refused_when_it_goes_on(short: Broker, header: bytes)
     assert close.method[0] == 404
 
 
-def test_a_held_client_hears_that_the_broker_closes_and_its_answer_is_heard(short: Broker) -> None:
+def test_a_blocked_client_can_complete_a_close_started_by_the_broker(short: Broker) -> None:
     client = Client(short).open(1)
     client.publish(1, b"m", key="q")
     for connection in list(short.vhosts["/"].connections):
@@ -305,7 +305,7 @@ def test_a_held_client_hears_that_the_broker_closes_and_its_answer_is_heard(shor
     assert client.raw() == b""
 
 
-def test_what_a_held_client_sent_before_it_was_closed_may_be_the_answer(short: Broker) -> None:
+def test_a_close_queued_behind_a_blocked_publish_completes_the_brokers_close(short: Broker) -> None:
     client = Client(short).open(1)
     goodbye = method_frame(0, spec.ConnectionClose())
     assert client.feed(publishing(1, b"m", key="q") + goodbye) == [BLOCKED]
@@ -325,7 +325,7 @@ def test_what_a_held_client_sent_before_it_was_closed_may_be_the_answer(short: B
     ],
     ids=["returns", "confirms"],
 )
-def test_what_nobody_takes_does_not_pile_up_as_events(client: Client, data: bytes) -> None:
+def test_unread_output_does_not_accumulate_as_events(client: Client, data: bytes) -> None:
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     pieces = 0
     while client.server.reading and pieces < 20:

@@ -1,4 +1,4 @@
-"""One connection: what belongs to channel 0, which channels there are, and its end."""
+"""Connection-level behaviour: channel 0, channel numbers, the reply backlog and closing."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def closed(said: list[Said], code: int, text: str, class_id: int, method_id: int
 
 
 @pytest.mark.semantics(15)
-def test_a_close_is_answered_when_the_exclusive_queues_are_gone(
+def test_close_ok_is_sent_after_exclusive_queues_are_deleted(
     broker: Broker, client: Client
 ) -> None:
     client.declare(1, "mine", exclusive=True, durable=False)
@@ -45,7 +45,7 @@ def test_a_close_is_answered_when_the_exclusive_queues_are_gone(
     assert broker.vhosts["/"].connections == set()
 
 
-def test_what_was_unacked_goes_back_when_a_connection_ends(broker: Broker) -> None:
+def test_unacked_messages_are_requeued_when_a_connection_ends(broker: Broker) -> None:
     for end in ("close", "lost", "abort"):
         client, other = Client(broker).open(1), Client(broker).open(1)
         client.declare(1, "q")
@@ -63,7 +63,7 @@ def test_what_was_unacked_goes_back_when_a_connection_ends(broker: Broker) -> No
         assert got.method.redelivered
 
 
-def test_what_was_delivered_before_a_close_comes_before_the_answer_to_it(client: Client) -> None:
+def test_earlier_deliveries_precede_close_ok(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "tag"))
     piece = publishing(1, b"m", key="q") + method_frame(0, spec.ConnectionClose())
@@ -83,7 +83,7 @@ def test_both_sides_may_close_at_the_same_time(client: Client) -> None:
 
 @pytest.mark.semantics(7)
 @pytest.mark.parametrize("record", LAYOUTS, ids=lambda record: record.__name__)
-def test_on_a_channel_that_is_not_open_nothing_may_come_but_opening_it(
+def test_an_unopened_channel_accepts_only_channel_open(
     client: Client, record: type[MethodRecord]
 ) -> None:
     said = client.feed(method_frame(2, record()))
@@ -99,7 +99,7 @@ OF_CONNECTION = {spec.ConnectionClose, spec.ConnectionUpdateSecret}
 
 @pytest.mark.semantics(7)
 @pytest.mark.parametrize("record", LAYOUTS, ids=lambda record: record.__name__)
-def test_on_channel_0_nothing_may_come_but_what_is_of_the_connection(
+def test_channel_0_accepts_only_connection_methods(
     client: Client, record: type[MethodRecord]
 ) -> None:
     said = client.feed(method_frame(0, record()))
@@ -118,7 +118,7 @@ def test_a_channel_that_is_open_cannot_be_opened(client: Client) -> None:
 
 
 @pytest.mark.semantics(6)
-def test_content_where_no_channel_is_may_not_come(broker: Broker) -> None:
+def test_content_on_an_unopened_channel_is_an_error(broker: Broker) -> None:
     for kind, payload in ((HEADER, bytes(14)), (BODY, b"x")):
         said = Client(broker).open(1).feed(frame(kind, 0, payload))
         octets = ",".join(map(str, payload)) if kind == HEADER else '"x"'
@@ -129,7 +129,7 @@ def test_content_where_no_channel_is_may_not_come(broker: Broker) -> None:
         closed(said, 505, text, 0, 0)
 
 
-def test_a_method_that_there_is_not_ends_the_connection(broker: Broker) -> None:
+def test_an_unknown_method_closes_the_connection(broker: Broker) -> None:
     for channel in (0, 1, 2):
         (said,) = Client(broker).open(1).feed(raw_method(channel, 60, 99, b"x"))
         assert isinstance(said.method, spec.ConnectionClose)
@@ -138,7 +138,7 @@ def test_a_method_that_there_is_not_ends_the_connection(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(137)
-def test_fields_that_cannot_be_read_end_the_connection_and_name_the_method(
+def test_malformed_fields_close_the_connection_and_name_the_method(
     broker: Broker, client: Client
 ) -> None:
     whole = encode_method(spec.QueueDeclare("q", arguments={"x-max-length": 5}))
@@ -154,14 +154,14 @@ def test_fields_that_cannot_be_read_end_the_connection_and_name_the_method(
 
 
 @pytest.mark.semantics(8)
-def test_one_channel_more_than_was_negotiated_ends_the_connection(broker: Broker) -> None:
+def test_exceeding_channel_max_closes_the_connection(broker: Broker) -> None:
     client = Client(broker).open(7, 65535, channel_max=2)
     text = "number of channels opened (2) has reached the negotiated channel_max (2)"
     closed(client.send(1, spec.ChannelOpen()), 530, f"NOT_ALLOWED - {text}", 0, 0)
 
 
 @pytest.mark.semantics(8)
-def test_it_is_the_count_of_channels_that_is_limited_not_their_number(broker: Broker) -> None:
+def test_channel_max_limits_the_channel_count_not_the_channel_number(broker: Broker) -> None:
     client = Client(broker).open(60000, 3, channel_max=2)
     client.ask(3, spec.ChannelClose(), spec.ChannelCloseOk)
     client.ask(9, spec.ChannelOpen(), spec.ChannelOpenOk)
@@ -185,7 +185,7 @@ def test_all_65535_channels_can_be_open_at_one_time(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(14)
-def test_a_new_secret_makes_permissions_count_again(make_broker: Callable[..., Broker]) -> None:
+def test_update_secret_rechecks_permissions(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker(profile="rabbitmq-3.10")
     broker.add_user("guest", password="guest")
     broker.set_permissions("guest", "/")
@@ -204,7 +204,7 @@ def test_a_new_secret_makes_permissions_count_again(make_broker: Callable[..., B
 
 
 @pytest.mark.semantics(14)
-def test_a_user_who_may_not_connect_any_more_is_told_so(make_broker: Callable[..., Broker]) -> None:
+def test_update_secret_fails_for_a_user_who_lost_access(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker()
     broker.add_user("guest", password="guest")
     broker.set_permissions("guest", "/")
@@ -215,7 +215,7 @@ def test_a_user_who_may_not_connect_any_more_is_told_so(make_broker: Callable[..
     assert said.method.reply_code == 530
 
 
-def test_update_secret_on_a_channel_is_no_method_of_one(client: Client) -> None:
+def test_update_secret_is_invalid_on_a_channel(client: Client) -> None:
     said = client.send(1, spec.ConnectionUpdateSecret())
     closed(said, 503, "COMMAND_INVALID - unimplemented method", 10, 70)
 
@@ -223,7 +223,7 @@ def test_update_secret_on_a_channel_is_no_method_of_one(client: Client) -> None:
 # -- output
 
 
-def test_who_has_much_to_be_told_is_not_read_until_it_was_told(client: Client) -> None:
+def test_a_client_with_a_reply_backlog_is_not_read_until_it_is_written(client: Client) -> None:
     client.declare(1, "q")
     body = bytes(100_000)
     client.publish(1, body, key="q")
@@ -236,7 +236,7 @@ def test_who_has_much_to_be_told_is_not_read_until_it_was_told(client: Client) -
     assert client.server.reading
 
 
-def test_the_answers_to_one_piece_are_bounded_and_all_of_them_come(client: Client) -> None:
+def test_replies_to_one_read_are_bounded_and_all_arrive(client: Client) -> None:
     client.declare(1, "q")
     size, count = 1 << 16, 500
     client.publish(1, bytes(size), key="q")
@@ -258,7 +258,7 @@ def test_the_answers_to_one_piece_are_bounded_and_all_of_them_come(client: Clien
     assert client.server.reading
 
 
-def test_a_client_that_has_much_to_be_told_is_not_given_up_for_silence(
+def test_a_client_with_a_reply_backlog_does_not_miss_heartbeats(
     broker: Broker, clock: ManualClock
 ) -> None:
     client = Client(broker).open(1, heartbeat=10)
@@ -272,7 +272,7 @@ def test_a_client_that_has_much_to_be_told_is_not_given_up_for_silence(
     assert client.server.aborted
 
 
-def test_who_has_much_to_be_told_may_be_closed(client: Client) -> None:
+def test_a_client_with_a_reply_backlog_can_be_closed(client: Client) -> None:
     client.declare(1, "q")
     client.publish(1, bytes(BACKLOG), key="q")
     client.server.receive(method_frame(1, spec.BasicGet("q")) * 3)
@@ -284,7 +284,7 @@ def test_who_has_much_to_be_told_may_be_closed(client: Client) -> None:
     assert client.server.ending
 
 
-def test_output_is_woken_for_once_until_it_is_taken(broker: Broker, client: Client) -> None:
+def test_the_owner_is_woken_once_until_output_is_taken(broker: Broker, client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
     client.said()
@@ -298,7 +298,7 @@ def test_output_is_woken_for_once_until_it_is_taken(broker: Broker, client: Clie
     assert client.outlet.woken_times == woken + 2
 
 
-def test_two_channels_may_send_their_content_in_turn(broker: Broker) -> None:
+def test_two_channels_may_interleave_their_content_frames(broker: Broker) -> None:
     client = Client(broker).open(1, 2)
     client.declare(1, "q")
     pieces = []
@@ -318,7 +318,7 @@ def test_two_channels_may_send_their_content_in_turn(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(135)
-def test_a_closed_broker_tells_its_clients(make_broker: Callable[..., Broker]) -> None:
+def test_a_closed_broker_notifies_its_clients(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker()
     client = Client(broker).open(1)
     broker.close()
@@ -333,7 +333,7 @@ def test_a_closed_broker_tells_its_clients(make_broker: Callable[..., Broker]) -
     assert said.method.reply_code == 320
 
 
-def test_what_comes_on_a_connection_that_the_broker_just_closed_is_ignored(broker: Broker) -> None:
+def test_input_on_a_connection_that_the_broker_just_closed_is_ignored(broker: Broker) -> None:
     for method in (spec.BasicQos(), spec.ChannelClose(), spec.QueueDeclare("q", durable=True)):
         broker.add_vhost("v")
         client = Client(broker).open(1, vhost="v")
@@ -343,7 +343,9 @@ def test_what_comes_on_a_connection_that_the_broker_just_closed_is_ignored(broke
         assert said == Said(0, spec.ConnectionClose(320, text, 0, 0))
 
 
-def test_who_does_not_answer_a_close_is_dropped(client: Client, clock: ManualClock) -> None:
+def test_a_client_that_does_not_answer_close_is_disconnected(
+    client: Client, clock: ManualClock
+) -> None:
     client.send(1, spec.ChannelOpen())
     assert client.server.state is CLOSING
     clock.advance(29.999)
@@ -356,6 +358,6 @@ def test_who_does_not_answer_a_close_is_dropped(client: Client, clock: ManualClo
     )
 
 
-def test_numbers_of_the_specification_are_in_each_close(client: Client) -> None:
+def test_close_carries_the_reply_codes_and_ids_of_the_specification(client: Client) -> None:
     said = client.feed(raw_method(1, 60, 10, struct.pack(">IHB", 1, 0, 0)))
     closed(said, 540, "NOT_IMPLEMENTED - prefetch_size!=0 (1)", 60, 10)

@@ -1,4 +1,4 @@
-"""The end of a connection, from either side and by the clock: told once, and nothing is left."""
+"""Closing a connection from either side or by timeout: one notification, and nothing leaks."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def reasons(client: Client) -> list[object]:
     return [fields["reason"] for event, fields in client.outlet.events if event == "closed"]
 
 
-def test_the_broker_may_close_a_connection_and_waits_for_the_answer(
+def test_the_broker_closes_a_connection_and_waits_for_close_ok(
     broker: Broker, client: Client
 ) -> None:
     client.declare(1, "mine", exclusive=True, durable=False)
@@ -41,7 +41,7 @@ def test_the_broker_may_close_a_connection_and_waits_for_the_answer(
     assert not client.server.aborted
 
 
-def test_a_connection_is_closed_once_whatever_else_goes_wrong(client: Client) -> None:
+def test_a_connection_is_closed_only_once_despite_further_errors(client: Client) -> None:
     client.server.fail(SHUTDOWN)
     client.server.fail(NotFound("again"), 1, 2)
     client.server.notice()
@@ -54,7 +54,7 @@ def test_a_connection_is_closed_once_whatever_else_goes_wrong(client: Client) ->
     assert reasons(client) == ["the client disconnected"]
 
 
-def test_before_the_protocol_header_there_is_nobody_to_tell(broker: Broker) -> None:
+def test_no_close_is_sent_before_the_protocol_header(broker: Broker) -> None:
     client = Client(broker)
     client.server.fail(SHUTDOWN)
     assert client.raw() == b""
@@ -63,7 +63,7 @@ def test_before_the_protocol_header_there_is_nobody_to_tell(broker: Broker) -> N
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_a_client_has_so_many_seconds_to_answer_a_close(
+def test_a_client_must_answer_close_within_the_close_timeout(
     broker: Broker, clock: ManualClock, answers: bool
 ) -> None:
     client = Client(broker, ServerSettings(close_timeout=2)).open(1)
@@ -76,7 +76,7 @@ def test_a_client_has_so_many_seconds_to_answer_a_close(
     assert client.server.aborted is not answers
 
 
-def test_a_connection_that_the_broker_closed_by_itself_hears_of_it(
+def test_a_client_is_notified_when_the_broker_closes_its_model_connection(
     broker: Broker, client: Client
 ) -> None:
     broker.add_vhost("gone")
@@ -103,7 +103,7 @@ def test_a_closed_model_is_noticed_without_taking_the_output(
     assert said == Said(0, spec.ConnectionClose(320, text, 0, 0))
 
 
-def test_a_client_that_is_dropped_is_told_nothing_more(broker: Broker, client: Client) -> None:
+def test_an_aborted_client_is_sent_nothing_more(broker: Broker, client: Client) -> None:
     client.said()
     client.server.abort("why not")
     assert client.server.aborted
@@ -114,7 +114,7 @@ def test_a_client_that_is_dropped_is_told_nothing_more(broker: Broker, client: C
     assert client.feed(publishing(1, b"m", key="q")) == []
 
 
-def test_what_was_delivered_is_sent_before_the_goodbye_and_comes_back(client: Client) -> None:
+def test_pending_deliveries_are_sent_before_close_and_then_requeued(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
     client.server.receive(publishing(1, b"m", key="q"))
@@ -123,7 +123,7 @@ def test_what_was_delivered_is_sent_before_the_goodbye_and_comes_back(client: Cl
     assert (delivered.body, close) == (b"m", CLOSE)
 
 
-def test_closing_a_connection_with_many_channels_gives_all_back_in_order(broker: Broker) -> None:
+def test_closing_a_connection_with_many_channels_requeues_in_order(broker: Broker) -> None:
     client = Client(broker).open(1, 2, 3)
     client.declare(1, "q")
     client.feed(b"".join(publishing(1, bytes((each,)), key="q") for each in range(9)))

@@ -1,4 +1,4 @@
-"""The answers to publishers: each publish is answered once and rightly, in few frames."""
+"""Publisher confirms: each publish is confirmed once and correctly, in few frames."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def histories(draw: st.DrawFn) -> list[tuple[str, int, bool, bool]]:
 
 
 @given(histories())
-def test_each_publish_is_answered_once_and_as_it_was(
+def test_each_publish_is_confirmed_once_with_its_result(
     steps: list[tuple[str, int, bool, bool]],
 ) -> None:
     confirms, client = Confirms(), Publisher()
@@ -73,7 +73,7 @@ def test_each_publish_is_answered_once_and_as_it_was(
     assert confirms.take() == []
 
 
-def test_answers_in_order_are_one_frame() -> None:
+def test_consecutive_acks_are_one_frame() -> None:
     confirms = Confirms()
     for tag in range(1, 101):
         confirms.add(tag, multiple=False, ok=True)
@@ -82,7 +82,7 @@ def test_answers_in_order_are_one_frame() -> None:
     assert confirms.take() == [BasicAck(101)]
 
 
-def test_an_ack_never_covers_what_is_not_answered_yet() -> None:
+def test_a_multiple_ack_never_covers_an_unconfirmed_tag() -> None:
     confirms = Confirms()
     for tag in (2, 4, 3):
         confirms.add(tag, multiple=False, ok=True)
@@ -103,7 +103,7 @@ def test_a_nack_ends_a_run_of_acks() -> None:
     ]  # fmt: skip
 
 
-def test_a_nack_of_many_is_one_frame() -> None:
+def test_a_multiple_nack_is_one_frame() -> None:
     confirms = Confirms()
     confirms.add(1, multiple=False, ok=True)
     confirms.add(5, multiple=True, ok=False)
@@ -111,7 +111,7 @@ def test_a_nack_of_many_is_one_frame() -> None:
     assert confirms.take() == [BasicAck(1), BasicNack(5, multiple=True, requeue=False), BasicAck(6)]
 
 
-def test_acks_up_to_a_tag_go_on_behind_those_that_came_early() -> None:
+def test_a_multiple_ack_continues_past_out_of_order_confirms() -> None:
     confirms = Confirms()
     confirms.add(4, multiple=False, ok=True)
     confirms.add(6, multiple=False, ok=True)

@@ -1,4 +1,4 @@
-"""One channel: content that comes in frames, its end, and its number."""
+"""Channel-level behaviour: content frames, closing a channel and reusing its number."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def opened(said: list[Said]) -> spec.ChannelClose:
 @pytest.mark.semantics(19)
 @pytest.mark.parametrize("size", [0, 1, 8184, 8185, 100_000, 1_000_000])
 @pytest.mark.parametrize("frame_max", [8192, 131_072])
-def test_content_of_any_size_goes_in_and_out(broker: Broker, size: int, frame_max: int) -> None:
+def test_bodies_of_any_size_round_trip(broker: Broker, size: int, frame_max: int) -> None:
     client = Client(broker).open(1, frame_max=frame_max)
     client.declare(1, "q")
     body = bytes(range(256)) * (size // 256 + 1)
@@ -82,7 +82,7 @@ PUBLISH = publishing(1, b"0123456789", key="q", properties=Properties(priority=3
 
 @pytest.mark.semantics(19)
 @pytest.mark.parametrize("cut", range(1, len(PUBLISH)))
-def test_a_publish_cut_at_any_byte_is_the_same_message(client: Client, cut: int) -> None:
+def test_a_publish_split_at_any_byte_is_the_same_message(client: Client, cut: int) -> None:
     client.declare(1, "q")
     assert client.feed(PUBLISH[:cut]) == []
     assert client.feed(PUBLISH[cut:]) == []
@@ -91,7 +91,7 @@ def test_a_publish_cut_at_any_byte_is_the_same_message(client: Client, cut: int)
 
 
 @pytest.mark.semantics(18)
-def test_properties_go_through_as_they_came(client: Client) -> None:
+def test_properties_pass_through_unchanged(client: Client) -> None:
     client.declare(1, "q")
     fields = (
         b"\x01at\x01\x01bb\xff\x01cB\xff\x01ds\xff\xff\x01eu\xff\xff"
@@ -137,7 +137,7 @@ WRONG: list[tuple[bytes, str]] = [
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize(("data", "text"), WRONG)
-def test_what_may_not_come_within_a_content_ends_the_connection(
+def test_an_unexpected_frame_within_content_closes_the_connection(
     client: Client, data: bytes, text: str
 ) -> None:
     assert ended(client.feed(data)) == spec.ConnectionClose(505, text, 60, 40)
@@ -145,12 +145,12 @@ def test_what_may_not_come_within_a_content_ends_the_connection(
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("data", [header_frame(1, 5, PLAIN), frame(BODY, 1, b"x")])
-def test_content_without_a_method_may_not_come(client: Client, data: bytes) -> None:
+def test_content_without_a_method_is_an_error(client: Client, data: bytes) -> None:
     text = "UNEXPECTED_FRAME - expected method frame, got non method frame instead"
     assert ended(client.feed(data)) == spec.ConnectionClose(505, text, 0, 0)
 
 
-def test_more_body_than_was_announced_is_refused(client: Client) -> None:
+def test_a_body_longer_than_announced_is_rejected(client: Client) -> None:
     client.declare(1, "q")
     close = ended(client.feed(METHOD + header_frame(1, 2, PLAIN) + frame(BODY, 1, b"abc")))
     assert close.reply_code in {501, 505}
@@ -163,7 +163,7 @@ def test_more_body_than_was_announced_is_refused(client: Client) -> None:
     [b"", b"\x80", b"\x80\x00", b"\x80\x00\x05abc", b"\x00\x02", b"\x20\x00\x00\x00\x00\x05ab"],
 )
 @pytest.mark.semantics(137)
-def test_properties_that_cannot_be_read_end_the_connection(client: Client, header: bytes) -> None:
+def test_malformed_properties_close_the_connection(client: Client, header: bytes) -> None:
     client.declare(1, "q")
     slowly = Client(client.server.broker).open(1)  # type: ignore[arg-type]  # it is a broker
     whole = publishing(1, b"m", key="q", header=header)
@@ -172,12 +172,12 @@ def test_properties_that_cannot_be_read_end_the_connection(client: Client, heade
         assert ended(said)[2:] == (60, 40)
 
 
-def test_bytes_behind_the_properties_are_refused() -> None:
+def test_bytes_after_the_properties_are_rejected() -> None:
     with pytest.raises(FrameInvalid, match="1 unexpected bytes after the properties"):
         decoded(b"\x00\x00x")
 
 
-def test_properties_remember_how_they_were_encoded() -> None:
+def test_properties_cache_their_encoding() -> None:
     encoded = encode_properties(Properties(content_type="text/plain"))
     assert decoded(encoded).encoded == encoded
     assert decoded(b"\x00\x04\x02id").encoded is not None
@@ -188,7 +188,7 @@ def test_properties_remember_how_they_were_encoded() -> None:
 
 @pytest.mark.semantics(20)
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
-def test_a_message_that_is_too_long_ends_the_channel_when_it_came(
+def test_an_oversized_message_closes_the_channel_once_received(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     client = Client(make_broker(profile=profile)).open(1)
@@ -213,7 +213,7 @@ def test_a_message_that_is_too_long_ends_the_channel_when_it_came(
 
 @pytest.mark.semantics(20)
 @pytest.mark.parametrize("size", [(512 << 20) + 1, 2**63, 2**64 - 1])
-def test_a_body_beyond_all_limits_is_refused_when_it_is_announced(
+def test_a_body_over_the_absolute_limit_is_rejected_when_announced(
     client: Client, size: int
 ) -> None:
     close = ended(client.feed(METHOD + header_frame(1, size, PLAIN)))
@@ -225,7 +225,7 @@ def test_a_body_beyond_all_limits_is_refused_when_it_is_announced(
 
 
 @pytest.mark.semantics(22)
-def test_a_channel_that_was_closed_hears_nothing_until_that_is_answered(client: Client) -> None:
+def test_a_closing_channel_ignores_frames_until_close_ok(client: Client) -> None:
     client.declare(1, "q")
     opened(client.send(1, spec.BasicGet("nowhere")))
     ignored: list[bytes] = [
@@ -248,7 +248,7 @@ def test_a_channel_that_was_closed_hears_nothing_until_that_is_answered(client: 
 
 
 @pytest.mark.semantics(22)
-def test_the_number_of_a_closed_channel_is_free_when_that_is_answered(client: Client) -> None:
+def test_a_channel_number_is_free_after_close_ok(client: Client) -> None:
     client.declare(1, "q")
     for _ in range(3):
         opened(client.send(1, spec.BasicGet("nowhere")))
@@ -268,12 +268,12 @@ def test_both_sides_may_close_a_channel_at_the_same_time(client: Client) -> None
 
 
 @pytest.mark.semantics(22)
-def test_a_channel_that_waits_to_be_closed_cannot_be_opened(client: Client) -> None:
+def test_a_closing_channel_cannot_be_opened(client: Client) -> None:
     opened(client.send(1, spec.BasicGet("nowhere")))
     assert ended(client.send(1, spec.ChannelOpen())).reply_code == 504
 
 
-def test_what_a_channel_had_goes_back_when_it_ends_whoever_ends_it(broker: Broker) -> None:
+def test_unacked_messages_are_requeued_whichever_side_closes_the_channel(broker: Broker) -> None:
     for method in (spec.ChannelClose(), spec.BasicGet("nowhere")):
         client = Client(broker).open(1, 2)
         client.declare(1, "q")
@@ -289,13 +289,15 @@ def test_what_a_channel_had_goes_back_when_it_ends_whoever_ends_it(broker: Broke
     "record", [spec.ChannelCloseOk, spec.ChannelOpenOk, spec.ChannelFlowOk, spec.BasicDeliver]
 )
 @pytest.mark.semantics(136)
-def test_what_only_a_server_says_is_no_command(client: Client, record: type[MethodRecord]) -> None:
+def test_server_only_methods_are_invalid_commands(
+    client: Client, record: type[MethodRecord]
+) -> None:
     close = ended(client.feed(method_frame(1, record())))
     text = "COMMAND_INVALID - unimplemented method"
     assert close == spec.ConnectionClose(503, text, *LAYOUTS[record][:2])
 
 
-def test_a_consumer_that_does_not_ack_in_time_ends_its_channel(
+def test_the_consumer_timeout_closes_the_channel(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(profile="rabbitmq-3.10")
@@ -323,7 +325,7 @@ def test_a_consumer_that_does_not_ack_in_time_ends_its_channel(
         METHOD + header_frame(1, 5, PLAIN),
     ],
 )
-def test_what_comes_for_a_channel_that_the_broker_just_closed_is_ignored(
+def test_frames_for_a_channel_that_the_broker_just_closed_are_ignored(
     broker: Broker, clock: ManualClock, data: bytes
 ) -> None:
     client = Client(broker).open(1)
@@ -354,7 +356,7 @@ def test_a_channel_may_be_closed_while_the_broker_closes_it(
     ]
 
 
-def test_content_that_is_half_there_when_the_broker_closes_the_channel_is_forgotten(
+def test_partial_content_is_discarded_when_the_broker_closes_the_channel(
     broker: Broker, clock: ManualClock
 ) -> None:
     client = Client(broker).open(1)

@@ -1,4 +1,4 @@
-"""Deliveries as frames: as the generic codec writes them, whatever is remembered."""
+"""The delivery encoder produces the same frames as the generic codec, regardless of caching."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_delivery_has_the_bytes_of_the_generic_codec(
 
 @pytest.mark.parametrize("frame_max", [0, 4096, 131_072])
 @pytest.mark.parametrize("size", [0, 1, 4088, 4089, 200_000])
-def test_bodies_are_cut_at_the_size_that_was_negotiated(
+def test_bodies_are_split_at_the_negotiated_frame_size(
     broker: Broker, frame_max: int, size: int
 ) -> None:
     channel = broker.connect().channel()
@@ -74,14 +74,14 @@ def test_bodies_are_cut_at_the_size_that_was_negotiated(
     assert said.body == bytes(size)
 
 
-def test_properties_are_encoded_once_for_all_who_get_them() -> None:
+def test_properties_are_encoded_once_for_all_consumers() -> None:
     properties = Properties(content_type="a")
     first = encoded_once(properties)
     assert encoded_once(properties) is first
     assert properties.encoded is first
 
 
-def test_a_new_consumer_with_the_tag_of_one_that_is_gone_is_not_taken_for_it(
+def test_a_reused_consumer_tag_does_not_use_the_old_consumers_template(
     client: Client,
 ) -> None:
     client.ask(2, spec.ChannelOpen(), spec.ChannelOpenOk)
@@ -93,7 +93,7 @@ def test_a_new_consumer_with_the_tag_of_one_that_is_gone_is_not_taken_for_it(
         client.ask(channel, spec.BasicCancel("t"), spec.BasicCancelOk)
 
 
-def test_only_so_many_beginnings_are_remembered(client: Client) -> None:
+def test_the_template_cache_is_bounded(client: Client) -> None:
     client.declare(1, "q")
     client.ask(1, spec.QueueBind("q", "amq.fanout"), spec.QueueBindOk)
     client.ask(1, spec.BasicConsume("q", "t", no_ack=True), spec.BasicConsumeOk)
@@ -108,7 +108,7 @@ def test_only_so_many_beginnings_are_remembered(client: Client) -> None:
     assert len(client.server.deliveries._begun) <= REMEMBERED
 
 
-def test_one_body_goes_to_all_who_get_it_without_a_copy(broker: Broker) -> None:
+def test_one_body_is_sent_to_all_consumers_without_copying(broker: Broker) -> None:
     body = bytes(100_000)
     clients = [Client(broker).open(1) for _ in range(3)]
     for number, client in enumerate(clients):
@@ -120,7 +120,7 @@ def test_one_body_goes_to_all_who_get_it_without_a_copy(broker: Broker) -> None:
         assert any(piece is body for piece in client.server.take())
 
 
-def test_a_message_that_was_published_here_goes_out_with_the_properties_it_came_with(
+def test_a_message_is_delivered_with_the_properties_it_was_published_with(
     client: Client,
 ) -> None:
     header = encode_properties(Properties(headers={"a": [1, {"b": None}]}, app_id="me"))

@@ -1,4 +1,4 @@
-"""Bytes into frames: any pieces give the same, and what is no frame is an error that shows it."""
+"""Frame parsing: the result does not depend on fragmentation, and errors quote invalid frames."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def run(broker: Broker, *pieces: bytes) -> list[Said]:
     return [*said, *client.said()]
 
 
-def test_a_session_in_two_pieces_cut_anywhere_is_as_in_one(broker: Broker) -> None:
+def test_a_session_split_at_any_byte_gives_the_same_result(broker: Broker) -> None:
     whole = run(broker, SESSION)
     assert [type(each.method).__name__ for each in whole] == [
         "QueueDeclareOk", "ChannelOpenOk", "BasicGetOk", "BasicGetOk", "BasicConsumeOk",
@@ -67,7 +67,7 @@ def test_a_session_in_two_pieces_cut_anywhere_is_as_in_one(broker: Broker) -> No
         assert run(broker, SESSION[:cut], SESSION[cut:]) == whole, cut
 
 
-def test_a_session_byte_by_byte_is_as_in_one_piece(broker: Broker) -> None:
+def test_a_session_sent_byte_by_byte_gives_the_same_result(broker: Broker) -> None:
     whole = run(broker, SESSION)
     client = Client(broker).open(1)
     client.ask(1, spec.QueueDelete("s"), spec.QueueDeleteOk)
@@ -75,7 +75,7 @@ def test_a_session_byte_by_byte_is_as_in_one_piece(broker: Broker) -> None:
     assert said == whole
 
 
-def test_many_frames_come_in_one_piece(client: Client) -> None:
+def test_many_frames_in_one_read_are_all_handled(client: Client) -> None:
     client.declare(1, "q")
     count = 3000
     said = client.feed(
@@ -93,7 +93,7 @@ def test_many_frames_come_in_one_piece(client: Client) -> None:
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("frame_max", [4096, 131_072])
-def test_a_frame_that_is_too_long_is_refused_as_soon_as_it_says_so(
+def test_an_oversized_frame_is_rejected_as_soon_as_its_size_is_known(
     broker: Broker, frame_max: int
 ) -> None:
     client = Client(broker).open(1, frame_max=frame_max)
@@ -106,13 +106,13 @@ def test_a_frame_that_is_too_long_is_refused_as_soon_as_it_says_so(
 
 
 @pytest.mark.semantics(6)
-def test_a_frame_that_is_too_long_is_refused_when_its_header_came_alone(client: Client) -> None:
+def test_an_oversized_frame_is_rejected_when_its_header_arrives_alone(client: Client) -> None:
     assert client.feed(b"\x01\x00\x01\xff\xff\xff\xff") == []
     assert close_of(client.feed(bytes(1))).reply_code == 501
 
 
 @pytest.mark.semantics(6)
-def test_the_longest_frame_that_is_taken(client: Client) -> None:
+def test_the_largest_allowed_frame_is_accepted(client: Client) -> None:
     client.declare(1, "q")
     most = 131_072
     begin = method_frame(1, spec.BasicPublish("", "q")) + header_frame(1, most, PLAIN)
@@ -130,7 +130,7 @@ WRONG_ENDS = [
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize(("begin", "kind", "octets"), WRONG_ENDS)
-def test_a_frame_without_its_end_is_refused(
+def test_a_frame_without_an_end_marker_is_rejected(
     client: Client, begin: bytes, kind: int, octets: str
 ) -> None:
     close = close_of(client.feed(begin + b"\x00" + b"x" * 20))
@@ -143,7 +143,7 @@ def test_a_frame_without_its_end_is_refused(
 
 
 @pytest.mark.semantics(6)
-def test_a_publish_without_an_end_is_refused_and_nothing_is_published(client: Client) -> None:
+def test_a_publish_without_an_end_marker_is_rejected_and_not_published(client: Client) -> None:
     client.declare(1, "q")
     whole = publishing(1, b"body", key="q")
     ends = [at for at, byte in enumerate(whole) if byte == 0xCE]
@@ -158,7 +158,7 @@ def test_a_publish_without_an_end_is_refused_and_nothing_is_published(client: Cl
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("kind", [0, 4, 5, 7, 9, 255])
-def test_a_frame_of_an_unknown_type_is_refused(client: Client, kind: int) -> None:
+def test_a_frame_of_an_unknown_type_is_rejected(client: Client, kind: int) -> None:
     close = close_of(client.feed(frame(kind, 1, bytes(20))))
     assert close == spec.ConnectionClose(
         501,
@@ -170,23 +170,23 @@ def test_a_frame_of_an_unknown_type_is_refused(client: Client, kind: int) -> Non
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("payload", [b"", b"\x00", b"\x00\x14\x00"])
-def test_a_method_frame_without_a_method_is_refused(client: Client, payload: bytes) -> None:
+def test_a_method_frame_without_a_method_is_rejected(client: Client, payload: bytes) -> None:
     assert close_of(client.feed(frame(METHOD, 1, payload))).reply_code == 501
 
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("length", [0, 11])
-def test_a_content_header_without_its_numbers_is_refused(client: Client, length: int) -> None:
+def test_a_truncated_content_header_is_rejected(client: Client, length: int) -> None:
     assert close_of(client.feed(frame(HEADER, 1, bytes(length)))).reply_code == 501
 
 
 @pytest.mark.semantics(6)
-def test_a_heartbeat_on_a_channel_may_not_come(client: Client) -> None:
+def test_a_heartbeat_on_a_channel_is_an_error(client: Client) -> None:
     close = close_of(client.feed(frame(8, 1, b"")))
     assert close == spec.ConnectionClose(505, "UNEXPECTED_FRAME - type 8, all octets = <<>>", 0, 0)
 
 
-def test_a_heartbeat_with_something_in_it_is_refused(client: Client) -> None:
+def test_a_heartbeat_with_a_payload_is_rejected(client: Client) -> None:
     assert close_of(client.feed(frame(8, 0, b"hello"))).reply_code == 501
 
 
@@ -207,7 +207,7 @@ def test_an_error_shows_the_first_octets_as_rabbitmq_does(payload: bytes, text: 
 # -- what comes after an error
 
 
-def test_nothing_that_comes_after_an_error_counts_but_the_answer_to_it(client: Client) -> None:
+def test_after_an_error_everything_but_close_ok_is_ignored(client: Client) -> None:
     client.declare(1, "q")
     wrong = frame(9, 0, b"")
     after = publishing(1, b"m", key="q") + method_frame(1, spec.QueueDelete("q"))
@@ -218,13 +218,13 @@ def test_nothing_that_comes_after_an_error_counts_but_the_answer_to_it(client: C
     assert other.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 0
 
 
-def test_the_answer_is_heard_in_the_next_piece_after_a_frame_that_was_none(client: Client) -> None:
+def test_close_ok_is_read_in_the_next_chunk_after_a_malformed_frame(client: Client) -> None:
     close_of(client.feed(frame(9, 0, b"")))
     assert client.send(0, spec.ConnectionCloseOk()) == []
     assert client.server.ending
 
 
-def test_the_end_of_a_connection_ends_the_piece_that_is_read(client: Client) -> None:
+def test_closing_the_connection_discards_the_rest_of_the_read(client: Client) -> None:
     client.declare(1, "q")
     piece = method_frame(0, spec.ConnectionClose()) + publishing(1, b"m", key="q") + b"half"
     (said,) = client.feed(piece)
@@ -249,13 +249,13 @@ def test_acks_are_read_in_any_form(client: Client) -> None:
     )
 
 
-def test_an_ack_of_the_wrong_length_is_refused(client: Client) -> None:
+def test_an_ack_of_the_wrong_length_is_rejected(client: Client) -> None:
     long = raw_method(1, 60, 80, struct.pack(">QB", 5, 0) + b"x")
     assert close_of(client.feed(long)).reply_code == 501
 
 
 @given(st.lists(st.tuples(st.integers(0, 13), st.integers(1, 9), st.booleans()), max_size=4))
-def test_acks_that_come_together_settle_what_each_of_them_would(
+def test_acks_in_one_read_settle_the_same_as_separate_acks(
     runs: list[tuple[int, int, bool]],
 ) -> None:
     acks = [spec.BasicAck(tag, all_) for first, n, all_ in runs for tag in range(first, first + n)]

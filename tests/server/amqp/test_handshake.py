@@ -1,4 +1,4 @@
-"""Everything before `connection.open-ok`: version, login, tuning, virtual host; order and time."""
+"""The AMQP 0-9-1 handshake: version, login, tuning, virtual host, method order and timeout."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def refused(client: Client, method: MethodRecord, code: int, text: str, *ids: in
 
 @pytest.mark.semantics(1)
 @pytest.mark.parametrize("header", [PROTOCOL_HEADER, b"AMQP\x01\x01\x00\x09"])
-def test_each_way_to_ask_for_0_9_1_is_understood(broker: Broker, header: bytes) -> None:
+def test_every_0_9_1_protocol_header_is_accepted(broker: Broker, header: bytes) -> None:
     client = Client(broker)
     (said,) = client.feed(header)
     assert isinstance(said.method, spec.ConnectionStart)
@@ -59,7 +59,7 @@ OTHERS = [
 @pytest.mark.semantics(1)
 @pytest.mark.parametrize("header", OTHERS)
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
-def test_any_other_header_is_answered_with_the_one_that_is_spoken_and_the_end(
+def test_any_other_header_is_answered_with_0_9_1_and_a_disconnect(
     make_broker: Callable[..., Broker], header: bytes, profile: str
 ) -> None:
     client = Client(make_broker(profile=profile))
@@ -79,7 +79,7 @@ HEADERS_0_8 = [b"AMQP\x01\x01\x08\x00", b"AMQP\x01\x01\x09\x01"]
 
 @pytest.mark.semantics(1)
 @pytest.mark.parametrize("header", HEADERS_0_8)
-def test_versions_up_to_3_13_speak_amqp_0_8_too(
+def test_profiles_up_to_3_13_also_support_amqp_0_8(
     make_broker: Callable[..., Broker], header: bytes
 ) -> None:
     client = Client(make_broker(profile="rabbitmq-3.13"))
@@ -103,7 +103,7 @@ def test_versions_up_to_3_13_speak_amqp_0_8_too(
 
 @pytest.mark.semantics(1)
 @pytest.mark.parametrize("header", HEADERS_0_8)
-def test_for_amqp_0_8_the_log_names_the_profile_that_speaks_it(
+def test_for_amqp_0_8_the_log_names_a_profile_that_supports_it(
     make_broker: Callable[..., Broker], header: bytes
 ) -> None:
     client = Client(make_broker(profile="rabbitmq-4.2"))
@@ -113,7 +113,7 @@ def test_for_amqp_0_8_the_log_names_the_profile_that_speaks_it(
     assert str(told["reason"]).endswith("; the profile rabbitmq-3.13 accepts it")
 
 
-def test_the_header_may_come_byte_by_byte_and_with_what_follows(broker: Broker) -> None:
+def test_the_header_may_arrive_byte_by_byte_or_with_the_next_frame(broker: Broker) -> None:
     slow = Client(broker)
     for at in range(7):
         assert slow.feed(PROTOCOL_HEADER[at : at + 1]) == []
@@ -130,7 +130,7 @@ def test_the_header_may_come_byte_by_byte_and_with_what_follows(broker: Broker) 
 
 @pytest.mark.semantics(13)
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-3.13", "rabbitmq-4.2"])
-def test_product_and_version_are_those_of_the_profile(
+def test_product_and_version_come_from_the_profile(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     broker = make_broker(profile=profile)
@@ -176,7 +176,7 @@ def test_a_client_with_a_certificate_may_use_it(broker: Broker) -> None:
         ("rabbitmq-3.13", "guest", True, spec.ConnectionClose),
     ],
 )
-def test_from_4_0_on_a_client_may_come_without_a_name_where_its_user_may(
+def test_from_4_0_anonymous_login_works_where_its_user_may_log_in(
     make_broker: Callable[..., Broker], profile: str, user: str, *, loopback: bool, answer: type
 ) -> None:
     settings = ServerSettings(anonymous_user=user)
@@ -194,7 +194,7 @@ def test_from_4_0_on_a_client_may_come_without_a_name_where_its_user_may(
         ("app", "guest", spec.ConnectionClose),
     ],
 )
-def test_who_comes_without_a_name_is_guest_only_while_that_has_its_usual_password(
+def test_anonymous_login_as_guest_requires_the_default_password(
     make_broker: Callable[..., Broker], user: str, password: str | None, answer: type
 ) -> None:
     broker = make_broker(profile="rabbitmq-4.2")
@@ -218,7 +218,7 @@ def test_both_usual_mechanisms_log_in(broker: Broker, mechanism: str) -> None:
 
 
 @pytest.mark.semantics(10)
-def test_a_refused_login_is_told_to_who_understands_that(broker: Broker) -> None:
+def test_a_failed_login_is_reported_to_clients_with_the_capability(broker: Broker) -> None:
     client = Client(broker)
     client.greet()
     wrong = client.start_ok()._replace(response=b"\0guest\0wrong")
@@ -233,7 +233,7 @@ def test_a_refused_login_is_told_to_who_understands_that(broker: Broker) -> None
 
 
 @pytest.mark.semantics(10)
-def test_a_refused_login_is_silence_for_others_and_the_end_after_a_pause(
+def test_a_failed_login_without_the_capability_disconnects_after_a_delay(
     broker: Broker, clock: ManualClock
 ) -> None:
     client = Client(broker, capabilities=())
@@ -257,7 +257,7 @@ def test_guest_does_not_log_in_from_another_machine(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(8)
-def test_an_unknown_mechanism_is_a_command_that_does_not_exist(broker: Broker) -> None:
+def test_an_unknown_mechanism_is_an_invalid_command(broker: Broker) -> None:
     client = Client(broker)
     client.greet()
     text = "COMMAND_INVALID - unknown authentication mechanism 'CRAM-MD5'"
@@ -265,7 +265,7 @@ def test_an_unknown_mechanism_is_a_command_that_does_not_exist(broker: Broker) -
 
 
 @pytest.mark.parametrize("said", [{}, {"capabilities": True}, {"capabilities": {"basic.nack": 1}}])
-def test_a_client_understands_only_what_it_says_is_true(broker: Broker, said: Any) -> None:
+def test_only_capabilities_set_to_true_count(broker: Broker, said: Any) -> None:
     client = Client(broker)
     client.greet()
     client.ask(0, client.start_ok(said), spec.ConnectionTune)
@@ -277,12 +277,12 @@ def test_a_client_understands_only_what_it_says_is_true(broker: Broker, said: An
 
 
 @pytest.mark.semantics(4)
-def test_what_is_offered(broker: Broker) -> None:
+def test_tune_offers_the_default_limits(broker: Broker) -> None:
     assert Client(broker).login() == spec.ConnectionTune(2047, 131_072, 60)
 
 
 @pytest.mark.semantics(4)
-def test_the_settings_say_what_is_offered(broker: Broker) -> None:
+def test_tune_offers_the_configured_limits(broker: Broker) -> None:
     settings = ServerSettings(channel_max=0, frame_max=0, heartbeat=7)
     assert Client(broker, settings).login() == spec.ConnectionTune(0, 0, 7)
 
@@ -299,7 +299,7 @@ TOO_MUCH = [
 
 @pytest.mark.semantics(5)
 @pytest.mark.parametrize(("chosen", "text"), TOO_MUCH)
-def test_choosing_what_was_not_offered_is_not_allowed(
+def test_negotiating_outside_the_offered_limits_is_not_allowed(
     broker: Broker, chosen: tuple[int, int], text: str
 ) -> None:
     client = Client(broker)
@@ -310,7 +310,7 @@ def test_choosing_what_was_not_offered_is_not_allowed(
 
 
 @pytest.mark.semantics(5)
-def test_the_least_frame_is_8192_bytes_in_newer_versions(
+def test_the_minimum_frame_size_is_8192_in_newer_profiles(
     make_broker: Callable[..., Broker],
 ) -> None:
     client = Client(make_broker(profile="rabbitmq-4.2"))
@@ -323,7 +323,7 @@ def test_the_least_frame_is_8192_bytes_in_newer_versions(
 
 
 @pytest.mark.semantics(5)
-def test_where_nothing_is_limited_anything_may_be_chosen(broker: Broker) -> None:
+def test_without_server_limits_any_value_may_be_negotiated(broker: Broker) -> None:
     settings = ServerSettings(channel_max=0, frame_max=0)
     for channel_max, frame_max in ((0, 0), (1, 4096), (65535, 2**32 - 1)):
         client = Client(broker, settings).open(1, channel_max=channel_max, frame_max=frame_max)
@@ -332,7 +332,7 @@ def test_where_nothing_is_limited_anything_may_be_chosen(broker: Broker) -> None
 
 @pytest.mark.semantics(3)
 @pytest.mark.parametrize(("profile", "most"), [("rabbitmq-3.10", 4096), ("rabbitmq-4.2", 8192)])
-def test_before_tuning_frames_are_as_short_as_everybody_takes_them(
+def test_before_tuning_the_minimum_frame_size_applies(
     make_broker: Callable[..., Broker], profile: str, most: int
 ) -> None:
     client = Client(make_broker(profile=profile))
@@ -382,14 +382,14 @@ def test_a_virtual_host_without_permissions_is_not_allowed(broker: Broker) -> No
     refused(client, spec.ConnectionOpen("theirs"), 530, text, 10, 40)
 
 
-def test_connecting_to_a_virtual_host_is_told_to_the_log(client: Client, broker: Broker) -> None:
+def test_connecting_to_a_virtual_host_is_logged(client: Client, broker: Broker) -> None:
     assert client.outlet.events == [("connected", {"user": "guest", "vhost": "/"})]
     assert len(broker.vhosts["/"].connections) == 1
 
 
 @pytest.mark.parametrize("steps", range(4))
 @pytest.mark.semantics(2)
-def test_each_step_may_come_only_when_it_is_its_turn(broker: Broker, steps: int) -> None:
+def test_handshake_methods_must_arrive_in_order(broker: Broker, steps: int) -> None:
     in_order: list[MethodRecord] = [
         Client(broker).start_ok(),
         spec.ConnectionTuneOk(2047, 131_072, 0),
@@ -409,7 +409,9 @@ def test_each_step_may_come_only_when_it_is_its_turn(broker: Broker, steps: int)
 
 
 @pytest.mark.parametrize("steps", range(3))
-def test_nothing_but_the_handshake_may_come_before_it_is_done(broker: Broker, steps: int) -> None:
+def test_only_handshake_methods_are_allowed_during_the_handshake(
+    broker: Broker, steps: int
+) -> None:
     sent: list[MethodRecord] = [
         Client(broker).start_ok(),
         spec.ConnectionTuneOk(2047, 131_072, 0),
@@ -447,14 +449,14 @@ def test_a_handshake_that_takes_longer_than_ten_seconds_is_dropped(
 
 
 @pytest.mark.semantics(2)
-def test_who_has_finished_the_handshake_may_stay(broker: Broker, clock: ManualClock) -> None:
+def test_the_handshake_timeout_ends_with_the_handshake(broker: Broker, clock: ManualClock) -> None:
     client = Client(broker).open()
     clock.advance("1h")
     assert not client.server.ending
 
 
 @pytest.mark.semantics(2)
-def test_a_slow_client_is_not_helped_by_sending_something_each_second(
+def test_sending_slowly_does_not_extend_the_handshake_timeout(
     broker: Broker, clock: ManualClock
 ) -> None:
     client = Client(broker)
@@ -465,7 +467,7 @@ def test_a_slow_client_is_not_helped_by_sending_something_each_second(
     assert client.server.aborted
 
 
-def test_a_client_that_is_gone_during_the_handshake_leaves_nothing(
+def test_a_disconnect_during_the_handshake_leaks_nothing(
     broker: Broker, clock: ManualClock
 ) -> None:
     client = Client(broker)

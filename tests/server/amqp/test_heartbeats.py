@@ -1,4 +1,4 @@
-"""Heartbeats: when one is sent, and how long a silent client is waited for."""
+"""Heartbeats: when the server sends one, and when it disconnects a silent client."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Beating:
 
 
 @pytest.mark.semantics(9)
-def test_a_heartbeat_is_sent_whenever_nothing_went_out_for_half_an_interval() -> None:
+def test_a_heartbeat_is_sent_after_half_an_interval_without_output() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
     beating.advance(15_000)
@@ -54,7 +54,7 @@ def test_a_heartbeat_is_sent_whenever_nothing_went_out_for_half_an_interval() ->
 
 
 @pytest.mark.semantics(9)
-def test_two_silent_intervals_end_it_and_one_does_not() -> None:
+def test_two_silent_intervals_time_out_and_one_does_not() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
     beating.heartbeats.heard = True
@@ -66,7 +66,7 @@ def test_two_silent_intervals_end_it_and_one_does_not() -> None:
 
 
 @pytest.mark.semantics(9)
-def test_who_is_never_heard_is_given_up_after_two_intervals() -> None:
+def test_a_client_that_never_sends_times_out_after_two_intervals() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
     beating.advance(19_999)
@@ -76,7 +76,7 @@ def test_who_is_never_heard_is_given_up_after_two_intervals() -> None:
 
 
 @pytest.mark.semantics(17)
-def test_a_client_from_which_nothing_is_read_is_not_given_up() -> None:
+def test_a_client_does_not_time_out_while_reading_is_paused() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
     beating.heartbeats.excused = True
@@ -88,13 +88,13 @@ def test_a_client_from_which_nothing_is_read_is_not_given_up() -> None:
 
 
 @pytest.mark.semantics(9)
-def test_an_interval_of_0_is_no_heartbeats() -> None:
+def test_an_interval_of_0_disables_heartbeats() -> None:
     beating = Beating()
     beating.heartbeats.start(0, 0)
     assert beating.timers.next is None
 
 
-def test_nothing_happens_after_the_end() -> None:
+def test_no_timer_fires_after_stop() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
     beating.heartbeats.stop()
@@ -106,7 +106,7 @@ def test_nothing_happens_after_the_end() -> None:
 
 
 @pytest.mark.semantics(9)
-def test_a_connection_that_says_nothing_beats(broker: Broker, clock: ManualClock) -> None:
+def test_an_idle_connection_sends_heartbeats(broker: Broker, clock: ManualClock) -> None:
     client = Client(broker).open(1, heartbeat=TEN)
     client.raw()
     woken = client.outlet.woken_times
@@ -120,7 +120,7 @@ def test_a_connection_that_says_nothing_beats(broker: Broker, clock: ManualClock
 
 
 @pytest.mark.semantics(9)
-def test_anything_that_comes_keeps_a_connection_alive(broker: Broker, clock: ManualClock) -> None:
+def test_any_input_keeps_a_connection_alive(broker: Broker, clock: ManualClock) -> None:
     client = Client(broker).open(1, heartbeat=TEN)
     for _ in range(10):
         clock.advance(19)
@@ -133,7 +133,7 @@ def test_anything_that_comes_keeps_a_connection_alive(broker: Broker, clock: Man
 
 
 @pytest.mark.semantics(9)
-def test_a_dead_client_gives_back_what_it_had(broker: Broker, clock: ManualClock) -> None:
+def test_a_dead_clients_messages_are_requeued(broker: Broker, clock: ManualClock) -> None:
     dead, other = Client(broker).open(1, heartbeat=TEN), Client(broker).open(1)
     dead.declare(1, "mine", exclusive=True, durable=False)
     dead.declare(1, "q")
@@ -146,7 +146,9 @@ def test_a_dead_client_gives_back_what_it_had(broker: Broker, clock: ManualClock
 
 
 @pytest.mark.semantics(9)
-def test_without_heartbeats_a_silent_client_stays(broker: Broker, clock: ManualClock) -> None:
+def test_without_heartbeats_a_silent_client_stays_connected(
+    broker: Broker, clock: ManualClock
+) -> None:
     client = Client(broker).open(1)
     clock.advance("10m")
     client.declare(1, "q")

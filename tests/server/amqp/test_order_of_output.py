@@ -1,4 +1,4 @@
-"""The order of what a client hears: deliveries, returns, confirms, cancels; and how much of it."""
+"""The order of deliveries, returns, confirms and cancels, and the limit on pending output."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_consume_ok_comes_before_the_deliveries(client: Client) -> None:
     ],
     ids=lambda each: type(each).__name__,
 )
-def test_what_was_delivered_before_comes_before_an_answer(client: Client, method: object) -> None:
+def test_earlier_deliveries_precede_a_reply(client: Client, method: object) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
     said = client.feed(publishing(1, b"m", key="q") + method_frame(1, method))  # type: ignore[arg-type]  # a method
@@ -78,7 +78,7 @@ def test_what_was_delivered_before_comes_before_an_answer(client: Client, method
     assert kinds(said)[1].startswith(type(method).__name__)
 
 
-def test_what_was_delivered_before_comes_before_a_channel_is_closed(client: Client) -> None:
+def test_earlier_deliveries_precede_channel_close(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t", no_ack=True))
     data = publishing(1, b"m", key="q") + publishing(1, b"m", exchange="nowhere")
@@ -89,7 +89,7 @@ def test_what_was_delivered_before_comes_before_a_channel_is_closed(client: Clie
 
 
 @pytest.mark.semantics(64)
-def test_a_full_queue_is_a_nack(client: Client) -> None:
+def test_a_full_queue_causes_a_nack(client: Client) -> None:
     arguments = {"x-max-length": 2, "x-overflow": "reject-publish"}
     client.declare(1, "q", arguments=arguments)
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
@@ -113,7 +113,7 @@ def test_each_channel_has_its_own_confirms(broker: Broker) -> None:
     ]  # fmt: skip
 
 
-def test_the_confirms_of_a_channel_that_is_gone_are_not_sent_to_its_successor(
+def test_confirms_of_a_closed_channel_are_not_sent_to_its_successor(
     client: Client,
 ) -> None:
     client.declare(1, "q")
@@ -129,7 +129,7 @@ def test_the_confirms_of_a_channel_that_is_gone_are_not_sent_to_its_successor(
 
 
 @pytest.mark.semantics(62)
-def test_with_a_log_a_confirm_comes_when_the_message_is_on_the_disk(
+def test_with_a_data_directory_a_confirm_waits_for_the_disk(
     make_broker: Callable[..., Broker], tmp_path: object
 ) -> None:
     broker = make_broker(data=str(tmp_path))
@@ -163,7 +163,7 @@ def test_a_commit_after_a_channel_closed_confirms_nothing_to_its_successor(
 
 
 @pytest.mark.parametrize("again", [True, False])
-def test_events_of_a_channel_that_is_gone_are_told_to_nobody(client: Client, again: bool) -> None:
+def test_events_of_a_closed_channel_are_dropped(client: Client, again: bool) -> None:
     gone = client.server.channels[1].model
     client.ask(1, spec.ChannelClose(), spec.ChannelCloseOk)
     if again:
@@ -185,7 +185,7 @@ CANNOT_BE_CARRIED = [
 
 @pytest.mark.parametrize("properties", CANNOT_BE_CARRIED)
 @pytest.mark.parametrize("no_ack", [True, False])
-def test_what_amqp_cannot_carry_is_dropped_and_the_log_is_told(
+def test_an_unencodable_delivery_is_dropped_and_logged(
     broker: Broker, client: Client, properties: Properties, no_ack: bool
 ) -> None:
     client.declare(1, "q")
@@ -202,7 +202,7 @@ def test_what_amqp_cannot_carry_is_dropped_and_the_log_is_told(
 
 
 @pytest.mark.parametrize("properties", CANNOT_BE_CARRIED)
-def test_getting_what_amqp_cannot_carry_is_an_error_of_the_broker(
+def test_get_never_delivers_an_unencodable_message(
     broker: Broker, client: Client, properties: Properties
 ) -> None:
     client.declare(1, "q")
@@ -220,7 +220,9 @@ def test_getting_what_amqp_cannot_carry_is_an_error_of_the_broker(
 
 @pytest.mark.parametrize("told", [True, False])
 @pytest.mark.semantics(85)
-def test_who_wants_to_know_hears_that_its_queue_is_gone(broker: Broker, told: bool) -> None:
+def test_a_client_with_the_capability_is_notified_when_its_queue_is_deleted(
+    broker: Broker, told: bool
+) -> None:
     client = Client(broker, capabilities=("consumer_cancel_notify",) if told else ()).open(1)
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
@@ -253,9 +255,7 @@ def taken(said: list[Said]) -> list[int]:
 
 @pytest.mark.parametrize("no_ack", [True, False])
 @pytest.mark.semantics(134)
-def test_a_client_that_takes_nothing_holds_one_window_and_no_more(
-    broker: Broker, no_ack: bool
-) -> None:
+def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no_ack: bool) -> None:
     filled(broker, MANY, SIZE)
     client = Client(broker).open(1)
     client.server.receive(method_frame(1, spec.BasicConsume("q", "t", no_ack=no_ack)))
@@ -277,7 +277,7 @@ def test_a_client_that_takes_nothing_holds_one_window_and_no_more(
     assert rounds in {4, 5}
 
 
-def test_others_get_the_messages_of_a_queue_whose_consumer_takes_nothing(broker: Broker) -> None:
+def test_other_consumers_get_the_messages_when_one_does_not_read(broker: Broker) -> None:
     slow, quick = Client(broker).open(1), Client(broker).open(1)
     filled(broker, 0, SIZE)
     for client in (slow, quick):
@@ -302,7 +302,7 @@ def taken_all(client: Client) -> list[Said]:
 
 
 @pytest.mark.semantics(134)
-def test_a_message_larger_than_the_window_goes_through(broker: Broker) -> None:
+def test_a_message_larger_than_the_window_is_delivered(broker: Broker) -> None:
     filled(broker, 3, 2 * WINDOW)
     client = Client(broker).open(1)
     first = client.send(1, spec.BasicConsume("q", "t"))
@@ -327,7 +327,7 @@ def test_a_congested_consumer_may_be_cancelled_and_its_channel_closed(broker: Br
         broker.connect().channel().purge_queue("q")
 
 
-def test_acks_while_a_connection_is_congested_bring_no_more_than_there_is_room(
+def test_acks_on_a_congested_connection_do_not_exceed_the_window(
     broker: Broker,
 ) -> None:
     filled(broker, MANY, SIZE)

@@ -1,4 +1,4 @@
-"""The quick way in of messages does what the general one does, and leaves the rest to it."""
+"""The publish fast path behaves like the general path, and leaves unusual cases to it."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ PUBLISHES: dict[str, bytes] = {
 
 @pytest.mark.semantics(19)
 @pytest.mark.parametrize("name", PUBLISHES)
-def test_a_publish_in_one_piece_is_as_one_byte_by_byte(broker: Broker, name: str) -> None:
+def test_a_publish_in_one_read_equals_one_sent_byte_by_byte(broker: Broker, name: str) -> None:
     seen = []
     for way in (slowly, Client.feed):
         client = Client(broker).open(1)
@@ -101,21 +101,21 @@ def answered(said: list[Said]) -> list[object]:
     return [*rest, tags]
 
 
-def test_messages_of_a_kind_have_their_own_bodies(client: Client) -> None:
+def test_messages_that_match_the_template_keep_their_own_bodies(client: Client) -> None:
     client.declare(1, "q")
     bodies = [b"one", b"two", b"three", b"", b"\xce" * 30, b"x", b"y", bytes(5000)]
     client.feed(b"".join(publishing(1, body, key="q") for body in bodies))
     assert [client.send(1, GET)[0].body for _ in bodies] == bodies
 
 
-def test_confirms_of_one_piece_are_one_frame(client: Client) -> None:
+def test_confirms_for_one_read_are_one_frame(client: Client) -> None:
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     client.declare(1, "q")
     said = client.feed(PUBLISHES["plain"] * 100)
     assert said == [Said(1, spec.BasicAck(100, multiple=True))]
 
 
-def test_a_refused_message_is_read_to_its_end_and_the_next_frames_count(client: Client) -> None:
+def test_a_rejected_message_is_consumed_and_later_frames_are_handled(client: Client) -> None:
     client.ask(2, spec.ChannelOpen(), spec.ChannelOpenOk)
     client.declare(1, "q")
     said = client.feed(
@@ -132,7 +132,7 @@ def test_a_refused_message_is_read_to_its_end_and_the_next_frames_count(client: 
 
 
 @pytest.mark.semantics(6)
-def test_a_body_longer_than_a_frame_may_be_is_refused_in_the_quick_way_too(broker: Broker) -> None:
+def test_the_fast_path_rejects_an_oversized_body_frame(broker: Broker) -> None:
     client = Client(broker).open(1, frame_max=4096)
     client.declare(1, "q")
     most = publishing(1, bytes(4088), key="q")
@@ -145,9 +145,7 @@ def test_a_body_longer_than_a_frame_may_be_is_refused_in_the_quick_way_too(broke
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("longer", [0, 1])
-def test_a_content_header_longer_than_a_frame_may_be_is_refused_in_the_quick_way_too(
-    broker: Broker, longer: int
-) -> None:
+def test_the_fast_path_rejects_an_oversized_content_header(broker: Broker, longer: int) -> None:
     client = Client(broker).open(1, frame_max=4096)
     client.declare(1, "q")
     filling = 4096 - 12 - 2 - 4 - 2 - 1 - 4 + longer
@@ -158,7 +156,7 @@ def test_a_content_header_longer_than_a_frame_may_be_is_refused_in_the_quick_way
     assert [each.method.reply_code for each in said] == [501] * longer  # type: ignore[attr-defined]  # a close
 
 
-def test_names_with_every_byte_that_utf_8_has(client: Client) -> None:
+def test_names_may_contain_any_utf_8_byte(client: Client) -> None:
     names = ["".join(map(chr, range(first, first + 100))) for first in range(0, 300, 100)]
     names += ["\U0001f430" * 63, "a" * 255, "", " ", "\x00", "/", "é" * 127]
     for name in names:
@@ -175,7 +173,7 @@ def test_names_with_every_byte_that_utf_8_has(client: Client) -> None:
 # -- what is remembered
 
 
-def test_only_so_many_are_remembered_at_one_time(client: Client) -> None:
+def test_the_caches_are_bounded(client: Client) -> None:
     client.declare(1, "q")
     for number in range(2 * REMEMBERED + 10):
         properties = Properties(message_id=str(number))
@@ -186,13 +184,13 @@ def test_only_so_many_are_remembered_at_one_time(client: Client) -> None:
     assert client.said() == []
 
 
-def test_a_message_of_a_publisher_that_changes_its_mind_about_immediate(client: Client) -> None:
+def test_immediate_is_rejected_after_repeated_ordinary_publishes(client: Client) -> None:
     client.declare(1, "q")
     said = client.feed(PUBLISHES["plain"] * 2 + PUBLISHES["immediate"] + PUBLISHES["plain"])
     assert said == [Said(0, spec.ConnectionClose(540, "NOT_IMPLEMENTED - immediate=true", 60, 40))]
 
 
-def test_a_channel_in_transaction_mode_keeps_what_comes_the_quick_way(client: Client) -> None:
+def test_fast_path_publishes_are_part_of_a_transaction(client: Client) -> None:
     client.declare(1, "q")
     client.ask(1, spec.TxSelect(), spec.TxSelectOk)
     assert client.feed(PUBLISHES["plain"] * 3) == []
@@ -201,7 +199,7 @@ def test_a_channel_in_transaction_mode_keeps_what_comes_the_quick_way(client: Cl
     assert client.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 3
 
 
-def test_what_no_queue_has_at_the_commit_comes_back_before_the_commit_is_answered(
+def test_unroutable_messages_are_returned_before_commit_ok(
     client: Client,
 ) -> None:
     client.declare(1, "q")

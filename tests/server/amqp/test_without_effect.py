@@ -1,4 +1,4 @@
-"""What a client may ask for without effect, and what there is not: each has its answer."""
+"""Requests that are accepted but have no effect, and features that are not supported."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ def bodies(said: list[Said]) -> list[bytes]:
 # -- the beginning
 
 
-def test_any_locale_will_do(broker: Broker) -> None:
+def test_any_locale_is_accepted(broker: Broker) -> None:
     client = Client(broker)
     client.greet()
     client.ask(0, client.start_ok()._replace(locale="tlh"), spec.ConnectionTune)
 
 
-def test_what_clients_once_sent_with_connection_open_is_passed_over(broker: Broker) -> None:
+def test_obsolete_fields_of_connection_open_are_ignored(broker: Broker) -> None:
     client = Client(broker)
     client.login()
     client.send(0, spec.ConnectionTuneOk(2047, 131_072, 0))
@@ -56,7 +56,7 @@ def test_what_clients_once_sent_with_connection_open_is_passed_over(broker: Brok
     assert said == [Said(0, spec.ConnectionOpenOk())]
 
 
-def test_a_client_may_use_what_it_did_not_announce(broker: Broker) -> None:
+def test_a_client_may_use_capabilities_it_did_not_announce(broker: Broker) -> None:
     client = Client(broker, capabilities=()).open(1)
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     client.declare(1, "q", arguments=full)
@@ -97,7 +97,7 @@ TAKEN = [
 
 
 @pytest.mark.parametrize(("kind", "key"), TAKEN)
-def test_every_argument_of_a_queue_is_taken_and_the_queue_works(
+def test_every_queue_argument_is_accepted_and_the_queue_works(
     newer: Client, kind: str, key: str
 ) -> None:
     needed: Table = {"x-dead-letter-exchange": ""} if key == "x-dead-letter-routing-key" else {}
@@ -115,7 +115,7 @@ def test_every_argument_of_a_queue_is_taken_and_the_queue_works(
     [("x-cancel-on-ha-failover", True), ("x-priority", 5), ("x-mine", [1, {"a": None}])],
 )
 @pytest.mark.semantics(139)
-def test_a_consumer_of_a_classic_queue_may_say_this(
+def test_these_consumer_arguments_are_accepted_on_a_classic_queue(
     client: Client, key: str, value: FieldValue
 ) -> None:
     client.declare(1, "q")
@@ -125,7 +125,7 @@ def test_a_consumer_of_a_classic_queue_may_say_this(
 
 
 @pytest.mark.semantics(139)
-def test_the_credit_of_a_bridge_from_amqp_1_0_is_no_limit(newer: Client) -> None:
+def test_the_x_credit_consumer_argument_has_no_effect(newer: Client) -> None:
     newer.declare(1, "q")
     newer.feed(publishing(1, b"m", key="q") * 3)
     arguments: Table = {"x-credit": {"credit": 1, "drain": False}}
@@ -133,7 +133,7 @@ def test_the_credit_of_a_bridge_from_amqp_1_0_is_no_limit(newer: Client) -> None
 
 
 @pytest.mark.parametrize("key", ["x-stream-filter", "x-stream-match-unfiltered"])
-def test_filters_of_another_kind_of_queue_are_refused(newer: Client, key: str) -> None:
+def test_filters_of_another_queue_type_are_rejected(newer: Client, key: str) -> None:
     newer.declare(1, "q")
     consume = spec.BasicConsume("q", "t", arguments={key: True})
     close = newer.ask(1, consume, spec.ChannelClose)
@@ -145,14 +145,14 @@ def test_filters_of_another_kind_of_queue_are_refused(newer: Client, key: str) -
 
 
 @pytest.mark.semantics(83)
-def test_no_local_keeps_nothing_from_a_consumer(client: Client) -> None:
+def test_no_local_has_no_effect(client: Client) -> None:
     client.declare(1, "q")
     client.ask(1, spec.BasicConsume("q", "t", no_local=True), spec.BasicConsumeOk)
     assert bodies(client.publish(1, b"mine", key="q")) == [b"mine"]
 
 
 @pytest.mark.semantics(133)
-def test_who_does_not_wait_for_an_answer_hears_of_errors_all_the_same(client: Client) -> None:
+def test_errors_are_reported_despite_nowait(client: Client) -> None:
     said = client.send(1, spec.QueueBind("nowhere", "amq.fanout", nowait=True))
     text = "NOT_FOUND - no queue 'nowhere' in vhost '/'"
     assert said == [Said(1, spec.ChannelClose(404, text, *LAYOUTS[spec.QueueBind][:2]))]
@@ -172,7 +172,7 @@ ABSENT = [
 
 @pytest.mark.parametrize(("class_id", "method_id"), ABSENT)
 @pytest.mark.semantics(136)
-def test_methods_of_other_specifications_are_no_commands(
+def test_methods_of_other_specifications_are_invalid_commands(
     client: Client, class_id: int, method_id: int
 ) -> None:
     (said,) = client.feed(raw_method(1, class_id, method_id, b"\0\0"))
@@ -188,9 +188,7 @@ OF_CLIENTS = {*METHODS, *HANDLERS, *SETTLING, spec.BasicPublish, spec.ChannelOpe
     "record", [each for each in LAYOUTS if each not in OF_CLIENTS], ids=lambda each: each.__name__
 )
 @pytest.mark.semantics(136)
-def test_nothing_that_only_a_server_answers_is_a_command(
-    client: Client, record: type[MethodRecord]
-) -> None:
+def test_server_replies_are_invalid_commands(client: Client, record: type[MethodRecord]) -> None:
     text = "COMMAND_INVALID - unimplemented method"
     said = client.feed(method_frame(1, record()))
     assert said == [Said(0, spec.ConnectionClose(503, text, *LAYOUTS[record][:2]))]
@@ -210,7 +208,7 @@ def test_exchange_types_of_other_plugins_are_unknown(
 
 
 @pytest.mark.semantics(27)
-def test_nothing_is_traced(client: Client) -> None:
+def test_the_trace_exchange_receives_nothing(client: Client) -> None:
     client.declare(1, "seen")
     client.ask(1, spec.QueueBind("seen", "amq.rabbitmq.trace", "#"), spec.QueueBindOk)
     client.declare(1, "q")

@@ -1,4 +1,4 @@
-"""A broker, and a client of AMQP 1.0 that is logged in."""
+"""Fixtures: a broker and an authenticated AMQP 1.0 client."""
 
 from __future__ import annotations
 

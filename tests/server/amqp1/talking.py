@@ -1,4 +1,4 @@
-"""A client of AMQP 1.0 and the server's side of its connection, without sockets."""
+"""An AMQP 1.0 test client wired directly to a server connection, without sockets."""
 
 from __future__ import annotations
 

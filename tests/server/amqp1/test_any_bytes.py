@@ -1,4 +1,4 @@
-"""Whatever a client sends, it is answered or its connection ends: the broker has no error."""
+"""Arbitrary AMQP 1.0 input gets a reply or closes the connection, and never crashes the broker."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def connected(broker: Broker) -> Client:
 
 @given(st.lists(st.tuples(ASKED, MESSAGES), max_size=8))
 @settings(deadline=None, max_examples=50)
-def test_any_records_are_answered_or_refused(asked: list[tuple[bytes, bytes]]) -> None:
+def test_arbitrary_records_are_answered_or_rejected(asked: list[tuple[bytes, bytes]]) -> None:
     with Broker(clock=ManualClock()) as broker:
         client = connected(broker)
         for record, message in asked:
@@ -60,14 +60,14 @@ def test_any_records_are_answered_or_refused(asked: list[tuple[bytes, bytes]]) -
         broker._check()
 
 
-def test_a_number_that_does_not_fit_its_field_ends_the_connection(client: Client) -> None:
+def test_a_number_that_does_not_fit_its_field_closes_the_connection(client: Client) -> None:
     client.send(frame(0, encode(Described(UnsignedLong(Attach.code), ["a", -1, False]))))
     assert condition(client.heard(Close).error) == "amqp:decode-error"
 
 
 @given(st.data())
 @settings(deadline=None, max_examples=40)
-def test_a_changed_byte_is_answered_or_refused(data: st.DataObject) -> None:
+def test_a_mutated_byte_is_answered_or_rejected(data: st.DataObject) -> None:
     with Broker(clock=ManualClock()) as broker:
         client = connected(broker)
         whole = frame(

@@ -1,4 +1,4 @@
-"""Messages between AMQP 1.0 and 0-9-1, and what a client of 1.0 gets of its own again."""
+"""Message conversion between AMQP 1.0 and 0-9-1, and round trips within AMQP 1.0."""
 
 from __future__ import annotations
 
@@ -65,7 +65,9 @@ def delivered(client: Client) -> Sections:
     return read(message)
 
 
-def test_a_consumer_of_0_9_1_gets_what_it_has_a_place_for(client: Client, channel: Channel) -> None:
+def test_a_0_9_1_consumer_gets_the_fields_that_it_can_represent(
+    client: Client, channel: Channel
+) -> None:
     client.sender("/queues/q")
     header = Header(durable=True, priority=5, ttl=60_000).encoded()
     notes = section(ANNOTATIONS, {Symbol("x-opt-a"): "a"})
@@ -92,7 +94,9 @@ def test_a_consumer_of_0_9_1_gets_what_it_has_a_place_for(client: Client, channe
     )
 
 
-def test_a_value_comes_to_0_9_1_in_its_encoding(client: Client, channel: Channel) -> None:
+def test_a_non_data_body_reaches_0_9_1_as_encoded_sections(
+    client: Client, channel: Channel
+) -> None:
     client.sender("/queues/q")
     client.send(client_frame(section(VALUE, {"a": [1, 2]})))
     got = channel.get("q")
@@ -106,7 +110,9 @@ def client_frame(message: bytes) -> bytes:
     return frame(0, Transfer(0, 0, b"1", 0).encoded() + message)
 
 
-def test_a_consumer_of_1_0_gets_what_0_9_1_published(client: Client, channel: Channel) -> None:
+def test_a_1_0_consumer_gets_a_message_published_over_0_9_1(
+    client: Client, channel: Channel
+) -> None:
     channel.publish(
         "",
         "q",
@@ -138,7 +144,7 @@ def test_a_consumer_of_1_0_gets_what_0_9_1_published(client: Client, channel: Ch
 
 
 @pytest.mark.parametrize("logged", [False, True])
-def test_what_1_0_published_comes_back_byte_by_byte(tmp_path: Path, logged: bool) -> None:
+def test_a_1_0_message_round_trips_byte_for_byte(tmp_path: Path, logged: bool) -> None:
     bare = PROPERTIES.encoded() + section(APPLICATION, APPLICATIONS) + section(DATA, b"body")
     bare += section(FOOTER, {Symbol("signature"): b"\x01"})
     notes = section(ANNOTATIONS, {Symbol("x-opt-a"): UnsignedByte(1)})
@@ -163,7 +169,7 @@ def test_what_1_0_published_comes_back_byte_by_byte(tmp_path: Path, logged: bool
     assert (found["x-opt-a"], type(found["x-opt-a"])) == (1, UnsignedByte)
 
 
-def test_deaths_are_told_in_annotations(client: Client, channel: Channel) -> None:
+def test_dead_letter_history_becomes_annotations(client: Client, channel: Channel) -> None:
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     channel.declare_queue("jobs", durable=True, arguments=letters)
     client.sender("/queues/jobs")
@@ -186,7 +192,7 @@ def test_deaths_are_told_in_annotations(client: Client, channel: Channel) -> Non
     assert not {"x-opt-deaths", "x-exchange", "x-routing-key"} & set(headers)
 
 
-def test_headers_route_messages_of_1_0(client: Client, channel: Channel) -> None:
+def test_headers_exchanges_route_1_0_messages(client: Client, channel: Channel) -> None:
     channel.bind_queue("q", "amq.headers", "", {"x-match": "all", "text": "t"})
     client.sender("/exchanges/amq.headers")
     client.publish(b"1", before=section(APPLICATION, APPLICATIONS))
@@ -203,12 +209,12 @@ def test_headers_route_messages_of_1_0(client: Client, channel: Channel) -> None
         (None, None),
     ],
 )
-def test_a_value_has_a_field(value: object, field: object) -> None:
+def test_a_1_0_value_converts_to_a_field_value(value: object, field: object) -> None:
     assert to_field(value) == field
 
 
 @pytest.mark.parametrize(("text", "kind"), [("a" * 4096, str), ("a" * 4097, bytes), ("\0", bytes)])
-def test_a_header_is_text_unless_it_is_very_long_or_has_a_zero(text, kind):
+def test_a_header_becomes_a_string_unless_it_is_very_long_or_contains_nul(text, kind):
     assert type(from_field(text)) is kind
 
 
@@ -216,7 +222,7 @@ def test_a_header_is_text_unless_it_is_very_long_or_has_a_zero(text, kind):
 @pytest.mark.parametrize(
     ("header", "mode"), [(None, None), (Header(), None), (Header(False), None), (Header(True), 2)]
 )
-def test_only_a_message_that_says_so_is_durable(client, channel, subject, header, mode):
+def test_a_message_is_durable_only_if_its_header_says_so(client, channel, subject, header, mode):
     client.sender("/queues/q")
     said = MessageProperties("id", subject=subject).encoded()
     client.publish(b"1", before=(header.encoded() if header else b"") + said)
@@ -225,7 +231,7 @@ def test_only_a_message_that_says_so_is_durable(client, channel, subject, header
 
 @pytest.mark.parametrize("name", ["CC", "BCC"])
 @pytest.mark.parametrize("value", ["ann@example.org", ["other"]])
-def test_an_application_property_makes_no_copies(client, channel, name, value):
+def test_an_application_property_named_cc_routes_no_copies(client, channel, name, value):
     channel.declare_queue("other", durable=True)
     client.sender("/queues/q")
     client.publish(b"1", before=section(APPLICATION, {name: value}))
@@ -235,7 +241,7 @@ def test_an_application_property_makes_no_copies(client, channel, name, value):
 
 
 @pytest.mark.parametrize("name", ["x-text", Symbol("other"), UnsignedLong(3)])
-def test_an_annotation_of_a_reserved_name_is_refused(client, channel, name):
+def test_an_annotation_with_a_reserved_name_is_rejected(client, channel, name):
     client.sender("/queues/q")
     client.publish(b"1", before=section(ANNOTATIONS, {name: 1}))
     assert condition(client.heard(Detach).error) == "amqp:decode-error"
@@ -271,7 +277,7 @@ def test_a_message_with_odd_headers_arrives(
     ],
     ids=["an array of nulls", "a list as identifier", "odd deaths"],
 )
-def test_a_message_with_unusual_values_is_kept_on_the_log(tmp_path: Path, before: bytes) -> None:
+def test_a_message_with_unusual_values_is_persisted(tmp_path: Path, before: bytes) -> None:
     with Broker(clock=ManualClock(), data=tmp_path) as broker:
         broker.connect().channel().declare_queue("q", durable=True)
         client = Client(broker).login()
@@ -282,7 +288,7 @@ def test_a_message_with_unusual_values_is_kept_on_the_log(tmp_path: Path, before
 
 
 @pytest.mark.parametrize("priority", [300, -1])
-def test_a_priority_that_is_no_byte_is_refused_and_not_lost(
+def test_a_priority_beyond_one_byte_is_rejected_rather_than_lost(
     client: Client, channel: Channel, priority: int
 ) -> None:
     client.sender("/queues/q")
@@ -310,7 +316,7 @@ def some_properties(dice: random.Random) -> MessageProperties:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_properties_that_are_only_carried_are_the_same_when_somebody_asks(seed: int) -> None:
+def test_lazily_decoded_properties_equal_eagerly_decoded_ones(seed: int) -> None:
     dice = random.Random(seed)
     headers = [
         b"",
@@ -332,7 +338,7 @@ def test_properties_that_are_only_carried_are_the_same_when_somebody_asks(seed: 
     assert taken
 
 
-def test_no_bytes_are_carried_that_would_be_refused() -> None:
+def test_lazy_decoding_never_accepts_invalid_bytes() -> None:
     dice = random.Random(1)
     good = Header(True, 5).encoded() + MessageProperties("id", subject="s").encoded()
     for _ in range(3000):

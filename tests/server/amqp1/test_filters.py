@@ -1,4 +1,4 @@
-"""Filters of a link: where it begins to read a stream, and which messages come."""
+"""Stream filters: the starting offset of a link, and the messages that it receives."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def attached(client: Client, queue: str, filters: dict[Any, Any], credit: int = 
     return answer.filter
 
 
-def test_a_filter_that_is_unknown_is_not_in_the_answer(client: Client, channel: Channel) -> None:
+def test_an_unknown_filter_is_omitted_from_the_reply(client: Client, channel: Channel) -> None:
     assert attached(client, "q", {Symbol("apache.org:selector-filter:string"): "a = 1"}) is None
 
 
@@ -98,7 +98,7 @@ def numbers(client: Client) -> str:
     return "".join(chr(each[-1]) for each in client.bodies())
 
 
-def test_a_condition_in_sql_chooses_messages(stream: Client) -> None:
+def test_an_sql_filter_selects_messages(stream: Client) -> None:
     wanted = expression("sql", "colour = 'red' OR size BETWEEN 1 AND 2")
     assert attached(stream, "s", {**FIRST, Symbol("sql-filter"): wanted}) == FIRST
     assert numbers(stream) == "0123"  # which is why a client has to look at the answer
@@ -108,7 +108,7 @@ def test_a_condition_in_sql_chooses_messages(stream: Client) -> None:
     assert numbers(stream) == "023"
 
 
-def test_a_condition_in_sql_stands_alone(stream: Client) -> None:
+def test_an_sql_filter_is_not_combined_with_other_filters(stream: Client) -> None:
     sql = {Symbol("sql-filter"): expression("sql", "size > 1")}
     fields = {Symbol("f"): expression("application-properties", {"colour": "red"})}
     assert attached(stream, "s", {**FIRST, **fields, **sql}) == {**FIRST, **sql}
@@ -119,9 +119,7 @@ def test_a_condition_in_sql_stands_alone(stream: Client) -> None:
 
 
 @pytest.mark.parametrize("values", ["red", ["red", "white"]])
-def test_messages_with_a_value_come_whatever_the_filter_is_called(
-    stream: Client, values: object
-) -> None:
+def test_a_stream_filter_works_under_any_name(stream: Client, values: object) -> None:
     mine = {Symbol("mine"): Described(Symbol("rabbitmq:stream-filter"), values)}
     assert attached(stream, "s", {**FIRST, **mine}) == {**FIRST, **mine}
     assert numbers(stream) == "03"
@@ -137,13 +135,13 @@ def test_messages_with_a_value_come_whatever_the_filter_is_called(
         ("match-unfiltered", "yes"),
     ],
 )
-def test_a_value_that_fits_no_filter_is_not_in_the_answer(
+def test_a_filter_with_an_invalid_value_is_omitted_from_the_reply(
     stream: Client, name: str, value: object
 ) -> None:
     assert attached(stream, "s", {Symbol(f"rabbitmq:stream-{name}"): value}) is None
 
 
-def test_a_filter_passes_over_a_message_that_only_claims_to_have_sections(
+def test_a_filter_skips_a_message_that_only_claims_to_have_sections(
     client: Client, channel: Channel
 ) -> None:
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -166,11 +164,11 @@ def test_a_filter_passes_over_a_message_that_only_claims_to_have_sections(
         {Symbol("subject"): "s"},
     ],
 )
-def test_a_filter_of_fields_in_other_types_is_not_in_the_answer(stream, wanted):
+def test_a_property_filter_with_wrong_types_is_omitted_from_the_reply(stream, wanted):
     assert attached(stream, "s", {Symbol("amqp:properties-filter"): wanted}) is None
 
 
-def test_a_filter_finds_a_stored_message_with_annotations_that_are_refused_now(client, channel):
+def test_a_filter_matches_a_stored_message_whose_annotations_are_now_invalid(client, channel):
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     before = section(APPLICATION, {"colour": "red"}) + data_head(1)
     kept = KeptSections(encode({Symbol("plain"): 1}), before)

@@ -1,4 +1,4 @@
-"""Greetings, logins and virtual hosts of AMQP 1.0."""
+"""AMQP 1.0 protocol headers, authentication and virtual hosts."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from minibroker.wire.amqp1.records import Close, Open, SaslInit, SaslMechanisms,
 from .talking import Client, condition
 
 
-def test_one_logs_in_before_all_else(broker: Broker) -> None:
+def test_sasl_is_required_first(broker: Broker) -> None:
     client = Client(broker)
     client.server.receive(GREETING)
     assert b"".join(client.server.take()) == SASL_GREETING
     assert client.server.ending
 
 
-def test_a_profile_without_amqp_1_0_names_what_it_speaks() -> None:
+def test_a_profile_without_amqp_1_0_answers_with_the_0_9_1_header() -> None:
     with Broker(profile="rabbitmq-3.13") as broker:
         client = Client(broker)
         client.server.receive(SASL_GREETING)
@@ -33,7 +33,7 @@ def test_a_profile_without_amqp_1_0_names_what_it_speaks() -> None:
 @pytest.mark.parametrize(
     ("mechanism", "response"), [("PLAIN", b"\0guest\0guest"), ("ANONYMOUS", b"")]
 )
-def test_who_logs_in_is_a_user(broker: Broker, mechanism: str, response: bytes) -> None:
+def test_a_login_authenticates_a_user(broker: Broker, mechanism: str, response: bytes) -> None:
     client = Client(broker).login(mechanism, response)
     assert client.server.user == "guest"
 
@@ -42,14 +42,16 @@ def test_who_logs_in_is_a_user(broker: Broker, mechanism: str, response: bytes) 
     ("mechanism", "response"),
     [("PLAIN", b"\0guest\0wrong"), ("PLAIN", b"odd"), ("EXTERNAL", b""), ("MAGIC", b"")],
 )
-def test_a_refused_login_says_so_and_ends(broker: Broker, mechanism: str, response: bytes) -> None:
+def test_a_failed_login_is_reported_and_disconnects(
+    broker: Broker, mechanism: str, response: bytes
+) -> None:
     client = Client(broker)
     client.send(SASL_GREETING + frame(0, SaslInit(mechanism, response).encoded(), SASL))
     assert client.heard(SaslOutcome).outcome == 1
     assert client.server.ending
 
 
-def test_anonymous_clients_can_be_kept_out(broker: Broker) -> None:
+def test_anonymous_logins_can_be_disabled(broker: Broker) -> None:
     client = Client(broker, ServerSettings(anonymous_user=""))
     client.send(SASL_GREETING)
     assert client.heard(SaslMechanisms).sasl_server_mechanisms == ["PLAIN"]
@@ -58,14 +60,14 @@ def test_anonymous_clients_can_be_kept_out(broker: Broker) -> None:
 
 
 @pytest.mark.parametrize("password", ["secret", None])
-def test_anonymous_clients_stay_out_once_guest_has_another_password(broker, password):
+def test_anonymous_logins_fail_once_guest_has_another_password(broker, password):
     broker.add_user("guest", password=password)
     client = Client(broker)
     client.send(SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL))
     assert client.heard(SaslOutcome).outcome == 1
 
 
-def test_the_host_name_says_which_virtual_host_it_is(broker: Broker) -> None:
+def test_the_host_name_selects_the_virtual_host(broker: Broker) -> None:
     broker.add_vhost("other")
     client = Client(broker).login(hostname="vhost:other")
     assert client.server.model is not None
@@ -83,7 +85,7 @@ def test_the_host_name_says_which_virtual_host_it_is(broker: Broker) -> None:
         ({"idle_time_out": 10}, "amqp:not-allowed"),
     ],
 )
-def test_a_refused_connection_hears_why(
+def test_a_rejected_open_gets_a_close_with_the_reason(
     broker: Broker, fields: dict[str, Any], expected: str
 ) -> None:
     client = Client(broker)
@@ -106,6 +108,6 @@ def test_bytes_may_come_one_by_one(broker: Broker) -> None:
     assert client.heard(Open).channel_max == 63
 
 
-def test_what_is_no_frame_ends_the_connection(client: Client) -> None:
+def test_a_malformed_frame_closes_the_connection(client: Client) -> None:
     client.send(b"\x00\x00\x00\x01\x02\x00\x00\x00")
     assert condition(client.heard(Close).error) == "amqp:connection:framing-error"

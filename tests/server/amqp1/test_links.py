@@ -61,7 +61,7 @@ def outcome(client: Client) -> type[Record]:
         (None, "/queues/a%20%2F", "a /"),
     ],
 )
-def test_an_address_says_where_a_message_goes(
+def test_the_address_determines_the_target(
     client: Client, channel: Channel, address: str | None, to: str | None, key: str
 ) -> None:
     channel.declare_queue("a /", durable=True)
@@ -92,7 +92,7 @@ def test_an_address_says_where_a_message_goes(
         ("/exchanges/amq.topic/é", "amqp:invalid-field"),
     ],
 )
-def test_a_link_that_leads_nowhere_is_refused_alone(
+def test_a_link_with_a_bad_address_is_rejected_without_ending_the_session(
     client: Client, channel: Channel, address: str, expected: str
 ) -> None:
     assert client.sender(address, handle=5).target is None
@@ -113,7 +113,7 @@ def test_a_link_that_leads_nowhere_is_refused_alone(
         ("/exchanges/none", "amqp:not-found"),
     ],
 )
-def test_a_message_that_says_nothing_usable_is_rejected(
+def test_a_message_with_an_unusable_to_address_is_rejected(
     client: Client, channel: Channel, to: str | None, expected: str
 ) -> None:
     client.sender(None)
@@ -130,7 +130,9 @@ def test_a_message_that_says_nothing_usable_is_rejected(
     assert (error.condition, error.info) == (expected, {"delivery-tag": b"%d" % number})
 
 
-def test_a_publishers_link_ends_with_its_queue(client: Client, channel: Channel) -> None:
+def test_a_publisher_link_is_detached_when_its_queue_is_deleted(
+    client: Client, channel: Channel
+) -> None:
     channel.declare_queue("other")
     client.sender("/queues/q")
     client.sender("/queues/other", handle=1)
@@ -144,7 +146,7 @@ def test_a_publishers_link_ends_with_its_queue(client: Client, channel: Channel)
     assert outcome(client) is Accepted
 
 
-def test_a_publishers_link_ends_with_the_first_message_for_an_exchange_that_is_gone(
+def test_a_publisher_link_is_detached_at_the_first_message_for_a_deleted_exchange(
     client: Client, channel: Channel
 ) -> None:
     channel.declare_exchange("e", "fanout")
@@ -155,7 +157,7 @@ def test_a_publishers_link_ends_with_the_first_message_for_an_exchange_that_is_g
     assert condition(client.heard(Detach).error) == "amqp:not-found"
 
 
-def test_what_is_not_there_is_refused(client: Client, channel: Channel) -> None:
+def test_unsupported_features_are_rejected(client: Client, channel: Channel) -> None:
     client.ask(Attach("t", 0, role=False, source=Source(), target=Coordinator()))
     assert condition(client.heard(Detach).error) == "amqp:not-implemented"
     client.sender("/queues/q", handle=1, unsettled={b"1": None})
@@ -164,7 +166,7 @@ def test_what_is_not_there_is_refused(client: Client, channel: Channel) -> None:
     assert condition(client.heard(Detach).error) == "amqp:not-implemented"
 
 
-def test_a_link_that_is_refused_for_its_outcomes_leaves_no_consumer(
+def test_a_link_rejected_for_its_outcomes_leaves_no_consumer(
     client: Client, channel: Channel
 ) -> None:
     client.receiver(None, credit=0, source=Source("/queues/q", outcomes=Symbol("other")))
@@ -177,13 +179,13 @@ def test_a_link_that_is_refused_for_its_outcomes_leaves_no_consumer(
 # -- publishing
 
 
-def test_a_message_that_no_queue_takes_is_released(client: Client) -> None:
+def test_an_unroutable_message_is_released(client: Client) -> None:
     client.sender("/exchanges/amq.direct/nobody")
     client.publish(b"1")
     assert outcome(client) is Released
 
 
-def test_a_message_that_a_full_queue_refuses_is_rejected(client: Client, channel: Channel) -> None:
+def test_a_message_for_a_full_queue_is_rejected(client: Client, channel: Channel) -> None:
     channel.declare_queue(
         "full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"}
     )
@@ -194,7 +196,7 @@ def test_a_message_that_a_full_queue_refuses_is_rejected(client: Client, channel
     assert outcome(client) is Rejected
 
 
-def test_outcomes_are_told_together(client: Client, channel: Channel) -> None:
+def test_outcomes_are_batched(client: Client, channel: Channel) -> None:
     client.sender("/queues/q")
     client.server.take = list  # type: ignore[method-assign]  # the turn does not end yet
     for _ in range(5):
@@ -205,7 +207,7 @@ def test_outcomes_are_told_together(client: Client, channel: Channel) -> None:
     assert (said.first, said.last) == (0, 4)
 
 
-def test_a_settled_message_needs_no_answer(client: Client, channel: Channel) -> None:
+def test_a_presettled_message_gets_no_disposition(client: Client, channel: Channel) -> None:
     client.sender("/queues/q")
     client.said.clear()
     client.publish(b"1", settled=True)
@@ -213,7 +215,7 @@ def test_a_settled_message_needs_no_answer(client: Client, channel: Channel) -> 
     assert channel.get("q") is not None
 
 
-def test_a_message_may_come_in_pieces(client: Client, channel: Channel) -> None:
+def test_a_message_may_span_several_transfers(client: Client, channel: Channel) -> None:
     client.sender("/queues/q")
     whole = b"\x00\x53\x75\xa0\x05hello"
     for at, byte in enumerate(whole):
@@ -238,7 +240,7 @@ def test_credit_is_renewed(client: Client, channel: Channel) -> None:
 # -- consuming
 
 
-def test_nothing_comes_without_credit(client: Client, channel: Channel) -> None:
+def test_nothing_is_delivered_without_credit(client: Client, channel: Channel) -> None:
     for number in range(5):
         channel.publish("", "q", b"%d" % number)
     client.receiver("/queues/q", credit=0)
@@ -274,7 +276,7 @@ def test_draining_ends_with_the_credit_used_up(client: Client, channel: Channel)
         (Modified(undeliverable_here=True), "dead"),
     ],
 )
-def test_an_outcome_says_where_a_message_goes(
+def test_the_outcome_determines_how_a_delivery_is_settled(
     client: Client, channel: Channel, kind: str, state: Record, where: str | None
 ) -> None:
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -288,7 +290,7 @@ def test_an_outcome_says_where_a_message_goes(
     assert found == ({where} if where else set())
 
 
-def test_an_outcome_that_is_none_ends_the_session(client: Client, channel: Channel) -> None:
+def test_an_invalid_outcome_ends_the_session(client: Client, channel: Channel) -> None:
     channel.publish("", "q", b"1")
     client.receiver("/queues/q")
     client.ask(Disposition(role=True, first=0, settled=True))
@@ -296,7 +298,7 @@ def test_an_outcome_that_is_none_ends_the_session(client: Client, channel: Chann
     assert channel.get("q") is not None
 
 
-def test_what_is_sent_settled_is_gone(client: Client, channel: Channel) -> None:
+def test_a_presettled_delivery_is_removed_from_the_queue(client: Client, channel: Channel) -> None:
     channel.publish("", "q", b"1")
     client.receiver("/queues/q", snd_settle_mode=1)
     assert len(client.bodies()) == 1
@@ -304,7 +306,7 @@ def test_what_is_sent_settled_is_gone(client: Client, channel: Channel) -> None:
     assert channel.get("q") is None
 
 
-def test_a_link_that_ends_gives_back_what_it_had(client: Client, channel: Channel) -> None:
+def test_a_detached_link_requeues_its_unsettled_messages(client: Client, channel: Channel) -> None:
     for number in range(3):
         channel.publish("", "q", b"%d" % number)
     client.receiver("/queues/q", credit=2)
@@ -314,14 +316,16 @@ def test_a_link_that_ends_gives_back_what_it_had(client: Client, channel: Channe
     assert bodies == [b"0", b"1", b"2"]
 
 
-def test_a_link_ends_with_its_queue(client: Client, channel: Channel) -> None:
+def test_a_consumer_link_is_detached_when_its_queue_is_deleted(
+    client: Client, channel: Channel
+) -> None:
     client.receiver("/queues/q")
     channel.delete_queue("q")
     client.look()
     assert condition(client.heard(Detach).error) == "amqp:resource-deleted"
 
 
-def test_a_client_with_little_room_is_waited_for(client: Client, channel: Channel) -> None:
+def test_deliveries_wait_for_a_small_session_window(client: Client, channel: Channel) -> None:
     for _ in range(5):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=0)
@@ -332,7 +336,7 @@ def test_a_client_with_little_room_is_waited_for(client: Client, channel: Channe
     assert len(client.bodies()) == 3
 
 
-def test_a_large_message_goes_in_frames_that_the_client_takes(
+def test_a_large_message_is_split_at_the_clients_frame_size(
     broker: Broker, channel: Channel
 ) -> None:
     client = Client(broker).login(max_frame_size=512)
@@ -346,7 +350,7 @@ def test_a_large_message_goes_in_frames_that_the_client_takes(
 # -- streams, temporary queues, replies
 
 
-def test_a_stream_is_read_from_where_the_client_says(client: Client, channel: Channel) -> None:
+def test_a_stream_is_read_from_the_requested_offset(client: Client, channel: Channel) -> None:
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     for number in range(4):
         channel.publish("", "s", b"%d" % number)
@@ -360,7 +364,7 @@ def test_a_stream_is_read_from_where_the_client_says(client: Client, channel: Ch
         assert len(client.bodies()) == count
 
 
-def test_a_dynamic_source_is_a_queue_of_the_link(client: Client, channel: Channel) -> None:
+def test_a_dynamic_source_is_a_temporary_queue(client: Client, channel: Channel) -> None:
     asked = Source(dynamic=True, capabilities=TEMPORARY)
     source = record_of(client.receiver(None, source=asked).source)
     assert isinstance(source, Source)
@@ -371,7 +375,7 @@ def test_a_dynamic_source_is_a_queue_of_the_link(client: Client, channel: Channe
     assert set(channel.vhost.queues) == {"q"}
 
 
-def test_a_dynamic_target_is_a_queue_of_the_link(client: Client, channel: Channel) -> None:
+def test_a_dynamic_target_is_a_temporary_queue(client: Client, channel: Channel) -> None:
     wanted = Target(dynamic=True, capabilities=TEMPORARY)
     client.ask(Attach("t", 0, role=False, source=Source(), target=wanted))
     target = record_of(client.heard(Attach).target)
@@ -384,7 +388,7 @@ def test_a_dynamic_target_is_a_queue_of_the_link(client: Client, channel: Channe
 
 
 @pytest.mark.parametrize("last", [End(), Flow(handle=7)], ids=["by the client", "by the server"])
-def test_a_dynamic_target_goes_when_its_session_is_ended(
+def test_a_dynamic_target_is_deleted_when_its_session_ends(
     client: Client, channel: Channel, last: Record
 ) -> None:
     wanted = Target(dynamic=True, capabilities=TEMPORARY)
@@ -404,7 +408,7 @@ def test_a_dynamic_target_goes_when_its_session_is_ended(
         ({"capabilities": VOLATILE, "expiry_policy": "link-detach", "durable": 1}, 1),
     ],
 )
-def test_a_dynamic_end_says_what_it_is_to_be(client, asked, mode):
+def test_a_dynamic_terminus_requires_a_supported_capability(client, asked, mode):
     client.receiver(None, source=Source(dynamic=True, **asked), credit=0, snd_settle_mode=mode)
     assert condition(client.heard(Detach).error) == "amqp:not-implemented"
 
@@ -415,7 +419,7 @@ def dynamic(client, capabilities, handle=1):
     return record_of(client.receiver(None, handle, source=asked, snd_settle_mode=1).source).address
 
 
-def test_another_connection_may_answer_into_a_dynamic_source(broker, client):
+def test_another_connection_may_publish_to_a_dynamic_source(broker, client):
     other = Client(broker).login()
     other.sender(dynamic(client, TEMPORARY))
     other.publish(b"1")
@@ -424,13 +428,13 @@ def test_another_connection_may_answer_into_a_dynamic_source(broker, client):
     assert len(client.bodies()) == 1
 
 
-def test_a_dynamic_source_goes_with_its_link_whoever_else_consumes(client, channel):
+def test_a_dynamic_source_is_deleted_with_its_link_despite_other_consumers(client, channel):
     client.receiver(dynamic(client, TEMPORARY), 2)
     client.ask(Detach(1, closed=True))
     assert set(channel.vhost.queues) == {"q"}
 
 
-def test_a_dynamic_source_that_is_refused_leaves_no_queue(broker, channel):
+def test_a_rejected_dynamic_source_leaves_no_queue(broker, channel):
     broker.add_user("eve", password="secret")
     broker.set_permissions("eve", "/", configure=".*", write="", read="")
     eve = Client(broker).login(response=b"\0eve\0secret")
@@ -451,7 +455,7 @@ def test_each_link_of_a_session_may_have_a_reply_address(client, channel, last):
     assert not channel.vhost.replies
 
 
-def test_a_reply_goes_straight_to_who_asked(client: Client, channel: Channel) -> None:
+def test_a_direct_reply_reaches_the_requester(client: Client, channel: Channel) -> None:
     address = dynamic(client, VOLATILE)
     client.sender("/queues/q")
     client.publish(b"ask", before=MessageProperties(reply_to=address).encoded())
@@ -466,7 +470,7 @@ def test_a_reply_goes_straight_to_who_asked(client: Client, channel: Channel) ->
     assert answer.endswith(b"answer")
 
 
-def test_who_asks_over_0_9_1_is_answered_over_1_0(client: Client, channel: Channel) -> None:
+def test_a_0_9_1_request_can_be_answered_over_1_0(client: Client, channel: Channel) -> None:
     channel.consume("amq.rabbitmq.reply-to", no_ack=True)
     channel.publish("", "q", b"ask", Properties(reply_to="amq.rabbitmq.reply-to"))
     client.receiver("/queues/q")
@@ -501,7 +505,7 @@ def test_many_outcomes_in_one_frame_give_no_credit(broker, client, channel):
     assert channel.declare_queue("q", passive=True).message_count == many
 
 
-def test_a_link_that_ends_does_not_cut_short_the_draining_of_another(client, channel):
+def test_detaching_a_link_does_not_cut_short_the_drain_of_another(client, channel):
     channel.declare_queue("other", durable=True)
     channel.publish("", "other", bytes(1000))
     channel.publish("", "q", b"1")
@@ -513,20 +517,20 @@ def test_a_link_that_ends_does_not_cut_short_the_draining_of_another(client, cha
     assert len(client.bodies()) == 1
 
 
-def test_a_filter_of_streams_is_left_out_for_another_queue(client, channel):
+def test_a_stream_filter_is_omitted_for_other_queue_types(client, channel):
     for handle, (kind, value) in enumerate([("filter", "a"), ("offset-spec", "first")]):
         name = Symbol(f"rabbitmq:stream-{kind}")
         source = Source("/queues/q", filter={name: Described(name, value)})
         assert record_of(client.receiver(None, handle, source=source).source).filter is None
 
 
-def test_a_link_that_is_only_detached_is_answered_in_kind(client, channel):
+def test_a_non_closing_detach_gets_a_non_closing_reply(client, channel):
     client.receiver("/queues/q")
     client.ask(Detach(1))
     assert not client.heard(Detach).closed
 
 
-def test_draining_finds_much_that_was_released_just_before(broker, client, channel):
+def test_a_drain_waits_for_a_large_release_to_be_requeued(broker, client, channel):
     for _ in range(4):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=4)
@@ -541,7 +545,7 @@ def test_draining_finds_much_that_was_released_just_before(broker, client, chann
     assert len(client.bodies()) == 4
 
 
-def test_a_consumer_may_take_as_long_as_it_likes(broker, client, channel):
+def test_the_consumer_timeout_does_not_apply(broker, client, channel):
     channel.publish("", "q", b"1")
     client.receiver("/queues/q")
     client.said.clear()
@@ -551,13 +555,13 @@ def test_a_consumer_may_take_as_long_as_it_likes(broker, client, channel):
     assert not client.said
 
 
-def test_what_has_ended_may_be_ended_again(client):
+def test_detach_and_disposition_for_unknown_targets_are_ignored(client):
     client.ask(Detach(7, closed=True), Disposition(role=True, first=0, settled=True))
     assert not client.said
 
 
 @pytest.mark.parametrize(("mode", "settled"), [(0, True), (1, False)])
-def test_a_message_is_settled_as_its_link_has_said(client, channel, mode, settled):
+def test_a_message_must_follow_the_links_settle_mode(client, channel, mode, settled):
     client.sender("/queues/q", snd_settle_mode=mode)
     client.publish(b"1", settled=settled)
     assert condition(client.heard(Detach).error) == "amqp:invalid-field"
@@ -572,14 +576,14 @@ def test_a_message_is_settled_as_its_link_has_said(client, channel, mode, settle
         MessageProperties(to="/exchanges/amq.rabbitmq.trace"),
     ],
 )
-def test_a_message_that_is_forbidden_ends_its_link(client, channel, said):
+def test_a_forbidden_message_detaches_its_link(client, channel, said):
     client.sender(None)
     client.publish(b"1", before=said.encoded())
     assert condition(client.heard(Detach).error) == "amqp:unauthorized-access"
 
 
 @pytest.mark.parametrize("copies", ["q", [1], Array(["q"])])
-def test_copies_are_a_list_of_texts(client, channel, copies):
+def test_x_cc_must_be_a_list_of_strings(client, channel, copies):
     client.sender("/queues/q")
     client.publish(b"1", before=section(ANNOTATIONS, {Symbol("x-cc"): copies}))
     assert outcome(client) is Released
@@ -593,13 +597,13 @@ def test_all_sections_count_towards_the_size_of_a_message(client, channel):
     assert condition(client.heard(Detach).error) == "amqp:link:message-size-exceeded"
 
 
-def test_the_largest_credit_is_not_taken_for_none(client, channel):
+def test_the_maximum_credit_is_not_treated_as_zero(client, channel):
     channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=(1 << 32) - 1)
     assert len(client.bodies()) == 1
 
 
-def test_a_drained_stream_says_once_what_is_left_to_read(client, channel):
+def test_a_drained_stream_reports_its_available_messages_once(client, channel):
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     client.receiver("/queues/s", credit=0)
     for _ in range(3):
@@ -609,7 +613,7 @@ def test_a_drained_stream_says_once_what_is_left_to_read(client, channel):
 
 
 @pytest.mark.parametrize(("priority", "served"), [(5, 2), (Long(5), 1), ("high", 1)])
-def test_only_an_int_is_the_priority_of_a_consumer(client, channel, priority, served):
+def test_only_an_int_sets_the_consumer_priority(client, channel, priority, served):
     client.receiver("/queues/q")
     client.receiver("/queues/q", 2, properties={Symbol("rabbitmq:priority"): priority})
     channel.publish("", "q", b"1")
@@ -618,7 +622,7 @@ def test_only_an_int_is_the_priority_of_a_consumer(client, channel, priority, se
     assert client.heard(Transfer).handle == served
 
 
-def test_a_message_that_cannot_be_encoded_takes_no_credit(client, channel):
+def test_an_unencodable_message_uses_no_credit(client, channel):
     with pytest.warns(UserWarning, match="only an in-memory broker"):
         channel.publish("", "q", b"1", Properties(headers={"odd": object()}))
     channel.publish("", "q", b"2")
@@ -627,7 +631,7 @@ def test_a_message_that_cannot_be_encoded_takes_no_credit(client, channel):
     assert [each[-1:] for each in client.bodies()] == [b"2"]
 
 
-def test_credit_that_a_drain_replaces_takes_nothing_of_much_that_was_released(client, channel):
+def test_a_drain_that_lowers_credit_limits_redelivery_after_a_large_release(client, channel):
     for _ in range(4):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=10)

@@ -1,4 +1,4 @@
-"""The node `/management`, as RabbitMQ's own clients use it."""
+"""The `/management` node, used as RabbitMQ's own clients use it."""
 
 from __future__ import annotations
 
@@ -102,14 +102,14 @@ def test_exchanges_are_bound_and_bindings_found(manager: Manager) -> None:
         ("GET", "/", None, 400),
     ],
 )
-def test_a_request_that_cannot_be_done_has_a_status(
+def test_a_failed_request_gets_an_error_status(
     manager: Manager, method: str, path: str, body: object, status: int
 ) -> None:
     found, text = manager.request(method, path, body)
     assert (found, type(text)) == (status, str), text
 
 
-def test_who_may_not_do_it_is_told_so(broker: Broker) -> None:
+def test_a_request_without_permission_is_forbidden(broker: Broker) -> None:
     broker.add_user("eve", password="secret")
     broker.set_permissions("eve", "/", configure="^mine", write="", read="")
     eve = paired(Manager(broker), response=b"\0eve\0secret")
@@ -120,19 +120,19 @@ def test_who_may_not_do_it_is_told_so(broker: Broker) -> None:
 
 
 @pytest.mark.parametrize("asked", [{"snd_settle_mode": 1}, {"properties": PAIRED}])
-def test_links_of_this_node_come_in_pairs_and_requests_settled(client, asked):
+def test_management_links_must_be_paired_and_requests_presettled(client, asked):
     client.sender("/management", **asked)
     assert condition(client.heard(Detach).error) == "amqp:invalid-field"
 
 
-def test_a_request_that_never_ends_is_refused_for_its_size(manager: Manager) -> None:
+def test_an_endless_request_is_rejected_for_its_size(manager: Manager) -> None:
     piece = frame(0, Transfer(0, 0, b"", 0, settled=True, more=True).encoded() + bytes(100_000))
     for _ in range(200):
         manager.send(piece)
     assert condition(manager.heard(Detach).error) == "amqp:link:message-size-exceeded"
 
 
-def test_a_request_needs_credit_for_its_answer(manager, channel):
+def test_a_request_needs_credit_for_its_response(manager, channel):
     manager.grant(0)
     asked = MessageProperties(to="/queues/q", subject="DELETE", reply_to="$me")
     manager.publish(b"", before=asked.encoded(), settled=True)
@@ -151,7 +151,7 @@ def test_the_queue_and_the_reply_address_of_another_connection_are_shown(manager
 
 
 @pytest.mark.parametrize("name", ["", "q\n"])
-def test_a_binding_is_for_no_other_queue_than_the_one_it_names(manager, name):
+def test_a_binding_applies_only_to_the_queue_that_it_names(manager, name):
     manager.request("PUT", "/queues/q", {})
     binding = {"source": "amq.direct", "destination_queue": name, "binding_key": "k"}
     assert manager.request("POST", "/bindings", binding)[0] == 400

@@ -1,6 +1,7 @@
-"""The outcome `modified`: what a consumer adds to the annotations of a message that it gives back.
+"""The `modified` outcome: annotations that a consumer adds when it requeues a message.
 
-Source: RabbitMQ documentation, "Modified Outcome": quorum queues keep it, classic ones do not.
+Quorum queues keep them, and classic queues do not. Source: RabbitMQ documentation, "Modified
+Outcome".
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def notes_of(message: bytes) -> dict[Any, Any]:
     return {name: value for name, value in read(message).annotations.items() if name not in own}
 
 
-def test_a_quorum_queue_keeps_what_was_added(client: Client, channel: Channel) -> None:
+def test_a_quorum_queue_keeps_added_annotations(client: Client, channel: Channel) -> None:
     declare(channel)
     client.sender("/queues/jobs")
     before = section(ANNOTATIONS, {Symbol("x-mine"): 1, Symbol("x-reason"): "new"})
@@ -58,7 +59,7 @@ def test_a_quorum_queue_keeps_what_was_added(client: Client, channel: Channel) -
     assert channel.get("jobs") is None
 
 
-def test_a_classic_queue_does_not(client: Client, channel: Channel) -> None:
+def test_a_classic_queue_discards_added_annotations(client: Client, channel: Channel) -> None:
     declare(channel, "classic")
     channel.publish("", "jobs", b"1")
     client.receiver("/queues/jobs")
@@ -68,9 +69,7 @@ def test_a_classic_queue_does_not(client: Client, channel: Channel) -> None:
     assert notes_of(again) == {}
 
 
-def test_clients_of_amqp_0_9_1_see_simple_values_as_headers(
-    client: Client, channel: Channel
-) -> None:
+def test_amqp_0_9_1_clients_see_simple_values_as_headers(client: Client, channel: Channel) -> None:
     declare(channel)
     headers = {"colour": "red", "x-mine": 1}
     channel.publish("", "jobs", b"1", Properties(type="t", headers=headers))
@@ -91,7 +90,7 @@ def test_clients_of_amqp_0_9_1_see_simple_values_as_headers(
     assert seen == {**headers, "x-reason": "busy", "x-times": 2}
 
 
-def test_what_is_dead_lettered_is_routed_by_it(client: Client, channel: Channel) -> None:
+def test_added_annotations_route_a_dead_lettered_message(client: Client, channel: Channel) -> None:
     declare(channel, **{"x-dead-letter-exchange": "amq.headers"})
     channel.bind_queue("q", "amq.headers", "", {"x-match": "any-with-x", "x-reason": "busy"})
     channel.publish("", "jobs", b"1")
@@ -100,7 +99,7 @@ def test_what_is_dead_lettered_is_routed_by_it(client: Client, channel: Channel)
     assert channel.get("q") is not None
 
 
-def test_it_outlives_a_restart(tmp_path: Path) -> None:
+def test_added_annotations_survive_a_restart(tmp_path: Path) -> None:
     with Broker(data=tmp_path) as broker:
         channel = broker.connect().channel()
         declare(channel)
@@ -141,7 +140,7 @@ def test_the_test_kit_sees_one_message() -> None:
 
 
 @pytest.mark.parametrize("name", ["reason", "opt-reason"])
-def test_an_annotation_of_another_name_ends_the_session(
+def test_an_annotation_with_an_invalid_name_ends_the_session(
     client: Client, channel: Channel, name: str
 ) -> None:
     declare(channel)

@@ -1,4 +1,4 @@
-"""Transfers that wait until the client's session has room for them."""
+"""Outgoing transfers that wait for the client's session window."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def transfers(client):
 
 
 @pytest.mark.parametrize("who", ["the client", "the broker"])
-def test_nothing_comes_on_a_link_that_has_ended_and_numbers_have_no_gap(broker, channel, who):
+def test_a_detached_link_sends_nothing_and_delivery_ids_have_no_gap(broker, channel, who):
     client = with_room_for_one(broker, channel)
     if who == "the client":
         client.ask(Detach(1, closed=True))
@@ -48,13 +48,13 @@ def test_nothing_comes_on_a_link_that_has_ended_and_numbers_have_no_gap(broker, 
 
 @pytest.mark.parametrize("end", [Detach(1, closed=True), End()], ids=["link", "session"])
 @pytest.mark.parametrize(("mode", "left"), [(None, 3), (SETTLED, 2)], ids=["unsettled", "settled"])
-def test_what_was_never_sent_goes_back_to_its_queue(broker, channel, end, mode, left):
+def test_unsent_messages_are_requeued(broker, channel, end, mode, left):
     client = with_room_for_one(broker, channel, snd_settle_mode=mode)
     client.ask(end)
     assert channel.declare_queue("a", passive=True).message_count == left
 
 
-def test_a_large_message_goes_piece_by_piece_under_one_number(broker, channel):
+def test_a_large_message_is_sent_frame_by_frame_under_one_delivery_id(broker, channel):
     channel.declare_queue("a", durable=True)
     channel.publish("", "a", bytes(20_000))
     channel.publish("", "a", b"small")
@@ -66,7 +66,7 @@ def test_a_large_message_goes_piece_by_piece_under_one_number(broker, channel):
     assert transfers(client) == [(1, 0), (1, 1)]
 
 
-def test_who_has_no_room_for_deliveries_may_still_publish(broker, channel):
+def test_a_client_with_a_full_window_can_still_publish(broker, channel):
     client = with_room_for_one(broker, channel)
     client.sender("/queues/q")
     said = client.heard(Flow)

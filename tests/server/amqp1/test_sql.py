@@ -1,6 +1,6 @@
-"""Conditions in SQL: what they mean for a message, and what is no condition.
+"""SQL filter expressions: their evaluation, and the rejection of invalid ones.
 
-RabbitMQ's documentation ("Stream Filtering") says for each what is to come out.
+The expected results come from RabbitMQ's documentation, "Stream Filtering".
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def fulfils(expression: str, message: Sections = MESSAGE) -> bool:
         "region > 'AMER' AND 'It''s' = \"It's\"",
     ],
 )
-def test_a_message_fulfils_a_condition(expression: str) -> None:
+def test_an_expression_matches(expression: str) -> None:
     assert fulfils(expression)
 
 
@@ -72,7 +72,7 @@ def test_a_message_fulfils_a_condition(expression: str) -> None:
         "[p.subject] = 'order.created'",
     ],
 )
-def test_a_message_does_not_fulfil_another(expression: str) -> None:
+def test_an_expression_does_not_match(expression: str) -> None:
     assert not fulfils(expression)
 
 
@@ -89,7 +89,7 @@ def test_a_message_does_not_fulfil_another(expression: str) -> None:
         "-city = 1",
     ],
 )
-def test_what_is_not_known_is_neither_true_nor_false(unknown: str) -> None:
+def test_unknown_is_neither_true_nor_false(unknown: str) -> None:
     for expression in (unknown, f"NOT ({unknown})", f"{unknown} AND rush", f"gift OR {unknown}"):
         assert not fulfils(expression)
     assert fulfils(f"rush OR {unknown}")
@@ -116,23 +116,25 @@ def test_what_is_not_known_is_neither_true_nor_false(unknown: str) -> None:
         ("xbxaxc", "%a%b%c", False),
     ],
 )
-def test_a_pattern_means_a_whole_text(text: str, pattern: str, expected: bool) -> None:
+def test_a_like_pattern_must_match_the_whole_string(
+    text: str, pattern: str, expected: bool
+) -> None:
     assert fulfils(f"t LIKE '{pattern}'", Sections(application={"t": text})) is expected
     assert fulfils(f"t NOT LIKE '{pattern}'", Sections(application={"t": text})) is not expected
 
 
-def test_a_character_before_a_wildcard_takes_its_meaning() -> None:
+def test_an_escape_character_makes_a_wildcard_literal() -> None:
     message = Sections(application={"t": "_5%"})
     assert fulfils("t LIKE '!_%!%' ESCAPE '!'", message)
     assert not fulfils("t LIKE '!%%' ESCAPE '!'", message)
 
 
-def test_a_long_text_that_almost_fits_is_refused_at_once() -> None:
+def test_a_long_near_match_fails_without_backtracking() -> None:
     pattern = "%a" * MOST
     assert not fulfils(f"t LIKE '{pattern[:-2]}b'", Sections(application={"t": "a" * 100_000}))
 
 
-def test_a_priority_that_is_said_counts() -> None:
+def test_an_explicit_priority_overrides_the_default() -> None:
     assert fulfils("header.priority > 6", Sections(header=Header(priority=7)))
 
 
@@ -147,11 +149,11 @@ def test_a_priority_that_is_said_counts() -> None:
         "a" * 4097, "a LIKE '" + "%" * (MOST + 1) + "'", "a" + " OR a" * 100,
     ],
 )  # fmt: skip
-def test_what_is_no_condition_is_refused(expression: str) -> None:
+def test_an_invalid_expression_is_rejected(expression: str) -> None:
     with pytest.raises(BadExpression):
         compiled(expression, lambda: NOW)
 
 
-def test_the_deepest_condition_is_taken() -> None:
+def test_the_most_deeply_nested_expression_is_accepted() -> None:
     assert fulfils("(" * 99 + "rush" + ")" * 99)
     assert fulfils("NOT " * 198 + "rush")

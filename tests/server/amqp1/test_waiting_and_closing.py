@@ -1,4 +1,4 @@
-"""What a connection of AMQP 1.0 has as any other: the gate, heartbeats, an end by the broker."""
+"""Flow control, heartbeats and broker-initiated closes on AMQP 1.0 connections."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 
-def test_a_publisher_waits_while_the_broker_is_short() -> None:
+def test_a_publisher_is_blocked_during_an_alarm() -> None:
     with Broker(clock=ManualClock(), memory_limit=1000) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
@@ -48,7 +48,7 @@ def test_a_publisher_waits_while_the_broker_is_short() -> None:
         assert client.server.reading
 
 
-def test_who_hears_nothing_gets_heartbeats_and_who_says_nothing_is_gone() -> None:
+def test_an_idle_client_gets_heartbeats_and_a_silent_one_times_out() -> None:
     clock = ManualClock()
     with Broker(clock=clock) as broker:
         client = Client(broker, ServerSettings(heartbeat=60)).login(idle_time_out=10_000)
@@ -59,7 +59,7 @@ def test_who_hears_nothing_gets_heartbeats_and_who_says_nothing_is_gone() -> Non
         assert client.server.aborted
 
 
-def test_the_broker_says_why_it_ends(client: Client) -> None:
+def test_the_broker_sends_the_reason_for_a_close(client: Client) -> None:
     client.server.fail(ConnectionForced("broker forced connection closure with reason 'shutdown'"))
     client.look()
     assert condition(client.heard(Close).error) == "amqp:internal-error"
@@ -67,7 +67,7 @@ def test_the_broker_says_why_it_ends(client: Client) -> None:
     assert client.server.ending
 
 
-def test_a_lost_client_loses_nothing(client: Client, channel: Channel) -> None:
+def test_a_lost_connection_loses_no_messages(client: Client, channel: Channel) -> None:
     channel.publish("", "q", b"1")
     client.receiver("/queues/q")
     assert len(client.bodies()) == 1
@@ -75,7 +75,7 @@ def test_a_lost_client_loses_nothing(client: Client, channel: Channel) -> None:
     assert channel.get("q") is not None
 
 
-def test_sessions_are_apart(client: Client, channel: Channel) -> None:
+def test_sessions_are_independent(client: Client, channel: Channel) -> None:
     client.ask(Begin(None, 0, 1000, 1000), channel=3)
     client.heard(Begin)
     client.ask(Transfer(7, 0, b"", 0), channel=3)
@@ -89,7 +89,7 @@ def test_sessions_are_apart(client: Client, channel: Channel) -> None:
     assert type(record_of(client.heard(Disposition).state)) is Accepted
 
 
-def test_frames_for_a_link_that_was_refused_are_passed_over(client: Client) -> None:
+def test_frames_for_a_rejected_link_are_ignored(client: Client) -> None:
     client.sender("/queues/none")
     client.heard(Detach)
     client.publish(b"1")
@@ -98,12 +98,14 @@ def test_frames_for_a_link_that_was_refused_are_passed_over(client: Client) -> N
 
 
 @pytest.mark.parametrize("channel_number", [64, 65535])
-def test_a_session_too_many_ends_the_connection(client: Client, channel_number: int) -> None:
+def test_exceeding_the_session_limit_closes_the_connection(
+    client: Client, channel_number: int
+) -> None:
     client.ask(Begin(None, 0, 1, 1), channel=channel_number)
     assert condition(client.heard(Close).error) == "amqp:connection:framing-error"
 
 
-def test_a_client_hears_why_it_is_closed_though_its_queue_went_just_before(client, channel):
+def test_the_close_reason_is_sent_even_if_a_queue_was_just_deleted(client, channel):
     client.receiver("/queues/q")
     channel.delete_queue("q")
     client.server.model.close(ConnectionForced("by an administrator"))
@@ -111,12 +113,12 @@ def test_a_client_hears_why_it_is_closed_though_its_queue_went_just_before(clien
     assert condition(client.heard(Close).error) == "amqp:internal-error"
 
 
-def test_a_close_right_behind_a_wrong_frame_is_heard(client):
+def test_a_close_directly_after_an_invalid_frame_is_handled(client):
     client.ask(Begin(None, 0, 1, 1), Close(), channel=64)
     assert client.server.ending
 
 
-def test_a_transfer_that_goes_by_its_name_waits_as_any_other():
+def test_a_transfer_with_a_symbolic_descriptor_is_blocked_too():
     with Broker(clock=ManualClock(), memory_limit=1000, blocked_timeout=0) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)

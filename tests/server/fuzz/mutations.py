@@ -1,6 +1,6 @@
-"""Damage to sessions: bytes, numbers and frames changed, lost, repeated and mixed.
+"""Mutations of recorded sessions: changed, dropped, repeated and shuffled bytes and frames.
 
-An input is made of two numbers and nothing else, so that it can be made again.
+Each input is derived from just two numbers, so that it can be reproduced.
 """
 
 from __future__ import annotations

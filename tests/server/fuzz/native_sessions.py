@@ -1,4 +1,4 @@
-"""What a native client may send, as frames: the corpus that damage starts from."""
+"""Valid native protocol sessions as frames: the seed corpus for mutation."""
 
 from __future__ import annotations
 

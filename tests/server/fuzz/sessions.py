@@ -1,5 +1,6 @@
-"""What real clients send, as frames: the sessions that are damaged. Each was answered without an
-error when it was made, but for those that are about errors.
+"""Realistic AMQP client sessions as frames: the seed corpus for mutation.
+
+Each session runs without an error, unless it is meant to provoke one.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Damaged sessions: whatever comes, the client gets a reply code or an answer, the others notice
-nothing. MINIBROKER_FUZZ_INPUTS says how many are tried, MINIBROKER_FUZZ_SEED which. `make test`
-takes the 17th part of them.
+"""Mutated AMQP sessions get a reply or a reply code, and never affect other clients.
+
+MINIBROKER_FUZZ_INPUTS sets the number of inputs, and MINIBROKER_FUZZ_SEED selects them. `make test`
+runs one in 17.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def try_one(world: World, seed: int, number: int) -> list[Said]:
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_damaged_sessions_harm_nobody(part: int, every: int) -> None:
+def test_mutated_sessions_do_not_affect_other_clients(part: int, every: int) -> None:
     inputs = INPUTS // every
     numbers = range(part * inputs // PARTS, (part + 1) * inputs // PARTS)
     for first in range(numbers.start, numbers.stop, EACH):
@@ -49,7 +50,7 @@ def test_damaged_sessions_harm_nobody(part: int, every: int) -> None:
 
 
 @pytest.mark.parametrize("number", range(len(SESSIONS)))
-def test_the_sessions_themselves_are_what_a_client_may_send(number: int) -> None:
+def test_the_seed_sessions_are_valid(number: int) -> None:
     world = World()
     client: Client = world.newcomer()
     said = world.feed(client, [*HANDSHAKE, *SESSIONS[number]])
@@ -60,7 +61,7 @@ def test_the_sessions_themselves_are_what_a_client_may_send(number: int) -> None
     world.close()
 
 
-def test_the_damage_reaches_every_part_of_the_protocol() -> None:
+def test_mutations_reach_every_part_of_the_protocol() -> None:
     codes: set[int] = set()
     healthy = 0
     world = World()

@@ -1,5 +1,6 @@
-"""Damaged and drawn native frames: whatever comes, the client gets a reply code or an answer, and
-the others notice nothing. MINIBROKER_FUZZ_INPUTS and MINIBROKER_FUZZ_SEED are as for AMQP.
+"""Mutated and generated native frames get a reply or a reply code, and never affect other clients.
+
+MINIBROKER_FUZZ_INPUTS and MINIBROKER_FUZZ_SEED work as for AMQP.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ def check(client: NativeClient, piece: bytes) -> None:
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_damaged_native_sessions_harm_nobody(part: int, every: int) -> None:
+def test_mutated_native_sessions_do_not_affect_other_clients(part: int, every: int) -> None:
     inputs = INPUTS // every
     numbers = range(part * inputs // PARTS, (part + 1) * inputs // PARTS)
     for first in range(numbers.start, numbers.stop, EACH):
@@ -103,14 +104,14 @@ def test_damaged_native_sessions_harm_nobody(part: int, every: int) -> None:
 
 
 @pytest.mark.parametrize("number", range(len(SESSIONS)))
-def test_the_native_sessions_themselves_are_what_a_client_may_send(number: int) -> None:
+def test_the_native_seed_sessions_are_valid(number: int) -> None:
     world = World()
     said = feed(world, [*HANDSHAKE, *SESSIONS[number]])
     assert not [each for each in said if each[0] == METHOD and isinstance(each[2], CLOSE)]
     world.close()
 
 
-def test_the_damage_reaches_every_part_of_the_native_protocol() -> None:
+def test_mutations_reach_every_part_of_the_native_protocol() -> None:
     codes: set[int] = set()
     healthy = 0
     world = World()
@@ -150,13 +151,13 @@ PAYLOADS = st.one_of(
 
 
 @given(st.lists(PAYLOADS, max_size=6))
-def test_drawn_payloads_have_an_answer_or_a_reply_code(payloads: list[list[Any]]) -> None:
+def test_generated_payloads_get_a_reply_or_a_reply_code(payloads: list[list[Any]]) -> None:
     world = World()
     feed(world, [*HANDSHAKE, *SESSIONS[0][:2], *(frame(payload) for payload in payloads)])
     world.close()
 
 
-def test_a_refused_frame_changes_nothing() -> None:
+def test_a_rejected_frame_changes_nothing() -> None:
     world = World()
     feed(world, [*HANDSHAKE, *SESSIONS[0][:2]])
     before = described(world.broker)

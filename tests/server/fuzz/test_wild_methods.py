@@ -1,4 +1,4 @@
-"""Well written methods that make no sense: any fields, any order, any channel."""
+"""Well-formed but nonsensical methods: arbitrary fields, in any order, on any channel."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ def run(world: World, source: random.Random) -> int:
 
 
 @pytest.mark.parametrize("part", range(10))
-def test_any_methods_in_any_order_harm_nobody(part: int, every: int) -> None:
+def test_arbitrary_methods_do_not_affect_other_clients(part: int, every: int) -> None:
     source = random.Random(SEED * 1000 + part)
     done = number = 0
     while number < PROGRAMS // 10 // every:
@@ -164,7 +164,7 @@ def test_any_methods_in_any_order_harm_nobody(part: int, every: int) -> None:
 
 
 @pytest.mark.parametrize("part", range(10))
-def test_a_refused_method_changes_nothing(part: int, every: int) -> None:
+def test_a_rejected_method_changes_nothing(part: int, every: int) -> None:
     source = random.Random(SEED * 1000 + part)
     refused = 0
     world = World(part % 2)
@@ -218,7 +218,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_the_shortest_program_that_harms_somebody(
+def test_hypothesis_finds_no_program_that_affects_other_clients(
     steps: list[tuple[int, MethodRecord | str]],
 ) -> None:
     world = World()

@@ -1,4 +1,4 @@
-"""Fields of methods that are allowed by the wire, and by nothing else."""
+"""Generators of method fields that are valid on the wire but otherwise arbitrary."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""A broker that is fed with anything, a client on it that must not notice, and what has to hold
-after each input.
+"""The fuzzing harness: a broker, a bystander client, and the invariants checked after
+each input.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A client of MQTT and the server's side of its connection, without sockets."""
+"""An MQTT test client wired directly to a server connection, without sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever a client sends, it is answered or its connection ends: the broker has no error."""
+"""Arbitrary MQTT input gets a reply or closes the connection, and never crashes the broker."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def packets(draw: st.DrawFn, is_5: bool) -> bytes:
 
 @given(st.sampled_from([4, MQTT5]), st.data())
 @settings(deadline=None, max_examples=40)
-def test_any_packets_are_answered_or_refused(version: int, data: st.DataObject) -> None:
+def test_arbitrary_packets_are_answered_or_rejected(version: int, data: st.DataObject) -> None:
     with Broker(clock=ManualClock()) as broker:
         sender, reader = Device(broker, version), Device(broker, MQTT5)
         sender.connect("sender")

@@ -1,4 +1,4 @@
-"""Who may log in by MQTT, and do what."""
+"""MQTT authentication and permissions."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def broker(make_broker: Callable[..., Broker]) -> Broker:
         (None, None, 4, Reason.BAD_USER_NAME_OR_PASSWORD),
     ],
 )
-def test_the_virtual_host_stands_before_the_user(
+def test_the_user_name_may_have_a_virtual_host_prefix(
     broker: Broker, user: str | None, password: str | None, old: int, new: int
 ) -> None:
     device = Device(broker)
@@ -49,7 +49,7 @@ def test_the_virtual_host_stands_before_the_user(
     assert Device(broker, MQTT5).connect("five", user=user, password=password).codes[1] == new
 
 
-def test_who_may_not_enter_throws_nobody_out(broker: Broker) -> None:
+def test_a_rejected_client_does_not_take_over_a_session(broker: Broker) -> None:
     broker.add_user("mallory", password="secret")
     device = Device(broker)
     device.connect("pump", user="plant:eve", password="secret")
@@ -57,7 +57,7 @@ def test_who_may_not_enter_throws_nobody_out(broker: Broker) -> None:
     assert [each.kind for each in device.send(mqtt.PINGREQ)] == [mqtt.PINGRESP]
 
 
-def test_topic_permissions_know_the_client_identifier(broker: Broker) -> None:
+def test_topic_permissions_expand_the_client_identifier(broker: Broker) -> None:
     device = Device(broker, MQTT5)
     device.connect("d1", user="plant:eve", password="secret")
     assert device.subscribe("d1/#")[0].codes == b"\1"
@@ -67,14 +67,14 @@ def test_topic_permissions_know_the_client_identifier(broker: Broker) -> None:
 
 
 @pytest.mark.parametrize(("version", "code"), [(4, 0x80), (MQTT5, Reason.NOT_AUTHORIZED)])
-def test_a_forbidden_subscription_ends_the_connection(broker, version, code):
+def test_a_forbidden_subscription_closes_the_connection(broker, version, code):
     device = Device(broker, version)
     device.connect("d1", user="plant:eve", password="secret")
     assert device.subscribe("d1/a", "d2/#", "d1/b")[0].codes == bytes((1, code, code))
     assert device.server.ending
 
 
-def test_a_limit_that_is_reached_is_a_quota(make_broker):
+def test_reaching_a_limit_is_reported_as_quota_exceeded(make_broker):
     broker = make_broker()
     limits = broker.vhosts["/"].limits
     limits.connections, limits.queues = 1, 0
@@ -99,7 +99,7 @@ def test_a_limit_that_is_reached_is_a_quota(make_broker):
         (b"\x30\xff\xff\xff\x7f", Reason.PACKET_TOO_LARGE),
     ],
 )
-def test_what_is_no_mqtt_ends_the_connection(
+def test_invalid_packets_close_the_connection(
     make_broker: Callable[..., Broker], data: bytes, reason: Reason
 ) -> None:
     device = Device(make_broker(), MQTT5)
@@ -109,7 +109,7 @@ def test_what_is_no_mqtt_ends_the_connection(
     assert (said.kind, said.codes[0], device.server.ending) == (mqtt.DISCONNECT, reason, True)
 
 
-def test_a_version_that_is_none_is_refused(make_broker: Callable[..., Broker]) -> None:
+def test_an_unknown_protocol_version_is_rejected(make_broker: Callable[..., Broker]) -> None:
     device = Device(make_broker(), 6)
     assert device.connect().codes == b"\0\1"
     assert Device(make_broker()).connect("", clean=False).codes == b"\0\2"

@@ -27,7 +27,7 @@ VERSIONS = pytest.mark.parametrize("version", [4, MQTT5])
 
 
 @VERSIONS
-def test_a_message_comes_with_the_lower_of_both_qualities(
+def test_a_message_is_delivered_with_the_lower_qos(
     make_broker: Callable[..., Broker], version: int
 ) -> None:
     broker = make_broker()
@@ -43,7 +43,7 @@ def test_a_message_comes_with_the_lower_of_both_qualities(
     assert heard == [("a/b/c", b"none", 0), ("a/b/c", b"one", 1), ("low/x", b"low", 0)]
 
 
-def test_quality_2_of_older_clients_is_one_message(make_broker: Callable[..., Broker]) -> None:
+def test_qos_2_from_older_clients_is_published_once(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker()
     device = Device(broker)
     device.connect()
@@ -55,7 +55,7 @@ def test_quality_2_of_older_clients_is_one_message(make_broker: Callable[..., Br
     assert [each.kind for each in device.send(mqtt.PUBREL, mqtt.number(7), 2)] == [mqtt.PUBCOMP]
 
 
-def test_quality_2_that_was_refused_is_taken_when_it_comes_again(
+def test_a_rejected_qos_2_message_is_accepted_when_resent(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker()
@@ -83,7 +83,7 @@ def test_quality_2_that_was_refused_is_taken_when_it_comes_again(
     ],
     ids=["long bytes", "a long text", "null characters", "no properties", "no message's"],
 )
-def test_a_message_comes_without_the_properties_that_mqtt_cannot_say(
+def test_properties_that_mqtt_cannot_represent_are_omitted(
     make_broker: Callable[..., Broker], properties: Properties
 ) -> None:
     broker = make_broker()
@@ -94,7 +94,7 @@ def test_a_message_comes_without_the_properties_that_mqtt_cannot_say(
     assert [(each.body, each.values) for each in device.hear()] == [(b"x", {})]
 
 
-def test_quality_2_ends_a_connection_of_mqtt_5(make_broker: Callable[..., Broker]) -> None:
+def test_qos_2_closes_an_mqtt_5_connection(make_broker: Callable[..., Broker]) -> None:
     device = Device(make_broker(), MQTT5)
     assert device.connect().values["maximum_qos"] == 1
     (answer,) = device.publish("a", qos=2)
@@ -130,7 +130,7 @@ def test_messages_go_to_amqp_and_back(make_broker: Callable[..., Broker]) -> Non
     assert said.values == {"correlation_data": b"id", "user": [("ok", "true")]}
 
 
-def test_what_is_left_of_an_expiry_is_said(
+def test_a_subscriber_gets_the_remaining_expiry(
     make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
     broker = make_broker()
@@ -149,7 +149,7 @@ def test_what_is_left_of_an_expiry_is_said(
 
 
 @pytest.mark.parametrize("retain", [False, True])
-def test_a_message_for_nobody_is_said_to_be_one(make_broker, retain):
+def test_puback_reports_no_matching_subscribers(make_broker, retain):
     device = Device(make_broker(), MQTT5)
     device.connect()
     assert device.publish("a", retain=retain)[0].codes == bytes((Reason.NO_MATCHING_SUBSCRIBERS,))
@@ -157,7 +157,7 @@ def test_a_message_for_nobody_is_said_to_be_one(make_broker, retain):
     assert device.publish("a", retain=retain)[-1].codes == b""
 
 
-def test_a_number_stands_for_a_topic(make_broker: Callable[..., Broker]) -> None:
+def test_a_topic_alias_replaces_the_topic(make_broker: Callable[..., Broker]) -> None:
     device = Device(make_broker(), MQTT5)
     device.connect()
     device.subscribe("a", qos=0)
@@ -167,7 +167,7 @@ def test_a_number_stands_for_a_topic(make_broker: Callable[..., Broker]) -> None
     assert answer.codes[0] == Reason.TOPIC_ALIAS_INVALID
 
 
-def test_a_client_may_not_want_its_own_messages(make_broker: Callable[..., Broker]) -> None:
+def test_no_local_excludes_a_clients_own_messages(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker()
     bridge, other = Device(broker, MQTT5), Device(broker, MQTT5)
     bridge.connect("bridge")
@@ -179,7 +179,7 @@ def test_a_client_may_not_want_its_own_messages(make_broker: Callable[..., Broke
     assert (said.body, said.values) == (b"foreign", {"subscription_id": [5]})
 
 
-def test_no_more_is_under_way_than_a_client_takes(make_broker: Callable[..., Broker]) -> None:
+def test_deliveries_respect_the_receive_maximum(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker()
     reader, sender = Device(broker, MQTT5), Device(broker, MQTT5)
     reader.connect("reader", receive_maximum=2)
@@ -192,7 +192,7 @@ def test_no_more_is_under_way_than_a_client_takes(make_broker: Callable[..., Bro
     assert [each.body for each in reader.ack(first)] == [b"2"]
 
 
-def test_retained_messages_count_for_what_a_client_takes(
+def test_retained_messages_count_towards_the_receive_maximum(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker()
@@ -214,7 +214,7 @@ def test_retained_messages_count_for_what_a_client_takes(
     assert sorted(bodies) == [b"kept"] * 3 + [b"new"] * 3 + [b"none"]
 
 
-def test_a_packet_may_come_in_any_pieces(make_broker: Callable[..., Broker]) -> None:
+def test_a_packet_may_be_split_anywhere(make_broker: Callable[..., Broker]) -> None:
     device = Device(make_broker())
     device.connect()
     device.subscribe("a", qos=0)
@@ -224,7 +224,7 @@ def test_a_packet_may_come_in_any_pieces(make_broker: Callable[..., Broker]) -> 
     assert device.bodies() == [b"x" * 300] * 2
 
 
-def test_a_retained_message_that_a_full_queue_refuses_is_said_to_be_refused(make_broker):
+def test_a_retained_message_rejected_by_a_full_queue_is_reported_as_failed(make_broker):
     broker = make_broker()
     channel = broker.connect().channel()
     channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -236,7 +236,7 @@ def test_a_retained_message_that_a_full_queue_refuses_is_said_to_be_refused(make
     assert [each.codes for each in device.publish("a", retain=True)] == [refused]
 
 
-def test_own_messages_come_for_another_subscription_that_wants_them(make_broker):
+def test_own_messages_are_delivered_for_another_subscription_without_no_local(make_broker):
     device = Device(make_broker(), MQTT5)
     device.connect()
     device.subscribe("#", options=4, subscription_id=[5])
@@ -277,7 +277,7 @@ def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(make_brok
     assert [each.body for each in heard] == [b"old", b"new"]
 
 
-def test_who_finds_the_gate_shut_again_is_woken_when_it_opens_once_more(make_broker):
+def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker):
     broker = make_broker()
     device, gate = Device(broker), broker.model.gate
     device.connect()
@@ -307,7 +307,7 @@ def test_who_finds_the_gate_shut_again_is_woken_when_it_opens_once_more(make_bro
     ],
     ids=["order", "long name", "copies", "no ASCII", "long type", "dot"],
 )
-def test_properties_that_amqp_cannot_say_come_as_they_were_sent(make_broker, values):
+def test_properties_that_amqp_cannot_represent_are_preserved(make_broker, values):
     device = Device(make_broker(), MQTT5)
     device.connect()
     device.subscribe("a", qos=0)
@@ -315,7 +315,7 @@ def test_properties_that_amqp_cannot_say_come_as_they_were_sent(make_broker, val
     assert [each.values for each in device.subscribe("a")[1:]] == [values]
 
 
-def test_times_and_voids_among_the_headers_come_as_texts(make_broker):
+def test_timestamp_and_void_headers_become_strings(make_broker):
     broker = make_broker()
     device = Device(broker, MQTT5)
     device.connect()
@@ -325,7 +325,7 @@ def test_times_and_voids_among_the_headers_come_as_texts(make_broker):
     assert [each.values for each in device.hear()] == [{"user": [("at", "7"), ("void", "")]}]
 
 
-def test_each_copy_of_a_message_is_for_the_subscriptions_of_its_quality(make_broker):
+def test_each_copy_of_a_message_serves_the_subscriptions_of_its_qos(make_broker):
     broker = make_broker()
     device, other = Device(broker, MQTT5), Device(broker, MQTT5)
     device.connect()
@@ -341,7 +341,7 @@ def test_each_copy_of_a_message_is_for_the_subscriptions_of_its_quality(make_bro
 
 
 @pytest.mark.parametrize("topic", ["a", "a/b", "a/", "/a", "a/b/c", "b/b", "a/*", "a/b/c/d"])
-def test_a_message_has_the_identifiers_of_all_subscriptions_that_mean_it(make_broker, topic):
+def test_a_message_has_the_identifiers_of_all_matching_subscriptions(make_broker, topic):
     filters = ["#", "+", "a", "a/#", "a/+", "+/+", "a/b", "+/b/#", "a/+/c", "a/b/c/#", "/+", "a/"]
     device = Device(make_broker(), MQTT5)
     device.connect()
@@ -370,12 +370,12 @@ def test_a_message_costs_the_same_however_many_subscriptions_have_options(make_b
     assert cost(50) == cost(2)
 
 
-def test_a_packet_has_no_more_bytes_than_a_body_may_have(make_broker):
+def test_the_packet_size_is_limited_by_the_maximum_message_size(make_broker):
     assert Device(make_broker(), MQTT5).connect().values["maximum_packet_size"] == 16 << 20
 
 
 @pytest.mark.parametrize("data", [b"\xff", b"a\0", b"a" * 300], ids=["bytes", "null", "long"])
-def test_correlation_data_that_is_no_short_text_is_a_long_string(make_broker, data):
+def test_correlation_data_that_is_not_a_short_string_becomes_a_long_string(make_broker, data):
     broker = make_broker()
     channel = broker.connect().channel()
     channel.declare_queue("q")
@@ -418,15 +418,15 @@ def passed_on(broker, headers, **changes):
         ({"x-reply-to-topic": "other"}, {"response_topic": "other"}),
     ],
 )
-def test_headers_that_a_client_of_amqp_has_changed_come_as_they_are(make_broker, headers, changed):
+def test_headers_changed_by_an_amqp_client_are_delivered_as_changed(make_broker, headers, changed):
     assert passed_on(make_broker(), headers) == SENT | changed
 
 
-def test_a_content_type_that_a_client_of_amqp_has_set_comes(make_broker):
+def test_a_content_type_set_by_an_amqp_client_is_delivered(make_broker):
     assert passed_on(make_broker(), {}, content_type="a/b") == SENT | {"content_type": "a/b"}
 
 
-def test_a_header_of_properties_that_is_cut_short_is_passed_over():
+def test_a_truncated_mqtt_properties_header_is_ignored():
     whole = mqtt.properties(SENT)
     for size in range(len(whole)):
         assert to_mqtt(Properties(headers={"x-mqtt-properties": whole[:size]})) == {}

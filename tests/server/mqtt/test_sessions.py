@@ -1,4 +1,4 @@
-"""Sessions that last, wills and retained messages, also over a restart of the broker."""
+"""Persistent sessions, wills and retained messages, including across a broker restart."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("version", [4, MQTT5])
-def test_what_comes_meanwhile_waits_on_the_log(
+def test_messages_for_an_offline_client_are_persisted(
     make_broker: Callable[..., Broker], tmp_path: Path, version: int
 ) -> None:
     broker = make_broker(data=tmp_path)
@@ -52,7 +52,7 @@ def test_what_comes_meanwhile_waits_on_the_log(
 
 @pytest.mark.parametrize("when", ["connect", "disconnect"])
 @pytest.mark.parametrize("seconds", [20, 500])
-def test_an_expiry_that_changed_holds_after_a_restart(
+def test_a_changed_session_expiry_survives_a_restart(
     make_broker: Callable[..., Broker], clock: ManualClock, tmp_path: Path, when: str, seconds: int
 ) -> None:
     broker = make_broker(data=tmp_path)
@@ -77,7 +77,7 @@ def test_an_expiry_that_changed_holds_after_a_restart(
     assert not make_broker(data=tmp_path).model.parameters
 
 
-def test_a_session_that_is_not_to_last_any_more_ends_with_the_broker(
+def test_a_session_made_non_persistent_does_not_survive_a_restart(
     make_broker: Callable[..., Broker], clock: ManualClock, tmp_path: Path
 ) -> None:
     broker = make_broker(data=tmp_path)
@@ -92,7 +92,7 @@ def test_a_session_that_is_not_to_last_any_more_ends_with_the_broker(
     assert "mqtt-subscription-deviceqos1" not in broker.vhosts["/"].queues
 
 
-def test_a_session_ends_a_day_after_its_client_has_left(
+def test_a_session_expires_a_day_after_the_disconnect(
     make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
     broker = make_broker()
@@ -108,7 +108,7 @@ def test_a_session_ends_a_day_after_its_client_has_left(
     assert "mqtt-subscription-deviceqos1" not in broker.vhosts["/"].queues
 
 
-def test_a_clean_session_takes_the_place_of_one_that_lasted(
+def test_a_clean_session_replaces_a_persistent_one(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker()
@@ -121,7 +121,7 @@ def test_a_clean_session_takes_the_place_of_one_that_lasted(
     assert not broker.vhosts["/"].queues
 
 
-def test_one_client_identifier_is_one_connection(make_broker: Callable[..., Broker]) -> None:
+def test_a_client_identifier_has_only_one_connection(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker()
     first, second = Device(broker, MQTT5), Device(broker, MQTT5)
     first.connect()
@@ -135,7 +135,7 @@ def test_one_client_identifier_is_one_connection(make_broker: Callable[..., Brok
     assert second.publish("a", b"y")[0].body == b"y"
 
 
-def test_a_will_is_published_unless_its_client_says_good_bye(
+def test_a_will_is_published_unless_the_client_sends_disconnect(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker()
@@ -154,7 +154,7 @@ def test_a_will_is_published_unless_its_client_says_good_bye(
     assert (kept.body, kept.retain) == (b"bye", True)
 
 
-def test_a_will_may_wait_for_its_client_to_come_back(
+def test_a_delayed_will_waits_for_the_client_to_reconnect(
     make_broker: Callable[..., Broker], clock: ManualClock, tmp_path: Path
 ) -> None:
     broker = make_broker(data=tmp_path)
@@ -177,7 +177,7 @@ def test_a_will_may_wait_for_its_client_to_come_back(
     assert (said.topic, said.body, said.values) == ("gone", b"bye", {})
 
 
-def test_a_will_that_waited_is_retained_and_expires(
+def test_a_delayed_will_is_retained_and_expires(
     make_broker: Callable[..., Broker], clock: ManualClock, tmp_path: Path
 ) -> None:
     broker = make_broker(data=tmp_path)
@@ -211,7 +211,7 @@ def test_a_will_that_waited_is_retained_and_expires(
 
 
 @pytest.mark.parametrize("how", ["by connecting", "by leaving"])
-def test_a_session_lasts_as_long_as_its_client_said_last(
+def test_the_most_recent_session_expiry_applies(
     make_broker: Callable[..., Broker], clock: ManualClock, how: str
 ) -> None:
     broker = make_broker()
@@ -265,7 +265,7 @@ def test_the_last_retained_message_of_a_topic_is_kept(
         ("#", "a/b/c a ab/b a/b /b"),
     ],
 )
-def test_retained_messages_that_a_filter_means_come_the_oldest_first(make_broker, wanted, topics):
+def test_matching_retained_messages_are_sent_oldest_first(make_broker, wanted, topics):
     device = Device(make_broker())
     device.connect()
     for topic in ("a/b/c", "a", "ab/b", "a/b", "/b"):
@@ -286,7 +286,9 @@ def test_subscribing_costs_the_same_however_many_other_devices_have_retained(mak
 
 
 @pytest.mark.parametrize(("version", "said"), [(4, []), (MQTT5, [Reason.KEEP_ALIVE_TIMEOUT])])
-def test_a_silent_client_is_gone_after_one_and_a_half_intervals(make_broker, clock, version, said):
+def test_a_silent_client_times_out_after_one_and_a_half_intervals(
+    make_broker, clock, version, said
+):
     device = Device(make_broker(), version)
     device.connect(keep_alive=20)
     clock.advance("14s")
@@ -299,7 +301,7 @@ def test_a_silent_client_is_gone_after_one_and_a_half_intervals(make_broker, clo
 
 
 @pytest.mark.parametrize("topic", ["", "a/#", "a" * 256], ids=["empty", "wildcard", "long"])
-def test_a_will_that_could_not_be_published_is_refused_at_once(
+def test_an_unpublishable_will_is_rejected_at_connect(
     make_broker: Callable[..., Broker], topic: str
 ) -> None:
     device = Device(make_broker(), MQTT5)
@@ -308,14 +310,14 @@ def test_a_will_that_could_not_be_published_is_refused_at_once(
 
 
 @pytest.mark.parametrize("name", ["receive_maximum", "maximum_packet_size"])
-def test_a_client_that_could_get_nothing_is_refused(
+def test_a_client_with_a_limit_of_zero_is_rejected(
     make_broker: Callable[..., Broker], name: str
 ) -> None:
     answer = Device(make_broker(), MQTT5).connect(**{name: 0})
     assert answer.codes[1] == Reason.PROTOCOL_ERROR
 
 
-def test_a_session_ends_as_it_was_said_though_its_will_is_refused(
+def test_the_session_expiry_applies_even_if_the_will_is_rejected(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker()
@@ -330,9 +332,7 @@ def test_a_session_ends_as_it_was_said_though_its_will_is_refused(
 
 
 @pytest.mark.parametrize("body", [b"", b"new"], ids=["cleared", "replaced"])
-def test_a_retained_message_that_is_gone_does_not_come_back_with_a_restart(
-    make_broker, tmp_path, body
-):
+def test_a_removed_retained_message_does_not_reappear_after_a_restart(make_broker, tmp_path, body):
     broker = make_broker(data=tmp_path)
     device = Device(broker)
     device.connect()
@@ -346,7 +346,9 @@ def test_a_retained_message_that_is_gone_does_not_come_back_with_a_restart(
 
 @pytest.mark.parametrize("delay", [0, 20])
 @pytest.mark.parametrize("end", ["virtual host", "broker"])
-def test_a_will_leaves_nothing_where_all_has_ended(make_broker, tmp_path, end, delay):
+def test_a_will_leaves_no_queues_in_a_closed_broker_or_deleted_vhost(
+    make_broker, tmp_path, end, delay
+):
     broker = make_broker(data=tmp_path)
     broker.add_vhost("v")
     device, vhost = Device(broker, MQTT5), broker.vhosts["v"]
@@ -363,9 +365,7 @@ def test_a_will_leaves_nothing_where_all_has_ended(make_broker, tmp_path, end, d
     assert not left
 
 
-def test_the_will_of_a_client_that_an_administrator_has_closed_waits_as_any_other(
-    make_broker, clock
-):
+def test_the_will_delay_also_applies_when_an_administrator_closes_the_client(make_broker, clock):
     broker = make_broker()
     device, watcher = Device(broker, MQTT5), Device(broker)
     watcher.connect("watcher")
@@ -378,7 +378,7 @@ def test_the_will_of_a_client_that_an_administrator_has_closed_waits_as_any_othe
     assert watcher.bodies() == [b"bye"]
 
 
-def test_a_will_that_waits_is_void_also_after_a_clean_start(make_broker, clock):
+def test_a_delayed_will_is_discarded_after_a_clean_start_too(make_broker, clock):
     broker = make_broker()
     device, watcher = Device(broker, MQTT5), Device(broker)
     watcher.connect("watcher")
@@ -390,7 +390,7 @@ def test_a_will_that_waits_is_void_also_after_a_clean_start(make_broker, clock):
     assert not watcher.bodies()
 
 
-def test_a_client_may_take_any_time_to_ack(make_broker, clock):
+def test_the_consumer_timeout_does_not_apply(make_broker, clock):
     device = Device(make_broker())
     device.connect()
     device.subscribe("a")
@@ -400,13 +400,13 @@ def test_a_client_may_take_any_time_to_ack(make_broker, clock):
     assert not device.server.ending
 
 
-def test_a_will_with_a_subscription_identifier_is_refused_at_once(make_broker):
+def test_a_will_with_a_subscription_identifier_is_rejected_at_connect(make_broker):
     device = Device(make_broker(), MQTT5)
     said = device.connect(will=("a", b"bye", 1, False), will_values={"subscription_id": [1]})
     assert said.codes[1] == Reason.PROTOCOL_ERROR
 
 
-def test_a_message_is_retained_though_no_more_queues_may_be_made(make_broker):
+def test_a_message_is_retained_despite_the_queue_limit(make_broker):
     broker = make_broker()
     broker.vhosts["/"].limits.queues = 1
     device = Device(broker)

@@ -1,4 +1,4 @@
-"""MQTT on a socket, and as the test kit sees it."""
+"""MQTT over TCP, and MQTT clients in the test kit."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def greeting(url: str | None) -> bytes:
         return client.recv(4)
 
 
-def test_a_killed_broker_of_the_test_kit_serves_mqtt_again() -> None:
+def test_a_killed_test_broker_serves_mqtt_again() -> None:
     with TestBroker() as broker:
         server = broker.listen(mqtt=0)
         assert greeting(server.mqtt_url) == b"\x20\2\0\0"
@@ -32,7 +32,7 @@ def test_a_killed_broker_of_the_test_kit_serves_mqtt_again() -> None:
         assert greeting(server.mqtt_url) == b"\x20\2\0\0"
 
 
-def test_the_test_kit_sees_clients_of_mqtt_as_any_other() -> None:
+def test_the_test_kit_treats_mqtt_clients_like_any_other() -> None:
     with TestBroker() as broker:
         url = broker.listen(mqtt=0).mqtt_url
         assert url is not None

@@ -1,4 +1,4 @@
-"""A native client's frames and the server's side of its connection, without sockets."""
+"""A native protocol test client wired directly to a server connection, without sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deliveries as frames of the native protocol, and credit."""
+"""Delivery frames and credit in the native protocol."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def bodies(said: list[Said]) -> list[bytes]:
     ]  # fmt: skip
 
 
-def test_what_comes_in_one_turn_is_one_frame(native: NativeClient) -> None:
+def test_deliveries_of_one_iteration_are_one_frame(native: NativeClient) -> None:
     native.publish(1, b"1", b"2", b"3")
     said = native.tell(1, spec.BasicConsume("q", "t"))
     assert said[-1] == [DELIVER, 1, "t", 1, [["", "q", b"", False], b"1", b"2", b"3"]]
 
 
-def test_another_route_is_said_and_redelivery_is_part_of_it(native: NativeClient) -> None:
+def test_a_changed_route_or_redelivered_flag_adds_a_route_item(native: NativeClient) -> None:
     packed = pack_properties(Properties(type="x"))
     native.publish(1, b"1")
     native.tell(1, spec.BasicGet("q"))
@@ -52,7 +52,7 @@ def test_consumers_have_frames_of_their_own(native: NativeClient) -> None:
     assert [(each[2], each[3]) for each in said] == [("a", 1), ("b", 2), ("a", 3)]
 
 
-def test_a_frame_is_not_longer_than_agreed(broker: Broker) -> None:
+def test_a_frame_does_not_exceed_the_negotiated_size(broker: Broker) -> None:
     client = NativeClient(broker, ServerSettings(native_frame_max=8192)).open(1)
     client.declare()
     client.publish(1, *[bytes(1000)] * 3)
@@ -93,7 +93,7 @@ def test_a_large_body_comes_in_parts(broker: Broker, size: int) -> None:
         assert bodies(said) == [b"before", bytes(size), b"after"]
 
 
-def test_a_large_body_that_comes_back_comes_in_parts(broker: Broker) -> None:
+def test_a_large_returned_body_is_sent_in_parts(broker: Broker) -> None:
     client = NativeClient(broker, ServerSettings(native_frame_max=8192)).open(1)
     client.send([5, 1, [["", "nowhere", b"", True], 20_000]])
     said = client.send(*[[PART, 1, bytes(4000)]] * 5)
@@ -102,7 +102,7 @@ def test_a_large_body_that_comes_back_comes_in_parts(broker: Broker) -> None:
     assert b"".join(each[2] for each in said[1:]) == bytes(20_000)
 
 
-def test_without_credit_nothing_is_delivered_and_answers_are(broker: Broker) -> None:
+def test_without_credit_replies_are_sent_but_deliveries_are_not(broker: Broker) -> None:
     client = NativeClient(broker).open(1, credit=10)
     client.declare()
     said = client.tell(1, spec.BasicConsume("q", "t", no_ack=True))
@@ -115,7 +115,7 @@ def test_without_credit_nothing_is_delivered_and_answers_are(broker: Broker) -> 
     assert bodies(client.send([CREDIT, 0, 2]) + client.settle()) == [b"123456"]
 
 
-def test_a_consumer_that_grants_nothing_makes_nothing_grow(broker: Broker) -> None:
+def test_a_consumer_that_grants_no_credit_uses_bounded_memory(broker: Broker) -> None:
     client = NativeClient(broker).open(1, credit=1000)
     client.declare()
     client.tell(1, spec.BasicConsume("q", "t", no_ack=True))
@@ -130,7 +130,7 @@ def test_a_consumer_that_grants_nothing_makes_nothing_grow(broker: Broker) -> No
     assert publisher.ready() + held + got == 1000
 
 
-def test_what_waits_for_credit_goes_back_when_its_channel_closes(broker: Broker) -> None:
+def test_deliveries_waiting_for_credit_are_requeued_when_the_channel_closes(broker: Broker) -> None:
     client = NativeClient(broker).open(1, 2, credit=1)
     client.declare()
     client.publish(2, b"12", b"34", b"56")
@@ -141,7 +141,7 @@ def test_what_waits_for_credit_goes_back_when_its_channel_closes(broker: Broker)
     assert bodies(client.send([CREDIT, 0, 100])) == []
 
 
-def test_what_was_recovered_while_it_waited_comes_once(broker: Broker) -> None:
+def test_a_delivery_recovered_while_waiting_for_credit_arrives_once(broker: Broker) -> None:
     client = NativeClient(broker).open(1, credit=1)
     client.declare()
     client.tell(1, spec.BasicConsume("q", "t"))
@@ -167,7 +167,9 @@ def test_a_message_goes_from_an_amqp_client_to_a_native_one_and_back(broker: Bro
     assert (said.header, said.body) == (header, b"x")
 
 
-def test_what_cannot_be_carried_is_dropped_and_told(native: NativeClient, broker: Broker) -> None:
+def test_an_unencodable_delivery_is_dropped_and_logged(
+    native: NativeClient, broker: Broker
+) -> None:
     channel = broker.connect().channel()
     native.tell(1, spec.BasicConsume("q", "t"))
     odd = Properties(message_id="\ud800")

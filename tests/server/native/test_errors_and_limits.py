@@ -1,4 +1,4 @@
-"""What ends a native connection or its channel, and who has to wait."""
+"""Connection errors, channel errors, limits and flow control in the native protocol."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
         ([ACK, 1, [1, "x"]], 502, "not a valid range of delivery tags"),
     ],
 )
-def test_what_may_not_come_ends_the_connection_and_is_told(
+def test_an_invalid_frame_closes_the_connection_with_a_reason(
     native: NativeClient, payload: list[Any], code: int, text: str
 ) -> None:
     said = native.send(payload)
@@ -85,17 +85,17 @@ def test_what_may_not_come_ends_the_connection_and_is_told(
     assert native.server.ending
 
 
-def test_a_frame_that_is_too_long_is_refused_by_its_size(native: NativeClient) -> None:
+def test_an_oversized_frame_is_rejected_by_its_size(native: NativeClient) -> None:
     [[_, _, close]] = native.raw(b"\x7f\xff\xff\xff")
     assert close.reply_code == 501
 
 
-def test_bytes_that_are_no_msgpack_are_refused(native: NativeClient) -> None:
+def test_invalid_msgpack_is_rejected(native: NativeClient) -> None:
     [[_, _, close]] = native.raw(b"\x00\x00\x00\x01\xc1")
     assert (close.reply_code, "not msgpack" in close.reply_text) == (502, True)
 
 
-def test_what_comes_behind_a_close_of_the_client_is_not_read(native: NativeClient) -> None:
+def test_input_after_the_clients_close_is_ignored(native: NativeClient) -> None:
     close = frame([METHOD, 0, 10 << 16 | 50, 200, "", 0, 0])
     said = native.raw(close + b"\xff" * 100)
     assert said == [[METHOD, 0, spec.ConnectionCloseOk()]]
@@ -113,7 +113,7 @@ def test_a_channel_error_closes_the_channel_and_leaves_the_connection(native: Na
     assert native.ready() == 0
 
 
-def test_methods_have_the_answers_and_errors_of_amqp(native: NativeClient) -> None:
+def test_methods_have_the_same_replies_and_errors_as_in_amqp(native: NativeClient) -> None:
     assert native.ask(1, spec.ExchangeDeclare("e", "topic")) == spec.ExchangeDeclareOk()
     assert native.ask(1, spec.QueueBind("q", "e", "a.#")) == spec.QueueBindOk()
     native.publish(1, b"1", b"2", exchange="e", key="a.b")
@@ -148,7 +148,7 @@ def test_heartbeats_go_both_ways(broker: Broker, clock: ManualClock) -> None:
     assert client.server.aborted
 
 
-def test_who_publishes_over_the_limit_is_told_and_held_and_goes_on_later(
+def test_a_publisher_over_the_limit_is_notified_blocked_and_later_resumed(
     native: NativeClient, broker: Broker
 ) -> None:
     gate, guard = broker.model.gate, broker.model.guard
@@ -163,7 +163,7 @@ def test_who_publishes_over_the_limit_is_told_and_held_and_goes_on_later(
     assert native.ready() == 3
 
 
-def test_where_waiting_is_no_use_a_publish_ends_its_channel(
+def test_if_waiting_cannot_help_a_publish_closes_its_channel(
     native: NativeClient, broker: Broker
 ) -> None:
     gate, guard = broker.model.gate, broker.model.guard
@@ -178,7 +178,7 @@ def test_where_waiting_is_no_use_a_publish_ends_its_channel(
     assert "the log has ended" in closed.reply_text
 
 
-def test_a_batch_stops_where_the_limit_is_reached_and_goes_on_later(
+def test_a_batch_stops_at_the_limit_and_resumes_later(
     make_broker: Any, native: NativeClient
 ) -> None:
     broker = make_broker(memory_limit=10_000)
@@ -196,7 +196,7 @@ def test_a_batch_stops_where_the_limit_is_reached_and_goes_on_later(
     assert client.server.reading
 
 
-def test_answers_that_are_not_taken_hold_what_asks_for_more(native: NativeClient) -> None:
+def test_a_reply_backlog_postpones_further_requests(native: NativeClient) -> None:
     native.publish(1, bytes(BACKLOG // 2))
     get = frame([METHOD, 1, 60 << 16 | 70, "q", False])
     reject = frame([METHOD, 1, 60 << 16 | 90, 1, True])
@@ -214,14 +214,14 @@ def test_the_broker_may_end_the_connection(native: NativeClient) -> None:
     assert close.reply_code == 320
 
 
-def test_channels_have_their_limit(broker: Broker) -> None:
+def test_channel_max_is_enforced(broker: Broker) -> None:
     client = NativeClient(broker, ServerSettings(channel_max=2)).open(1, 2)
     assert client.hello["channel_max"] == 2
     [[_, _, close]] = client.tell(3, spec.ChannelOpen())
     assert close.reply_code == 530
 
 
-def test_a_client_that_is_gone_gives_back_what_it_had(native: NativeClient, broker: Broker) -> None:
+def test_a_disconnected_clients_messages_are_requeued(native: NativeClient, broker: Broker) -> None:
     native.publish(1, b"1")
     native.tell(1, spec.BasicGet("q"))
     native.server.lost()

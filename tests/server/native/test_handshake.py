@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from minibroker import Broker, ManualClock
 
 
-def test_the_broker_answers_with_the_same_bytes_and_says_what_it_is(broker: Broker) -> None:
+def test_the_broker_answers_with_the_protocol_header_and_hello(broker: Broker) -> None:
     client = NativeClient(broker)
     hello = client.greet()
     assert client.greeted == MAGIC
@@ -37,7 +37,7 @@ def test_the_first_bytes_may_come_one_by_one(broker: Broker) -> None:
     assert (kind, number) == (0, 0)
 
 
-def test_another_version_is_answered_with_the_one_that_is_spoken_and_the_end(
+def test_another_version_is_answered_with_the_supported_one_and_a_disconnect(
     broker: Broker,
 ) -> None:
     client = NativeClient(broker)
@@ -57,7 +57,7 @@ def test_a_login_opens_the_virtual_host_and_agrees_on_limits(broker: Broker) -> 
     assert client.server.capabilities == CAPABILITIES
 
 
-def test_the_frame_is_never_longer_than_the_broker_offers(broker: Broker) -> None:
+def test_the_frame_size_never_exceeds_the_brokers_offer(broker: Broker) -> None:
     client = NativeClient(broker, ServerSettings(native_frame_max=10_000))
     client.greet()
     [[_, _, said]] = client.login(frame_max=1 << 30)
@@ -78,7 +78,7 @@ def test_the_frame_is_never_longer_than_the_broker_offers(broker: Broker) -> Non
         ({"properties": []}, 502, "LOGIN field properties"),
     ],
 )
-def test_a_login_that_is_refused_is_told_why(
+def test_a_failed_login_gets_the_reason(
     broker: Broker, fields: dict[str, Any], code: int, text: str
 ) -> None:
     client = NativeClient(broker)
@@ -91,7 +91,7 @@ def test_a_login_that_is_refused_is_told_why(
     assert client.server.state is CLOSING
 
 
-def test_a_login_is_one_map_and_comes_once(broker: Broker) -> None:
+def test_login_is_one_map_and_is_allowed_once(broker: Broker) -> None:
     client = NativeClient(broker)
     client.greet()
     [[_, _, close]] = client.send([LOGIN, 0, [], 1])
@@ -108,7 +108,7 @@ def test_guest_does_not_log_in_from_another_machine(broker: Broker) -> None:
     assert close.reply_code == 403
 
 
-def test_a_method_before_the_login_may_not_come(broker: Broker) -> None:
+def test_a_method_before_login_is_an_error(broker: Broker) -> None:
     client = NativeClient(broker)
     client.greet()
     [[_, _, close]] = client.tell(1, spec.ChannelOpen())

@@ -1,4 +1,4 @@
-"""Batches of publishes, bodies in parts, ranges of acks, and what of them is decoded once."""
+"""Batched publishes, multi-part bodies, ack ranges, and the fast path for repeated frames."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-def test_a_batch_has_routes_and_bodies_of_the_last_route(native: NativeClient) -> None:
+def test_each_body_in_a_batch_uses_the_preceding_route(native: NativeClient) -> None:
     native.declare("r")
     packed = pack_properties(Properties(priority=3))
     native.send([
@@ -49,7 +49,7 @@ def test_confirms_are_cumulative(native: NativeClient) -> None:
     assert said == [[METHOD, 1, spec.BasicAck(3, multiple=True)]]
 
 
-def test_a_mandatory_message_comes_back_before_its_confirm(native: NativeClient) -> None:
+def test_a_mandatory_message_is_returned_before_its_confirm(native: NativeClient) -> None:
     native.ask(1, spec.ConfirmSelect())
     said = native.publish(1, b"back", key="nowhere", mandatory=True)
     assert said == [
@@ -58,7 +58,9 @@ def test_a_mandatory_message_comes_back_before_its_confirm(native: NativeClient)
     ]
 
 
-def test_those_before_a_refused_one_stand_and_those_behind_it_do_not(native: NativeClient) -> None:
+def test_messages_before_a_rejected_one_are_published_and_later_ones_are_not(
+    native: NativeClient,
+) -> None:
     said = native.send([
         PUBLISH, 1,
         [["", "q", b"", False], b"1", ["no", "q", b"", False], b"2", ["", "q", b"", False], b"3"],
@@ -85,7 +87,7 @@ def test_a_body_may_come_in_parts(broker: Broker, size: int) -> None:
     assert isinstance(got, bytes) or got == size
 
 
-def test_between_parts_nothing_else_may_come(native: NativeClient, broker: Broker) -> None:
+def test_no_other_frame_is_allowed_between_parts(native: NativeClient, broker: Broker) -> None:
     native.send([PUBLISH, 1, [["", "q", b"", False], 10]])
     assert native.publish(1, b"x")[0][2].reply_code == 505
     other = NativeClient(broker).open(1)
@@ -93,7 +95,7 @@ def test_between_parts_nothing_else_may_come(native: NativeClient, broker: Broke
     assert other.tell(1, spec.BasicQos())[0][2].reply_code == 505
 
 
-def test_more_bytes_than_announced_are_refused(native: NativeClient) -> None:
+def test_a_body_longer_than_announced_is_rejected(native: NativeClient) -> None:
     native.send([PUBLISH, 1, [["", "q", b"", False], 10]])
     assert native.send([PART, 1, bytes(11)])[0][2].reply_code == 501
 
@@ -104,7 +106,7 @@ def test_a_part_is_one_bin(native: NativeClient, payload: list[Any]) -> None:
     assert native.send(payload)[0][2].reply_code == 502
 
 
-def test_a_message_that_is_too_long_is_refused_when_it_is_announced(broker: Broker) -> None:
+def test_an_oversized_message_is_rejected_when_announced(broker: Broker) -> None:
     client = NativeClient(broker).open(1)
     client.declare()
     most = client.server.channels[1].model.max_message_size
@@ -119,7 +121,7 @@ def test_names_are_counted_in_bytes(native: NativeClient) -> None:
     assert close.reply_code == 502
 
 
-def test_properties_that_the_log_cannot_carry_are_refused(
+def test_properties_that_cannot_be_persisted_are_rejected(
     make_broker: Callable[..., Broker], tmp_path: Any
 ) -> None:
     broker = make_broker(data=tmp_path / "data")
@@ -131,7 +133,7 @@ def test_properties_that_the_log_cannot_carry_are_refused(
 
 
 @given(st.data())
-def test_acks_of_any_ranges_settle_what_they_name(data: st.DataObject) -> None:
+def test_ack_ranges_settle_exactly_their_tags(data: st.DataObject) -> None:
     with Broker() as broker:
         client = NativeClient(broker).open(1)
         client.declare()
@@ -150,7 +152,7 @@ def test_acks_of_any_ranges_settle_what_they_name(data: st.DataObject) -> None:
         broker._check()
 
 
-def test_an_unknown_tag_in_a_range_ends_the_channel(native: NativeClient) -> None:
+def test_an_unknown_tag_in_a_range_closes_the_channel(native: NativeClient) -> None:
     native.publish(1, b"1", b"2")
     native.tell(1, spec.BasicConsume("q", "t"))
     [[_, number, close]] = native.send([ACK, 1, [1, 7]])
@@ -176,7 +178,7 @@ def test_properties_that_repeat_are_decoded_once(native: NativeClient, broker: B
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 7, 19, 1000, 1 << 20])
-def test_single_messages_that_repeat_have_their_own_bodies_however_their_bytes_come(
+def test_repeated_single_publishes_keep_their_bodies_however_they_are_split(
     broker: Broker, step: int
 ) -> None:
     client = NativeClient(broker).open(1)
@@ -192,7 +194,7 @@ def test_single_messages_that_repeat_have_their_own_bodies_however_their_bytes_c
     assert whole == bodies
 
 
-def test_single_acks_that_repeat_are_those_of_their_tags(broker: Broker) -> None:
+def test_repeated_single_acks_settle_their_own_tags(broker: Broker) -> None:
     client = NativeClient(broker).open(1)
     client.declare()
     for _ in range(5):
@@ -208,7 +210,7 @@ def test_single_acks_that_repeat_are_those_of_their_tags(broker: Broker) -> None
     assert close.reply_code == 406
 
 
-def test_a_body_that_is_read_into_its_place_waits_at_a_gate_that_was_shut_meanwhile(make_broker):
+def test_a_directly_read_body_is_blocked_if_flow_control_started_meanwhile(make_broker):
     broker = make_broker(blocked_timeout=0)
     client, size = NativeClient(broker).open(1), 200_000
     client.declare(durable=True)

@@ -1,4 +1,4 @@
-"""Methods of any kind with any fields, drawn by Hypothesis."""
+"""Hypothesis strategies for arbitrary method records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tables and properties to encode, and what they are after a way over the wire."""
+"""Hypothesis strategies for tables and properties, and their expected form after a round trip."""
 
 from __future__ import annotations
 

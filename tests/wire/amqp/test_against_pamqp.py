@@ -1,4 +1,4 @@
-"""Tables and properties between this codec and pamqp's, in both directions."""
+"""Interoperability of tables and properties with pamqp, in both directions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Field tables as bytes: each type's letter, what is refused, and any bytes at all."""
+"""The field table codec: type letters, invalid values and arbitrary input."""
 
 from __future__ import annotations
 
@@ -141,7 +141,9 @@ def test_a_value_is_written_with_its_letter_and_read_back(value: Any, octets: by
 
 
 @pytest.mark.parametrize(("value", "octets"), SIMPLIFIED)
-def test_a_derived_or_finer_value_is_written_as_what_amqp_has(value: Any, octets: bytes) -> None:
+def test_subclasses_and_finer_values_are_encoded_as_the_closest_amqp_type(
+    value: Any, octets: bytes
+) -> None:
     assert encode_table({"k": value}) == field(octets)
     assert encode_table({"k": [value]}) == field(b"A" + table(octets))
 
@@ -156,7 +158,7 @@ def test_the_other_letters_are_read_as_rabbitmq_reads_them(octets: bytes, value:
     )
 
 
-def test_a_number_that_is_none_is_carried_too() -> None:
+def test_nan_round_trips() -> None:
     assert math.isnan(read(encode_table({"k": math.nan})[6:]))
 
 
@@ -173,13 +175,13 @@ def test_decimals_do_not_depend_on_the_context_of_the_caller() -> None:
         assert decode_table(encoded)[0]["k"] == Decimal("1234.567")
 
 
-def test_a_table_is_read_from_the_middle_and_what_follows_is_left_alone() -> None:
+def test_a_table_is_decoded_at_an_offset_and_trailing_bytes_are_ignored() -> None:
     encoded = encode_table({"a": [1, {"b": None}]})
     data = b"before" + encoded + b"after"
     assert decode_table(data, 6) == ({"a": [1, {"b": None}]}, 6 + len(encoded))
 
 
-def test_of_two_fields_with_one_name_the_latter_counts() -> None:
+def test_the_last_of_two_fields_with_one_name_wins() -> None:
     assert decode_table(table(b"\x01at\x00\x01at\x01"))[0] == {"a": True}
 
 
@@ -189,7 +191,7 @@ def test_a_name_has_up_to_255_bytes_of_utf8() -> None:
 
 
 @given(TABLES)
-def test_what_was_written_is_read_with_its_type_class(values: dict[str, Any]) -> None:
+def test_a_round_trip_preserves_the_type_class(values: dict[str, Any]) -> None:
     encoded = encode_table(values)
     decoded, end = decode_table(encoded)
     assert decoded == carried(values)
@@ -213,7 +215,7 @@ def boxes(depth: int) -> bytes:
 
 
 @pytest.mark.semantics(18)
-def test_tables_and_arrays_are_carried_up_to_the_depth_that_is_checked() -> None:
+def test_tables_and_arrays_round_trip_up_to_the_depth_limit() -> None:
     deep: dict[str, Any] = {}
     for _ in range(MAX_DEPTH):
         deep = {"in": deep}
@@ -259,7 +261,7 @@ def test_tables_and_arrays_are_carried_up_to_the_depth_that_is_checked() -> None
         (None, TypeError, ["None is not a field table"]),
     ],
 )
-def test_what_amqp_cannot_carry_is_refused_by_name_and_value(
+def test_an_unencodable_field_is_rejected_with_its_name_and_value(
     values: Any, error: type[Exception], words: list[str]
 ) -> None:
     with pytest.raises(error) as caught:
@@ -269,7 +271,7 @@ def test_what_amqp_cannot_carry_is_refused_by_name_and_value(
         assert word in str(caught.value)
 
 
-def test_a_table_that_contains_itself_is_refused() -> None:
+def test_a_table_that_contains_itself_is_rejected() -> None:
     values: dict[str, Any] = {}
     values["self"] = [values]
     with pytest.raises(ValueError, match="nested too deep"):
@@ -288,7 +290,7 @@ DOUBTFUL = st.one_of(
 
 
 @given(st.dictionaries(st.text(max_size=3) | st.just("k" * 256) | st.just(5), DOUBTFUL, max_size=3))
-def test_a_table_is_written_as_it_is_or_refused_by_a_field(values: Any) -> None:
+def test_a_table_is_encoded_faithfully_or_rejected_with_a_field_name(values: Any) -> None:
     try:
         encode_table(values)
     except (TypeError, ValueError) as error:
@@ -326,9 +328,7 @@ def test_a_table_is_written_as_it_is_or_refused_by_a_field(values: Any) -> None:
         (field(b"A" + table(b"\xff")), "unknown field type '\xff' at byte 11"),
     ],
 )
-def test_what_is_no_table_is_a_syntax_error_that_says_what_and_where(
-    data: bytes, text: str
-) -> None:
+def test_a_malformed_table_is_a_syntax_error_with_cause_and_offset(data: bytes, text: str) -> None:
     with pytest.raises(SyntaxInvalid) as caught:
         decode_table(data)
     assert text in str(caught.value)
@@ -336,7 +336,7 @@ def test_what_is_no_table_is_a_syntax_error_that_says_what_and_where(
 
 
 @given(TABLES, st.data())
-def test_a_table_that_was_cut_short_is_refused(values: dict[str, Any], data: st.DataObject) -> None:
+def test_a_truncated_table_is_rejected(values: dict[str, Any], data: st.DataObject) -> None:
     encoded = encode_table(values)
     cut = encoded[: data.draw(st.integers(0, len(encoded) - 1))]
     with pytest.raises(SyntaxInvalid):
@@ -365,19 +365,19 @@ FIELDS = st.builds(
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_are_read_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
     survives(data)
     survives(table(data))
 
 
 @given(st.lists(FIELDS, max_size=4).map(b"".join))
-def test_any_octets_behind_a_letter_are_read_or_refused(body: bytes) -> None:
+def test_arbitrary_octets_after_a_type_letter_are_decoded_or_rejected(body: bytes) -> None:
     survives(table(body))
     survives(field(b"F" + table(body)))
 
 
 @given(damaged(TABLES.map(encode_table)))
-def test_a_damaged_table_is_read_or_refused(data: bytes) -> None:
+def test_a_corrupt_table_is_decoded_or_rejected(data: bytes) -> None:
     survives(data)
     survives(table(data[4:]))
 

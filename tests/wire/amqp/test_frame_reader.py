@@ -1,4 +1,4 @@
-"""Frames out of bytes in any pieces, and methods with their content out of frames."""
+"""Parsing frames from a fragmented byte stream, and assembling them into commands."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_method_comes_with_its_content() -> None:
     ]
 
 
-def test_who_takes_frames_can_have_the_rest_wait() -> None:
+def test_a_handler_can_postpone_the_remaining_frames() -> None:
     one, two = method_frame(1, spec.TxSelect()), method_frame(1, spec.TxCommit())
     for wish, rest in ((STOP, two), (LATER, one + two)):
         reader = FrameReader(lambda *_, wish=wish: wish)
@@ -65,7 +65,7 @@ def test_who_takes_frames_can_have_the_rest_wait() -> None:
         assert reader._parts == []
 
 
-def test_methods_may_be_taken_where_they_lie() -> None:
+def test_the_fast_path_can_handle_methods_in_place() -> None:
     ack = method_frame(1, spec.BasicAck(3))
     cut: list[int] = []
 
@@ -86,14 +86,14 @@ def test_methods_may_be_taken_where_they_lie() -> None:
         (b"HTTP/1.1 400", "unknown AMQP 0-9-1 frame type 72"),
     ],
 )
-def test_what_is_no_frame_is_named(data: bytes, why: str) -> None:
+def test_a_malformed_frame_is_described(data: bytes, why: str) -> None:
     with pytest.raises(MalformedFrame) as caught:
         FrameReader(lambda *_: None, limit=4096).read(data)
     assert caught.value.why == why
     assert isinstance(caught.value, FrameInvalid)
 
 
-def test_what_came_of_a_frame_can_be_forgotten() -> None:
+def test_a_partial_frame_can_be_discarded() -> None:
     found: list[int] = []
     reader = FrameReader(lambda kind, *_: found.append(kind))
     reader.read(DATA[:5])

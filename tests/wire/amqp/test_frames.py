@@ -1,4 +1,4 @@
-"""Frames as bytes, and bodies that are cut at the size that was negotiated."""
+"""Frame encoding, and splitting bodies at the negotiated frame size."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_an_empty_body_has_no_frame(frame_max: int) -> None:
         (1_000_000, 0, [1_000_000]),
     ],
 )
-def test_a_body_is_cut_where_a_frame_with_its_8_bytes_is_full(
+def test_a_body_is_split_at_frame_max_minus_8_bytes(
     length: int, frame_max: int, expected: list[int]
 ) -> None:
     assert sizes(b"".join(body_frames(5, bytes(length), frame_max))) == expected
@@ -72,7 +72,7 @@ def test_the_pieces_of_a_body_put_together_are_the_body(body: bytes, frame_max: 
     assert b"".join(parts) == body
 
 
-def test_a_body_that_is_cut_is_not_copied_for_that() -> None:
+def test_a_split_body_is_not_copied() -> None:
     body = bytes(1000)
     pieces = body_frames(5, body, 100)
     assert [piece.obj for piece in pieces if isinstance(piece, memoryview)] == [body] * 11

@@ -1,4 +1,4 @@
-"""Layouts: how bits share octets, what reserved fields are, and what cannot be read."""
+"""Method field layouts: packed bits, reserved fields and malformed input."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ EXAMPLES: list[tuple[str, list[Any], bytes]] = [
 
 
 @pytest.mark.parametrize(("words", "values", "encoded"), EXAMPLES)
-def test_fields_lie_behind_each_other_and_bits_share_octets(
+def test_fields_are_consecutive_and_bits_share_octets(
     words: str, values: list[Any], encoded: bytes
 ) -> None:
     layout = Layout(words)
@@ -52,7 +52,7 @@ def test_reserved_fields_are_blank_and_not_among_the_values() -> None:
     assert layout.decode(b"\xff\xff\x01a\x02xy\x00\x00\x00\x01z\x03") == ["a", True]
 
 
-def test_bits_that_no_field_has_are_ignored() -> None:
+def test_unused_bits_are_ignored() -> None:
     assert Layout("bit bit").decode(b"\xff") == [True, True]
 
 
@@ -60,9 +60,7 @@ WORDS = st.lists(st.sampled_from(list(domains(TABLES))), max_size=12)
 
 
 @given(WORDS, st.data())
-def test_what_was_written_is_read_whatever_the_layout(
-    words: list[str], data: st.DataObject
-) -> None:
+def test_any_layout_round_trips(words: list[str], data: st.DataObject) -> None:
     values = [data.draw(domains(TABLES)[word]) for word in words]
     layout = Layout(" ".join(words))
     encoded = layout.encode(values)
@@ -91,7 +89,7 @@ CUT: list[tuple[str, bytes, str]] = [
 
 @pytest.mark.parametrize(("words", "data", "text"), CUT)
 @pytest.mark.parametrize("before", [b"", b"four"])
-def test_what_are_not_these_fields_is_an_error_that_shows_them(
+def test_bytes_that_do_not_match_the_layout_are_quoted_in_the_error(
     words: str, data: bytes, text: str, before: bytes
 ) -> None:
     with pytest.raises(FrameInvalid) as caught:
@@ -99,7 +97,7 @@ def test_what_are_not_these_fields_is_an_error_that_shows_them(
     assert str(caught.value) == text
 
 
-def test_of_many_fields_only_the_first_octets_are_shown() -> None:
+def test_an_error_quotes_only_the_first_octets() -> None:
     with pytest.raises(FrameInvalid) as caught:
         Layout("octet").decode(bytes(1000))
     assert len(str(caught.value)) < 255
@@ -107,12 +105,12 @@ def test_of_many_fields_only_the_first_octets_are_shown() -> None:
 
 @pytest.mark.parametrize("data", [b"\x02\xc3\x28", b"\x01\xff", b"\x03\xed\xa0\x80"])
 @pytest.mark.semantics(137)
-def test_a_short_string_that_is_not_utf_8_is_refused(data: bytes) -> None:
+def test_a_short_string_that_is_not_utf_8_is_rejected(data: bytes) -> None:
     with pytest.raises(FrameInvalid, match="^Malformed UTF-8 in shortstr$"):
         Layout("shortstr").decode(data)
 
 
-def test_a_table_that_is_none_is_a_syntax_error() -> None:
+def test_a_malformed_table_is_a_syntax_error() -> None:
     with pytest.raises(SyntaxInvalid, match="table at byte 1"):
         Layout("octet table").decode(b"\x00\x00\x00\x00\x09\x01")
 

@@ -1,4 +1,4 @@
-"""Methods as bytes: what was written is read, and what is no method is refused."""
+"""The method codec: round trips and the rejection of malformed methods."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ANY = st.one_of(*METHODS.values())
 @pytest.mark.parametrize("record", LAYOUTS, ids=lambda record: record.__name__)
 @settings(max_examples=15)
 @given(st.data())
-def test_what_was_written_is_read(record: type[MethodRecord], data: st.DataObject) -> None:
+def test_methods_round_trip(record: type[MethodRecord], data: st.DataObject) -> None:
     method = data.draw(METHODS[record])
     encoded = encode_method(method)
     assert struct.unpack_from(">HH", encoded) == LAYOUTS[record][:2]
@@ -35,21 +35,21 @@ def test_what_was_written_is_read(record: type[MethodRecord], data: st.DataObjec
     assert list(read) == [carried(value) for value in method]
 
 
-def test_a_method_cut_at_any_byte_is_refused() -> None:
+def test_a_method_truncated_at_any_byte_is_rejected() -> None:
     for encoded in (encode_method(record()) for record in LAYOUTS):
         for cut in range(4, len(encoded)):
             with pytest.raises((FrameInvalid, SyntaxInvalid)):
                 decode_method(encoded[:cut])
 
 
-def test_a_method_with_bytes_behind_it_is_refused() -> None:
+def test_a_method_with_trailing_bytes_is_rejected() -> None:
     for encoded in (encode_method(record()) for record in LAYOUTS):
         with pytest.raises(FrameInvalid, match="cannot decode"):
             decode_method(encoded + b"\x00\x00")
 
 
 @pytest.mark.parametrize("ids", [(10, 12), (0, 0), (60, 121), (65535, 65535), (70, 10)])
-def test_a_method_that_there_is_not_is_refused_by_its_ids(ids: tuple[int, int]) -> None:
+def test_an_unknown_method_is_rejected_with_its_ids(ids: tuple[int, int]) -> None:
     assert ids not in BY_ID
     with pytest.raises(CommandInvalid, match=rf"unknown method {ids[0]}\.{ids[1]}$"):
         decode_method(struct.pack(">HH", *ids) + b"anything")
@@ -65,13 +65,13 @@ def test_a_method_that_there_is_not_is_refused_by_its_ids(ids: tuple[int, int]) 
         spec.QueueDeclare("q", arguments={"x": 2**63}),
     ],
 )
-def test_what_a_field_cannot_hold_is_not_written(method: MethodRecord) -> None:
+def test_an_invalid_field_value_is_not_encoded(method: MethodRecord) -> None:
     with pytest.raises((ValueError, struct.error)):
         encode_method(method)
 
 
 @given(damaged(ANY.map(encode_method)))
-def test_any_bytes_are_a_method_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
     if len(data) < 4:
         return
     try:
@@ -95,6 +95,6 @@ def test_the_name_of_a_method_is_that_of_its_record() -> None:
         assert len(carried) == len(record._fields)  # type: ignore[attr-defined]  # a NamedTuple
 
 
-def test_a_method_that_there_is_not_is_named_by_its_ids() -> None:
+def test_an_unknown_method_is_named_by_its_ids() -> None:
     assert method_name(60, 40) == "basic.publish"
     assert method_name(1, 2) == "1.2"

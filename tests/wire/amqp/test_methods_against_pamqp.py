@@ -1,4 +1,4 @@
-"""Methods, content headers and bodies between this codec and pamqp's, in both directions."""
+"""Interoperability of methods, content headers and bodies with pamqp, in both directions."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def check_that_each_reads_the_other(method: MethodRecord, channel: int) -> None:
 @pytest.mark.parametrize("record", KNOWN, ids=lambda record: record.__name__)
 @settings(max_examples=20)
 @given(st.data())
-def test_a_method_is_written_with_the_bytes_of_pamqp_and_read_as_there(
+def test_methods_are_encoded_and_decoded_as_in_pamqp(
     record: type[MethodRecord], data: st.DataObject
 ) -> None:
     method, channel = data.draw(methods(record, EQUAL)), data.draw(CHANNELS)

@@ -1,4 +1,4 @@
-"""The basic properties as bytes: flags, order, what is refused, and any bytes at all."""
+"""The basic properties codec: flags, order, invalid values and arbitrary input."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_the_properties_follow_their_flags_in_the_order_of_amqp() -> None:
     assert decode_properties(EVERY_ENCODED) == (EVERY, len(EVERY_ENCODED))
 
 
-def test_no_property_is_no_flag() -> None:
+def test_no_properties_means_no_flags() -> None:
     assert encode_properties(PLAIN) == b"\x00\x00"
     assert decode_properties(b"\x00\x00") == (PLAIN, 2)
 
@@ -85,13 +85,13 @@ def test_empty_headers_are_present_and_absent_ones_are_not() -> None:
     assert decode_properties(encode_properties(Properties(priority=1)))[0].headers is None
 
 
-def test_properties_are_read_from_the_middle_and_what_follows_is_left_alone() -> None:
+def test_properties_are_decoded_at_an_offset_and_trailing_bytes_are_ignored() -> None:
     for single in (PLAIN, Properties(delivery_mode=2), EVERY):
         encoded = encode_properties(single)
         assert decode_properties(b"ab" + encoded + b"cd", 2) == (single, 2 + len(encoded))
 
 
-def test_what_the_broker_inspects_is_known_after_reading() -> None:
+def test_the_inspect_flag_is_set_after_decoding() -> None:
     assert decode_properties(EVERY_ENCODED)[0].inspect
     assert not decode_properties(b"\x10\x00\x02")[0].inspect
     assert decode_properties(b"\x10\x00\x03")[0].inspect
@@ -102,7 +102,7 @@ def test_a_cluster_id_is_read_and_dropped() -> None:
     assert decode_properties(b"\x00\x04\x02id") == (PLAIN, 5)
 
 
-def test_further_words_of_flags_are_skipped_when_they_name_no_property() -> None:
+def test_additional_flag_words_are_skipped_if_they_are_empty() -> None:
     assert decode_properties(b"\x08\x01\x00\x01\x00\x00\x05") == (Properties(priority=5), 7)
     assert decode_properties(b"\x00\x01\x00\x00") == (PLAIN, 4)
 
@@ -113,7 +113,7 @@ def test_a_timestamp_is_written_in_whole_seconds() -> None:
 
 
 @given(properties(TABLES, MOMENTS, st.text(max_size=12)))
-def test_what_was_written_is_read(original: Properties) -> None:
+def test_properties_round_trip(original: Properties) -> None:
     encoded = encode_properties(original)
     assert decode_properties(encoded) == (
         original.replace(headers=carried(original.headers), timestamp=carried(original.timestamp)),
@@ -142,7 +142,7 @@ def test_what_was_written_is_read(original: Properties) -> None:
         ("headers", {"n": 2**63}, ValueError, "field 'n': 9223372036854775808 does not fit"),
     ],
 )
-def test_what_a_property_cannot_hold_is_refused_by_name_and_value(
+def test_an_invalid_property_is_rejected_with_its_name_and_value(
     name: str, value: Any, error: type[Exception], text: str
 ) -> None:
     with pytest.raises(error) as caught:
@@ -152,13 +152,13 @@ def test_what_a_property_cannot_hold_is_refused_by_name_and_value(
 
 
 @pytest.mark.parametrize("timestamp", [NOON, FarTimestamp(2**40)])
-def test_it_is_the_property_at_fault_that_is_named(timestamp: datetime | FarTimestamp) -> None:
+def test_the_error_names_the_invalid_property(timestamp: datetime | FarTimestamp) -> None:
     fine = Properties(content_type="a", headers={}, priority=5, timestamp=timestamp)
     with pytest.raises(ValueError, match="property 'app_id': 'aaa"):
         encode_properties(fine.replace(app_id="a" * 256))
 
 
-def test_a_timestamp_after_the_year_9999_goes_through_as_it_came() -> None:
+def test_a_timestamp_after_the_year_9999_round_trips() -> None:
     encoded = b"\x00\x40" + struct.pack(">Q", 2**60)
     decoded, end = decode_properties(encoded)
     assert (decoded.timestamp, end) == (FarTimestamp(2**60), len(encoded))
@@ -183,7 +183,7 @@ def test_a_timestamp_after_the_year_9999_goes_through_as_it_came() -> None:
         (b"\x20\x00\x00\x00\x00\x03\x01kZ", "unknown field type 'Z' at byte 8"),
     ],
 )
-def test_what_are_no_properties_is_a_syntax_error_that_says_what_and_where(
+def test_malformed_properties_are_a_syntax_error_with_cause_and_offset(
     data: bytes, text: str
 ) -> None:
     with pytest.raises(SyntaxInvalid) as caught:
@@ -192,9 +192,7 @@ def test_what_are_no_properties_is_a_syntax_error_that_says_what_and_where(
 
 
 @given(properties(TABLES, MOMENTS, st.text(max_size=4)), st.data())
-def test_properties_that_were_cut_short_are_refused(
-    original: Properties, data: st.DataObject
-) -> None:
+def test_truncated_properties_are_rejected(original: Properties, data: st.DataObject) -> None:
     encoded = encode_properties(original)
     with pytest.raises(SyntaxInvalid):
         decode_properties(encoded[: data.draw(st.integers(0, len(encoded) - 1))])
@@ -204,7 +202,7 @@ def test_properties_that_were_cut_short_are_refused(
     st.binary(max_size=30)
     | damaged(properties(TABLES, MOMENTS, st.text(max_size=4)).map(encode_properties))
 )
-def test_any_bytes_are_read_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
     try:
         decoded, end = decode_properties(data)
     except SyntaxInvalid:
@@ -215,7 +213,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
     )
 
 
-def test_milliseconds_where_seconds_are_wanted_come_back_as_they_were_sent() -> None:
+def test_a_timestamp_in_milliseconds_round_trips() -> None:
     data = b"\x00\x40" + (1_767_225_600_000).to_bytes(8, "big")
     properties, end = decode_properties(data)
     assert (properties.timestamp, end) == (1_767_225_600_000, 10)

@@ -1,4 +1,4 @@
-"""The sections of a message of AMQP 1.0: what is read, and that the rest stays as it came."""
+"""AMQP 1.0 message sections: decoding, and preserving the original bytes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def bare(kept: KeptSections, body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_the_bare_message_and_its_footer_stay_as_they_came(name: str) -> None:
+def test_the_bare_message_and_its_footer_are_preserved(name: str) -> None:
     encoded, body, is_data = BODIES[name]
     message = read(HEAD + BARE + encoded + END)
     assert (message.body, message.is_data) == (body, is_data)
@@ -56,6 +56,6 @@ def test_a_body_is_enough() -> None:
 @pytest.mark.parametrize(
     "data", [b"", HEAD, b"\x40", section(0x20, []), section(APPLICATION, [1]) + section(DATA, b"")]
 )
-def test_what_is_no_message_is_refused(data: bytes) -> None:
+def test_a_malformed_message_is_rejected(data: bytes) -> None:
     with pytest.raises(SyntaxInvalid):
         read(data)

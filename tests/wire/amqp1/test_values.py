@@ -1,4 +1,4 @@
-"""Values of AMQP 1.0 keep their type and their value on the wire."""
+"""AMQP 1.0 values keep their type and value on the wire."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def types_of(value: object) -> object:
 
 @given(VALUES)
 @settings(deadline=None)
-def test_a_value_comes_back_with_its_type(value: object) -> None:
+def test_a_value_round_trips_with_its_type(value: object) -> None:
     data = encode(value)
     found, end = decode(b"\x00" + data, 1)
     assert (found, types_of(found), end) == (value, types_of(value), len(data) + 1)
@@ -91,7 +91,7 @@ def test_a_value_comes_back_with_its_type(value: object) -> None:
 
 @given(VALUES, st.data())
 @settings(deadline=None)
-def test_what_is_cut_short_is_refused(value: object, data: st.DataObject) -> None:
+def test_a_truncated_value_is_rejected(value: object, data: st.DataObject) -> None:
     whole = encode(value)
     with pytest.raises(SyntaxInvalid):
         decode(whole[: data.draw(st.integers(0, len(whole) - 1))])
@@ -99,7 +99,7 @@ def test_what_is_cut_short_is_refused(value: object, data: st.DataObject) -> Non
 
 @given(st.binary(max_size=60))
 @settings(deadline=None)
-def test_any_bytes_are_a_value_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
     try:
         _, end = decode(data)
     except SyntaxInvalid:
@@ -115,13 +115,13 @@ def test_the_shortest_constructor_is_used() -> None:
     assert encode(UUID(int=1)) == b"\x98" + UUID(int=1).bytes
 
 
-def test_a_number_of_items_that_no_bytes_stand_for_is_refused() -> None:
+def test_a_huge_array_of_zero_width_items_is_rejected() -> None:
     many = b"\xf0\x00\x00\x00\x05\x7f\xff\xff\xff\x41"  # 2**31 - 1 times true
     with pytest.raises(SyntaxInvalid, match="an array of 2147483647 items does not fit in 0 bytes"):
         decode(many)
 
 
-def test_values_within_values_end_somewhere() -> None:
+def test_nesting_depth_is_limited() -> None:
     deep = b"\x45"
     for _ in range(200):
         deep = b"\xd0" + (len(deep) + 4).to_bytes(4, "big") + b"\x00\x00\x00\x01" + deep

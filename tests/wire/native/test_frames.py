@@ -1,4 +1,4 @@
-"""Frames of the native protocol, and the methods of AMQP in them."""
+"""Native protocol frames, and the AMQP methods that they carry."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_frame_that_comes_byte_by_byte_is_joined_once() -> None:
     assert reader.feed(DATA[-1:]) == [PAYLOADS[-1]]
 
 
-def test_a_size_over_the_limit_is_refused_before_its_payload_comes() -> None:
+def test_an_oversized_frame_is_rejected_before_its_payload_arrives() -> None:
     reader = Reader(100)
     assert reader.feed(b"\x00\x00\x00") == []
     with pytest.raises(FrameInvalid, match="frame of 101 bytes exceeds the limit of 100"):
@@ -64,7 +64,7 @@ def test_a_size_over_the_limit_is_refused_before_its_payload_comes() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"\x90", b"\x91\x01", b"\x01", b"\x82\x01\x02\x03\x04"])
-def test_what_is_no_array_of_kind_and_channel_is_refused(payload: bytes) -> None:
+def test_a_payload_without_kind_and_channel_is_rejected(payload: bytes) -> None:
     with pytest.raises(SyntaxInvalid):
         Reader(100).feed(len(payload).to_bytes(4, "big") + payload)
 
@@ -73,13 +73,13 @@ def test_a_heartbeat_is_seven_bytes() -> None:
     assert HEARTBEAT_FRAME == b"\x00\x00\x00\x03\x92\x03\x00"
 
 
-def test_the_bytes_of_a_batch_are_those_of_the_document() -> None:
+def test_a_batch_is_encoded_as_documented() -> None:
     assert frame([PUBLISH, 1, [["", "q", b"", False], b"hi"]]) == bytes.fromhex(
         "0000000f 93 05 01 92 94 a0 a171 c400 c2 c4026869"
     )
 
 
-def test_what_comes_before_something_wrong_is_read() -> None:
+def test_payloads_before_an_error_are_returned() -> None:
     reader = Reader(100)
     assert reader.feed(frame([3, 0]) + b"\xff" * 4 + b"more") == [[3, 0]]
     assert reader.failure is not None
@@ -88,7 +88,7 @@ def test_what_comes_before_something_wrong_is_read() -> None:
 
 
 @given(st.integers(0, 70_000), st.lists(st.integers(0, 300_000), max_size=6))
-def test_a_long_part_is_given_on_as_it_comes(channel: int, cuts: list[int]) -> None:
+def test_a_large_part_is_streamed_as_it_arrives(channel: int, cuts: list[int]) -> None:
     channel %= 65_536
     body = bytes(range(256)) * 1000
     data = frame([3, 0]) + b"".join(part_frames(channel, body, 100_000)) + frame([3, 0])
@@ -103,7 +103,7 @@ def test_a_long_part_is_given_on_as_it_comes(channel: int, cuts: list[int]) -> N
     assert reader.is_between
 
 
-def test_what_only_begins_like_a_part_is_read_whole() -> None:
+def test_a_frame_that_only_starts_like_a_part_is_buffered() -> None:
     payload = [10, 1, {"k": b"x" * 100_000}]
     data = frame(payload)
     reader = Reader(1 << 20)
@@ -119,7 +119,7 @@ def test_small_pieces_are_joined_and_large_ones_are_not() -> None:
     assert list(grouped([large])) == [large]
 
 
-def test_a_body_that_did_not_come_whole_is_collected_in_silence(
+def test_an_incomplete_body_is_garbage_collected_without_errors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     heard: list[object] = []
@@ -137,7 +137,7 @@ ANY = st.sampled_from(list(LAYOUTS)).flatmap(lambda record: records(record, doma
 
 
 @given(ANY)
-def test_every_method_comes_back_as_it_was(method: MethodRecord) -> None:
+def test_every_method_round_trips(method: MethodRecord) -> None:
     [payload] = Reader(1 << 24).feed(method_frame(7, method))
     class_id, method_id, _ = LAYOUTS[type(method)]
     assert payload[:3] == [METHOD, 7, class_id << 16 | method_id]
@@ -164,14 +164,14 @@ def test_every_method_comes_back_as_it_was(method: MethodRecord) -> None:
         (-1, [], "not a valid method number"),
     ],
 )
-def test_wrong_fields_are_refused_and_named(
+def test_invalid_fields_are_rejected_and_named(
     number: object, fields: list[object], text: str
 ) -> None:
     with pytest.raises(SyntaxInvalid, match=text):
         method_of(number, fields)
 
 
-def test_a_method_that_there_is_not_is_refused() -> None:
+def test_an_unknown_method_is_rejected() -> None:
     with pytest.raises(CommandInvalid, match=r"unknown method 99\.1"):
         method_of(99 << 16 | 1, [])
 

@@ -1,4 +1,4 @@
-"""Field values and properties as msgpack."""
+"""The msgpack encoding of field values and properties."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ..amqp.strategies import properties as drawn
 
 
 @given(TABLES)
-def test_a_table_of_amqp_comes_back_with_every_type_it_had(table: dict[str, object]) -> None:
+def test_an_amqp_table_round_trips_with_all_its_types(table: dict[str, object]) -> None:
     carried, _ = decode_table(encode_table(table))  # type: ignore[arg-type]  # drawn to fit
     assert encode_table(unpack(pack(carried))) == encode_table(carried)
 
@@ -37,18 +37,18 @@ def test_a_table_of_amqp_comes_back_with_every_type_it_had(table: dict[str, obje
         [1, [2, {"a": None}]], {"k": {"l": [Short(1)]}},
     ],
 )  # fmt: skip
-def test_a_value_comes_back_as_it_was(value: object) -> None:
+def test_a_value_round_trips(value: object) -> None:
     again = unpack(pack(value))
     assert again == value
     assert type(again) is type(value)
 
 
-def test_text_that_is_not_unicode_comes_back_byte_by_byte() -> None:
+def test_a_string_that_is_not_utf_8_round_trips_byte_for_byte() -> None:
     [text] = unpack(pack([OddText(b"\xff\xfe")]))
     assert encode_table({"v": text}) == encode_table({"v": OddText(b"\xff\xfe")})
 
 
-def test_subclasses_and_other_mappings_are_packed_as_what_they_are() -> None:
+def test_subclasses_and_other_mappings_are_packed_as_their_base_types() -> None:
     class Number(int):
         pass
 
@@ -66,7 +66,7 @@ def test_subclasses_and_other_mappings_are_packed_as_what_they_are() -> None:
 
 
 @pytest.mark.parametrize(("value", "text"), [(object(), "not an AMQP field"), ({1, 2}, "set")])
-def test_what_no_field_holds_cannot_be_packed(value: object, text: str) -> None:
+def test_a_value_that_is_not_a_field_value_cannot_be_packed(value: object, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         pack(value)
 
@@ -88,13 +88,13 @@ def test_a_number_over_64_bits_cannot_be_packed() -> None:
         (msgpack.packb(msgpack.ExtType(1, b"V\x01wV")), "not one field"),
     ],
 )  # fmt: skip
-def test_what_is_no_value_is_refused(data: bytes, text: str) -> None:
+def test_malformed_msgpack_is_rejected(data: bytes, text: str) -> None:
     with pytest.raises(SyntaxInvalid, match=text):
         unpack(data)
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_value_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
     try:
         unpack(data)
     except SyntaxInvalid as error:
@@ -107,7 +107,7 @@ def test_an_extension_is_the_field_as_amqp_writes_it() -> None:
 
 
 @given(drawn(TABLES, MOMENTS, st.text(max_size=20)))
-def test_properties_come_back_in_either_encoding(properties: Properties) -> None:
+def test_properties_round_trip_in_both_encodings(properties: Properties) -> None:
     again = unpack_properties(pack_properties(properties))
     assert encode_properties(again) == encode_properties(properties)
     over_amqp, _ = decode_properties(encode_properties(properties))
@@ -116,7 +116,7 @@ def test_properties_come_back_in_either_encoding(properties: Properties) -> None
     )
 
 
-def test_properties_are_packed_once_and_remember_what_they_came_as() -> None:
+def test_properties_are_packed_once_and_cache_their_received_bytes() -> None:
     properties = Properties(message_id="1")
     data = pack_properties(properties)
     assert pack_properties(properties) is data
@@ -138,7 +138,7 @@ def test_no_properties_are_no_bytes() -> None:
         ({"timestamp": 5}, "not a datetime"), ({"delivery_mode": []}, "."),
     ],
 )  # fmt: skip
-def test_wrong_properties_are_refused_and_named(values: object, text: str) -> None:
+def test_invalid_properties_are_rejected_and_named(values: object, text: str) -> None:
     with pytest.raises(SyntaxInvalid, match=text):
         unpack_properties(msgpack.packb(values))
 
@@ -151,11 +151,11 @@ def test_wrong_properties_are_refused_and_named(values: object, text: str) -> No
         Properties(priority=-1),
     ],
 )
-def test_what_amqp_cannot_carry_is_refused_here_too(properties: Properties) -> None:
+def test_values_that_amqp_cannot_encode_are_rejected_here_too(properties: Properties) -> None:
     with pytest.raises(ValueError, match="property"):
         pack_properties(properties)
 
 
-def test_a_timestamp_stays_one() -> None:
+def test_a_timestamp_keeps_its_type() -> None:
     when = datetime(2020, 1, 1, tzinfo=UTC)
     assert unpack_properties(pack_properties(Properties(timestamp=when))).timestamp == when

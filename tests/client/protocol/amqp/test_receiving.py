@@ -1,4 +1,4 @@
-"""What the client makes of the frames of AMQP that come."""
+"""How the client handles incoming AMQP 0-9-1 frames."""
 
 from __future__ import annotations
 
@@ -66,14 +66,14 @@ def test_deliveries_are_read_however_they_are_cut(data: st.DataObject) -> None:
         assert [each.tag for each in pair.client.inbox] == [*range(1, 8)]  # type: ignore[union-attr]  # deliveries
 
 
-def test_routes_that_repeat_are_one(pair: Pair, channel: ProtocolChannel) -> None:
+def test_repeated_routes_share_one_object(pair: Pair, channel: ProtocolChannel) -> None:
     pair.client.receive(delivery(b"1") + delivery(b"2", 2))
     first, second = pair.client.inbox
     assert first.route is second.route  # type: ignore[union-attr]  # deliveries
     assert first.properties == Properties()  # type: ignore[union-attr]  # deliveries
 
 
-def test_only_so_many_routes_are_remembered_and_long_ones_not(
+def test_the_route_cache_is_bounded_and_skips_long_routes(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     for number in range(REMEMBERED + 10):
@@ -87,7 +87,9 @@ def test_only_so_many_routes_are_remembered_and_long_ones_not(
     assert len(pair.client._routes) == known
 
 
-def test_a_delivery_for_nobody_is_dropped(pair: Pair, channel: ProtocolChannel) -> None:
+def test_a_delivery_for_an_unknown_consumer_is_dropped(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
     pair.client.receive(delivery(b"1", consumer="nobody"))
     pair.client.receive(delivery(bytes(300), 2, consumer="nobody", frame_max=64))
     method = spec.BasicDeliver("t", 1, False, "e", "k")
@@ -106,7 +108,7 @@ def test_a_delivery_for_nobody_is_dropped(pair: Pair, channel: ProtocolChannel) 
         (b"AMQP\x00\x00\x09\x01", FrameInvalid, "different protocol version"),
     ],
 )
-def test_what_is_no_frame_ends_the_connection(
+def test_a_malformed_frame_closes_the_connection(
     pair: Pair, data: bytes, kind: type[Exception], text: str
 ) -> None:
     pair.client.receive(data)
@@ -115,7 +117,7 @@ def test_what_is_no_frame_ends_the_connection(
         pair.client.ensure_open()
 
 
-def test_something_else_at_the_port_is_named(broker: Broker) -> None:
+def test_a_response_in_another_protocol_is_quoted_in_the_error(broker: Broker) -> None:
     pair = Pair(broker)
     pair.client.receive(b"HTTP/1.1 400 Bad Request\r\n\r\n")
     with pytest.raises(
@@ -148,27 +150,27 @@ def test_content_for_a_channel_that_is_closed_is_ignored(pair: Pair) -> None:
     assert not pair.client.urgent
 
 
-def test_a_get_ok_nobody_asked_for_is_dropped(pair: Pair, channel: ProtocolChannel) -> None:
+def test_an_unrequested_get_ok_is_dropped(pair: Pair, channel: ProtocolChannel) -> None:
     method = spec.BasicGetOk(5, False, "e", "k", 0)
     pair.client.receive(b"".join(content_frames(1, method, PLAIN, b"x", 131_072)))
     assert not pair.client.closed
 
 
-def test_properties_are_decoded_or_refused() -> None:
+def test_properties_are_decoded_or_rejected() -> None:
     assert decoded(b"") == Properties()
     assert decoded(encode_properties(Properties(type="x"))).type == "x"
     with pytest.raises(SyntaxInvalid):
         _ = Route("e", "k", b"\xff", decoded).properties
 
 
-def test_nothing_is_read_behind_the_end(pair: Pair) -> None:
+def test_nothing_is_read_after_the_connection_closes(pair: Pair) -> None:
     close = method_frame(0, spec.ConnectionClose(320, "bye"))
     pair.client.receive(close + b"\xff" * 20)
     assert isinstance(pair.client.error, Exception)
     assert "bye" in str(pair.client.error)
 
 
-def test_answers_that_overtake_others_go_to_who_asked(pair: Pair, channel: ProtocolChannel) -> None:
+def test_out_of_order_replies_reach_the_right_request(pair: Pair, channel: ProtocolChannel) -> None:
     methods = [
         spec.BasicConsume("q", "a"), spec.BasicConsume("q", "b"), spec.BasicCancel("t"),
         spec.BasicCancel(""), spec.TxCommit(), spec.BasicGet("q"), spec.BasicQos(0, 1),

@@ -1,4 +1,4 @@
-"""What the client sends in AMQP: the handshake, and publishes."""
+"""The client's AMQP 0-9-1 output: the handshake and publishes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_the_protocol_header_comes_first(broker: Broker) -> None:
     assert Pair(broker).take() == PROTOCOL_HEADER
 
 
-def test_responses_are_those_of_the_mechanisms() -> None:
+def test_each_mechanism_has_its_sasl_response() -> None:
     plain = Address("amqp", userid="me", password="pw")
     assert sasl_response(plain) == ("PLAIN", b"\0me\0pw")
     assert sasl_response(Address("amqp")) == ("PLAIN", b"\0guest\0guest")
@@ -35,13 +35,13 @@ def test_responses_are_those_of_the_mechanisms() -> None:
     assert b"LOGIN" in table
 
 
-def test_the_capabilities_are_said() -> None:
+def test_the_client_announces_its_capabilities() -> None:
     capabilities = client_properties(Address("amqp"))["capabilities"]
     assert capabilities["authentication_failure_close"]
     assert "connection_name" not in client_properties(Address("amqp"))
 
 
-def test_a_broker_without_limits_gets_ours(broker: Broker) -> None:
+def test_the_clients_limits_apply_if_the_broker_has_none(broker: Broker) -> None:
     pair = Pair(broker)
     pair.client.receive(method_frame(0, spec.ConnectionStart()))
     pair.client.receive(method_frame(0, spec.ConnectionTune(0, 0, 0)))
@@ -50,14 +50,14 @@ def test_a_broker_without_limits_gets_ours(broker: Broker) -> None:
     assert FRAME_MAX.to_bytes(4, "big") in pair.take()
 
 
-def test_a_mechanism_that_wants_more_is_not_done(broker: Broker) -> None:
+def test_a_sasl_challenge_is_not_supported(broker: Broker) -> None:
     pair = Pair(broker)
     pair.client.receive(method_frame(0, spec.ConnectionSecure(b"?")))
     with pytest.raises(NotImplementedByBroker, match="challenge for login method PLAIN"):
         pair.client.opened.result()
 
 
-def test_beginnings_of_publishes_are_remembered_and_many_start_anew(broker: Broker) -> None:
+def test_publish_prefixes_are_cached_and_a_full_cache_is_cleared(broker: Broker) -> None:
     pair = Pair(broker).open()
     channel: Any = pair.channel()
     record = channel.properties({})
@@ -66,7 +66,7 @@ def test_beginnings_of_publishes_are_remembered_and_many_start_anew(broker: Brok
     assert len(channel._begun) <= REMEMBERED
 
 
-def test_properties_that_fit_no_frame_are_refused_before_anything_is_sent(broker: Broker) -> None:
+def test_properties_that_exceed_a_frame_are_rejected_before_sending(broker: Broker) -> None:
     pair = Pair(broker).open()
     channel = pair.channel()
     most = FRAME_MAX - 8 - 12 - 2 - 4 - 2 - 5  # frame, header, flags, table, name, text
@@ -77,9 +77,7 @@ def test_properties_that_fit_no_frame_are_refused_before_anything_is_sent(broker
 
 
 @pytest.mark.parametrize("value", [nan, -nan, inf, -inf, Float(nan), [1, {"b": [inf]}]], ids=repr)
-def test_a_float_that_rabbitmq_cannot_read_is_refused_for_it_alone(
-    broker: Broker, value: Any
-) -> None:
+def test_nan_and_infinity_are_rejected_only_for_rabbitmq(broker: Broker, value: Any) -> None:
     pair = Pair(broker).open()
     channel = pair.channel()
     channel.properties({"headers": {"a": value}})

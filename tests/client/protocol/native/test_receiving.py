@@ -1,4 +1,4 @@
-"""What the client makes of the native frames that come."""
+"""How the client handles incoming native protocol frames."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def channel(pair: Pair) -> ProtocolChannel:
     return channel
 
 
-def test_a_batch_counts_its_tags_up(pair: Pair, channel: ProtocolChannel) -> None:
+def test_a_batch_has_consecutive_delivery_tags(pair: Pair, channel: ProtocolChannel) -> None:
     again = ["e", "k", b"", True]
     pair.client.receive(frame([DELIVER, 1, "t", 5, [ROUTE, b"1", b"2", again, b"3"]]))
     seen = [(each.tag, each.redelivered, each.body) for each in pair.client.inbox]  # type: ignore[union-attr]  # deliveries
@@ -54,7 +54,7 @@ def test_a_batch_counts_its_tags_up(pair: Pair, channel: ProtocolChannel) -> Non
     assert channel.last_tag == 7
 
 
-def test_a_delivery_for_nobody_gives_its_credit_back(broker: Broker) -> None:
+def test_a_delivery_for_an_unknown_consumer_returns_its_credit(broker: Broker) -> None:
     pair = Pair(broker, "native", options={"credit": 100}).open()
     channel = pair.channel()
     pair.take()
@@ -66,7 +66,7 @@ def test_a_delivery_for_nobody_gives_its_credit_back(broker: Broker) -> None:
     assert channel.last_tag == 1
 
 
-def test_a_large_delivery_for_nobody_does_so_too(broker: Broker) -> None:
+def test_a_large_delivery_for_an_unknown_consumer_returns_its_credit(broker: Broker) -> None:
     pair = Pair(broker, "native", options={"credit": 100}).open()
     pair.channel()
     pair.client.receive(frame([DELIVER, 1, "nobody", 1, [ROUTE, 60]]) + frame([PART, 1, bytes(60)]))
@@ -87,7 +87,7 @@ def test_a_returned_message_may_come_in_parts(pair: Pair, channel: ProtocolChann
     assert pair.returned[0].message.body == b"back"
 
 
-def test_what_comes_for_a_channel_that_is_closed_is_ignored(pair: Pair) -> None:
+def test_frames_for_a_closed_channel_are_ignored(pair: Pair) -> None:
     for payload in ([GOT, 9, 1, 0, ROUTE, b"x"], [PART, 9, b"x"], [RETURN, 9, 312, "", ROUTE, 5]):
         pair.client.receive(frame(payload))
     pair.client.receive(frame([RETURN, 9, 312, "", ROUTE, b"x"]))
@@ -135,7 +135,7 @@ def test_the_same_three_fields_are_the_same_route(pair: Pair) -> None:
     assert route.properties == Properties()
 
 
-def test_long_ones_are_not_remembered_and_many_start_anew(pair: Pair) -> None:
+def test_long_routes_are_not_cached_and_a_full_cache_is_cleared(pair: Pair) -> None:
     route_of = pair.client.route_of
     long = pack_properties(Properties(headers={"h": "x" * SHORT}))
     assert route_of(["e", "k", long]) is not route_of(["e", "k", long])
@@ -145,7 +145,7 @@ def test_long_ones_are_not_remembered_and_many_start_anew(pair: Pair) -> None:
     assert route_of(["first", "k", b""]) is not first
 
 
-def test_what_are_no_properties_is_refused_when_somebody_looks(pair: Pair) -> None:
+def test_malformed_properties_raise_on_first_access(pair: Pair) -> None:
     route = pair.client.route_of(["e", "k", b"\xc1"])
     with pytest.raises(SyntaxInvalid):
         _ = route.properties

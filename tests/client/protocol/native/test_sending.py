@@ -1,4 +1,4 @@
-"""What the client sends in the native protocol: greeting, batches, acks, credit."""
+"""The client's native protocol output: the protocol header, batches, acks and credit."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_credit_is_granted_as_deliveries_are_taken(broker: Broker) -> None:
     assert pair.drain() == bodies
 
 
-def test_publishes_in_a_row_that_wait_for_confirms_are_one_frame(broker: Broker) -> None:
+def test_consecutive_publishes_in_confirm_mode_are_one_frame(broker: Broker) -> None:
     pair = Pair(broker, "native").open()
     channel = pair.channel()
     channel.call(ConfirmSelect())
@@ -58,7 +58,7 @@ def test_publishes_in_a_row_that_wait_for_confirms_are_one_frame(broker: Broker)
     ]
 
 
-def test_a_small_frame_cuts_large_bodies(broker: Broker) -> None:
+def test_a_small_frame_size_splits_large_bodies(broker: Broker) -> None:
     pair = Pair(broker, "native", ServerSettings(native_frame_max=100_000)).open()
     channel = pair.channel()
     channel.call(QueueDeclare("q"))
@@ -69,7 +69,7 @@ def test_a_small_frame_cuts_large_bodies(broker: Broker) -> None:
 
 
 @pytest.mark.parametrize("payload", [[99, 0], [0, 0], [6, 1, "t"], [[], 0], [2, 0, {}]])
-def test_frames_of_another_shape_end_the_connection(broker: Broker, payload: list[Any]) -> None:
+def test_malformed_frames_close_the_connection(broker: Broker, payload: list[Any]) -> None:
     from minibroker.wire.native import frame  # noqa: PLC0415 -- its name is that of a parameter
 
     pair = Pair(broker, "native").open()
@@ -80,7 +80,7 @@ def test_frames_of_another_shape_end_the_connection(broker: Broker, payload: lis
         pair.client.ensure_open()
 
 
-def test_what_is_wrong_behind_whole_frames_is_seen_after_them(broker: Broker) -> None:
+def test_an_error_after_valid_frames_is_raised_after_they_are_handled(broker: Broker) -> None:
     from minibroker.wire.native import HEARTBEAT_FRAME  # noqa: PLC0415 -- as above
 
     pair = Pair(broker, "native").open()
@@ -123,7 +123,7 @@ def test_acks_and_publishes_keep_their_order(broker: Broker) -> None:
     assert (PUBLISH, 2) in kinds
 
 
-def test_what_another_thread_publishes_meanwhile_changes_no_route(broker: Broker) -> None:
+def test_a_concurrent_publish_does_not_change_the_route(broker: Broker) -> None:
     pair = Pair(broker, "native").open()
     channel = pair.channel()
     for name in ("a", "b"):
@@ -142,7 +142,7 @@ def test_what_another_thread_publishes_meanwhile_changes_no_route(broker: Broker
     assert [len(queues[name].ready) for name in ("a", "b")] == [1, 1]
 
 
-def test_a_batch_ends_with_its_size(broker: Broker) -> None:
+def test_a_batch_is_limited_in_size(broker: Broker) -> None:
     pair = Pair(broker, "native").open()
     channel = pair.channel()
     pair.publish(channel, *[bytes(1000)] * 200)
