@@ -1,4 +1,4 @@
-"""Brokers for the tests of the core: the time stands still until a test moves it."""
+"""Broker fixtures for the core tests. They use a manual clock, which only the test advances."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What of a broker outlives its process, as plain values that two brokers can be compared by."""
+"""A broker's durable state as plain values, for comparing two brokers."""
 
 from __future__ import annotations
 

@@ -1,16 +1,17 @@
-"""A small model of a broker for `test_broker_machine`: lists, dicts, and SEMANTICS 2.B to 2.I.
+"""A small reference model of a broker for `test_broker_machine`, covering SEMANTICS 2.B to 2.I.
 
-It shares no code with the broker and does everything the slow way. `Refused` carries the reply
-code of an error; whatever raises it, but for a commit, has changed nothing. Where the numbered
-lines leave a choice open the model settles it as follows: whoever gets credit back takes turns
-behind the others; a settlement returns credit first, then touches its queues in the order of
-their first delivery,
-and then serves the queues of the channel's consumers in the order of subscription, or of the last
-delivery under a shared limit.
+The model uses only lists and dicts, shares no code with the broker, and is not optimized. `Refused`
+carries an error's reply code; apart from a commit, an operation that raises it has changed no
+state.
 
-The parts: `model_routing` for exchanges, `model_queue` for the order in one queue,
-`model_delivering` for messages on their way, `model_settling` for their end; here transactions,
-ends and time.
+Where the numbered rules leave a choice, the model decides as follows. A consumer that regains
+credit goes to the back of the round-robin order. A settlement first returns credit, then updates
+its queues in the order of their first delivery, and then serves the queues of the channel's
+consumers in subscription order, or in order of last delivery under a shared prefetch limit.
+
+`model_routing` covers exchanges, `model_queue` the order within a queue, `model_delivering`
+publishing and delivery, and `model_settling` settlement. This module adds transactions, closing and
+time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The queues, publishers and consumers of the model: SEMANTICS 2.D to 2.H, the slow way."""
+"""The reference model's queues, publishers and consumers (SEMANTICS 2.D to 2.H)."""
 
 from __future__ import annotations
 

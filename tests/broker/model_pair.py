@@ -1,4 +1,4 @@
-"""A broker and its model side by side: what is asked of one is asked of both, and compared."""
+"""Runs each operation on both a broker and the reference model, and compares the results."""
 
 from __future__ import annotations
 

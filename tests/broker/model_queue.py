@@ -1,4 +1,4 @@
-"""What the model is made of; its queues are lists in the order of 68, 112 and 113."""
+"""The reference model's data types. Its queues are lists, ordered by rules 68, 112 and 113."""
 
 from __future__ import annotations
 

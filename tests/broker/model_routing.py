@@ -1,4 +1,4 @@
-"""Exchanges and bindings of the model (26, 36, 40, 41, 47 to 52): one list of bindings."""
+"""The reference model's exchanges, with one list of bindings (rules 26, 36, 40, 41, 47 to 52)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The end of deliveries in the model: SEMANTICS 2.D, the slow way."""
+"""The reference model's settlement of deliveries (SEMANTICS 2.D)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""What Hypothesis draws for `test_broker_machine`: few names, so that they meet often."""
+"""Hypothesis strategies for `test_broker_machine`. They use few names, so that collisions are
+common.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A broker with a log that a test ends and opens again: in order, or by a crash."""
+"""A broker with a data directory that tests can restart, either cleanly or after a
+simulated crash.
+"""
 
 from __future__ import annotations
 

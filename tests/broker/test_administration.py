@@ -1,4 +1,4 @@
-"""Virtual hosts, users and policies of a broker, and what is said of those that there are not."""
+"""Managing virtual hosts, users and policies, and the errors for objects that do not exist."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
 
 
-def test_a_virtual_host_is_made_once_and_deleted_with_its_connections(broker: Broker) -> None:
+def test_vhost_is_created_once_and_deleted_with_its_connections(broker: Broker) -> None:
     broker.add_vhost("test")
     made = broker.vhosts["test"]
     broker.add_vhost("test")
@@ -26,7 +26,7 @@ def test_a_virtual_host_is_made_once_and_deleted_with_its_connections(broker: Br
         broker.connect("test")
 
 
-def test_what_is_not_there_is_named(broker: Broker) -> None:
+def test_unknown_object_is_named_in_the_error(broker: Broker) -> None:
     with pytest.raises(KeyError, match="no vhost 'x'"):
         broker.delete_vhost("x")
     with pytest.raises(KeyError, match="no vhost 'x'"):
@@ -41,7 +41,7 @@ def test_what_is_not_there_is_named(broker: Broker) -> None:
     assert broker.delete_policy("p") is False
 
 
-def test_permissions_count_for_connections_from_now_on(broker: Broker) -> None:
+def test_permissions_apply_to_new_connections(broker: Broker) -> None:
     broker.add_user("ada", tags=["administrator"])
     with pytest.raises(NotAllowed, match="refused for user 'ada'"):
         broker.connect(user="ada")
@@ -75,7 +75,7 @@ def test_a_policy_applies_at_once_until_it_is_deleted(broker: Broker) -> None:
     ],
     ids=lambda call: call[0],
 )
-def test_a_closed_broker_refuses_what_it_could_not_keep(broker, call):
+def test_closed_broker_rejects_changes_that_it_cannot_persist(broker, call):
     broker.add_user("ada")
     broker.set_policy("early", ".*", {"max-length": 2})
     broker.close()
@@ -95,7 +95,7 @@ def test_deleting_a_user_counts_one_delivery_however_many_connections_it_has(bro
     assert [each.deliveries for each in broker.contents.peek("q").messages] == [1] * 5
 
 
-def test_a_user_logs_in_with_the_password_it_was_given_last(broker: Broker) -> None:
+def test_user_logs_in_with_the_latest_password(broker: Broker) -> None:
     broker.add_user("ada", password="first")
     assert broker.users.verify("ada", b"first")
     broker.add_user("ada", tags=["administrator"])
@@ -113,7 +113,7 @@ def test_passwords_are_salted(broker: Broker) -> None:
     assert broker.users.get("ada").password != broker.users.get("bob").password
 
 
-def test_a_name_that_no_client_could_send_is_refused(broker: Broker) -> None:
+def test_name_that_no_client_could_send_is_rejected(broker: Broker) -> None:
     with pytest.raises(PreconditionFailed, match="virtual host name 'üüü"):
         broker.add_vhost("ü" * 128)
     with pytest.raises(PreconditionFailed, match="user name 'uuu"):
@@ -121,7 +121,7 @@ def test_a_name_that_no_client_could_send_is_refused(broker: Broker) -> None:
     assert list(broker.vhosts) == ["/"]
 
 
-def test_a_user_needs_a_name_and_a_password_characters(broker: Broker) -> None:
+def test_user_name_and_password_must_not_be_empty(broker: Broker) -> None:
     with pytest.raises(ValueError, match="name must not be empty"):
         broker.add_user("")
     with pytest.raises(ValueError, match="password must not be empty"):
@@ -132,7 +132,7 @@ def test_a_user_needs_a_name_and_a_password_characters(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(135)
-def test_the_connections_of_a_user_end_with_it(broker: Broker) -> None:
+def test_deleting_a_user_closes_its_connections(broker: Broker) -> None:
     for name in ("ada", "bob"):
         broker.add_user(name)
         broker.set_permissions(name)
@@ -146,7 +146,7 @@ def test_the_connections_of_a_user_end_with_it(broker: Broker) -> None:
         broker.delete_user("ada")
 
 
-def test_permissions_that_are_cleared_let_nobody_in_from_now_on(broker: Broker) -> None:
+def test_cleared_permissions_reject_new_connections(broker: Broker) -> None:
     broker.add_user("ada")
     broker.set_permissions("ada")
     connection = broker.connect(user="ada")
@@ -159,7 +159,7 @@ def test_permissions_that_are_cleared_let_nobody_in_from_now_on(broker: Broker) 
         broker.clear_permissions("bob")
 
 
-def test_a_connection_that_is_refreshed_loses_what_it_may_not_read_any_more(
+def test_refreshed_connection_loses_consumers_without_read_access(
     broker: Broker,
 ) -> None:
     broker.add_user("ada")

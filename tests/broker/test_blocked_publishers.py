@@ -1,6 +1,6 @@
-"""What publishers and connections hear of the gate, and of the memory limit.
+"""The effect of flow control and the memory limit on publishers and connections.
 
-Many threads that wait: `test_threads`.
+For many blocked threads, see `test_threads`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from minibroker import Broker, ManualClock
 
 
-def test_a_publisher_over_the_limit_is_refused_after_its_timeout_and_nothing_is_published(
+def test_blocked_publish_raises_after_its_timeout_and_publishes_nothing(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(memory_limit=1000, blocked_timeout=0)
@@ -37,7 +37,7 @@ def test_a_publisher_over_the_limit_is_refused_after_its_timeout_and_nothing_is_
     assert channel.declare_queue("q", passive=True).message_count == 1
 
 
-def test_the_timeout_of_the_broker_counts_where_publish_has_none(
+def test_blocked_timeout_applies_if_publish_has_no_timeout(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(memory_limit=0, blocked_timeout=0)
@@ -48,7 +48,7 @@ def test_the_timeout_of_the_broker_counts_where_publish_has_none(
         channel.publish("", "q", b"")
 
 
-def test_publishing_goes_on_when_there_is_room_again(make_broker: Callable[..., Broker]) -> None:
+def test_publishing_resumes_when_memory_is_freed(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker(memory_limit=1000, blocked_timeout=0)
     channel = broker.connect().channel()
     channel.declare_queue("q")
@@ -58,7 +58,7 @@ def test_publishing_goes_on_when_there_is_room_again(make_broker: Callable[..., 
     assert channel.declare_queue("q", passive=True).message_count == 1
 
 
-def test_all_connections_are_told_once_in_every_virtual_host(
+def test_connections_in_every_vhost_are_notified_once(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(memory_limit=1000, blocked_timeout=0)
@@ -72,7 +72,7 @@ def test_all_connections_are_told_once_in_every_virtual_host(
         assert list(connection.outbox) == [Blocked("low on memory"), Unblocked()]
 
 
-def test_consuming_frees_the_memory_that_it_settles(make_broker: Callable[..., Broker]) -> None:
+def test_settling_messages_frees_their_memory(make_broker: Callable[..., Broker]) -> None:
     broker = make_broker(memory_limit=1000, blocked_timeout=0)
     connection = broker.connect()
     channel = connection.channel()
@@ -93,12 +93,12 @@ def test_without_a_limit_nothing_is_counted(broker: Broker) -> None:
     assert broker.memory_used is None
 
 
-def test_a_negative_limit_is_refused(make_broker: Callable[..., Broker]) -> None:
+def test_negative_limit_is_rejected(make_broker: Callable[..., Broker]) -> None:
     with pytest.raises(ValueError, match="memory_limit must not be negative: -1"):
         make_broker(memory_limit=-1)
 
 
-def test_who_was_told_to_go_on_hears_nothing_more_for_as_long_as_rabbitmq_does_not_look(
+def test_no_new_blocked_notification_within_rabbitmqs_monitor_interval(
     make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
     broker = make_broker()
@@ -117,7 +117,7 @@ def test_who_was_told_to_go_on_hears_nothing_more_for_as_long_as_rabbitmq_does_n
     assert list(connection.outbox) == [*told, Blocked("low on memory")]
 
 
-def test_before_anybody_waits_it_may_open_the_gate_itself() -> None:
+def test_publisher_may_clear_the_block_itself_before_waiting() -> None:
     lock = threading.RLock()
     assisted: list[str] = []
 
@@ -133,7 +133,7 @@ def test_before_anybody_waits_it_may_open_the_gate_itself() -> None:
 
 
 @pytest.mark.parametrize("timeout", [float("inf"), sys.maxsize])
-def test_a_timeout_that_is_longer_than_a_lock_can_wait_is_for_ever(timeout: float) -> None:
+def test_timeout_longer_than_a_lock_supports_waits_indefinitely(timeout: float) -> None:
     waiting = threading.Condition()
     gate = Gate(waiting=waiting)
     gate.shut(MEMORY, lambda: "it is full")
@@ -148,7 +148,7 @@ def test_a_timeout_that_is_longer_than_a_lock_can_wait_is_for_ever(timeout: floa
     assert not gate.on
 
 
-def test_the_reasons_of_the_gate_are_in_the_text_of_the_error() -> None:
+def test_error_message_lists_all_blocking_reasons() -> None:
     lock = threading.RLock()
     gate = Gate(waiting=threading.Condition(lock), timeout=60)
     gate.shut(BEHIND, lambda: "5 bytes wait")
@@ -160,7 +160,7 @@ def test_the_reasons_of_the_gate_are_in_the_text_of_the_error() -> None:
         gate.wait(0, lambda: False)
 
 
-def test_who_waits_goes_on_when_its_channel_is_closed_or_the_gate_opens() -> None:
+def test_blocked_publisher_wakes_when_unblocked_or_its_channel_closes() -> None:
     lock = threading.RLock()
     gate = Gate(waiting=threading.Condition(lock))
     gate.shut(DISK, lambda: "it is full")

@@ -1,4 +1,4 @@
-"""What an application embeds: virtual hosts, users, policies, time and the end."""
+"""The `Broker` class: virtual hosts, users, policies, clocks and closing."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ def test_a_broker_has_the_default_virtual_host_and_profile(broker: Broker) -> No
     assert repr(broker) == "<Broker rabbitmq-4.2 1 virtual hosts>"
 
 
-def test_without_a_clock_it_takes_the_system_s() -> None:
+def test_default_clock_is_the_system_clock() -> None:
     with Broker() as broker:
         assert isinstance(broker.clock, SystemClock)
 
 
-def test_an_unknown_profile_is_named_with_those_there_are() -> None:
+def test_unknown_profile_error_lists_the_valid_profiles() -> None:
     with pytest.raises(ValueError, match="unknown profile 'rabbitmq-1'.*rabbitmq-4.2"):
         Broker(profile="rabbitmq-1")
 
 
 @pytest.mark.parametrize("setting", ["memory_limit", "blocked_timeout", "segment_size"])
 @pytest.mark.parametrize("value", ["65536", "1GB", timedelta(seconds=5)])
-def test_a_setting_that_is_no_number_is_named_before_anything_is_made(tmp_path, setting, value):
+def test_non_numeric_setting_is_rejected_before_anything_is_created(tmp_path, setting, value):
     with pytest.raises(TypeError, match=f"{setting} must be a number of (bytes|seconds), not"):
         Broker(data=tmp_path / "log", **{setting: value})
     assert not (tmp_path / "log").exists()
@@ -56,21 +56,21 @@ def test_sizes_and_times_may_be_floats(make_broker, tmp_path):
         broker.sync()
 
 
-def test_a_profile_of_one_s_own_applies(make_broker: Callable[..., Broker]) -> None:
+def test_custom_profile_applies(make_broker: Callable[..., Broker]) -> None:
     small = replace(PROFILES["rabbitmq-4.2"], max_message_size=3)
     channel = make_broker(profile=small).connect().channel()
     with pytest.raises(PreconditionFailed, match="message size 4 is larger"):
         channel.publish("", "q", b"1234")
 
 
-def test_virtual_hosts_are_apart(broker: Broker) -> None:
+def test_vhosts_are_isolated(broker: Broker) -> None:
     broker.add_vhost("other")
     broker.connect().channel().declare_queue("q")
     with pytest.raises(NotFound):
         broker.connect("other").channel().declare_queue("q", passive=True)
 
 
-def test_adding_a_virtual_host_again_keeps_what_is_in_it(broker: Broker) -> None:
+def test_adding_an_existing_vhost_keeps_its_contents(broker: Broker) -> None:
     broker.add_vhost("other")
     channel = broker.connect("other").channel()
     channel.declare_queue("q")
@@ -78,7 +78,7 @@ def test_adding_a_virtual_host_again_keeps_what_is_in_it(broker: Broker) -> None
     assert channel.declare_queue("q", passive=True).queue == "q"
 
 
-def test_deleting_a_virtual_host_closes_its_connections_and_drops_what_it_holds(
+def test_deleting_a_vhost_closes_its_connections_and_drops_its_contents(
     broker: Broker, clock: ManualClock
 ) -> None:
     broker.add_vhost("other")
@@ -109,7 +109,7 @@ def test_an_unknown_virtual_host_is_named(broker: Broker, name: str) -> None:
         broker.delete_vhost("nowhere")
 
 
-def test_users_get_what_their_permissions_say(broker: Broker) -> None:
+def test_user_permissions_are_enforced(broker: Broker) -> None:
     broker.add_user("ann")
     topics = [TopicPermissions("amq.topic", "^ann", ".*")]
     broker.set_permissions("ann", configure="^ann", write=".*", read=".*", topics=topics)
@@ -124,12 +124,12 @@ def test_users_get_what_their_permissions_say(broker: Broker) -> None:
         broker.connect()
 
 
-def test_permissions_for_an_unknown_user_are_refused(broker: Broker) -> None:
+def test_permissions_for_an_unknown_user_are_rejected(broker: Broker) -> None:
     with pytest.raises(KeyError, match="no user 'ann'"):
         broker.set_permissions("ann")
 
 
-def test_a_policy_applies_at_once_and_goes_with_its_deletion(
+def test_policy_applies_immediately_and_until_it_is_deleted(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = broker.connect().channel()
@@ -150,7 +150,7 @@ def test_a_policy_applies_at_once_and_goes_with_its_deletion(
     assert channel.declare_queue("q", passive=True).message_count == 2
 
 
-def test_a_clock_drives_every_broker_on_it_in_the_order_of_time(
+def test_shared_clock_runs_the_timers_of_all_brokers_chronologically(
     make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
     brokers = [make_broker() for _ in range(2)]
@@ -168,7 +168,7 @@ def test_a_clock_drives_every_broker_on_it_in_the_order_of_time(
     assert gone == [(start + 1, 0), (start + 2, 1), (start + 3, 0), (start + 4, 1)]
 
 
-def test_a_closed_broker_takes_no_connections_and_leaves_its_clock(clock: ManualClock) -> None:
+def test_closed_broker_rejects_connections_and_detaches_from_its_clock(clock: ManualClock) -> None:
     with Broker(clock=clock) as broker:
         connection = broker.connect()
         channel = connection.channel()

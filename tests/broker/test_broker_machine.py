@@ -1,6 +1,6 @@
-"""A broker and a small model of it, driven in step by Hypothesis; they must never differ.
+"""Hypothesis runs the same operations on a broker and a reference model, which must never differ.
 
-`MINIBROKER_HYPOTHESIS=deep` looks longer and further.
+Set `MINIBROKER_HYPOTHESIS=deep` for a longer and deeper search.
 """
 
 from __future__ import annotations

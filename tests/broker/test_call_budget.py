@@ -1,4 +1,6 @@
-"""Python calls per message, counted: unlike seconds they do not depend on the machine."""
+"""Budgets for the number of Python calls per message, which unlike timings are
+machine-independent.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +75,7 @@ def test_the_type_of_the_exchange_costs_no_calls_on_repeated_keys(
     "properties",
     [{"headers": {"n": 1}}, {"correlation_id": "c", "reply_to": "answers", "app_id": "a"}],
 )
-def test_what_the_broker_only_carries_costs_no_calls(
+def test_properties_that_the_broker_only_passes_on_cost_no_calls(
     channel: Channel, connection: LocalConnection, properties: dict[str, Any]
 ) -> None:
     channel.declare_queue("jobs")
@@ -122,9 +124,7 @@ def test_each_further_queue_of_a_fanout_takes_three_more_calls(
     budget_holds(run, 7 + 3 * (copies - 1))
 
 
-def test_a_message_that_waits_in_its_queue_keeps_to_the_budget(
-    broker: Broker, channel: Channel
-) -> None:
+def test_queued_message_stays_within_the_call_budget(broker: Broker, channel: Channel) -> None:
     taker = broker.connect()
     takers = taker.channel()
     channel.declare_queue("jobs")
@@ -145,7 +145,7 @@ def test_a_message_that_waits_in_its_queue_keeps_to_the_budget(
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10])
 @pytest.mark.parametrize("confirms", [False, True])
-def test_a_log_costs_five_calls_more_and_a_confirm_one(
+def test_persistence_costs_five_more_calls_and_a_confirm_one(
     make_broker: Callable[..., Broker], tmp_path: Path, prefetch: int, confirms: bool
 ) -> None:
     broker = make_broker(data=tmp_path)
@@ -159,7 +159,7 @@ def test_a_log_costs_five_calls_more_and_a_confirm_one(
     budget_holds(round_trip(channel, connection, "", "jobs"), 7 + 5 + confirms)
 
 
-def test_a_commit_takes_no_call_for_each_message(
+def test_commit_makes_no_call_per_message(
     make_broker: Callable[..., Broker], tmp_path: Path
 ) -> None:
     broker = make_broker(data=tmp_path)

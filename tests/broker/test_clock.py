@@ -1,4 +1,4 @@
-"""Clocks: the system's, and one that a test moves."""
+"""Duration parsing, `SystemClock` and `ManualClock`."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Driven:
         (timedelta(minutes=30, milliseconds=7), 1_800_007),
     ],
 )
-def test_a_duration_is_text_with_units_a_number_of_seconds_or_a_timedelta(
+def test_duration_is_a_string_with_units_a_number_of_seconds_or_a_timedelta(
     text: Duration, milliseconds: int
 ) -> None:
     assert parse_duration(text) == milliseconds
@@ -69,7 +69,7 @@ def test_a_duration_is_text_with_units_a_number_of_seconds_or_a_timedelta(
     ["", "30", "m", "-5s", "30m1h", "1h 30m", "1.s", "5 s", "1h1h", "3w", "٣s", "1e3s",
      -1, -0.5, float("nan"), float("inf"), True, None, [], timedelta(seconds=-1)],
 )  # fmt: skip
-def test_a_duration_that_is_negative_or_nonsense_is_named_in_the_error(text: str) -> None:
+def test_negative_or_invalid_duration_is_named_in_the_error(text: str) -> None:
     with pytest.raises(ValueError, match="duration") as caught:
         parse_duration(text)
     assert repr(text) in str(caught.value)
@@ -87,7 +87,7 @@ def test_seconds_as_a_float_are_exact_to_the_millisecond(milliseconds: int) -> N
     assert parse_duration(f"{milliseconds / 1000:.3f}s") == milliseconds
 
 
-def test_the_system_clock_tells_the_wall_clock_time_in_milliseconds() -> None:
+def test_system_clock_returns_wall_clock_time_in_milliseconds() -> None:
     before = time.time_ns() // 1_000_000
     now = SystemClock().now()
     assert before - 1000 <= now <= time.time_ns() // 1_000_000 + 1000
@@ -102,7 +102,7 @@ def test_the_system_clock_does_not_follow_a_jump_of_the_wall_clock() -> None:
     assert clock.now() == 5_000_250
 
 
-def test_the_system_clock_says_what_the_wall_clock_says_now_to_who_asks_for_that() -> None:
+def test_system_clock_wall_returns_the_current_wall_clock_time() -> None:
     wall = [5_000_000_000_000]
     clock = SystemClock(lambda: wall[0], lambda: 0)
     wall[0] = 9_000_000_000_000
@@ -110,12 +110,12 @@ def test_the_system_clock_says_what_the_wall_clock_says_now_to_who_asks_for_that
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="another clock does it there")
-def test_the_system_clock_goes_on_while_the_machine_sleeps() -> None:
+def test_system_clock_keeps_running_during_suspend() -> None:
     before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
     assert before <= ELAPSING() <= time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
-def test_a_manual_clock_stands_still_until_it_is_advanced() -> None:
+def test_manual_clock_does_not_move_until_it_is_advanced() -> None:
     clock = ManualClock(START)
     assert clock.now() == START
     clock.advance("1.5s")
@@ -128,7 +128,7 @@ def test_a_manual_clock_starts_at_the_same_time_every_run() -> None:
     assert ManualClock().now() == ManualClock().now() == 1_767_225_600_000
 
 
-def test_each_deadline_runs_with_the_clock_standing_exactly_at_it() -> None:
+def test_each_timer_runs_with_the_clock_exactly_at_its_deadline() -> None:
     clock = ManualClock(START)
     driven, seen = Driven(clock), list[int]()
     for when in (START + 20, START + 10, START + 5_000):
@@ -138,7 +138,7 @@ def test_each_deadline_runs_with_the_clock_standing_exactly_at_it() -> None:
     assert clock.now() == START + 1_000
 
 
-def test_what_is_due_at_the_target_runs_and_a_deadline_in_the_past_runs_now() -> None:
+def test_timers_due_at_the_target_or_in_the_past_run() -> None:
     clock = ManualClock(START)
     driven, seen = Driven(clock), list[int]()
     driven.at(START + 1_000, seen.append)
@@ -149,7 +149,7 @@ def test_what_is_due_at_the_target_runs_and_a_deadline_in_the_past_runs_now() ->
     assert seen == [START, START + 1_000]
 
 
-def test_several_drivers_on_one_clock_interleave_in_the_order_of_time() -> None:
+def test_drivers_on_one_clock_interleave_chronologically() -> None:
     clock, seen = ManualClock(START), list[str]()
     one, two = Driven(clock), Driven(clock)
     for driven, name in ((one, "one"), (two, "two")):
@@ -159,7 +159,7 @@ def test_several_drivers_on_one_clock_interleave_in_the_order_of_time() -> None:
     assert seen == ["two 5", "one 10", "one 20", "two 20", "two 25", "one 30"]
 
 
-def test_a_ladder_of_deadlines_that_set_each_other_runs_in_one_advance() -> None:
+def test_chain_of_timers_that_set_each_other_runs_in_one_advance() -> None:
     clock = ManualClock(START)
     driven, seen = Driven(clock), list[int]()
 
@@ -173,7 +173,7 @@ def test_a_ladder_of_deadlines_that_set_each_other_runs_in_one_advance() -> None
     assert seen == [60_000, 180_000, 420_000, 900_000, 1_860_000]
 
 
-def test_a_driver_that_was_detached_is_left_alone() -> None:
+def test_detached_driver_is_not_run() -> None:
     clock = ManualClock(START)
     driven, seen = Driven(clock), list[int]()
     driven.at(START + 1, seen.append)
@@ -183,7 +183,7 @@ def test_a_driver_that_was_detached_is_left_alone() -> None:
     assert seen == []
 
 
-def test_advancing_from_something_that_advance_runs_is_an_error_that_says_so() -> None:
+def test_nested_advance_raises_a_clear_error() -> None:
     clock = ManualClock(START)
     driven = Driven(clock)
     driven.at(START + 10, lambda _: clock.advance(1))
@@ -194,7 +194,7 @@ def test_advancing_from_something_that_advance_runs_is_an_error_that_says_so() -
     assert clock.now() == START + 510
 
 
-def test_what_a_driver_raises_leaves_the_clock_at_that_deadline() -> None:
+def test_driver_exception_leaves_the_clock_at_its_deadline() -> None:
     clock = ManualClock(START)
     driven = Driven(clock)
 
@@ -217,7 +217,7 @@ def test_a_bad_duration_does_not_move_the_clock() -> None:
     assert clock.now() == START
 
 
-def test_threads_that_advance_take_turns() -> None:
+def test_concurrent_advances_are_serialized() -> None:
     clock = ManualClock(START)
     driven, seen = Driven(clock), list[int]()
     for number in range(100):

@@ -1,4 +1,4 @@
-"""Connections that end together: what one gives back is not delivered to the next."""
+"""When connections close together, messages that one requeues are not delivered to the next."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ways into the package: `python -m minibroker`, and the names that it exports."""
+"""The package's entry points: `python -m minibroker` and the exported names."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_the_tour_is_printed_and_the_status_is_0(capsys: pytest.CaptureFixture[s
     assert out.endswith("All results were as expected.\n")
 
 
-def test_the_status_is_1_when_something_is_not_as_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exit_status_is_1_if_a_tour_result_is_unexpected(monkeypatch: pytest.MonkeyPatch) -> None:
     def wrong(tour: Tour) -> None:
         tour.show("one", 1, 2)
 
@@ -31,14 +31,14 @@ def test_the_status_is_1_when_something_is_not_as_told(monkeypatch: pytest.Monke
     assert main(["tour"]) == 1
 
 
-def test_unknown_arguments_end_with_2(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_arguments_exit_with_status_2(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["--fast"])
     assert ended.value.code == 2
     assert "--fast" in capsys.readouterr().err
 
 
-def test_it_runs_as_a_module_and_bears_a_reader_that_leaves() -> None:
+def test_package_runs_as_a_module_and_tolerates_a_closed_pipe() -> None:
     path = os.pathsep.join([*map(str, PACKAGES), os.environ.get("PYTHONPATH", "")])
     process = subprocess.Popen(
         [sys.executable, "-u", "-m", "minibroker", "tour"],
@@ -57,12 +57,12 @@ def test_it_runs_as_a_module_and_bears_a_reader_that_leaves() -> None:
 # -- names, which are imported when they are wanted
 
 
-def test_every_public_name_can_be_had_and_listed() -> None:
+def test_every_public_name_is_importable_and_listed() -> None:
     assert set(minibroker.__all__) <= set(dir(minibroker))
     for name in minibroker.__all__:
         assert getattr(minibroker, name) is not None
 
 
-def test_a_name_that_there_is_not_is_refused_by_name() -> None:
+def test_unknown_attribute_is_named_in_the_error() -> None:
     with pytest.raises(AttributeError, match="module 'minibroker' has no attribute 'Borker'"):
         minibroker.Borker  # noqa: B018 -- the look itself is tested

@@ -1,4 +1,4 @@
-"""One exception per AMQP reply code."""
+"""The exception hierarchy, with one exception for each AMQP reply code."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_every_error_is_exported_and_caught_by_its_base() -> None:
     assert not issubclass(PublisherBlocked, AMQPError)
 
 
-def test_the_words_of_an_error_are_the_explanation_alone() -> None:
+def test_str_of_an_error_is_the_explanation_without_the_reply_name() -> None:
     error = NotFound("no queue 'q' in vhost '/'")
     assert str(error) == "no queue 'q' in vhost '/'"
     assert error.reply_text == "NOT_FOUND - no queue 'q' in vhost '/'"

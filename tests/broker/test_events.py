@@ -1,4 +1,4 @@
-"""What a connection is told besides deliveries."""
+"""The events that a connection receives, other than deliveries."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_events_with_the_same_fields_are_equal() -> None:
     assert Unblocked() == Unblocked()
 
 
-def test_events_carry_what_the_protocol_sends() -> None:
+def test_events_have_the_fields_of_their_amqp_methods() -> None:
     message = Message("x", "key", PLAIN, b"body")
     returned = Returned(CHANNEL, message, 312, "NO_ROUTE")  # type: ignore[arg-type]  # any object will do for a channel
     assert (returned.message, returned.reply_code, returned.reply_text) == (
@@ -39,5 +39,5 @@ def test_events_carry_what_the_protocol_sends() -> None:
     assert ChannelClosed(CHANNEL, error).error is error  # type: ignore[arg-type]  # as above
 
 
-def test_events_have_no_dictionary() -> None:
+def test_events_have_no_instance_dict() -> None:
     assert not hasattr(Unblocked(), "__dict__")

@@ -1,4 +1,6 @@
-"""A broker belongs to the process that made it: a forked child is told so, and harms nothing."""
+"""A broker belongs to the process that created it. A forked child gets an error and
+does no harm.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +62,7 @@ def told_by(calls: dict[str, Callable[..., object]], *arguments: object) -> Call
     return lambda: "\n".join(f"{name}: {told(call)}" for name, call in calls.items())
 
 
-def test_every_call_of_a_child_says_where_the_broker_is_and_what_to_do(broker: Broker) -> None:
+def test_every_call_in_a_child_raises_an_error_with_advice(broker: Broker) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q", durable=True)
@@ -79,7 +81,7 @@ def test_every_call_of_a_child_says_where_the_broker_is_and_what_to_do(broker: B
         assert broker.vhosts["/"].queues["q"].message_count == 0
 
 
-def test_closing_everything_in_a_child_takes_nothing_from_the_parent(broker: Broker) -> None:
+def test_closing_everything_in_a_child_does_not_affect_the_parent(broker: Broker) -> None:
     with broker.connect() as connection, broker.listen() as server:
         channel = connection.channel()
         channel.declare_queue("own", durable=False, exclusive=True)
@@ -132,7 +134,7 @@ def test_a_child_never_waits_for_a_lock_that_a_thread_of_its_parent_holds(broker
         holder.join()
 
 
-def test_a_clock_that_the_child_moves_leaves_its_parents_broker_alone() -> None:
+def test_advancing_the_clock_in_a_child_does_not_affect_the_parents_broker() -> None:
     clock = ManualClock()
 
     def use() -> int:
@@ -193,7 +195,7 @@ with Broker(data=sys.argv[1]) as own:
 """
 
 
-def test_a_program_that_makes_itself_a_daemon_opens_its_directory_again(tmp_path: Path) -> None:
+def test_daemonizing_program_can_reopen_its_directory(tmp_path: Path) -> None:
     command: list[Any] = [sys.executable, "-W", "ignore", "-c", DAEMON, str(tmp_path)]
     assert subprocess.run(
         command, capture_output=True, text=True, check=True, timeout=100
@@ -222,7 +224,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_child_of_multiprocessing_that_returns_leaves_what_it_published(tmp_path: Path) -> None:
+def test_multiprocessing_child_persists_its_messages_on_exit(tmp_path: Path) -> None:
     command: list[Any] = [sys.executable, "-W", "ignore", "-c", WORKER, str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=100)
     assert (done.stdout, done.stderr) == ("result\nresult\n", "")

@@ -1,4 +1,4 @@
-"""What a call costs does not grow with what it is not about. Lines that run are counted."""
+"""The cost of a call, in executed lines, does not grow with the number of unrelated objects."""
 
 import gc
 import sys
@@ -30,7 +30,7 @@ def lines(call):
     return count
 
 
-def test_a_policy_is_not_looked_up_for_queues_and_exchanges_that_another_one_is_about(make_broker):
+def test_policy_change_does_not_reevaluate_unrelated_queues_and_exchanges(make_broker):
     def for_each_name(policies):
         def cost(names):
             broker = make_broker()
@@ -99,7 +99,7 @@ def settling_beside_other_consumers(broker, channel, others):
         settling_beside_other_consumers,
     ],
 )
-def test_a_call_costs_no_more_beside_many_others_than_beside_few(make_broker, prepare):
+def test_call_cost_is_independent_of_the_number_of_other_objects(make_broker, prepare):
     def cost(others):
         broker = make_broker()
         return lines(prepare(broker, broker.connect().channel(), others))
@@ -107,7 +107,7 @@ def test_a_call_costs_no_more_beside_many_others_than_beside_few(make_broker, pr
     assert cost(200) < cost(2) + 100
 
 
-def test_the_keys_of_a_dead_letter_are_not_each_compared_with_all_others(channel):
+def test_dead_letter_routing_keys_are_not_compared_pairwise(channel):
     compared = []
 
     class Key(str):

@@ -1,4 +1,4 @@
-"""What comes and goes leaves nothing behind, however long broker, connection and channel live."""
+"""Short-lived objects leak no memory in a long-lived broker, connection or channel."""
 
 import asyncio
 from zlib import crc32
@@ -128,7 +128,7 @@ CYCLES = [each for name, each in globals().items() if name.startswith(("a_", "an
 
 @pytest.mark.parametrize("on_a_log", [False, True], ids=["memory", "log"])
 @pytest.mark.parametrize("cycle", CYCLES)
-def test_what_comes_and_goes_leaves_nothing_behind(make_broker, tmp_path, cycle, on_a_log):
+def test_short_lived_objects_leak_no_memory(make_broker, tmp_path, cycle, on_a_log):
     broker = make_broker(data=tmp_path if on_a_log else None, fsync="never")
     channel = broker.connect().channel()
     channel.declare_queue("jobs", durable=True)

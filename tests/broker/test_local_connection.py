@@ -1,4 +1,4 @@
-"""A connection in the process. Waiting in other threads: `test_threads`."""
+"""In-process connections. For blocking in other threads, see `test_threads`."""
 
 from __future__ import annotations
 
@@ -16,9 +16,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 
-def test_what_is_there_is_handed_out_in_order(
-    connection: LocalConnection, channel: Channel
-) -> None:
+def test_drain_returns_queued_items_in_order(connection: LocalConnection, channel: Channel) -> None:
     channel.declare_queue("q")
     channel.consume("q")
     channel.publish("", "q", b"1")
@@ -29,19 +27,19 @@ def test_what_is_there_is_handed_out_in_order(
     assert isinstance(second, Returned)
 
 
-def test_nothing_within_the_timeout_is_a_timeout_error(connection: LocalConnection) -> None:
+def test_drain_raises_timeout_error_if_nothing_arrives(connection: LocalConnection) -> None:
     with pytest.raises(TimeoutError, match="nothing arrived within 0 seconds"):
         connection.drain(0)
     assert not connection.wakes
 
 
-def test_a_closed_connection_says_so(connection: LocalConnection) -> None:
+def test_drain_raises_on_a_closed_connection(connection: LocalConnection) -> None:
     connection.close()
     with pytest.raises(ConnectionForced, match="the connection is closed"):
         connection.drain()
 
 
-def test_leaving_the_block_closes_it(broker: Broker) -> None:
+def test_context_manager_closes_the_connection(broker: Broker) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
     assert connection.closed

@@ -1,4 +1,4 @@
-"""What is told of failures that nobody else would hear of."""
+"""Logging of failures that have no caller to raise them to."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def raised(error: Exception) -> Exception:
         return caught
 
 
-def test_each_cause_is_told_once_and_again_after_a_while(told: Told) -> None:
+def test_each_cause_is_logged_once_per_interval(told: Told) -> None:
     now = [0.0]
     failures = Failures(lambda: now[0])
     for number in range(3):
@@ -63,7 +63,7 @@ def test_each_cause_is_told_once_and_again_after_a_while(told: Told) -> None:
     assert told.lines[2:] == ["work 4 failed: ValueError: 4"]
 
 
-def test_errors_of_the_system_are_one_line_and_each_number_is_a_cause(told: Told) -> None:
+def test_os_errors_are_logged_on_one_line_and_once_per_errno(told: Told) -> None:
     failures = Failures()
     for code in (errno.ENOSPC, errno.EIO, errno.EIO):
         failures.tell("work", raised(OSError(code, os.strerror(code))))
@@ -75,7 +75,7 @@ def test_errors_of_the_system_are_one_line_and_each_number_is_a_cause(told: Told
     assert told.traced == [False, False, True]
 
 
-def test_what_is_remembered_has_an_end(told: Told) -> None:
+def test_number_of_tracked_causes_is_bounded(told: Told) -> None:
     failures = Failures()
     for number in range(MOST + 1):
         failures.tell("work", OSError(number, "no traceback"))
@@ -83,7 +83,7 @@ def test_what_is_remembered_has_an_end(told: Told) -> None:
     assert len(told.lines) == MOST + 1
 
 
-def test_a_handler_that_fails_does_not_end_who_tells() -> None:
+def test_failing_log_handler_does_not_raise_to_the_caller() -> None:
     class Broken(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             raise ZeroDivisionError
@@ -94,7 +94,7 @@ def test_a_handler_that_fails_does_not_end_who_tells() -> None:
     logger.removeHandler(broken)
 
 
-def test_one_timer_that_fails_does_not_stop_the_time_of_a_broker(told: Told) -> None:
+def test_failing_timer_does_not_stop_other_timers(told: Told) -> None:
     with Broker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("dead")
@@ -115,7 +115,7 @@ def test_one_timer_that_fails_does_not_stop_the_time_of_a_broker(told: Told) -> 
     assert line.endswith("fail (will be retried) failed: ZeroDivisionError: ")
 
 
-def test_a_client_that_cannot_be_woken_does_not_disturb_who_publishes(told: Told) -> None:
+def test_failing_wake_callback_does_not_affect_the_publisher(told: Told) -> None:
     def fail() -> None:
         raise RuntimeError("the loop is closed")
 
@@ -135,7 +135,7 @@ def test_a_client_that_cannot_be_woken_does_not_disturb_who_publishes(told: Told
     assert line == "waking the client of a connection failed: RuntimeError: the loop is closed"
 
 
-def test_a_broker_closes_whatever_fails_in_that(
+def test_broker_closes_despite_failures_during_close(
     told: Told, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def fail(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""Long work is done in pieces: others are served between, and the outcome is that of one piece."""
+"""Long operations run in slices, between which clients are served, with an unchanged result."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def drained(channel: Channel, queue: str) -> list[int]:
     return found
 
 
-def test_others_have_the_lock_between_two_turns() -> None:
+def test_other_threads_get_the_lock_between_slices() -> None:
     lock = threading.RLock()
     began, taken = threading.Event(), threading.Event()
 
@@ -83,7 +83,7 @@ def test_others_have_the_lock_between_two_turns() -> None:
 
 
 @pytest.mark.parametrize(("requeue", "queue"), [(True, "q"), (False, "dead")])
-def test_who_settles_much_in_process_has_it_done_on_return(
+def test_large_in_process_settlement_is_complete_on_return(
     broker: Broker, requeue: bool, queue: str
 ) -> None:
     channel = filled(in_pieces(broker).connect().channel(), 20)
@@ -93,7 +93,7 @@ def test_who_settles_much_in_process_has_it_done_on_return(
     assert drained(channel, queue) == list(range(20))
 
 
-def test_a_client_on_a_socket_has_settled_what_is_still_to_be_carried_out(
+def test_deferred_settlement_of_a_network_client_invalidates_its_tags_at_once(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = filled(served(in_pieces(broker)), 20)
@@ -110,7 +110,7 @@ def test_a_client_on_a_socket_has_settled_what_is_still_to_be_carried_out(
 
 @pytest.mark.parametrize("after", [0, 1, 2, 5])
 @pytest.mark.parametrize("requeue", [True, False])
-def test_a_crash_between_two_pieces_loses_and_doubles_nothing(
+def test_crash_between_slices_loses_and_duplicates_nothing(
     world: Restarts, after: int, requeue: bool
 ) -> None:
     channel = filled(served(in_pieces(world.broker)), 20)
@@ -125,7 +125,7 @@ def test_a_crash_between_two_pieces_loses_and_doubles_nothing(
     assert found == list(range(20))
 
 
-def test_closing_a_connection_gives_everything_back(broker: Broker, clock: ManualClock) -> None:
+def test_closing_a_connection_requeues_all_messages(broker: Broker, clock: ManualClock) -> None:
     channel = filled(served(in_pieces(broker)), 20)
     for _ in range(20):
         channel.get("q")
@@ -135,7 +135,7 @@ def test_closing_a_connection_gives_everything_back(broker: Broker, clock: Manua
     assert drained(broker.connect().channel(), "q") == list(range(20))
 
 
-def test_a_connection_with_little_on_each_of_many_channels_gives_it_back_in_pieces(
+def test_many_channels_with_few_unacked_messages_are_requeued_in_slices(
     broker: Broker, clock: ManualClock
 ) -> None:
     connection = filled(served(in_pieces(broker)), 20).connection
@@ -151,7 +151,7 @@ def test_a_connection_with_little_on_each_of_many_channels_gives_it_back_in_piec
     assert drained(broker.connect().channel(), "q") == list(range(20))
 
 
-def test_much_from_several_consumers_comes_back_by_their_names(
+def test_large_nack_across_consumers_is_processed_in_consumer_tag_order(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = filled(served(in_pieces(broker, most=1000)), 20)
@@ -165,7 +165,7 @@ def test_much_from_several_consumers_comes_back_by_their_names(
     assert drained(channel, "dead") == [*range(10, 20), *range(10)]
 
 
-def test_others_are_served_while_a_virtual_host_is_deleted(
+def test_clients_are_served_while_a_vhost_is_deleted(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker.add_vhost("v")
@@ -196,7 +196,7 @@ def transaction(channel: Channel) -> Channel:
     return channel
 
 
-def test_others_are_served_while_a_transaction_is_committed(
+def test_clients_are_served_while_a_transaction_is_committed(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = transaction(served(in_pieces(broker)))
@@ -211,7 +211,7 @@ def test_others_are_served_while_a_transaction_is_committed(
 
 
 @pytest.mark.parametrize("after", range(0, 15, 2))
-def test_a_log_has_all_of_a_transaction_or_nothing(world: Restarts, after: int) -> None:
+def test_transaction_is_logged_atomically(world: Restarts, after: int) -> None:
     channel = transaction(served(in_pieces(world.broker)))
     world.broker.sync()
     channel.begin_commit(answers=True)
@@ -226,7 +226,7 @@ def test_a_log_has_all_of_a_transaction_or_nothing(world: Restarts, after: int) 
     assert left == ({"q": 0, "dead": 40} if after % 4 else {"q": 20, "dead": 0})
 
 
-def test_a_commit_on_a_socket_is_answered_when_the_log_has_it(world: Restarts) -> None:
+def test_network_tx_commit_is_answered_after_it_is_logged(world: Restarts) -> None:
     channel = transaction(served(in_pieces(world.broker)))
     channel.begin_commit(answers=True)
     while world.broker.model.commits.go_on():
@@ -236,7 +236,7 @@ def test_a_commit_on_a_socket_is_answered_when_the_log_has_it(world: Restarts) -
     assert [event.error for event in channel.connection.outbox] == [None]
 
 
-def test_a_transaction_of_which_a_queue_refuses_a_part_is_carried_out_to_its_end(
+def test_transaction_completes_even_if_a_queue_rejects_part_of_it(
     broker: Broker,
 ) -> None:
     channel = in_pieces(broker).connect().channel()
@@ -253,7 +253,7 @@ def test_a_transaction_of_which_a_queue_refuses_a_part_is_carried_out_to_its_end
 
 @pytest.mark.parametrize("most", [FEW, 1 << 30])
 @pytest.mark.parametrize("seed", range(10))
-def test_a_commit_of_many_comes_to_the_same_as_publishing_them(
+def test_large_transaction_has_the_same_result_as_separate_publishes(
     make_broker: Callable[..., Broker], clock: ManualClock, seed: int, most: int
 ) -> None:
     """Whatever their ways, and whoever waits for them."""
@@ -305,7 +305,7 @@ def test_a_consumer_of_several_queues_gets_a_transaction_in_the_order_of_its_mes
     assert [entry.queue.name for entry in connection.outbox] == names
 
 
-def test_what_expired_is_not_delivered_before_its_turn_to_be_dead_lettered_has_come(
+def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = filled(served(in_pieces(broker)), 20, **{"x-message-ttl": 1000})
@@ -323,7 +323,7 @@ def test_what_expired_is_not_delivered_before_its_turn_to_be_dead_lettered_has_c
     assert drained(broker.connect().channel(), "dead") == list(range(20))
 
 
-def test_get_passes_over_all_that_has_expired(broker: Broker, clock: ManualClock) -> None:
+def test_get_skips_all_expired_messages(broker: Broker, clock: ManualClock) -> None:
     channel = filled(in_pieces(broker).connect().channel(), 20, **{"x-message-ttl": 1000})
     clock.detach(broker)
     clock.advance("2s")
@@ -345,7 +345,7 @@ def test_a_new_limit_drops_the_oldest_in_order(broker: Broker, clock: ManualCloc
     assert drained(channel, "q") == list(range(16, 21))
 
 
-def test_who_consumes_in_process_has_the_whole_backlog_on_return(broker: Broker) -> None:
+def test_in_process_consumer_has_the_whole_backlog_on_return(broker: Broker) -> None:
     channel = filled(in_pieces(broker).connect().channel(), 20)
     channel.consume("q", no_ack=True)
     assert [int(entry.message.body) for entry in channel.connection.outbox] == list(range(20))
@@ -381,7 +381,7 @@ def _step(channel: Channel, clock: ManualClock, random: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_pieces_of_any_size_come_to_the_same(
+def test_result_is_independent_of_the_slice_size(
     make_broker: Callable[..., Broker], clock: ManualClock, seed: int
 ) -> None:
     def run(most: int) -> list[list[int]]:
@@ -398,7 +398,7 @@ def test_pieces_of_any_size_come_to_the_same(
     assert run(2) == run(1 << 30)
 
 
-def test_messages_that_were_delayed_to_one_time_come_in_order(
+def test_delayed_messages_with_the_same_due_time_arrive_in_order(
     broker: Broker, clock: ManualClock
 ) -> None:
     vhost = in_pieces(broker).vhosts["/"]
@@ -414,7 +414,7 @@ def test_messages_that_were_delayed_to_one_time_come_in_order(
 
 @pytest.mark.parametrize("lets_go_at", [1, turns.TRIES])
 @pytest.mark.parametrize("call", ["publish", "get", "ack"])
-def test_who_finds_the_lock_taken_lets_its_owner_run_before_waiting_in_it(
+def test_thread_yields_to_the_lock_holder_before_blocking(
     broker: Broker, channel: Channel, monkeypatch: pytest.MonkeyPatch, call: str, lets_go_at: int
 ) -> None:
     channel.declare_queue("q")
@@ -436,7 +436,7 @@ def test_who_finds_the_lock_taken_lets_its_owner_run_before_waiting_in_it(
     assert not broker._lock._is_owned()
 
 
-def test_a_lock_that_stays_taken_is_waited_for() -> None:
+def test_thread_blocks_if_the_lock_stays_held() -> None:
     asked: list[bool] = []
     turns.after_others(SimpleNamespace(acquire=lambda blocking=True: asked.append(blocking)))
     assert asked == [False] * turns.TRIES + [True]

@@ -1,4 +1,4 @@
-"""Bytes of a ready message beyond its body: 400 at most, measured by tracemalloc."""
+"""A ready message uses at most 400 bytes in addition to its body, as measured by tracemalloc."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_ready_message_takes_at_most_400_bytes_besides_its_body(
     assert overhead(lambda body: channel.publish("", "jobs", body)) <= LIMIT
 
 
-def test_a_message_with_its_own_properties_keeps_to_the_limit(channel: Channel) -> None:
+def test_message_with_its_own_properties_stays_within_the_budget(channel: Channel) -> None:
     channel.declare_queue("jobs")
 
     def publish(body: bytes) -> None:
@@ -66,13 +66,13 @@ def test_a_message_with_its_own_properties_keeps_to_the_limit(channel: Channel) 
     assert overhead(publish) <= LIMIT
 
 
-def test_a_message_with_an_expiration_keeps_to_the_limit(channel: Channel) -> None:
+def test_message_with_an_expiration_stays_within_the_budget(channel: Channel) -> None:
     channel.declare_queue("jobs")
     properties = Properties(expiration="60000")
     assert overhead(lambda body: channel.publish("", "jobs", body, properties)) <= LIMIT
 
 
-def test_a_message_that_came_back_keeps_to_the_limit(channel: Channel) -> None:
+def test_requeued_message_stays_within_the_budget(channel: Channel) -> None:
     channel.declare_queue("jobs")
 
     def return_all() -> None:
@@ -83,7 +83,7 @@ def test_a_message_that_came_back_keeps_to_the_limit(channel: Channel) -> None:
     assert overhead(lambda body: channel.publish("", "jobs", body), return_all) <= LIMIT
 
 
-def test_the_memory_limit_counts_no_less_than_a_message_takes(
+def test_memory_limit_does_not_undercount_a_message(
     make_broker: Callable[..., Broker],
 ) -> None:
     broker = make_broker(memory_limit=10**9)

@@ -1,5 +1,6 @@
-"""What a broker refuses changes nothing, and what it takes can be written into its log: the same is
-refused with and without one.
+"""Rejected input changes no state, and accepted input can always be written to the log.
+
+A broker applies the same validation with and without a data directory.
 """
 
 from __future__ import annotations
@@ -117,7 +118,7 @@ def anywhere(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[Bro
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_what_is_refused_changes_nothing(anywhere: Broker, what: str) -> None:
+def test_rejected_input_changes_no_state(anywhere: Broker, what: str) -> None:
     channel = anywhere.connect(user="known").channel()
     before = described(anywhere)
     with pytest.raises((TypeError, ValueError)):
@@ -129,7 +130,7 @@ def test_what_is_refused_changes_nothing(anywhere: Broker, what: str) -> None:
 @pytest.mark.parametrize("mode", ["plain", "confirms", "a transaction"])
 @pytest.mark.parametrize("what", MESSAGES)
 @pytest.mark.parametrize("anywhere", ["with a log"], indirect=True)
-def test_a_message_that_cannot_be_carried_is_refused_by_a_log(
+def test_unencodable_message_is_rejected_with_a_data_directory(
     anywhere: Broker, what: str, mode: str
 ) -> None:
     connection = anywhere.connect(user="known")
@@ -149,7 +150,7 @@ def test_a_message_that_cannot_be_carried_is_refused_by_a_log(
 
 @pytest.mark.parametrize("what", [each for each in MESSAGES if each != "headers that are none"])
 @pytest.mark.parametrize("anywhere", ["in memory"], indirect=True)
-def test_in_memory_it_is_a_warning_each_time(anywhere: Broker, what: str) -> None:
+def test_unencodable_message_warns_each_time_in_memory(anywhere: Broker, what: str) -> None:
     channel, properties = anywhere.connect(user="known").channel(), MESSAGES[what]
     for _ in range(2):
         with warnings.catch_warnings(record=True, action="always") as told:
@@ -159,7 +160,7 @@ def test_in_memory_it_is_a_warning_each_time(anywhere: Broker, what: str) -> Non
         assert channel.get("q").entry.message.properties == properties
 
 
-def test_each_message_has_the_headers_of_its_moment(anywhere: Broker) -> None:
+def test_headers_are_captured_at_publish_time(anywhere: Broker) -> None:
     connection = anywhere.connect(user="known")
     channel = connection.channel()
     headers: dict[str, Any] = {"n": 0, "more": [{}]}
@@ -189,7 +190,7 @@ def test_a_message_that_was_received_may_be_changed_and_sent_again(anywhere: Bro
         channel.publish("", "q", b"", carried)
 
 
-def test_what_a_consumer_writes_into_a_message_does_not_end_the_log(world: Restarts) -> None:
+def test_consumer_modifying_a_message_does_not_abort_the_log(world: Restarts) -> None:
     channel = world.channel()
     to_dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("dead", durable=True)
@@ -208,7 +209,7 @@ def test_what_a_consumer_writes_into_a_message_does_not_end_the_log(world: Resta
     assert "x-death" in got.entry.message.headers
 
 
-def test_a_retry_after_longer_than_any_time_can_be_written(world: Restarts) -> None:
+def test_extremely_long_retry_delay_can_be_written(world: Restarts) -> None:
     world.options["profile"] = "rabbitmq-4.3"
     channel = world.channel()
     longest = (1 << 63) - 1
@@ -226,7 +227,7 @@ def test_a_retry_after_longer_than_any_time_can_be_written(world: Restarts) -> N
     world.restart()
 
 
-def test_what_was_given_may_be_changed_afterwards(world: Restarts) -> None:
+def test_arguments_may_be_modified_after_the_call(world: Restarts) -> None:
     broker, channel = world.broker, world.channel()
     table: dict[str, Any] = {"x-max-length": 5, "more": [{"a": 1}]}
     definition: dict[str, Any] = {"max-length": 3}
@@ -244,7 +245,7 @@ def test_what_was_given_may_be_changed_afterwards(world: Restarts) -> None:
     assert described(world.restart()) == before
 
 
-def test_tags_may_be_one_text_and_a_negative_limit_is_none(broker: Broker) -> None:
+def test_tags_may_be_one_string_and_a_negative_limit_means_none(broker: Broker) -> None:
     broker.add_user("u", "administrator, monitoring", -1)
     broker.set_permissions("u")
     broker.set_limits("/", queues=-1, exchanges=-1, connections=-1)
@@ -273,14 +274,14 @@ def test_a_deleted_virtual_host_stays_deleted(
     assert list(restart().vhosts) == []
 
 
-def test_a_parameter_is_kept_as_it_was_given(world: Restarts) -> None:
+def test_parameter_is_stored_as_it_was_given(world: Restarts) -> None:
     value = {"hosts": ["a"]}
     world.broker.set_parameter("shovel", "s", value)
     value["hosts"].append("b")
     assert world.restart().parameters() == {("shovel", "s"): {"hosts": ["a"]}}
 
 
-def test_a_parameter_that_could_not_be_read_again_is_refused(world: Restarts) -> None:
+def test_parameter_that_could_not_be_decoded_is_rejected(world: Restarts) -> None:
     with pytest.raises(TypeError):
         world.broker.set_parameter("shovel", "s", {("host", 5672): "up"})
     assert world.restart().parameters() == {}

@@ -1,4 +1,4 @@
-"""What a server asks of a broker; that it listens is tested with the server."""
+"""The broker's interface for servers. Listening itself is covered by the server tests."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ def test_a_server_attaches_clients_to_a_virtual_host(broker: Broker) -> None:
         broker.attach("w", "bob")
 
 
-def test_nobody_is_attached_to_a_closed_broker(broker: Broker) -> None:
+def test_attach_fails_on_a_closed_broker(broker: Broker) -> None:
     broker.close()
     with pytest.raises(ConnectionForced, match="the broker is closed"):
         broker.attach("/", "guest")
 
 
-def test_an_impersonator_is_known_when_it_connects(broker: Broker) -> None:
+def test_impersonator_tag_is_applied_on_connect(broker: Broker) -> None:
     for name, tags in (("boss", ("impersonator",)), ("bob", ())):
         broker.add_user(name, tags)
         broker.set_permissions(name)
@@ -36,7 +36,7 @@ def test_an_impersonator_is_known_when_it_connects(broker: Broker) -> None:
     assert not broker.attach("/", "bob").impersonates
 
 
-def test_permissions_count_again_when_a_connection_is_refreshed(broker: Broker) -> None:
+def test_refreshing_a_connection_reloads_its_permissions(broker: Broker) -> None:
     broker.add_user("bob")
     broker.set_permissions("bob")
     connection = broker.attach("/", "bob")
@@ -49,7 +49,7 @@ def test_permissions_count_again_when_a_connection_is_refreshed(broker: Broker) 
     assert not channel.consumers
 
 
-def test_who_wants_to_know_is_called_once_when_the_broker_closes(broker: Broker) -> None:
+def test_on_close_callback_runs_once(broker: Broker) -> None:
     called: list[bool] = []
     broker.on_close(lambda: called.append(broker.closed))
     broker.close()
@@ -57,5 +57,5 @@ def test_who_wants_to_know_is_called_once_when_the_broker_closes(broker: Broker)
     assert called == [False]
 
 
-def test_the_model_is_what_all_virtual_hosts_share(broker: Broker) -> None:
+def test_all_vhosts_share_one_model(broker: Broker) -> None:
     assert broker.model is broker.vhosts["/"].broker

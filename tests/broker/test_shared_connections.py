@@ -1,4 +1,4 @@
-"""Threads that share a connection in process and wait for confirms: by our client and by Kombu."""
+"""Threads that share an in-process connection and wait for confirms, in our client and in Kombu."""
 
 from __future__ import annotations
 
@@ -78,7 +78,9 @@ def test_a_wait_for_a_confirm_ends_when_another_thread_closes_the_channel(connec
         publishing.result(PATIENCE / 2)
 
 
-def test_a_wait_for_a_confirm_ends_though_another_thread_has_read_why(connection, unanswered):
+def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
+    connection, unanswered
+):
     publishing, channel = unanswered()
     with channel.guard:  # so that this thread is first
         channel.end(PreconditionFailed("too late"))
@@ -88,7 +90,7 @@ def test_a_wait_for_a_confirm_ends_though_another_thread_has_read_why(connection
         publishing.result(PATIENCE / 2)
 
 
-def test_a_confirm_for_many_does_not_take_back_the_refusal_of_one(connection, unanswered):
+def test_multiple_ack_does_not_override_an_earlier_nack(connection, unanswered):
     (first, channel), (second, _) = unanswered(), unanswered()
     with channel.guard:
         channel.answer(1, ok=False)

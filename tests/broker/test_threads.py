@@ -1,4 +1,4 @@
-"""Many threads on one broker, on the system's clock."""
+"""Many threads that use one broker with the system clock."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def work(connection: LocalConnection, done: SimpleQueue[bytes]) -> None:
 
 
 @pytest.mark.parametrize("arguments", [{}, QUORUM], ids=["classic", "quorum"])
-def test_eight_publishers_and_eight_consumers_lose_and_double_nothing(
+def test_eight_publishers_and_eight_consumers_lose_and_duplicate_nothing(
     broker: Broker, threads: ThreadPoolExecutor, arguments: dict[str, str | int]
 ) -> None:
     broker.connect().channel().declare_queue("jobs", durable=True, arguments=arguments)
@@ -157,7 +157,7 @@ def test_a_drain_that_waits_is_woken_by_a_delivery(
     assert waiting.result(PATIENCE) == b"x"
 
 
-def test_each_of_several_threads_that_drain_one_connection_gets_its_own(
+def test_threads_draining_one_connection_receive_distinct_items(
     broker: Broker, threads: ThreadPoolExecutor
 ) -> None:
     connection = broker.connect()
@@ -251,7 +251,7 @@ def test_a_publisher_that_waits_for_memory_is_woken_by_an_ack(
     assert consumer.connection.outbox.popleft().message.body == b"next"  # type: ignore[union-attr]  # an entry
 
 
-def test_a_publisher_that_waits_for_memory_gives_up_after_its_timeout(
+def test_publisher_blocked_by_memory_raises_after_its_timeout(
     full: tuple[Broker, Channel, int],
 ) -> None:
     broker, _, _ = full
@@ -266,7 +266,7 @@ def test_a_publisher_that_waits_for_memory_gives_up_after_its_timeout(
 
 
 @pytest.mark.parametrize("closes", ["broker", "connection", "channel"])
-def test_a_publisher_that_waits_for_memory_ends_with_its_channel(
+def test_publisher_blocked_by_memory_wakes_when_its_channel_closes(
     full: tuple[Broker, Channel, int], threads: ThreadPoolExecutor, closes: str
 ) -> None:
     broker, _, _ = full
@@ -292,7 +292,7 @@ def ladder(channel: Channel) -> None:
 
 
 @pytest.mark.semantics(89, 101)
-def test_messages_expire_on_time_without_anybody_calling_in(broker: Broker) -> None:
+def test_messages_expire_on_time_in_an_idle_broker(broker: Broker) -> None:
     connection = broker.connect()
     channel = connection.channel()
     ladder(channel)
@@ -324,7 +324,7 @@ def test_closing_a_broker_ends_its_thread(broker: Broker) -> None:
     assert not broker._ticker.running
 
 
-def test_a_broker_that_is_dropped_unclosed_takes_its_thread_along() -> None:
+def test_timer_thread_exits_when_an_unclosed_broker_is_collected() -> None:
     broker = Broker()
     assert broker._ticker is not None
     channel = broker.connect().channel()
@@ -341,7 +341,7 @@ def test_a_broker_that_is_dropped_unclosed_takes_its_thread_along() -> None:
     until(ended)
 
 
-def test_a_connection_keeps_its_broker_and_its_time_going() -> None:
+def test_connection_keeps_its_broker_and_timers_alive() -> None:
     connection = Broker().connect()
     gc.collect()
     channel = connection.channel()
@@ -382,7 +382,7 @@ def flood(broker: Broker, name: str, rounds: int) -> None:
                 continue
 
 
-def test_declaring_and_deleting_while_others_publish_keeps_the_broker_whole(
+def test_concurrent_declare_delete_and_publish_keep_the_broker_consistent(
     broker: Broker, threads: ThreadPoolExecutor
 ) -> None:
     jobs = [threads.submit(churn, broker, f"q{number % 3}-{number}", 100) for number in range(4)]

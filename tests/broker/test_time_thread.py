@@ -1,4 +1,4 @@
-"""The thread that keeps time. Whole brokers on the system's clock: `test_threads`."""
+"""The timer thread in isolation. For whole brokers on the system clock, see `test_threads`."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_no_thread_starts_before_there_is_a_deadline() -> None:
     assert not ticker.running
 
 
-def test_what_is_due_runs_in_order_and_the_thread_then_waits() -> None:
+def test_due_timers_run_in_order_and_the_thread_then_waits() -> None:
     work = Work(900, 1000, 950)
     ticker = ticker_of(work)
     ticker.earlier(900)
@@ -88,7 +88,7 @@ def test_an_earlier_deadline_wakes_the_thread() -> None:
     ticker.stop()
 
 
-def test_it_does_not_start_again_after_it_was_stopped() -> None:
+def test_thread_does_not_restart_after_stop() -> None:
     work = Work(900)
     ticker = ticker_of(work)
     ticker.stop()
@@ -97,7 +97,7 @@ def test_it_does_not_start_again_after_it_was_stopped() -> None:
     assert work.ran == []
 
 
-def test_it_ends_with_its_driver() -> None:
+def test_thread_exits_when_its_driver_is_collected() -> None:
     work = Work(900)
     idle = work.idle
     ticker = ticker_of(work)
@@ -125,7 +125,7 @@ def test_stopping_from_its_own_thread_does_not_wait_for_itself() -> None:
     assert not ticker.running
 
 
-def test_time_goes_on_after_its_driver_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     class Failing(Work):
         failures = 2
 

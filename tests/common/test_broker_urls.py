@@ -1,4 +1,4 @@
-"""URLs of brokers, as people type them."""
+"""Parsing broker URLs, including ones with unescaped characters."""
 
 from __future__ import annotations
 
@@ -16,9 +16,7 @@ SECRET = st.text(st.sampled_from("ab1/?#@:;%&=[]+ é"), min_size=1, max_size=10)
 
 @given(TEXT, TEXT, TEXT)
 @example("a:b", "p/?#@:;%41", "/v@x?#")
-def test_user_password_and_virtual_host_come_back_as_they_were(
-    user: str, password: str, vhost: str
-) -> None:
+def test_user_password_and_vhost_round_trip(user: str, password: str, vhost: str) -> None:
     url = write_url("amqp", "host", 5673, vhost, user, quote(password, safe=""))
     parts = read_url(url)
     assert (parts.user, parts.password, parts.vhost) == (user, password, vhost)
@@ -30,7 +28,7 @@ def test_user_password_and_virtual_host_come_back_as_they_were(
 @example("1/2", "", "")
 @example("top@secret/#1", "", "/")
 @example("x?a=b", "", "/")
-def test_a_password_that_is_not_escaped_is_read_whole_or_refused_without_showing_it(
+def test_unescaped_password_is_parsed_fully_or_rejected_without_being_shown(
     password: str, port: str, path: str
 ) -> None:
     secret = f"Secret{password}Tail"
@@ -64,7 +62,7 @@ def test_a_password_that_is_not_escaped_is_read_whole_or_refused_without_showing
         ("localhost:5673", "scheme://user:password@host"),
     ],
 )
-def test_what_can_be_read_in_two_ways_is_refused_with_what_to_write(url: str, what: str) -> None:
+def test_ambiguous_url_is_rejected_with_advice(url: str, what: str) -> None:
     with pytest.raises(ValueError, match=what):
         read_url(url)
 
@@ -83,14 +81,14 @@ def test_what_can_be_read_in_two_ways_is_refused_with_what_to_write(url: str, wh
         (" AMQP://host/v\r\n", None, None, "host", "v"),
     ],
 )
-def test_what_can_be_read_in_one_way_is_read_so(
+def test_unambiguous_url_is_accepted(
     url: str, user: str | None, password: str | None, host: str, vhost: str
 ) -> None:
     parts = read_url(url)
     assert (parts.user, parts.password, parts.host, parts.vhost) == (user, password, host, vhost)
 
 
-def test_a_semicolon_in_a_password_or_a_directory_divides_no_urls() -> None:
+def test_semicolon_in_a_password_or_directory_does_not_split_urls() -> None:
     assert split_urls("amqp://ann:a;b@one/;amqp://ann:c;;d@two/;three") == [
         "amqp://ann:a;b@one/", "amqp://ann:c;;d@two/", "three",
     ]  # fmt: skip

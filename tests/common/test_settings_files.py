@@ -1,4 +1,4 @@
-"""Files as people save and name them."""
+"""Text encodings and `~` expansion for user-supplied files."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ TEXT = 'name = "größe"\n'
     "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 )
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_a_text_is_read_in_what_editors_save(encoding: str, end: str) -> None:
+def test_common_editor_encodings_are_decoded(encoding: str, end: str) -> None:
     assert decoded(TEXT.replace("\n", end).encode(encoding)) == TEXT
 
 
-def test_another_encoding_is_refused_with_the_line() -> None:
+def test_other_encoding_is_rejected_with_the_line_number() -> None:
     with pytest.raises(ValueError, match="line 2 is not valid UTF-8: save the file as UTF-8"):
         decoded(f"a = 1\n{TEXT}".encode("cp1252"))
     assert decoded(b"") == ""
 
 
-def test_a_path_begins_at_home_unless_it_is_there_as_it_stands(
+def test_tilde_is_expanded_unless_the_literal_path_exists(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))

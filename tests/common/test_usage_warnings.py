@@ -1,4 +1,4 @@
-"""What is told to whoever writes a program, by a warning."""
+"""Usage warnings for application code."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import warnings
 from minibroker.common.advice import warn_user
 
 
-def test_a_line_that_goes_on_with_it_is_told_a_hundred_times() -> None:
+def test_one_line_gets_at_most_a_hundred_warnings() -> None:
     with warnings.catch_warnings(record=True) as told:
         warnings.simplefilter("always")
         for number in range(150):

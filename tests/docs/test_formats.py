@@ -1,4 +1,4 @@
-"""The tables of the pages on formats have what the code has, by the same numbers."""
+"""The format documentation lists the same record kinds, numbers and versions as the code."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def numbers(module: object) -> dict[str, int]:
     }
 
 
-def test_the_log_has_the_kinds_and_the_version_of_its_page() -> None:
+def test_log_format_page_matches_the_record_kinds_and_version() -> None:
     text = page("log-format.md")
     rows = {name: int(number) for number, name in ROW.findall(text)}
     assert rows | {"TIME": kinds.TIME} == numbers(kinds)
@@ -35,7 +35,7 @@ def test_the_log_has_the_kinds_and_the_version_of_its_page() -> None:
     assert f"This is **version {segment.VERSION}** of segments and of checkpoints" in text
 
 
-def test_the_native_protocol_has_the_kinds_and_the_methods_of_its_page() -> None:
+def test_native_protocol_page_matches_the_frame_kinds_and_methods() -> None:
     text = page("native-protocol.md")
     rows = {name: int(number) for number, name in ROW.findall(text)}
     assert rows.items() <= numbers(native).items()

@@ -1,7 +1,8 @@
-"""A process that publishes and consumes on a log, to be killed at any moment. Run by `test_kill`.
+"""A process that publishes and consumes persistent messages until `test_kill` kills it.
 
-Says on standard output, a line each, what it was promised: `c 7` all up to 7 are confirmed, `a 3 4`
-these are settled and on the disk.
+It prints each guarantee that it has received on a line of standard output. `c 7` means that all
+messages up to 7 are confirmed, and `a 3 4` means that these messages are settled and the settlement
+is on disk.
 """
 
 from __future__ import annotations

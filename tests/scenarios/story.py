@@ -1,7 +1,7 @@
-"""A story that a broker on a log goes through, and what it was promised on the way.
+"""A scripted workload for a broker with a data directory, which tracks the guarantees that it gets.
 
-The test stops it at any operation of the file system, opens what is on the disk then, and lets
-`Promises.check` compare. Everything is numbered, and a body is its number.
+A test stops the workload at any file system operation, reopens the data on disk, and compares it
+with the guarantees using `Promises.check`. Messages are numbered, and each body is its number.
 """
 
 from __future__ import annotations

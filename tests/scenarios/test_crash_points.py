@@ -1,5 +1,6 @@
-"""The power goes off at every operation of the file system, and the disk keeps what it likes of
-what was not synced: what was promised holds each time.
+"""All durability guarantees hold after a crash at any file system operation.
+
+After a simulated power cut, the disk keeps an arbitrary part of the unsynced data.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def crashed(at: int) -> tuple[FaultyFiles, Promises]:
     return files, promises
 
 
-def test_the_story_has_everything_that_can_go_wrong(operations: list[str]) -> None:
+def test_workload_covers_all_risky_operations(operations: list[str]) -> None:
     kinds = {operation.split()[0] for operation in operations}
     assert kinds == {"create", "delete", "rename", "resize", "sync", "write"}
     assert sum("checkpoint" in operation for operation in operations) > 4
@@ -50,7 +51,7 @@ def test_the_story_has_everything_that_can_go_wrong(operations: list[str]) -> No
 
 
 @pytest.mark.parametrize("part", range(8))
-def test_what_was_promised_holds_after_a_power_cut_at_any_operation(
+def test_guarantees_hold_after_a_power_cut_at_any_operation(
     operations: list[str], part: int, every: int
 ) -> None:
     for at in range(part, len(operations), 8)[::every]:
@@ -63,9 +64,7 @@ def test_what_was_promised_holds_after_a_power_cut_at_any_operation(
                 raise
 
 
-def test_what_was_promised_holds_after_the_process_was_killed_at_any_operation(
-    operations: list[str], every: int
-) -> None:
+def test_guarantees_hold_after_a_kill_at_any_operation(operations: list[str], every: int) -> None:
     for at in range(len(operations))[::every]:
         files, promises = crashed(at)
         try:

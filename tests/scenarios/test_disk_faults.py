@@ -1,6 +1,6 @@
-"""What clients are told of a disk that is full or fails.
+"""The errors that clients receive when the disk is full or fails.
 
-That nothing is lost by it, whatever fails, is what `tests/simulation` looks at.
+`tests/simulation` checks that such failures lose no data.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class Diary:
             assert there <= set(range(1, self.number + 1))
 
 
-def test_a_failed_sync_refuses_its_messages_and_no_later_sync_confirms_them() -> None:
+def test_failed_sync_nacks_its_messages_and_no_later_sync_confirms_them() -> None:
     files = FaultyFiles()
     diary = Diary(files)
     diary.declare()
@@ -116,7 +116,7 @@ def test_a_failed_sync_refuses_its_messages_and_no_later_sync_confirms_them() ->
     diary.compare()
 
 
-def test_a_transaction_says_that_it_could_not_be_written() -> None:
+def test_tx_commit_raises_if_it_cannot_be_written() -> None:
     files = FaultyFiles()
     diary = Diary(files)
     diary.declare()

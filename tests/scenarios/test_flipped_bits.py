@@ -1,6 +1,6 @@
-"""One bit of a log is not what was written: opening it gives what was there, or is refused.
+"""A log with one flipped bit either opens with its original contents or is rejected.
 
-Every byte of every file is tried, of a log that was closed, and of one whose process was killed.
+Every byte of every file is tested, for a cleanly closed log and for one whose process was killed.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def flipped(contents: dict[str, bytes]) -> Iterator[tuple[str, int, dict[str, by
 
 
 @pytest.mark.parametrize("closed", [True, False], ids=["closed", "killed"])
-def test_a_flipped_bit_changes_nothing_or_is_found(closed: bool, every: int) -> None:
+def test_flipped_bit_is_harmless_or_detected(closed: bool, every: int) -> None:
     files, there = small_log(closed)
     refused = 0
     for name, offset, changed in islice(flipped(files.contents()), 0, None, every):

@@ -1,4 +1,4 @@
-"""A real disk that is really full: a small file system in memory, a limit on the size of files."""
+"""Real full disks, produced with a small in-memory file system and with a file size limit."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def next_confirm(connection: LocalConnection) -> bool:
             return event.ok
 
 
-def test_a_full_disk_blocks_publishers_until_there_is_room(small_disk: Path) -> None:
+def test_full_disk_blocks_publishers_until_space_is_freed(small_disk: Path) -> None:
     ballast = small_disk / "ballast"
     ballast.write_bytes(bytes(300_000))
     with Broker(data=small_disk / "log", segment_size=1 << 16) as broker:
@@ -83,7 +83,7 @@ def test_a_full_disk_blocks_publishers_until_there_is_room(small_disk: Path) -> 
         assert broker.vhosts["/"].queues["q"].message_count == there
 
 
-def test_consuming_makes_room_on_a_full_disk(small_disk: Path) -> None:
+def test_consuming_frees_space_on_a_full_disk(small_disk: Path) -> None:
     with Broker(data=small_disk / "log", segment_size=1 << 16) as broker:
         confirmed = publish_until_full(broker)
         connection = broker.connect()
@@ -132,7 +132,7 @@ broker.close()
 """
 
 
-def test_a_limit_on_the_size_of_files_is_a_full_disk_too(tmp_path: Path) -> None:
+def test_file_size_limit_is_treated_as_a_full_disk(tmp_path: Path) -> None:
     writer = [sys.executable, "-c", LIMITED, str(tmp_path)]
     done = subprocess.run(writer, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -1,5 +1,7 @@
-"""A real process is killed in the middle of its work, again and again: nothing it was promised is
-lost, nothing that it settled comes back, and nothing is made up.
+"""A real process is killed repeatedly while it works.
+
+No confirmed message may be lost, no settled message may reappear, and no unknown message may
+appear.
 """
 
 from __future__ import annotations
@@ -96,7 +98,7 @@ def what_is_there(directory: Path, copy: Path) -> dict[int, bool]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_after_every_kill_what_was_confirmed_is_there_and_what_was_settled_is_gone(
+def test_confirmed_messages_survive_every_kill_and_settled_ones_stay_gone(
     tmp_path: Path, seed: int
 ) -> None:
     chance = random.Random(seed)

@@ -1,5 +1,6 @@
-"""One or two operations of the file system fail, at any point, and then the disk is good again: the
-broker goes on, and however it ends, its log opens with all that was confirmed.
+"""One or two file system operations fail at any point, and then the disk recovers.
+
+The broker must continue, and however it stops, its log must open with all confirmed messages.
 """
 
 from __future__ import annotations
@@ -145,7 +146,7 @@ def count_of_operations(name: str) -> int:
 
 @pytest.mark.parametrize("second", FAULTS)
 @pytest.mark.parametrize("first", FAULTS)
-def test_whatever_two_operations_fail_the_log_opens_with_all_that_was_confirmed(
+def test_confirmed_messages_survive_any_two_failed_operations(
     first: str, second: str, every: int
 ) -> None:
     total = count_of_operations(first)

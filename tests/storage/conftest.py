@@ -1,4 +1,4 @@
-"""The brokers of the tests of `broker`, for what a broker writes."""
+"""The broker fixtures from `tests/broker`, reused by the storage tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Taking messages out of any place, again and again: what is left is whole, also on the log."""
+"""Removing messages from arbitrary positions leaves the rest intact, in memory and in the log."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def there(broker: Broker, queue: str) -> list[str]:
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("arguments", [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}])
-def test_whatever_is_taken_out_the_rest_is_in_order_and_nothing_is_lost(
+def test_removing_any_messages_keeps_the_rest_in_order(
     world: Restarts, seed: int, arguments: Table
 ) -> None:
     random = Random(f"{seed} {arguments}")

@@ -1,4 +1,4 @@
-"""Messages that an administrator sends on, back or away: each is in one place at any moment."""
+"""Moving, copying, requeuing and deleting messages through `Broker.contents`, atomically."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ KINDS: list[Table] = [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}]
 
 
 @pytest.mark.parametrize("arguments", KINDS)
-def test_all_messages_move_in_order_and_are_there_after_a_restart(
+def test_all_messages_move_in_order_and_survive_a_restart(
     world: Restarts, restart: Callable[[], Broker], arguments: Table
 ) -> None:
     channel = world.channel()
@@ -90,7 +90,7 @@ def test_all_messages_move_in_order_and_are_there_after_a_restart(
 
 
 @pytest.mark.parametrize("arguments", KINDS)
-def test_chosen_messages_leave_the_others_as_they_are(
+def test_moving_selected_messages_leaves_the_rest_unchanged(
     world: Restarts, restart: Callable[[], Broker], arguments: Table
 ) -> None:
     channel = world.channel()
@@ -114,7 +114,7 @@ def test_chosen_messages_leave_the_others_as_they_are(
     assert world.drained("from") == left
 
 
-def test_what_came_back_and_what_a_consumer_holds_can_be_told_apart(
+def test_requeued_messages_are_moved_but_unacked_ones_are_not(
     broker: Broker, channel: Channel
 ) -> None:
     for name in ("from", "to"):
@@ -132,7 +132,7 @@ def test_what_came_back_and_what_a_consumer_holds_can_be_told_apart(
     assert broker.contents.move("from", "to").count == 3
 
 
-def test_what_moves_away_counts_as_no_delivery(broker: Broker, channel: Channel) -> None:
+def test_move_does_not_count_as_a_delivery(broker: Broker, channel: Channel) -> None:
     for name in ("from", "to"):
         channel.declare_queue(name)
     fill(channel, "from", 3)
@@ -160,7 +160,7 @@ def story(files: FaultyFiles, arguments: Table, power_for: int | None = None) ->
 
 
 @pytest.mark.parametrize("arguments", [{}, {"x-queue-type": "quorum"}])
-def test_whenever_the_broker_dies_each_message_is_in_one_of_the_two_queues(
+def test_crash_during_a_move_leaves_each_message_in_exactly_one_queue(
     monkeypatch: pytest.MonkeyPatch, arguments: Table
 ) -> None:
     monkeypatch.setattr("minibroker.storage.commit.committer.BATCH", 0)  # each turn is written
@@ -182,9 +182,7 @@ def test_whenever_the_broker_dies_each_message_is_in_one_of_the_two_queues(
     assert halves > 3
 
 
-def test_a_move_stops_where_the_target_is_full_and_says_so(
-    broker: Broker, channel: Channel
-) -> None:
+def test_move_stops_and_reports_when_the_target_is_full(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("from")
     channel.declare_queue("to", arguments={"x-max-length": 3, "x-overflow": "reject-publish"})
     fill(channel, "from", 5)
@@ -193,7 +191,7 @@ def test_a_move_stops_where_the_target_is_full_and_says_so(
     assert bodies(broker, "from") == ["3", "4"]
 
 
-def test_an_exchange_routes_what_is_sent_to_it_and_the_rest_stays(
+def test_move_to_an_exchange_leaves_unroutable_messages_in_the_source(
     broker: Broker, channel: Channel
 ) -> None:
     for name in ("from", "a", "b"):
@@ -212,7 +210,7 @@ def test_an_exchange_routes_what_is_sent_to_it_and_the_rest_stays(
     assert (sent.exchange, sent.routing_key) == ("amq.topic", "a.9")
 
 
-def test_a_move_that_leads_back_to_its_queue_ends(broker: Broker, channel: Channel) -> None:
+def test_move_that_routes_back_to_its_source_terminates(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("from", arguments={"x-max-length": 5})
     channel.bind_queue("from", "amq.fanout", "")
     fill(channel, "from", 5)
@@ -244,7 +242,7 @@ def test_a_stream_that_grows_meanwhile_is_copied_once(broker: Broker, channel: C
     assert bodies(broker, "to") == [str(number) for number in range(20)]
 
 
-def test_dead_letters_go_back_to_where_they_died_first_and_begin_anew(
+def test_requeue_returns_dead_letters_to_their_first_queue_without_x_death(
     broker: Broker, letters: Channel
 ) -> None:
     letters.bind_queue("work", "amq.topic", "orders.*")
@@ -270,9 +268,7 @@ def test_dead_letters_go_back_to_where_they_died_first_and_begin_anew(
 
 
 @pytest.mark.parametrize("before", [2**63 - 1, -(2**63), "many", None])
-def test_a_dead_letter_that_goes_back_can_be_sent_over_amqp_whatever_its_count_was(
-    broker, letters, before
-):
+def test_requeued_dead_letter_is_encodable_for_any_requeue_count(broker, letters, before):
     fill(letters, "work", 1, Properties(headers={"x-requeue-count": before}))
     die(letters)
     broker.contents.requeue("dead")
@@ -280,9 +276,7 @@ def test_a_dead_letter_that_goes_back_can_be_sent_over_amqp_whatever_its_count_w
     assert b"x-requeue-count" in encode_properties(back.properties)
 
 
-def test_of_several_queues_with_the_same_dead_letters_one_gets_its_own_back(
-    broker: Broker, letters: Channel
-) -> None:
+def test_origin_selects_the_dead_letters_of_one_queue(broker: Broker, letters: Channel) -> None:
     letters.declare_queue("other", arguments={"x-dead-letter-exchange": "dlx"})
     for queue in ("work", "other"):
         fill(letters, queue, 2)
@@ -293,7 +287,7 @@ def test_of_several_queues_with_the_same_dead_letters_one_gets_its_own_back(
 
 
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
-def test_of_a_message_that_went_round_the_first_death_counts(
+def test_requeue_uses_the_first_death_after_a_retry_cycle(
     make_broker: Callable[..., Broker], clock: ManualClock, profile: str
 ) -> None:
     broker = make_broker(profile=profile)
@@ -313,7 +307,7 @@ def test_of_a_message_that_went_round_the_first_death_counts(
     assert bodies(broker, "work") == ["1"]
 
 
-def test_dead_letters_of_a_queue_that_is_gone_take_the_way_they_came(
+def test_dead_letters_of_a_deleted_queue_use_their_original_route(
     broker: Broker, letters: Channel
 ) -> None:
     letters.bind_queue("work", "amq.direct", "k")
@@ -334,7 +328,7 @@ def test_dead_letters_of_a_queue_that_is_gone_take_the_way_they_came(
     }
 
 
-def test_deleted_messages_are_no_dead_letters(broker: Broker, letters: Channel) -> None:
+def test_deleted_messages_are_not_dead_lettered(broker: Broker, letters: Channel) -> None:
     fill(letters, "work", 4)
     assert broker.contents.delete("work", [2, 3]).count == 2
     assert bodies(broker, "work") == ["0", "3"]
@@ -344,7 +338,7 @@ def test_deleted_messages_are_no_dead_letters(broker: Broker, letters: Channel) 
 # -- limits and deadlines of the two queues
 
 
-def test_what_applies_to_the_rest_is_kept(
+def test_expiry_still_applies_to_moved_and_remaining_messages(
     broker: Broker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("from", arguments={"x-max-length-bytes": 100})
@@ -359,7 +353,7 @@ def test_what_applies_to_the_rest_is_kept(
     broker._check()
 
 
-def test_a_consumer_of_the_target_gets_what_moves(broker: Broker, channel: Channel) -> None:
+def test_consumer_of_the_target_receives_moved_messages(broker: Broker, channel: Channel) -> None:
     for name in ("from", "to"):
         channel.declare_queue(name)
     fill(channel, "from", 3)
@@ -381,7 +375,7 @@ def test_a_consumer_of_the_target_gets_what_moves(broker: Broker, channel: Chann
         ({"exchange": "x"}, NotFound, "no exchange 'x'"),
     ],
 )
-def test_a_target_that_cannot_be_is_refused_before_anything_moves(
+def test_invalid_target_is_rejected_before_any_message_moves(
     broker: Broker, channel: Channel, asked: dict[str, str], error: type[Exception], words: str
 ) -> None:
     for name in ("a", "b"):
@@ -392,7 +386,7 @@ def test_a_target_that_cannot_be_is_refused_before_anything_moves(
     assert bodies(broker, "a") == ["0"]
 
 
-def test_persistent_messages_alone_outlive_a_move_and_a_restart(
+def test_only_persistent_messages_survive_a_move_and_a_restart(
     world: Restarts, restart: Callable[[], Broker]
 ) -> None:
     channel = world.channel()
@@ -405,7 +399,7 @@ def test_persistent_messages_alone_outlive_a_move_and_a_restart(
 
 
 @pytest.mark.parametrize("behind", [False, True], ids=["itself", "behind another one"])
-def test_an_exchange_that_takes_turns_takes_one_for_each_message(broker, channel, behind):
+def test_rotating_exchange_advances_once_per_moved_message(broker, channel, behind):
     channel.declare_exchange("turns", "x-local-random")
     channel.bind_exchange("turns", "amq.fanout")
     for name in ("from", "a", "b"):
@@ -431,7 +425,7 @@ def test_a_backlog_that_expires_is_moved_under_a_memory_limit(clock: ManualClock
     world.close()
 
 
-def test_a_move_says_that_its_broker_was_closed_meanwhile(world: Restarts) -> None:
+def test_move_raises_if_the_broker_closes_meanwhile(world: Restarts) -> None:
     channel, broker = world.channel(), world.broker
     for name in ("from", "to"):
         channel.declare_queue(name, durable=True)
@@ -442,7 +436,7 @@ def test_a_move_says_that_its_broker_was_closed_meanwhile(world: Restarts) -> No
     assert world.count("from") + world.count("to") == 100
 
 
-def test_all_of_a_quorum_queue_moves_that_another_profile_has_written(clock: ManualClock) -> None:
+def test_quorum_queue_written_under_another_profile_is_moved_completely(clock: ManualClock) -> None:
     world = Restarts(clock, profile="rabbitmq-4.2")
     channel = world.channel()
     channel.declare_queue("from", durable=True, arguments={"x-queue-type": "quorum"})
@@ -453,7 +447,7 @@ def test_all_of_a_quorum_queue_moves_that_another_profile_has_written(clock: Man
     world.close()
 
 
-def test_a_move_that_waits_for_the_disk_ends_with_the_broker() -> None:
+def test_move_blocked_by_the_disk_ends_when_the_broker_closes() -> None:
     with Broker(blocked_timeout=120) as broker, ThreadPoolExecutor(1) as thread:
         with broker.connect() as connection:
             channel = connection.channel()

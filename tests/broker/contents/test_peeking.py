@@ -1,4 +1,4 @@
-"""Looking at the messages of a queue: all stays as it was, and a page costs what it shows."""
+"""Peeking at messages changes no state, and its cost depends only on the page size."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def drained(channel: Channel, queue: str) -> list[tuple[str, bool]]:
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_a_look_changes_neither_order_nor_marks_nor_deadlines(
+def test_peek_does_not_change_order_flags_or_deadlines(
     broker: Broker, channel: Channel, clock: ManualClock, kind: str
 ) -> None:
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
@@ -115,7 +115,7 @@ def test_a_page_in_the_middle_reads_little_of_a_long_backlog(
     assert 10 <= sum(read) <= 32
 
 
-def test_the_next_page_goes_on_where_the_last_one_ended_though_messages_left(
+def test_next_page_continues_correctly_after_messages_are_removed(
     broker: Broker, channel: Channel
 ) -> None:
     channel.declare_queue("q")
@@ -130,7 +130,7 @@ def test_the_next_page_goes_on_where_the_last_one_ended_though_messages_left(
     assert bodies(broker, "q", after=9) == ["9", "new"]
 
 
-def test_what_consumers_hold_is_shown_as_such_if_asked(broker: Broker, channel: Channel) -> None:
+def test_unacked_messages_are_listed_on_request(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q")
     for number in range(5):
         channel.publish("", "q", b"%d" % number)
@@ -146,7 +146,7 @@ def test_what_consumers_hold_is_shown_as_such_if_asked(broker: Broker, channel: 
     assert pages(broker, "q", 1, unacked=True) == [[1], [2], [3], [4], [5]]
 
 
-def test_what_waits_for_its_retry_is_shown_with_its_time(
+def test_delayed_retries_are_listed_with_their_due_time(
     make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
     broker = make_broker(profile="rabbitmq-4.3")
@@ -166,7 +166,7 @@ def test_what_waits_for_its_retry_is_shown_with_its_time(
     assert channel.get("q") is None
 
 
-def test_a_delayed_exchange_shows_what_it_holds_and_when_it_is_due(
+def test_delayed_exchange_lists_its_messages_with_their_due_time(
     broker: Broker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -180,7 +180,7 @@ def test_a_delayed_exchange_shows_what_it_holds_and_when_it_is_due(
     assert broker.contents.peek_held("amq.direct").messages == []
 
 
-def test_bodies_are_cut_and_their_size_is_told(broker: Broker, channel: Channel) -> None:
+def test_truncated_bodies_report_their_full_size(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q")
     channel.publish("", "q", b"0123456789")
     (shown,) = broker.contents.peek("q", truncate=4).messages
@@ -198,7 +198,7 @@ def test_a_page_ends_early_where_bodies_are_large(
 
 
 @pytest.mark.parametrize("wrong", [{"count": 0}, {"after": "x"}, {"after": ""}, {"truncate": -1}])
-def test_a_page_that_cannot_be_is_refused(
+def test_invalid_paging_arguments_are_rejected(
     broker: Broker, channel: Channel, wrong: dict[str, int | str]
 ) -> None:
     channel.declare_queue("q")
@@ -206,7 +206,7 @@ def test_a_page_that_cannot_be_is_refused(
         broker.contents.peek("q", **wrong)
 
 
-def test_what_there_is_not_is_named(broker: Broker) -> None:
+def test_unknown_object_is_named_in_the_error(broker: Broker) -> None:
     with pytest.raises(NotFound, match="no queue 'q' in vhost '/'"):
         broker.contents.peek("q")
     with pytest.raises(NotFound, match="no exchange 'e'"):
@@ -215,7 +215,7 @@ def test_what_there_is_not_is_named(broker: Broker) -> None:
         broker.contents.peek("q", vhost="v")
 
 
-def test_a_closed_broker_shows_nothing(broker: Broker, channel: Channel) -> None:
+def test_peek_fails_on_a_closed_broker(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q")
     broker.close()
     with pytest.raises(ConnectionForced, match="the broker is closed"):
@@ -223,7 +223,7 @@ def test_a_closed_broker_shows_nothing(broker: Broker, channel: Channel) -> None
 
 
 @pytest.mark.parametrize("arguments", [{}, {"x-max-priority": 5}, {"x-queue-type": "quorum"}])
-def test_a_page_begins_behind_the_message_of_a_number(broker, channel, arguments):
+def test_page_can_start_after_a_message_number(broker, channel, arguments):
     channel.declare_queue("q", durable=True, arguments=arguments)
     for body in (b"a", b"b", b"c", b"d"):
         channel.publish("", "q", body, Properties(priority=3))

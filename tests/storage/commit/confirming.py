@@ -1,4 +1,4 @@
-"""A publisher with confirms, what it hears, and a disk that fails."""
+"""Helpers for commit tests: a publisher in confirm mode, its confirms, and a failing disk."""
 
 from __future__ import annotations
 

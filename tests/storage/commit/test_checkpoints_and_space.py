@@ -1,4 +1,4 @@
-"""What keeps a log small, and never loses what is needed of it."""
+"""Checkpoints and compaction keep the log small without losing live data."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def survives(world: Restarts) -> None:
 # -- checkpoints
 
 
-def test_a_checkpoint_is_due_after_a_segment_or_twice_the_size_of_the_last_one(
+def test_checkpoint_is_due_after_one_segment_or_twice_the_last_checkpoint_size(
     world: Restarts, channel: Channel
 ) -> None:
     publish(world, 5)
@@ -108,7 +108,7 @@ def test_a_large_batch_before_a_checkpoint_is_encoded_without_the_lock(
     survives(world)
 
 
-def test_the_old_checkpoint_is_deleted_when_the_new_one_is_there(
+def test_old_checkpoint_is_deleted_once_the_new_one_is_written(
     world: Restarts, channel: Channel
 ) -> None:
     for number in range(3):
@@ -121,7 +121,7 @@ def test_the_old_checkpoint_is_deleted_when_the_new_one_is_there(
     survives(world)
 
 
-def test_a_checkpoint_has_what_was_not_committed_before(world: Restarts, channel: Channel) -> None:
+def test_checkpoint_includes_uncommitted_changes(world: Restarts, channel: Channel) -> None:
     channel.publish("", "q", b"m", PERSISTENT)
     world.checkpoint()
     assert not world.committer.journal.has_work
@@ -130,7 +130,7 @@ def test_a_checkpoint_has_what_was_not_committed_before(world: Restarts, channel
 
 
 @pytest.mark.parametrize("kind", ["create", "rename"])
-def test_a_checkpoint_that_cannot_be_written_is_no_error_and_is_tried_later(
+def test_failed_checkpoint_is_not_an_error_and_is_retried(
     world: Restarts, channel: Channel, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     publish(world, 200)
@@ -147,9 +147,7 @@ def test_a_checkpoint_that_cannot_be_written_is_no_error_and_is_tried_later(
     survives(world)
 
 
-def test_while_the_log_cannot_be_written_there_is_no_checkpoint(
-    world: Restarts, channel: Channel
-) -> None:
+def test_no_checkpoint_is_written_while_writes_fail(world: Restarts, channel: Channel) -> None:
     publish(world, 200)
     channel.publish("", "q", b"m", PERSISTENT)
     world.files.fail(kinds={"sync"}, code=errno.EIO, times=None)
@@ -166,7 +164,7 @@ def test_while_the_log_cannot_be_written_there_is_no_checkpoint(
 
 
 @pytest.mark.parametrize("listing", [None, 0, 1, 2, 3])
-def test_upkeep_that_fails_once_does_not_end_the_log(
+def test_compaction_failure_does_not_abort_the_log(
     world: Restarts,
     channel: Channel,
     monkeypatch: pytest.MonkeyPatch,
@@ -197,7 +195,7 @@ def test_upkeep_that_fails_once_does_not_end_the_log(
 # -- segments that nobody needs
 
 
-def test_segments_that_nobody_needs_are_deleted_but_not_before_a_checkpoint(
+def test_unused_segments_are_deleted_only_after_a_checkpoint(
     world: Restarts, channel: Channel
 ) -> None:
     publish(world, 500)
@@ -229,7 +227,7 @@ def test_a_file_that_cannot_be_deleted_is_deleted_later(
     assert names == [segment.name for segment in world.committer.log.segments]
 
 
-def test_files_that_cannot_be_deleted_are_not_told_of_again_and_again(
+def test_repeated_delete_failures_are_logged_once(
     world: Restarts, channel: Channel, caplog: pytest.LogCaptureFixture
 ) -> None:
     publish(world, 500)
@@ -244,7 +242,7 @@ def test_files_that_cannot_be_deleted_are_not_told_of_again_and_again(
 # -- sparse segments
 
 
-def test_sparse_segments_are_rewritten_with_what_is_needed(
+def test_mostly_unused_segments_are_rewritten_with_their_live_records(
     world: Restarts, channel: Channel
 ) -> None:
     publish(world, 2000)
@@ -260,7 +258,7 @@ def test_sparse_segments_are_rewritten_with_what_is_needed(
     assert len(world.drained("q")) == 200
 
 
-def test_entries_that_were_settled_after_the_checkpoint_may_be_left_out(
+def test_rewrite_may_omit_entries_settled_after_the_checkpoint(
     world: Restarts, channel: Channel
 ) -> None:
     """The checkpoint has pages with them: nobody may read those entries when it is opened."""
@@ -273,7 +271,7 @@ def test_entries_that_were_settled_after_the_checkpoint_may_be_left_out(
     assert world.count("q") == 0
 
 
-def test_rewriting_takes_a_slice_at_a_time_and_anything_may_happen_meanwhile(
+def test_rewrite_runs_in_slices_and_tolerates_changes_in_between(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.segments.reclaim.SLICE", 200)
@@ -296,7 +294,7 @@ def test_rewriting_takes_a_slice_at_a_time_and_anything_may_happen_meanwhile(
     survives(world)
 
 
-def test_what_a_crash_leaves_of_a_rewriting_means_nothing(
+def test_unfinished_rewrite_is_ignored_after_a_crash(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.segments.reclaim.SLICE", 200)
@@ -313,7 +311,7 @@ def test_what_a_crash_leaves_of_a_rewriting_means_nothing(
 
 
 @pytest.mark.parametrize("kind", ["create", "write", "sync", "rename", "read"])
-def test_a_rewriting_that_fails_is_given_up_and_begun_again_later(
+def test_failed_rewrite_is_aborted_and_retried(
     world: Restarts, channel: Channel, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     now = [0.0]
@@ -336,7 +334,7 @@ def test_a_rewriting_that_fails_is_given_up_and_begun_again_later(
     survives(world)
 
 
-def test_none_is_begun_while_the_log_cannot_be_written(world: Restarts, channel: Channel) -> None:
+def test_no_rewrite_starts_while_writes_fail(world: Restarts, channel: Channel) -> None:
     publish(world, 1000)
     world.checkpoint()
     take(world, keep=3)
@@ -349,7 +347,7 @@ def test_none_is_begun_while_the_log_cannot_be_written(world: Restarts, channel:
     survives(world)
 
 
-def test_a_log_that_is_not_too_large_is_rewritten_no_faster_than_it_may_be(
+def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "RATE", 1000)
@@ -383,9 +381,7 @@ def copied(world: Restarts) -> int:
     return -1 if rewriting is None else rewriting.new.size
 
 
-def test_a_log_of_which_nothing_is_worth_it_is_looked_at_once_for_each_commit(
-    world: Restarts, channel: Channel
-) -> None:
+def test_idle_compaction_runs_only_once_per_commit(world: Restarts, channel: Channel) -> None:
     publish(world, 20)
     assert world.upkeep.due is not None
     world.upkeep._next_step = 0
@@ -397,7 +393,7 @@ def test_a_log_of_which_nothing_is_worth_it_is_looked_at_once_for_each_commit(
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_the_directory_stays_small_however_much_goes_through_it(
+def test_directory_size_stays_bounded_under_sustained_traffic(
     clock: ManualClock, kind: str
 ) -> None:
     world = Restarts(clock)
@@ -424,7 +420,7 @@ def test_the_directory_stays_small_however_much_goes_through_it(
     assert total < 80_000
 
 
-def test_with_a_full_disk_a_checkpoint_makes_room_once_in_a_while(
+def test_full_disk_triggers_periodic_checkpoints_to_free_space(
     world: Restarts, channel: Channel
 ) -> None:
     now = [100.0]

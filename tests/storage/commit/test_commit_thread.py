@@ -1,4 +1,4 @@
-"""The thread that commits. Nothing here waits for a time, only for what the thread does."""
+"""The background commit thread. These tests wait for its actions, never for a fixed time."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def next_of(connection: LocalConnection) -> object:
 # -- with a thread
 
 
-def test_what_nobody_waits_for_is_committed_all_the_same(threaded: Broker) -> None:
+def test_changes_are_committed_without_a_waiter(threaded: Broker) -> None:
     committer = committer_of(threaded)
     before = committer.writer.progress.syncs
     threaded.connect().channel().publish("", "q", b"m", PERSISTENT)
@@ -74,7 +74,7 @@ def test_what_nobody_waits_for_is_committed_all_the_same(threaded: Broker) -> No
     assert committer.log.unsynced == 0
 
 
-def test_confirms_come_without_anybody_draining(threaded: Broker) -> None:
+def test_confirms_arrive_without_a_draining_thread(threaded: Broker) -> None:
     connection = threaded.connect()
     channel = connection.channel()
     channel.confirm_select()
@@ -83,7 +83,7 @@ def test_confirms_come_without_anybody_draining(threaded: Broker) -> None:
     assert list(connection.outbox) == [Confirmed(channel, 1, True, True)]
 
 
-def test_many_threads_that_wait_are_all_answered(threaded: Broker) -> None:
+def test_many_waiting_threads_all_receive_confirms(threaded: Broker) -> None:
     tags: list[int] = []
 
     def run() -> None:
@@ -106,7 +106,9 @@ def test_many_threads_that_wait_are_all_answered(threaded: Broker) -> None:
     assert tags == [30] * 4
 
 
-def test_sync_and_transactions_hurry_it(threaded: Broker, files: FaultyFiles) -> None:
+def test_sync_and_transactions_trigger_an_immediate_commit(
+    threaded: Broker, files: FaultyFiles
+) -> None:
     channel = threaded.connect().channel()
     channel.tx_select()
     for _ in range(20):
@@ -120,7 +122,7 @@ def test_sync_and_transactions_hurry_it(threaded: Broker, files: FaultyFiles) ->
         assert broker.vhosts["/"].queues["q"].message_count == 20
 
 
-def test_after_a_failure_it_tries_again_by_itself(threaded: Broker, files: FaultyFiles) -> None:
+def test_worker_retries_after_a_failure(threaded: Broker, files: FaultyFiles) -> None:
     connection = threaded.connect()
     channel = connection.channel()
     channel.confirm_select()
@@ -133,7 +135,7 @@ def test_after_a_failure_it_tries_again_by_itself(threaded: Broker, files: Fault
     assert next_of(connection) == Confirmed(channel, 2, True, True)
 
 
-def test_publishers_wait_while_it_fails_and_go_on_when_it_does_not(
+def test_publishers_are_blocked_while_writes_fail_and_then_resume(
     threaded: Broker, files: FaultyFiles
 ) -> None:
     connection = threaded.connect()
@@ -151,7 +153,7 @@ def test_publishers_wait_while_it_fails_and_go_on_when_it_does_not(
     assert threaded.vhosts["/"].queues["q"].message_count == 2
 
 
-def test_a_bug_stops_the_log_and_nothing_is_confirmed_any_more(
+def test_internal_error_aborts_the_log_and_stops_confirms(
     threaded: Broker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def crash() -> None:
@@ -173,7 +175,7 @@ def test_a_bug_stops_the_log_and_nothing_is_confirmed_any_more(
 
 
 @pytest.mark.parametrize("error", [ZeroDivisionError("a bug"), SystemExit("a bug")])
-def test_a_thread_that_ends_for_any_reason_leaves_nobody_waiting(
+def test_worker_crash_wakes_all_waiters(
     threaded: Broker, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
     def crash(_: Worker) -> float:
@@ -188,7 +190,7 @@ def test_a_thread_that_ends_for_any_reason_leaves_nobody_waiting(
         threaded.connect().channel().publish("", "q", b"m", PERSISTENT)
 
 
-def test_a_broker_that_gets_no_thread_leaves_its_directory_free(
+def test_directory_is_released_if_the_worker_cannot_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(_: threading.Thread) -> None:
@@ -201,7 +203,7 @@ def test_a_broker_that_gets_no_thread_leaves_its_directory_free(
     Broker(data=tmp_path).close()
 
 
-def test_a_publisher_is_refused_only_while_the_disk_is_still_as_it_was(
+def test_publisher_is_rejected_only_while_the_disk_error_persists(
     threaded: Broker, files: FaultyFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.model.broker_model.QUIET", 0)
@@ -221,7 +223,7 @@ def test_a_publisher_is_refused_only_while_the_disk_is_still_as_it_was(
 @pytest.mark.parametrize("fsync", ["always", "interval:1h", "never"])
 @pytest.mark.parametrize("mode", [1, 2], ids=["transient", "persistent"])
 @pytest.mark.parametrize("clock", [SystemClock, ManualClock])
-def test_no_publisher_waits_for_memory_that_a_sync_would_free(files, fsync, mode, clock):
+def test_memory_alarm_triggers_a_sync_that_frees_memory(files, fsync, mode, clock):
     with Broker(data=files, fsync=fsync, clock=clock(), memory_limit=500_000) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
@@ -229,7 +231,7 @@ def test_no_publisher_waits_for_memory_that_a_sync_would_free(files, fsync, mode
             channel.publish("", "q", b"", Properties(delivery_mode=mode), timeout=LONG)
 
 
-def test_it_wakes_for_that_also_when_another_queue_fills_the_memory(files, monkeypatch):
+def test_worker_wakes_to_sync_when_another_queue_fills_the_memory(files, monkeypatch):
     monkeypatch.setattr("minibroker.storage.commit.worker.RECENT", 0)  # it sleeps at once
     with Broker(data=files, fsync="never", memory_limit=2 << 20) as broker:
         channel = broker.connect().channel()
@@ -243,7 +245,7 @@ def test_it_wakes_for_that_also_when_another_queue_fills_the_memory(files, monke
             channel.publish("", "transient", bytes(100_000), timeout=LONG)
 
 
-def test_an_interval_is_kept_without_anybody_waiting(files: FaultyFiles) -> None:
+def test_sync_interval_applies_without_a_waiter(files: FaultyFiles) -> None:
     with Broker(data=files, fsync="interval:10ms") as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
@@ -252,7 +254,7 @@ def test_an_interval_is_kept_without_anybody_waiting(files: FaultyFiles) -> None
         until(broker, lambda: not committer.journal.has_work and not committer.log.unsynced)
 
 
-def test_checkpoints_and_space_are_looked_after(files: FaultyFiles) -> None:
+def test_worker_runs_checkpoints_and_compaction(files: FaultyFiles) -> None:
     with Broker(data=files, segment_size=4096) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
@@ -264,7 +266,7 @@ def test_checkpoints_and_space_are_looked_after(files: FaultyFiles) -> None:
         until(broker, lambda: len(committer_of(broker).log.segments) < 5)
 
 
-def test_a_broker_ends_its_thread_when_it_is_closed(files: FaultyFiles) -> None:
+def test_closing_the_broker_stops_the_worker(files: FaultyFiles) -> None:
     before = threading.active_count()
     for _ in range(3):
         Broker(data=files).close()
@@ -289,7 +291,7 @@ def idle(world: Restarts) -> Iterator[tuple[Worker, list[float]]]:
     world.committer.worker = None
 
 
-def test_it_sleeps_when_there_was_nothing_to_do_for_a_while(
+def test_worker_sleeps_after_an_idle_period(
     idle: tuple[Worker, list[float]],
 ) -> None:
     worker, now = idle
@@ -299,7 +301,7 @@ def test_it_sleeps_when_there_was_nothing_to_do_for_a_while(
     assert (worker._delay(), worker._state) == (None, ASLEEP)
 
 
-def test_work_that_nobody_waits_for_may_wait_longer(
+def test_work_without_pending_confirms_has_a_longer_delay(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, now = idle
@@ -318,7 +320,7 @@ def test_work_that_nobody_waits_for_may_wait_longer(
     assert worker._delay() == 0
 
 
-def test_work_wakes_it_once_and_only_if_it_sleeps_longer_than_that_may_wait(
+def test_worker_is_woken_only_if_it_would_sleep_past_the_deadline(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, now = idle
@@ -336,7 +338,7 @@ def test_work_wakes_it_once_and_only_if_it_sleeps_longer_than_that_may_wait(
     assert states == [1, 1, 2]
 
 
-def test_while_somebody_else_commits_it_looks_again_soon(
+def test_worker_rechecks_soon_while_another_thread_commits(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, _ = idle
@@ -344,9 +346,7 @@ def test_while_somebody_else_commits_it_looks_again_soon(
         assert worker._delay() == LINGER
 
 
-def test_after_a_failure_it_waits_a_moment(
-    world: Restarts, idle: tuple[Worker, list[float]]
-) -> None:
+def test_worker_pauses_after_a_failure(world: Restarts, idle: tuple[Worker, list[float]]) -> None:
     worker, now = idle
     world.channel().publish("", "q", b"m", PERSISTENT)
     world.files.fail(kinds={"sync"}, code=errno.EIO)
@@ -359,9 +359,7 @@ def test_after_a_failure_it_waits_a_moment(
     world.committer.commit()
 
 
-def test_while_the_disk_is_full_it_looks_from_time_to_time_whether_it_still_is(
-    world: Restarts, idle: tuple[Worker, list[float]]
-) -> None:
+def test_worker_polls_a_full_disk(world: Restarts, idle: tuple[Worker, list[float]]) -> None:
     worker, _ = idle
     world.writer.reserve.held = False
     assert worker._delay() == pytest.approx(RETRY)
@@ -370,7 +368,7 @@ def test_while_the_disk_is_full_it_looks_from_time_to_time_whether_it_still_is(
     world.writer.reserve.held = True
 
 
-def test_it_wakes_up_for_a_sync_and_for_upkeep(
+def test_worker_wakes_for_a_sync_and_for_compaction(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, now = idle
@@ -385,5 +383,5 @@ def test_it_wakes_up_for_a_sync_and_for_upkeep(
     assert worker._delay() == 0
 
 
-def test_stopping_it_twice_does_nothing(idle: tuple[Worker, list[float]]) -> None:
+def test_stopping_the_worker_twice_does_nothing(idle: tuple[Worker, list[float]]) -> None:
     idle[0].stop()

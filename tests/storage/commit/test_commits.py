@@ -1,4 +1,6 @@
-"""Commits, and what is confirmed by them. When the disk fails: `test_failing_commits`."""
+"""Commits and the publisher confirms that they send. For disk failures, see
+`test_failing_commits`.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +33,7 @@ def channel(world: Restarts) -> Channel:
 # -- a commit
 
 
-def test_a_commit_confirms_what_was_published_before_it_and_nothing_else(
-    world: Restarts, channel: Channel
-) -> None:
+def test_commit_confirms_only_earlier_publishes(world: Restarts, channel: Channel) -> None:
     publish(channel, "a", "b")
     assert world.committer.commit()
     publish(channel, "c")
@@ -42,21 +42,21 @@ def test_a_commit_confirms_what_was_published_before_it_and_nothing_else(
     assert events(channel) == [Confirmed(channel, 3, True, True)]
 
 
-def test_a_channel_that_is_closed_hears_nothing(world: Restarts, channel: Channel) -> None:
+def test_closed_channel_receives_no_confirms(world: Restarts, channel: Channel) -> None:
     publish(channel, "a")
     channel.close()
     world.broker.sync()
     assert events(channel) == []
 
 
-def test_a_commit_of_nothing_writes_nothing(world: Restarts, channel: Channel) -> None:
+def test_empty_commit_writes_nothing(world: Restarts, channel: Channel) -> None:
     before = world.files.count
     assert world.committer.commit()
     world.broker.sync()
     assert world.files.count == before
 
 
-def test_who_drains_commits_for_itself(world: Restarts) -> None:
+def test_draining_thread_runs_the_commit_itself(world: Restarts) -> None:
     world.channel().declare_queue("q", durable=True)
     connection = world.broker.connect()
     channel = connection.channel()
@@ -67,7 +67,7 @@ def test_who_drains_commits_for_itself(world: Restarts) -> None:
         connection.drain(0)
 
 
-def test_one_at_a_time_commits(world: Restarts, channel: Channel) -> None:
+def test_only_one_thread_commits_at_a_time(world: Restarts, channel: Channel) -> None:
     committer = world.committer
     with committer.writer.exclusively() as mine:
         assert mine
@@ -77,7 +77,7 @@ def test_one_at_a_time_commits(world: Restarts, channel: Channel) -> None:
     assert committer.commit()
 
 
-def test_who_waits_for_its_turn_gets_it(world: Restarts, channel: Channel) -> None:
+def test_thread_waiting_for_exclusive_commit_acquires_it(world: Restarts, channel: Channel) -> None:
     committer = world.committer
     turns: list[bool] = []
 
@@ -94,7 +94,7 @@ def test_who_waits_for_its_turn_gets_it(world: Restarts, channel: Channel) -> No
 
 
 @pytest.mark.parametrize("how", ["sync", "drain"])
-def test_who_waits_while_another_one_commits_commits_after_it(
+def test_waiter_commits_after_the_running_commit(
     world: Restarts, channel: Channel, how: str
 ) -> None:
     committer = world.committer
@@ -147,14 +147,14 @@ def syncs(world: Restarts) -> int:
     return sum(each.startswith("sync") for each in world.files.history)
 
 
-def test_always_is_before_anything_is_confirmed(world: Restarts, channel: Channel) -> None:
+def test_fsync_always_syncs_before_confirming(world: Restarts, channel: Channel) -> None:
     before = syncs(world)
     publish(channel, "a")
     world.committer.commit()
     assert (syncs(world), world.committer.log.unsynced) == (before + 1, 0)
 
 
-def test_never_is_when_the_log_would_hold_too_much(
+def test_fsync_never_syncs_when_too_much_is_unsynced(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.writer.policy = SyncPolicy.parse("never")
@@ -170,7 +170,7 @@ def test_never_is_when_the_log_would_hold_too_much(
     assert world.committer.log.unsynced == 0
 
 
-def test_a_sync_that_is_asked_for_during_another_one_follows_it(
+def test_sync_requested_during_a_sync_runs_afterwards(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     committer, log = world.committer, world.committer.log
@@ -201,7 +201,9 @@ def test_a_sync_that_is_asked_for_during_another_one_follows_it(
     assert log.unsynced == 0
 
 
-def test_an_interval_is_when_that_time_is_over(world: Restarts, channel: Channel) -> None:
+def test_fsync_interval_syncs_when_the_interval_has_elapsed(
+    world: Restarts, channel: Channel
+) -> None:
     now = [100.0]
     committer = world.committer
     committer.writer.policy, committer.writer.now = SyncPolicy.parse("interval:10s"), lambda: now[0]
@@ -223,7 +225,7 @@ def test_an_interval_is_when_that_time_is_over(world: Restarts, channel: Channel
     )
 
 
-def test_what_is_not_on_the_disk_yet_is_neither_accounted_nor_paged(
+def test_unsynced_messages_are_neither_accounted_nor_paged_out(
     world: Restarts, channel: Channel
 ) -> None:
     world.writer.policy = SyncPolicy.parse("never")
@@ -239,7 +241,7 @@ def test_what_is_not_on_the_disk_yet_is_neither_accounted_nor_paged(
 # -- much that waits
 
 
-def test_when_so_much_waits_who_publishes_commits_it(clock: ManualClock) -> None:
+def test_publisher_commits_when_the_batch_is_full(clock: ManualClock) -> None:
     world = Restarts(clock, blocked_timeout=0, segment_size=1 << 24)
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -263,7 +265,7 @@ class Hurried:
         self.told.append("now")
 
 
-def test_where_there_is_a_worker_it_is_told_to_hurry(world: Restarts, channel: Channel) -> None:
+def test_full_batch_makes_the_worker_commit_immediately(world: Restarts, channel: Channel) -> None:
     hurried: list[str] = []
     committer = world.committer
     committer.worker = cast("Worker", Hurried(hurried))

@@ -1,4 +1,4 @@
-"""What falls due while a log is closed: it has happened when the broker is there again."""
+"""Timers that come due while the log is closed have run by the time the broker has reopened."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def channel(world: Restarts) -> Channel:
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
 @pytest.mark.parametrize("ends", ["in order", "by a crash"])
-def test_messages_have_expired(
+def test_overdue_messages_have_expired_after_opening(
     world: Restarts, channel: Channel, clock: ManualClock, kind: str, ends: str
 ) -> None:
     arguments = {"x-queue-type": kind, **to("dead", message_ttl=60_000)}
@@ -63,7 +63,7 @@ def test_messages_have_expired(
     assert world.drained("dead") == ["of the queue"]
 
 
-def test_what_is_not_due_yet_stays_and_is_due_at_its_time(
+def test_message_not_yet_due_expires_at_its_original_time(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=60_000))
@@ -75,7 +75,7 @@ def test_what_is_not_due_yet_stays_and_is_due_at_its_time(
     assert ready(world) == {"dead": 1}
 
 
-def test_delayed_messages_have_arrived_in_the_order_of_their_times(
+def test_overdue_delayed_messages_arrive_in_due_order(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
     kind = {"x-delayed-type": "fanout"}
@@ -89,7 +89,7 @@ def test_delayed_messages_have_arrived_in_the_order_of_their_times(
     assert world.drained("dead") == ["1000", "2000", "3000"]
 
 
-def test_a_chain_of_queues_is_walked_to_where_a_message_has_to_wait(
+def test_message_follows_a_dead_letter_chain_until_it_must_wait(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("1", durable=True, arguments=to("2", message_ttl=60_000))
@@ -104,7 +104,7 @@ def test_a_chain_of_queues_is_walked_to_where_a_message_has_to_wait(
     assert ready(world) == {"dead": 1}
 
 
-def test_what_consumers_lost_is_given_up_over_the_limit(
+def test_unacked_message_over_the_delivery_limit_is_dead_lettered_after_a_crash(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
     arguments = {"x-queue-type": "quorum", **to("dead", delivery_limit=0)}
@@ -116,7 +116,7 @@ def test_what_consumers_lost_is_given_up_over_the_limit(
     assert ready(world) == {"dead": 1}
 
 
-def test_a_backlog_that_expired_is_written_on_the_way_and_not_held(
+def test_expired_backlog_is_committed_incrementally(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=1_000))
@@ -135,9 +135,7 @@ def test_a_backlog_that_expired_is_written_on_the_way_and_not_held(
 @pytest.mark.parametrize(
     "arguments", [{"x-message-ttl": 1_000}, {"x-queue-type": "stream", "x-max-age": "1s"}]
 )
-def test_a_backlog_that_is_dropped_is_never_in_memory_as_a_whole(
-    clock, tmp_path, monkeypatch, arguments, fsync
-):
+def test_dropped_backlog_is_never_fully_in_memory(clock, tmp_path, monkeypatch, arguments, fsync):
     monkeypatch.setattr("minibroker.model.queues.classic.AT_ONCE", 4)
     monkeypatch.setattr("minibroker.model.queues.stream.AT_ONCE", 4)
     monkeypatch.setattr("minibroker.storage.commit.writer.DROPPED", 8 << 20)
@@ -170,7 +168,7 @@ class LateTicker:
         return self.time
 
 
-def test_no_thread_has_to_come_along_first(
+def test_overdue_timers_run_without_the_timer_thread(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=1_000))
@@ -184,7 +182,7 @@ def test_no_thread_has_to_come_along_first(
             late.idle.set()
 
 
-def test_what_fails_once_while_a_log_is_opened_does_not_keep_it_closed(
+def test_timer_failure_while_opening_does_not_prevent_opening(
     world: Restarts, channel: Channel, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=60_000))

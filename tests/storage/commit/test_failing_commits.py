@@ -1,4 +1,4 @@
-"""What a committer does when the disk fails, or something else does."""
+"""The committer's handling of disk failures and internal errors."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def channel(world: Restarts) -> Channel:
 
 
 @pytest.mark.parametrize("kind", ["write", "sync"])
-def test_what_could_not_be_written_is_refused_and_the_gate_is_shut_until_it_can(
+def test_failed_write_is_nacked_and_blocks_publishers_until_it_succeeds(
     world: Restarts, channel: Channel, kind: str
 ) -> None:
     publish(channel, "a")
@@ -52,7 +52,7 @@ def test_what_could_not_be_written_is_refused_and_the_gate_is_shut_until_it_can(
     assert events(channel) == [Confirmed(channel, 2, True, True)]
 
 
-def test_a_publisher_is_told_why_it_waits(world: Restarts, channel: Channel) -> None:
+def test_blocked_publisher_error_includes_the_disk_error(world: Restarts, channel: Channel) -> None:
     fail(world, times=None)
     publish(channel, "a")
     world.committer.commit()
@@ -63,9 +63,7 @@ def test_a_publisher_is_told_why_it_waits(world: Restarts, channel: Channel) -> 
     world.files.heal()
 
 
-def test_nothing_is_confirmed_on_the_strength_of_a_later_sync(
-    world: Restarts, channel: Channel
-) -> None:
+def test_later_sync_does_not_confirm_a_failed_batch(world: Restarts, channel: Channel) -> None:
     """A sync that failed may have dropped what it was to write, and the next one succeeds."""
     for seed in range(8):
         publish(channel, "refused")
@@ -84,7 +82,7 @@ def test_nothing_is_confirmed_on_the_strength_of_a_later_sync(
         ]
 
 
-def test_what_was_refused_is_written_once_it_can_be_and_nothing_is_lost(
+def test_nacked_messages_are_written_after_the_disk_recovers(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, "a")
@@ -99,9 +97,7 @@ def test_what_was_refused_is_written_once_it_can_be_and_nothing_is_lost(
     assert described(world.broker) == before
 
 
-def test_sync_and_commits_of_transactions_say_that_it_failed(
-    world: Restarts, channel: Channel
-) -> None:
+def test_sync_and_tx_commit_raise_when_the_write_fails(world: Restarts, channel: Channel) -> None:
     other = world.channel()
     other.tx_select()
     publish(other, "a")
@@ -115,7 +111,7 @@ def test_sync_and_commits_of_transactions_say_that_it_failed(
     assert world.count("q") == 1
 
 
-def test_other_things_go_on_while_the_disk_fails(world: Restarts, channel: Channel) -> None:
+def test_other_operations_continue_while_the_disk_fails(world: Restarts, channel: Channel) -> None:
     publish(channel, "a", "b")
     fail(world, times=None)
     world.committer.commit()
@@ -131,9 +127,7 @@ def test_other_things_go_on_while_the_disk_fails(world: Restarts, channel: Chann
     assert "other" in world.broker.vhosts["/"].queues
 
 
-def test_healed_tries_again_what_failed_and_takes_nothing_new(
-    world: Restarts, channel: Channel
-) -> None:
+def test_retry_writes_only_the_failed_data(world: Restarts, channel: Channel) -> None:
     fail(world, times=None)
     publish(channel, "a")
     world.committer.commit()
@@ -146,7 +140,7 @@ def test_healed_tries_again_what_failed_and_takes_nothing_new(
     assert world.committer.journal.has_work
 
 
-def test_an_interrupted_commit_is_done_again_and_confirmed_then(
+def test_interrupted_commit_is_repeated_and_then_confirmed(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt() -> None:
@@ -165,7 +159,7 @@ def test_an_interrupted_commit_is_done_again_and_confirmed_then(
     assert world.drained("q") == ["a"]
 
 
-def test_giving_up_refuses_what_waits_and_commits_nothing_more(
+def test_abort_nacks_pending_publishes_and_stops_committing(
     world: Restarts, channel: Channel
 ) -> None:
     world.writer.policy = SyncPolicy.parse("never")
@@ -178,7 +172,7 @@ def test_giving_up_refuses_what_waits_and_commits_nothing_more(
         world.close()
 
 
-def test_giving_up_refuses_what_an_interrupted_commit_left_and_what_came_after_it(
+def test_abort_nacks_an_interrupted_batch_and_later_publishes(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt() -> None:
@@ -197,7 +191,7 @@ def test_giving_up_refuses_what_an_interrupted_commit_left_and_what_came_after_i
         world.close()
 
 
-def test_when_the_log_has_ended_publishers_hear_it_at_once_and_consumers_go_on(
+def test_aborted_log_rejects_publishers_immediately_but_serves_consumers(
     world: Restarts,
     channel: Channel,
     monkeypatch: pytest.MonkeyPatch,
@@ -234,7 +228,7 @@ def test_when_the_log_has_ended_publishers_hear_it_at_once_and_consumers_go_on(
 
 
 @pytest.mark.parametrize("code", [errno.EROFS, errno.ENOENT])
-def test_publishers_do_not_wait_for_a_disk_that_does_not_mend_itself(
+def test_permanent_disk_error_rejects_publishers_without_blocking(
     world: Restarts, channel: Channel, code: int
 ) -> None:
     world.files.fail(kinds=("write", "create"), code=code, times=None)
@@ -249,7 +243,7 @@ def test_publishers_do_not_wait_for_a_disk_that_does_not_mend_itself(
     assert world.drained("q") == ["a", "b"]
 
 
-def test_that_the_log_cannot_be_written_is_logged_when_it_begins_and_when_it_ends(
+def test_write_outage_is_logged_when_it_begins_and_ends(
     world: Restarts, channel: Channel, caplog: pytest.LogCaptureFixture
 ) -> None:
     fail(world, times=3)
@@ -266,7 +260,7 @@ def test_that_the_log_cannot_be_written_is_logged_when_it_begins_and_when_it_end
 # -- a full disk
 
 
-def test_a_full_disk_is_written_into_the_reserve_and_publishers_wait(
+def test_full_disk_uses_the_reserve_and_blocks_publishers(
     world: Restarts, channel: Channel
 ) -> None:
     publish(channel, "a")
@@ -284,9 +278,7 @@ def test_a_full_disk_is_written_into_the_reserve_and_publishers_wait(
     assert events(channel) == [Unblocked()]
 
 
-def test_a_disk_that_is_full_in_spite_of_the_reserve_has_failed(
-    world: Restarts, channel: Channel
-) -> None:
+def test_write_fails_if_the_reserve_is_not_enough(world: Restarts, channel: Channel) -> None:
     publish(channel, "a")
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC, times=None)
     world.committer.commit()

@@ -1,4 +1,4 @@
-"""What `fsync` may say."""
+"""Parsing of the `fsync` option."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from minibroker.storage.commit.options import SyncPolicy
         ("interval:1m30s", SyncPolicy(always=False, interval=90)),
     ],
 )
-def test_always_never_or_an_interval(text: str, policy: SyncPolicy) -> None:
+def test_fsync_accepts_always_never_or_an_interval(text: str, policy: SyncPolicy) -> None:
     assert SyncPolicy.parse(text) == policy
 
 
@@ -24,6 +24,6 @@ def test_always_never_or_an_interval(text: str, policy: SyncPolicy) -> None:
     "text",
     ["", "Always", "interval", "interval:", "interval:0ms", "interval:-1s", "interval:x", "1s", 5],
 )
-def test_anything_else_is_refused_and_named(text: str) -> None:
+def test_invalid_fsync_value_is_rejected_and_named(text: str) -> None:
     with pytest.raises(ValueError, match=f"fsync must be 'always'.*, not {text!r}"):
         SyncPolicy.parse(text)

@@ -1,7 +1,7 @@
-"""A signal at any moment of a commit, whatever its handler raises: nothing is lost, and nothing is
-there twice.
+"""A signal handler that raises at any point of a commit causes no lost or duplicated data.
 
-Python calls a signal's handler between two calls, or when one begins or ends; so does the profiler.
+Python runs a signal handler between calls, or at the start or end of one. The tests use a profile
+hook, which runs at the same points.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def interrupted_at(
         ("classic", TimeoutError),
     ],
 )
-def test_an_interrupt_at_any_call_of_a_commit_loses_and_doubles_nothing(
+def test_interrupt_at_any_call_of_a_commit_loses_and_duplicates_nothing(
     clock: ManualClock, every: int, kind: str, raised: type[BaseException]
 ) -> None:
     moment = 0

@@ -1,4 +1,4 @@
-"""A broker's log from opening to closing."""
+"""The life cycle of a broker's log, from opening to closing."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def channel(world: Restarts) -> Channel:
         ({"segment_size": (1 << 31) + 1}, "segment_size must be between 4096"),
     ],
 )
-def test_an_invalid_setting_is_refused_before_anything_is_opened(
+def test_invalid_setting_is_rejected_before_opening(
     tmp_path: Path, clock: ManualClock, options: dict[str, object], text: str
 ) -> None:
     with pytest.raises(ValueError, match=text):
@@ -64,7 +64,7 @@ def test_the_largest_and_the_smallest_segments_are_allowed() -> None:
 # -- opening
 
 
-def test_the_directory_is_made_and_may_be_a_string(tmp_path: Path, clock: ManualClock) -> None:
+def test_directory_is_created_and_may_be_a_string(tmp_path: Path, clock: ManualClock) -> None:
     path = tmp_path / "a" / "b"
     with Broker(data=str(path), clock=clock) as broker:
         broker.connect().channel().declare_queue("q", durable=True)
@@ -81,9 +81,7 @@ def test_a_directory_has_one_broker_at_a_time(tmp_path: Path, clock: ManualClock
     Broker(data=tmp_path, clock=clock).close()
 
 
-def test_a_directory_that_cannot_be_opened_is_free_afterwards(
-    tmp_path: Path, clock: ManualClock
-) -> None:
+def test_directory_is_released_if_opening_fails(tmp_path: Path, clock: ManualClock) -> None:
     with Broker(data=tmp_path, clock=clock) as broker:
         broker.add_vhost("v")
     (name,) = [path.name for path in tmp_path.iterdir() if path.suffix == ".checkpoint"]
@@ -96,7 +94,7 @@ def test_a_directory_that_cannot_be_opened_is_free_afterwards(
     Broker(data=tmp_path, clock=clock).close()
 
 
-def test_a_ctrl_c_while_what_fell_due_is_done_leaves_the_directory_free_and_whole(
+def test_ctrl_c_during_overdue_timers_leaves_the_directory_unlocked_and_intact(
     tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Broker(data=tmp_path, clock=clock) as broker:
@@ -116,7 +114,7 @@ def test_a_ctrl_c_while_what_fell_due_is_done_leaves_the_directory_free_and_whol
     assert interrupted.traceback
 
 
-def test_a_broker_that_could_not_be_opened_keeps_no_time(clock: ManualClock) -> None:
+def test_broker_that_fails_to_open_runs_no_timers(clock: ManualClock) -> None:
     files = FaultyFiles({checkpoints.checkpoint_name(0): b"nonsense"})
     with pytest.raises(LogCorrupt):
         Broker(data=files, clock=clock)
@@ -135,7 +133,7 @@ def test_compression_may_be_switched_on_and_off(world: Restarts, channel: Channe
     assert [len(body) for body in world.drained("q")] == [1, 10000, 10000, 10000]
 
 
-def test_compressed_bodies_take_less_room(clock: ManualClock) -> None:
+def test_compressed_bodies_use_less_space(clock: ManualClock) -> None:
     sizes = []
     for compress in (None, "lz4"):
         world = Restarts(clock, compress=compress)
@@ -152,7 +150,7 @@ def test_compressed_bodies_take_less_room(clock: ManualClock) -> None:
 # -- closing
 
 
-def test_closing_commits_what_is_left_whatever_fsync_is(clock: ManualClock) -> None:
+def test_close_commits_pending_changes_regardless_of_fsync(clock: ManualClock) -> None:
     for fsync in ("always", "interval:1h", "never"):
         world = Restarts(clock, fsync=fsync)
         channel = world.channel()
@@ -172,7 +170,7 @@ def test_closing_leaves_one_checkpoint_and_no_file_open(world: Restarts, channel
     assert not any(name.endswith(".tmp") for name in world.files.list())
 
 
-def test_closing_without_news_writes_no_other_checkpoint(world: Restarts, channel: Channel) -> None:
+def test_close_without_changes_writes_no_new_checkpoint(world: Restarts, channel: Channel) -> None:
     world.close()
     before = world.files.contents()
     world.restart()
@@ -180,7 +178,7 @@ def test_closing_without_news_writes_no_other_checkpoint(world: Restarts, channe
     assert world.files.contents() == before
 
 
-def test_closing_what_cannot_be_written_says_so_and_the_directory_is_free(
+def test_close_raises_on_write_failure_and_releases_the_directory(
     world: Restarts, channel: Channel
 ) -> None:
     world.broker.sync()
@@ -197,7 +195,7 @@ def test_closing_what_cannot_be_written_says_so_and_the_directory_is_free(
     assert world.drained("q")[:1] == ["m"]
 
 
-def test_after_closing_nothing_can_be_done_any_more(world: Restarts, channel: Channel) -> None:
+def test_operations_fail_after_close(world: Restarts, channel: Channel) -> None:
     broker = world.broker
     world.close()
     with pytest.raises(ConnectionForced):
@@ -209,15 +207,13 @@ def test_after_closing_nothing_can_be_done_any_more(world: Restarts, channel: Ch
 # -- without a log
 
 
-def test_without_a_log_sync_returns_and_there_is_nothing_to_copy(
-    broker: Broker, tmp_path: Path
-) -> None:
+def test_in_memory_broker_allows_sync_but_not_snapshot(broker: Broker, tmp_path: Path) -> None:
     broker.sync()
     with pytest.raises(ValueError, match="snapshot of an in-memory broker"):
         broker.snapshot(tmp_path / "copy")
 
 
-def test_with_the_clock_of_the_system_a_thread_commits_and_ends_with_the_broker(
+def test_system_clock_broker_has_a_commit_thread_until_it_closes(
     tmp_path: Path,
 ) -> None:
     with Broker(data=tmp_path) as broker:
@@ -234,7 +230,7 @@ def test_with_the_clock_of_the_system_a_thread_commits_and_ends_with_the_broker(
         assert broker.vhosts["/"].queues["q"].message_count == 1
 
 
-def test_sync_says_when_it_could_not_be_written(world: Restarts, channel: Channel) -> None:
+def test_sync_raises_on_write_failure(world: Restarts, channel: Channel) -> None:
     world.files.fail(kinds={"sync"}, code=errno.EIO)
     with pytest.raises(InternalError, match="the data directory cannot be written"):
         world.broker.sync()
@@ -254,15 +250,13 @@ channel.publish("", "q", b"last words", Properties(delivery_mode=2))
         assert broker.vhosts["/"].queues["q"].message_count == 1
 
 
-def test_closing_says_that_nothing_was_written_any_more(world: Restarts, channel: Channel) -> None:
+def test_close_raises_if_the_log_was_aborted(world: Restarts, channel: Channel) -> None:
     world.writer.give_up(ValueError("a bug"))
     with pytest.raises(LogError, match="because storage had failed: ValueError: a bug"):
         world.broker.close()
 
 
-def test_the_directory_may_be_named_in_bytes_as_for_open(
-    tmp_path: Path, clock: ManualClock
-) -> None:
+def test_directory_path_may_be_bytes(tmp_path: Path, clock: ManualClock) -> None:
     log, copy = os.fsencode(tmp_path / "log"), os.fsencode(tmp_path / "copy")
     with Broker(data=log, clock=clock) as broker:  # type: ignore[arg-type]  # see the log's types
         broker.connect().channel().declare_queue("q", durable=True)
@@ -272,7 +266,7 @@ def test_the_directory_may_be_named_in_bytes_as_for_open(
             assert "q" in again.vhosts["/"].queues
 
 
-def test_publishers_wait_while_a_fork_waits_for_the_disk(
+def test_publishers_are_blocked_while_a_fork_waits_for_a_commit(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate, log = world.broker.model.gate, world.committer.log
@@ -319,7 +313,7 @@ def test_a_forked_child_writes_nothing_and_keeps_no_lock(tmp_path: Path) -> None
     subprocess.run(command, check=True, timeout=100)
 
 
-def test_a_broker_that_is_closed_leaves_the_directory_to_the_next_one(tmp_path: Path) -> None:
+def test_closed_broker_does_not_touch_the_next_brokers_directory(tmp_path: Path) -> None:
     data = tmp_path / "log"
     with Broker(data=data) as first:
         first.connect().channel().declare_queue("q", durable=True)
@@ -337,7 +331,7 @@ def test_a_broker_that_is_closed_leaves_the_directory_to_the_next_one(tmp_path: 
 
 
 @pytest.mark.parametrize("is_there", [False, True], ids=["nothing", "one of the same name"])
-def test_the_directory_stays_the_same_when_the_process_goes_to_another(
+def test_relative_directory_is_unaffected_by_chdir(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: ManualClock, is_there: bool
 ) -> None:
     (tmp_path / "elsewhere" / ("log" if is_there else "")).mkdir(parents=True)

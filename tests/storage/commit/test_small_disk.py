@@ -1,4 +1,4 @@
-"""A disk with less room than a segment usually takes."""
+"""A disk that is smaller than the default segment size."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def publish_until_full(world: Restarts, channel: Channel) -> int:
 
 
 @pytest.mark.parametrize("share", [0.1, 0.5, 1.0])
-def test_publishing_goes_on_for_ever_after_some_messages_were_consumed(
+def test_publishing_can_always_resume_after_messages_are_consumed(
     clock: ManualClock, share: float
 ) -> None:
     world = Restarts(clock, FaultyFiles(capacity=12 << 20), segment_size=64 << 20)

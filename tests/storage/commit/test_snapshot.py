@@ -1,4 +1,4 @@
-"""A copy of a broker's directory, made while it runs."""
+"""Snapshots: copies of a data directory that are made while the broker runs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def channel(world: Restarts) -> Channel:
     return channel
 
 
-def test_a_broker_that_is_opened_from_it_has_everything_of_that_moment(
+def test_broker_opened_from_a_snapshot_has_the_state_of_that_moment(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.snapshot(tmp_path / "copy")
@@ -47,7 +47,7 @@ def test_a_broker_that_is_opened_from_it_has_everything_of_that_moment(
     assert world.count("c") == 0
 
 
-def test_what_was_not_committed_yet_is_in_it(
+def test_snapshot_includes_uncommitted_changes(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
     channel.publish("", "c", b"last", PERSISTENT)
@@ -56,14 +56,14 @@ def test_what_was_not_committed_yet_is_in_it(
         assert copy.vhosts["/"].queues["c"].message_count == 601
 
 
-def test_the_directory_may_be_named_by_a_link(world: Restarts, tmp_path: Path) -> None:
+def test_target_may_be_a_symlink(world: Restarts, tmp_path: Path) -> None:
     (tmp_path / "other disk").mkdir()
     (tmp_path / "backup").symlink_to("other disk")
     world.broker.snapshot(tmp_path / "backup")
     assert any(is_checkpoint(each.name) for each in (tmp_path / "other disk").iterdir())
 
 
-def test_the_broker_goes_on_as_if_nothing_had_been(
+def test_snapshot_does_not_affect_the_running_broker(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.snapshot(tmp_path)
@@ -78,7 +78,7 @@ def test_the_broker_goes_on_as_if_nothing_had_been(
 
 
 @pytest.mark.parametrize("inside", ["a file", "a snapshot"])
-def test_a_directory_in_which_something_is_is_refused_and_stays_as_it_is(
+def test_non_empty_target_is_rejected_and_left_unchanged(
     world: Restarts, channel: Channel, tmp_path: Path, inside: str
 ) -> None:
     if inside == "a file":
@@ -91,7 +91,7 @@ def test_a_directory_in_which_something_is_is_refused_and_stays_as_it_is(
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == before
 
 
-def test_while_the_log_cannot_be_written_there_is_none(
+def test_snapshot_fails_while_the_log_cannot_be_written(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.sync()
@@ -103,7 +103,7 @@ def test_while_the_log_cannot_be_written_there_is_none(
     world.files.heal()
 
 
-def test_one_after_a_write_that_failed_has_everything(
+def test_snapshot_after_a_failed_write_is_complete(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.sync()
@@ -116,7 +116,7 @@ def test_one_after_a_write_that_failed_has_everything(
         assert described(copy) == described(world.broker)
 
 
-def test_one_that_could_not_be_finished_is_not_taken_for_one(
+def test_unfinished_snapshot_is_not_mistaken_for_a_complete_one(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
     world.checkpoint()
@@ -127,7 +127,7 @@ def test_one_that_could_not_be_finished_is_not_taken_for_one(
     world.broker.sync()
 
 
-def test_publishing_goes_on_meanwhile_and_it_is_of_one_moment(tmp_path: Path) -> None:
+def test_snapshot_is_consistent_while_publishing_continues(tmp_path: Path) -> None:
     """Every message goes into both queues: so it is in both of them, or in none."""
     with Broker(data=tmp_path / "log", segment_size=4096) as broker:
         channel = broker.connect().channel()
@@ -163,7 +163,7 @@ def test_publishing_goes_on_meanwhile_and_it_is_of_one_moment(tmp_path: Path) ->
     assert counts[0] >= 20
 
 
-def test_the_clock_of_the_copy_is_its_own(
+def test_broker_opened_from_a_snapshot_is_independent_of_the_original(
     world: Restarts, clock: ManualClock, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.snapshot(tmp_path)

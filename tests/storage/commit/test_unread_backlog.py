@@ -1,4 +1,4 @@
-"""The log cannot be read for a moment: nothing leaves its place, and things go on by themselves."""
+"""Temporary read failures: no message is lost or reordered, and queues recover automatically."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_all_messages_expire_though_some_could_not_be_read_in_time(
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=NAMES)
-def test_a_consumer_gets_all_in_order_and_nothing_new_overtakes_it(
+def test_consumer_receives_all_messages_in_order_after_a_read_failure(
     world: Restarts, clock: ManualClock, kind: dict[str, Any]
 ) -> None:
     channel = fill(world, kind)
@@ -87,7 +87,7 @@ def test_a_consumer_gets_all_in_order_and_nothing_new_overtakes_it(
     assert before + bodies(channel) == list(range(NUMBER + 1))
 
 
-def test_who_acks_hears_nothing_of_it_and_gets_the_next_message_later(
+def test_ack_succeeds_and_the_next_delivery_follows_later(
     world: Restarts, clock: ManualClock
 ) -> None:
     channel = fill(world)
@@ -107,7 +107,7 @@ def test_who_acks_hears_nothing_of_it_and_gets_the_next_message_later(
     assert got == list(range(NUMBER))
 
 
-def test_get_says_that_it_cannot_be_read_and_then_goes_on(world: Restarts) -> None:
+def test_get_raises_during_a_read_failure_and_then_recovers(world: Restarts) -> None:
     channel = fill(world)
     break_reading(world)
     for each in range(PAGE):  # all that is held at the head
@@ -121,7 +121,7 @@ def test_get_says_that_it_cannot_be_read_and_then_goes_on(world: Restarts) -> No
     assert world.drained("q") == [str(each) for each in range(PAGE, NUMBER)]
 
 
-def test_get_gives_nothing_that_has_expired_behind_a_page_that_could_not_be_read(
+def test_get_skips_expired_messages_behind_an_unreadable_page(
     world: Restarts, clock: ManualClock
 ) -> None:
     channel = fill(world, {"x-message-ttl": 1000})
@@ -144,7 +144,7 @@ def a_limit_of_bytes(world: Restarts, _: Channel) -> None:
 
 @pytest.mark.parametrize("shorten", [a_shorter_limit, a_limit_of_bytes])
 @pytest.mark.parametrize("restarted", [False, True])
-def test_what_is_over_a_new_limit_is_dead_lettered_and_nothing_else(
+def test_only_messages_over_a_new_limit_are_dead_lettered(
     world: Restarts,
     clock: ManualClock,
     shorten: Callable[[Restarts, Channel], None],
@@ -163,7 +163,7 @@ def test_what_is_over_a_new_limit_is_dead_lettered_and_nothing_else(
     assert world.drained("q") == [str(each) for each in range(NUMBER - 10, NUMBER)]
 
 
-def test_what_comes_in_over_the_limit_waits_for_the_oldest_to_be_read(
+def test_overflow_is_deferred_until_the_oldest_messages_can_be_read(
     world: Restarts, clock: ManualClock
 ) -> None:
     channel = fill(world, {"x-max-length": NUMBER})
@@ -176,7 +176,7 @@ def test_what_comes_in_over_the_limit_waits_for_the_oldest_to_be_read(
     assert world.drained("q") == [str(each) for each in range(NUMBER, 2 * NUMBER)]
 
 
-def test_what_comes_back_goes_to_its_place(world: Restarts, clock: ManualClock) -> None:
+def test_requeued_message_keeps_its_position(world: Restarts, clock: ManualClock) -> None:
     channel = fill(world, {"x-message-ttl": 60_000})
     taken = [channel.get("q") for _ in range(PAGE)]  # all that is held at the head
     assert all(taken)
@@ -188,14 +188,14 @@ def test_what_comes_back_goes_to_its_place(world: Restarts, clock: ManualClock) 
     assert world.drained("q") == [str(each) for each in range(NUMBER)]
 
 
-def test_a_purge_needs_to_read_nothing(world: Restarts) -> None:
+def test_purge_needs_no_reads(world: Restarts) -> None:
     channel = fill(world)
     break_reading(world)
     assert channel.purge_queue("q") == NUMBER
     assert channel.delete_queue("q") == 0
 
 
-def test_the_dead_letters_of_others_wait_for_a_full_queue_that_cannot_be_read(
+def test_dead_letters_wait_for_a_full_target_queue_that_cannot_be_read(
     world: Restarts, clock: ManualClock
 ) -> None:
     channel = fill(world, {"x-max-length": NUMBER})
@@ -213,7 +213,7 @@ def test_the_dead_letters_of_others_wait_for_a_full_queue_that_cannot_be_read(
     assert (world.count("q"), world.count("dead")) == (NUMBER, 2 * PAGE)
 
 
-def test_a_reader_of_a_stream_misses_nothing(world: Restarts, clock: ManualClock) -> None:
+def test_stream_consumer_misses_no_messages(world: Restarts, clock: ManualClock) -> None:
     channel = fill(world, number=0)
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     for each in range(NUMBER):
@@ -230,7 +230,7 @@ def test_a_reader_of_a_stream_misses_nothing(world: Restarts, clock: ManualClock
     assert before + bodies(channel) == list(range(NUMBER + 1))
 
 
-def test_a_stream_lets_go_of_what_is_too_old_once_it_can_be_read(
+def test_stream_retention_resumes_once_the_log_can_be_read(
     world: Restarts, clock: ManualClock
 ) -> None:
     channel = fill(world, number=0)
@@ -247,7 +247,7 @@ def test_a_stream_lets_go_of_what_is_too_old_once_it_can_be_read(
     assert world.count("s") == 1
 
 
-def test_a_reader_that_begins_at_a_time_that_cannot_be_found_is_not_there(
+def test_stream_consumer_is_not_registered_if_its_start_time_cannot_be_read(
     world: Restarts, clock: ManualClock
 ) -> None:
     channel = fill(world, number=0)
@@ -265,9 +265,7 @@ def test_a_reader_that_begins_at_a_time_that_cannot_be_found_is_not_there(
     assert bodies(channel) == [0]
 
 
-def test_it_is_told_once_for_each_time_that_the_log_cannot_be_read(
-    world: Restarts, clock: ManualClock
-) -> None:
+def test_each_read_outage_is_logged_once(world: Restarts, clock: ManualClock) -> None:
     fill(world, {"x-message-ttl": 1000})
     break_reading(world)
     with pytest.raises(InternalError, match="'q'"):
@@ -279,7 +277,7 @@ def test_it_is_told_once_for_each_time_that_the_log_cannot_be_read(
     assert not world.count("q")
 
 
-def test_a_message_of_its_own_time_expires_behind_a_page_that_could_not_be_read(
+def test_per_message_ttl_applies_behind_an_unreadable_page(
     world: Restarts, clock: ManualClock
 ) -> None:
     channel = fill(world)

@@ -1,4 +1,4 @@
-"""Clocks that are wrong, and set: what expires expires, nothing goes early, nothing stays."""
+"""Wrong and corrected wall clocks: messages never expire early, and always expire eventually."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def waiting_queue(channel: Channel, name: str, ttl: int, kind: str = "classic") 
 
 @pytest.mark.parametrize("wall", [0, 30 * SECOND, NOON - DAY, NOON - HOUR])
 @pytest.mark.parametrize("crashed", [False, True])
-def test_a_message_expires_after_its_time_though_the_clock_went_back(
+def test_message_expires_on_time_although_the_clock_went_back(
     world: Restarts, wall: int, crashed: bool
 ) -> None:
     waiting_queue(world.channel(), "q", 2 * SECOND)
@@ -82,7 +82,7 @@ def test_a_message_expires_after_its_time_though_the_clock_went_back(
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
 @pytest.mark.parametrize("count", [1, 3 * PAGE])
-def test_what_was_due_is_due_when_the_right_time_arrives_and_nothing_else(
+def test_only_overdue_messages_expire_when_the_clock_is_corrected(
     world: Restarts, kind: str, count: int
 ) -> None:
     waiting_queue(world.channel(), "hour", HOUR, kind)
@@ -104,7 +104,7 @@ def test_what_was_due_is_due_when_the_right_time_arrives_and_nothing_else(
     assert (world.count("day"), world.count("dead")) == (0, 2 * count + 1)
 
 
-def test_it_holds_for_delayed_messages_for_unacked_ones_and_for_streams(world: Restarts) -> None:
+def test_correction_applies_to_delayed_unacked_and_stream_messages(world: Restarts) -> None:
     channel = world.channel()
     kind = {"x-delayed-type": "fanout"}
     channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)
@@ -128,7 +128,7 @@ def test_it_holds_for_delayed_messages_for_unacked_ones_and_for_streams(world: R
 
 @pytest.mark.parametrize("crashed", [False, True])
 @pytest.mark.parametrize("got_the_time", [False, True])
-def test_what_was_published_under_a_wrong_clock_does_not_go_early_under_a_right_one(
+def test_message_published_under_a_wrong_clock_does_not_expire_early(
     world: Restarts, crashed: bool, got_the_time: bool
 ) -> None:
     waiting_queue(world.channel(), "old", DAY)
@@ -148,7 +148,7 @@ def test_what_was_published_under_a_wrong_clock_does_not_go_early_under_a_right_
     assert world.count("old") == 0
 
 
-def test_a_computer_without_a_clock_that_never_gets_the_time_goes_on_counting(
+def test_time_keeps_advancing_if_the_clock_is_never_corrected(
     world: Restarts,
 ) -> None:
     waiting_queue(world.channel(), "q", HOUR)
@@ -161,7 +161,7 @@ def test_a_computer_without_a_clock_that_never_gets_the_time_goes_on_counting(
     assert world.count("q") == 0
 
 
-def test_a_log_that_was_begun_in_1970_counts_right_from_then_on() -> None:
+def test_log_created_in_1970_measures_time_correctly() -> None:
     world = Restarts(Machine(0))
     world.channel().declare_queue("dead", durable=True)
     waiting_queue(world.channel(), "q", HOUR)
@@ -174,7 +174,7 @@ def test_a_log_that_was_begun_in_1970_counts_right_from_then_on() -> None:
     world.close()
 
 
-def test_a_clock_that_is_set_while_the_broker_runs_changes_nothing(world: Restarts) -> None:
+def test_changing_the_clock_of_a_running_broker_has_no_effect(world: Restarts) -> None:
     assert isinstance(world.clock, Machine)
     machine = world.clock
     waiting_queue(world.channel(), "q", HOUR)
@@ -188,7 +188,7 @@ def test_a_clock_that_is_set_while_the_broker_runs_changes_nothing(world: Restar
 
 
 @pytest.mark.parametrize("off", [-3 * HOUR, DAY])
-def test_nor_does_it_after_the_next_start(world: Restarts, off: int) -> None:
+def test_changing_the_clock_has_no_effect_after_a_restart_either(world: Restarts, off: int) -> None:
     assert isinstance(world.clock, Machine)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
@@ -199,7 +199,7 @@ def test_nor_does_it_after_the_next_start(world: Restarts, off: int) -> None:
     assert world.count("q") == 0
 
 
-def test_a_log_from_the_future_goes_on_from_its_opening(world: Restarts) -> None:
+def test_log_from_the_future_resumes_its_time_when_opened(world: Restarts) -> None:
     switch_on(world, NOON + 10_000 * DAY)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
@@ -213,7 +213,7 @@ def test_a_log_from_the_future_goes_on_from_its_opening(world: Restarts) -> None
     assert world.count("q") == 0
 
 
-def test_times_that_people_read_are_those_of_the_wall_clock(world: Restarts) -> None:
+def test_x_death_timestamps_use_the_wall_clock(world: Restarts) -> None:
     machine = switch_on(world, 0)
     waiting_queue(world.channel(), "q", SECOND)
     machine.set(NOON)

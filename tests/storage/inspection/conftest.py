@@ -1,4 +1,4 @@
-"""The files of logs that brokers left behind, for tests to damage."""
+"""Fixtures with the files of logs written by brokers, for tests to corrupt."""
 
 from __future__ import annotations
 

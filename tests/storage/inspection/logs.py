@@ -1,4 +1,4 @@
-"""Logs to look at: made by real brokers, with a bit of everything in them; and damage."""
+"""Helpers that create sample logs with every kind of content, and that corrupt them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a check finds, and that it agrees with a broker that opens the same files."""
+"""The problems that `check` reports, and its agreement with a broker that opens the same files."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .logs import checkpoint_of, counted, damaged, segments_of, small_log, spars
 Contents = dict[str, bytes]
 
 
-def test_a_whole_log_has_no_problems_and_everything_is_counted(whole: Contents) -> None:
+def test_intact_log_has_no_problems_and_correct_counts(whole: Contents) -> None:
     report = check(FaultyFiles(whole))
     assert report.problems == []
     assert report.segments == len(segments_of(whole))
@@ -28,15 +28,13 @@ def test_a_whole_log_has_no_problems_and_everything_is_counted(whole: Contents) 
     assert report.messages == sum(counted(FaultyFiles(whole)).values()) + 6  # held by an exchange
 
 
-def test_an_empty_directory_is_a_whole_log_with_nothing_in_it() -> None:
+def test_empty_directory_is_an_intact_empty_log() -> None:
     report = check(FaultyFiles())
     assert report.problems == []
     assert list(report.summary())[-1] == "newest checkpoint: none"
 
 
-def test_every_flipped_bit_is_found_wherever_a_broker_finds_one(
-    running: Contents, every: int
-) -> None:
+def test_check_finds_every_flipped_bit_that_a_broker_finds(running: Contents, every: int) -> None:
     for name, data in running.items():
         used = len(data.rstrip(b"\0"))
         for offset in range(0, used, 11 * every):
@@ -51,7 +49,7 @@ def test_every_flipped_bit_is_found_wherever_a_broker_finds_one(
 
 
 @pytest.mark.parametrize("log", ["whole", "running"])
-def test_whatever_files_are_missing_a_check_says_what_opening_would_say(
+def test_check_agrees_with_opening_for_any_missing_files(
     log: str, request: pytest.FixtureRequest
 ) -> None:
     contents: Contents = request.getfixturevalue(log)
@@ -69,7 +67,7 @@ def test_whatever_files_are_missing_a_check_says_what_opening_would_say(
     assert refused > 2
 
 
-def test_a_log_whose_checkpoint_is_missing_is_damaged(whole: Contents) -> None:
+def test_log_with_a_missing_checkpoint_is_corrupt(whole: Contents) -> None:
     left = {name: data for name, data in whole.items() if name != checkpoint_of(whole)}
     with pytest.raises(LogCorrupt) as refused:
         counted(FaultyFiles(left))
@@ -94,7 +92,7 @@ def test_all_problems_are_reported_with_file_and_offset(whole: Contents) -> None
     assert f"{first}, offset 0: the segment header is corrupt" in map(str, problems)
 
 
-def test_a_torn_end_is_no_damage(running: Contents) -> None:
+def test_torn_write_is_not_corruption(running: Contents) -> None:
     last = segments_of(running)[-1]
     used = len(running[last].rstrip(b"\0"))
     report = check(FaultyFiles({**running, last: running[last][: used - 20]}))
@@ -104,7 +102,7 @@ def test_a_torn_end_is_no_damage(running: Contents) -> None:
     assert any(line.startswith(f"torn write: {last}, offset ") for line in report.summary())
 
 
-def test_a_missing_segment_behind_the_checkpoint_is_a_gap() -> None:
+def test_missing_segment_after_the_checkpoint_is_reported_as_a_gap() -> None:
     contents = small_log(vhosts=100)
     assert check(FaultyFiles(contents)).problems == []
     names = segments_of(contents)
@@ -116,7 +114,9 @@ def test_a_missing_segment_behind_the_checkpoint_is_a_gap() -> None:
         assert gap in map(str, check(FaultyFiles(rest)).problems)
 
 
-def test_a_missing_segment_before_the_checkpoint_is_told_by_its_entries(whole: Contents) -> None:
+def test_missing_segment_before_the_checkpoint_is_reported_through_its_entries(
+    whole: Contents,
+) -> None:
     name = sparse_of(whole)
     contents = {each: data for each, data in whole.items() if each != name}
     problems = check(FaultyFiles(contents)).problems
@@ -125,7 +125,7 @@ def test_a_missing_segment_before_the_checkpoint_is_told_by_its_entries(whole: C
     assert all("'jobs' in vhost '/'" in problem.what for problem in problems)
 
 
-def test_a_segment_of_another_broker_is_told(whole: Contents) -> None:
+def test_segment_of_another_broker_is_reported(whole: Contents) -> None:
     name = segments_of(whole)[-1]
     base = int(name.partition(".")[0])
     header = encode_header(Segment(base, base, HEADER_SIZE), b"another broker's")
@@ -134,7 +134,7 @@ def test_a_segment_of_another_broker_is_told(whole: Contents) -> None:
     assert "the segment belongs to another broker's log" in whats
 
 
-def test_files_that_a_broker_would_delete_are_no_damage(whole: Contents) -> None:
+def test_obsolete_files_are_not_corruption(whole: Contents) -> None:
     contents = {**whole, "00000000000000000000.segment.tmp": b"x", checkpoint_name(1): b"y"}
     report = check(FaultyFiles(contents))
     assert report.problems == []
@@ -143,7 +143,7 @@ def test_files_that_a_broker_would_delete_are_no_damage(whole: Contents) -> None
     )
 
 
-def test_a_newer_version_is_nothing_to_look_at(whole: Contents) -> None:
+def test_newer_format_version_is_rejected(whole: Contents) -> None:
     name = segments_of(whole)[0]
     base = int(name.partition(".")[0])
     with pytest.MonkeyPatch.context() as patch:

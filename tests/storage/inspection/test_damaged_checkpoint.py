@@ -1,4 +1,4 @@
-"""What a damaged checkpoint does not tell is looked for in the log before it."""
+"""Data that a corrupt checkpoint has lost is recovered from the log before it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def hole(kind: int, payload: bytes = b"") -> DamagedRange:
     return DamagedRange("1.checkpoint", 50, 60, "the record is corrupt", kind, payload)
 
 
-def test_entries_that_the_checkpoint_lacks_are_added_in_order_and_said() -> None:
+def test_missing_entries_are_recovered_in_order_and_reported() -> None:
     now, older = (
         state("jobs", seqs=(2, 4)),
         LogBeforeCheckpoint(state("jobs", seqs=(1, 2, 3, 4, 5))),
@@ -49,7 +49,7 @@ def test_entries_that_the_checkpoint_lacks_are_added_in_order_and_said() -> None
     assert now.places[1].last_seq == 5
 
 
-def test_places_that_are_whole_get_nothing_back() -> None:
+def test_intact_stores_get_no_recovered_entries() -> None:
     now, older = (
         state("one", "two", seqs=(2,)),
         LogBeforeCheckpoint(state("one", "two", seqs=(1, 2))),
@@ -61,13 +61,13 @@ def test_places_that_are_whole_get_nothing_back() -> None:
 
 
 @pytest.mark.parametrize("kind", [kinds.USER_ADDED, kinds.PASSWORD_SET, kinds.PARAMETER_SET])
-def test_a_damaged_declaration_gives_no_messages_back(kind: int) -> None:
+def test_corrupt_declaration_does_not_recover_messages(kind: int) -> None:
     now, older = state("jobs", seqs=(2,)), LogBeforeCheckpoint(state("jobs", seqs=(1, 2)))
     older.holes = [hole(kind)]
     assert older.complete(now) == []
 
 
-def test_a_declaration_that_is_missing_is_taken_from_the_log() -> None:
+def test_missing_declaration_is_recovered_from_the_log() -> None:
     now, older = State(), LogBeforeCheckpoint(state("jobs", seqs=(1, 2)))
     told = facts.loose(1, 0, [(2, 200, 2)])
     older.unplaced = {1: [Record("1.checkpoint", 9, 0, *told)]}
@@ -78,7 +78,7 @@ def test_a_declaration_that_is_missing_is_taken_from_the_log() -> None:
     assert now.places[1].levels[0].seqs.tolist() == [2]
 
 
-def test_a_checkpoint_that_does_not_end_is_completed_with_all_that_is_known() -> None:
+def test_truncated_checkpoint_is_completed_from_the_earlier_log() -> None:
     now, older = state("jobs"), LogBeforeCheckpoint(state("jobs", "more", seqs=(1,)))
     older.state.users["me"] = ["me", [], None]
     older.state.vhosts["other"] = None
@@ -92,6 +92,6 @@ def test_a_checkpoint_that_does_not_end_is_completed_with_all_that_is_known() ->
     assert list(now.parameters) == [("/", "shovel", "s")]
 
 
-def test_the_place_is_the_first_number_of_a_record() -> None:
+def test_store_id_is_the_first_field_of_a_record() -> None:
     assert number_of(*facts.place(7, 3)) == 7
     assert number_of(*facts.loose(8, 0, [(1, 2, 3)])) == 8

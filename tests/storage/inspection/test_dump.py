@@ -1,4 +1,4 @@
-"""What is in a log, as values that JSON can have."""
+"""Dumping a log's records as JSON-compatible values."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def shown(contents: Contents, kind: str | None = None, **options: Any) -> list[d
     return [each for each in found if kind in {None, each.get("kind")}]
 
 
-def test_the_newest_checkpoint_comes_first_and_then_the_log_from_there_on(
+def test_newest_checkpoint_is_followed_by_the_later_records(
     running: Contents,
 ) -> None:
     name = checkpoint_of(running)
@@ -36,11 +36,11 @@ def test_the_newest_checkpoint_comes_first_and_then_the_log_from_there_on(
     assert files == sorted(files, key=lambda each: each != name)
 
 
-def test_with_everything_the_whole_log_is_shown(running: Contents) -> None:
+def test_everything_option_dumps_the_whole_log(running: Contents) -> None:
     assert {each["file"] for each in shown(running, everything=True)} == running.keys()
 
 
-def test_what_there_is_is_shown_by_name(whole: Contents) -> None:
+def test_declarations_are_dumped_with_field_names(whole: Contents) -> None:
     queues = {each["name"]: each for each in shown(whole, "queue_added")}
     assert queues["events"]["arguments"] == {"x-queue-type": "stream"}
     assert queues["votes"]["type"] == "quorum"
@@ -50,7 +50,7 @@ def test_what_there_is_is_shown_by_name(whole: Contents) -> None:
     assert shown(whole, "loose")[0]["seqs"]
 
 
-def test_a_message_is_shown_with_its_properties_and_places(running: Contents) -> None:
+def test_message_is_dumped_with_its_properties_and_store_references(running: Contents) -> None:
     message = shown(running, "message")[0]
     assert message["exchange"] == ""
     assert message["routing_key"] == "new"
@@ -62,20 +62,20 @@ def test_a_message_is_shown_with_its_properties_and_places(running: Contents) ->
     assert message["size"] == 100
 
 
-def test_the_body_is_cut_to_as_many_bytes_as_wanted(running: Contents) -> None:
+def test_body_is_truncated_to_the_requested_length(running: Contents) -> None:
     message = shown(running, "message", body_bytes=3)[0]
     assert base64.b64decode(message["body"]) == b"000"
     assert message["size"] == 100
 
 
-def test_the_position_of_a_record_is_that_in_the_log(running: Contents) -> None:
+def test_record_position_is_its_log_position(running: Contents) -> None:
     for each in shown(running, "message", everything=True):
         found = record.parse(running[each["file"]], each["offset"])
         assert found is not None
         assert each["position"] >= int(each["file"][:20])
 
 
-def test_damage_is_told_and_what_is_behind_it_is_shown(running: Contents) -> None:
+def test_corruption_is_reported_and_later_records_are_dumped(running: Contents) -> None:
     last = shown(running, "message")[-1]
     broken = shown(running, "message")[2]
     found = shown(damaged(running, broken["file"], broken["offset"] + 60))
@@ -86,7 +86,7 @@ def test_damage_is_told_and_what_is_behind_it_is_shown(running: Contents) -> Non
     assert broken not in found
 
 
-def test_a_compressed_body_is_shown_as_it_was(tmp_path: Path) -> None:
+def test_compressed_body_is_dumped_decompressed(tmp_path: Path) -> None:
     with opened(tmp_path, compress="lz4") as broker:
         channel = broker.connect().channel()
         channel.declare_queue("jobs", durable=True)

@@ -1,4 +1,6 @@
-"""A directory with a log on a disk: its lock, and where what is removed goes."""
+"""Offline access to a data directory: its lock, and the archive for the files that a repair
+removes.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ def test_a_directory_is_locked_while_it_is_open(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["1.checkpoint", "2.segment", "lock"])
-def test_a_log_is_known_by_any_of_its_files(tmp_path: Path, name: str) -> None:
+def test_any_log_file_identifies_a_data_directory(tmp_path: Path, name: str) -> None:
     with pytest.raises(NotALog, match="no segments or checkpoints"):
         open_directory(str(tmp_path)).__enter__()
     (tmp_path / name).write_bytes(b"")
@@ -35,7 +37,7 @@ def test_a_log_is_known_by_any_of_its_files(tmp_path: Path, name: str) -> None:
         assert name in files.list()
 
 
-def test_an_archive_is_made_when_something_is_to_be_kept(tmp_path: Path) -> None:
+def test_archive_is_created_on_first_use(tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"1")
     archive = DiskArchive(str(tmp_path), NOON)
     removed = tmp_path / "removed-20300517T120005Z"
@@ -50,14 +52,14 @@ def test_an_archive_is_made_when_something_is_to_be_kept(tmp_path: Path) -> None
     }
 
 
-def test_a_second_archive_of_the_same_second_has_another_name(tmp_path: Path) -> None:
+def test_second_archive_in_the_same_second_gets_another_name(tmp_path: Path) -> None:
     first, second = (DiskArchive(str(tmp_path), NOON) for _ in range(2))
     first.report("once")
     second.report("again")
     assert second.name == str(tmp_path / "removed-20300517T120005Z-2")
 
 
-def test_files_are_copied_where_the_disk_has_no_links(
+def test_files_are_copied_if_hard_links_are_unsupported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def no_links(*_: object) -> None:

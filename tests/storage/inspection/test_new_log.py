@@ -1,4 +1,4 @@
-"""A new log from a state: the same broker comes out of it, and what was there stays."""
+"""Rebuilding a log from a state restores the same broker and leaves the old files unchanged."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def rebuilt(
     return found, left, names, files
 
 
-def test_it_is_written_beside_what_is_there(running: Contents) -> None:
+def test_new_log_is_written_next_to_the_old_files(running: Contents) -> None:
     _, _, names, files = rebuilt(running)
     assert {name: data for name, data in files.contents().items() if name in running} == running
     assert f"{START:020d}.segment" in names
@@ -38,7 +38,7 @@ def test_it_is_written_beside_what_is_there(running: Contents) -> None:
     assert files.opened == []
 
 
-def test_the_same_broker_comes_out_of_it(running: Contents) -> None:
+def test_new_log_restores_the_same_broker(running: Contents) -> None:
     found, _, names, files = rebuilt(running)
     new = FaultyFiles({name: files.contents()[name] for name in names})
     assert counted(new.after_kill()) == counted(FaultyFiles(running))
@@ -52,7 +52,7 @@ def test_the_same_broker_comes_out_of_it(running: Contents) -> None:
         assert (other.first, other.size) == (place.first, place.size)
 
 
-def test_only_messages_that_somebody_needs_are_copied(running: Contents) -> None:
+def test_only_live_messages_are_copied(running: Contents) -> None:
     _, left, names, files = rebuilt(running)
     entries = sum(len(each.entries) for each in left.values())
     assert entries > 50
@@ -69,7 +69,7 @@ def test_a_log_without_messages_needs_no_segment() -> None:
     assert list(files.contents()) == ["00000000000000004096.checkpoint"]
 
 
-def test_what_was_due_earlier_than_it_was_written_still_is() -> None:
+def test_time_corrections_survive_a_rebuild() -> None:
     files, clock = FaultyFiles(), ManualClock()
     with Broker(data=files, clock=clock) as broker:
         channel = broker.connect().channel()

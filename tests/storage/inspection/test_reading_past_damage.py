@@ -1,4 +1,4 @@
-"""Reading on behind damage: what is skipped, and that nothing is searched for inside bodies."""
+"""Scanning past corruption: which bytes are skipped, and that message bodies are never searched."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def flipped(data: bytes, *offsets: int) -> bytes:
     return bytes(changed)
 
 
-def test_whole_records_are_given_with_offset_and_position() -> None:
+def test_intact_records_are_yielded_with_offset_and_position() -> None:
     items = read(b"".join(RECORDS))
     assert letters(items) == "ABCD"
     assert items[2] == Record("file", 2 * SIZE, 32 + 2 * SIZE, MESSAGE, b"C" * 40)
 
 
 @pytest.mark.parametrize("offset", range(4, SIZE))
-def test_a_damaged_record_is_skipped_by_its_length(offset: int) -> None:
+def test_corrupt_record_is_skipped_using_its_length(offset: int) -> None:
     items = read(flipped(b"".join(RECORDS), SIZE + offset))
     assert letters(items) == "A.CD"
     hole = items[1]
@@ -62,29 +62,29 @@ def test_a_damaged_record_is_skipped_by_its_length(offset: int) -> None:
 
 
 @pytest.mark.parametrize("offset", range(4))
-def test_a_damaged_length_is_found_by_the_checksum(offset: int) -> None:
+def test_corrupt_length_is_recovered_using_the_checksum(offset: int) -> None:
     assert letters(read(flipped(b"".join(RECORDS), SIZE + offset))) == "A.BCD"
 
 
-def test_behind_a_damaged_length_and_checksum_the_rest_is_skipped() -> None:
+def test_rest_is_skipped_if_length_and_checksum_are_corrupt() -> None:
     assert letters(read(flipped(b"".join(RECORDS), SIZE, SIZE + 20))) == "A."
 
 
-def test_with_a_search_it_goes_on_where_records_lead_to_the_end() -> None:
+def test_search_resumes_at_records_that_parse_to_the_end() -> None:
     assert letters(read(flipped(b"".join(RECORDS), SIZE, SIZE + 20), search=True)) == "A.CD"
 
 
-def test_a_record_inside_a_body_is_not_taken_for_one() -> None:
+def test_record_inside_a_body_is_not_mistaken_for_a_record() -> None:
     forged = record.encode(MESSAGE, b"X" + record.encode(USER_ADDED, b"forged"))
     items = read(flipped(b"".join([RECORDS[0], forged, RECORDS[1]]), SIZE, SIZE + 10))
     assert letters(items) == "A."
 
 
-def test_zeros_are_no_records() -> None:
+def test_zeros_are_not_records() -> None:
     assert letters(read(bytes(90))) == "."
 
 
-def test_the_index_says_where_a_sparse_segment_goes_on_behind_damage(
+def test_sparse_segment_resumes_after_corruption_using_its_index(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """To search for it would take the time of the whole file for each damaged record."""
@@ -116,7 +116,7 @@ class Frames:
         return letters(list(dense_items(dense))), dense
 
 
-def test_each_damaged_byte_of_a_frame_costs_one_record_at_the_most() -> None:
+def test_corrupt_byte_in_a_frame_loses_at_most_one_record() -> None:
     frames = Frames()
     start, end = frames.starts[1], frames.starts[2]
     for offset in range(start, end - 4):
@@ -126,14 +126,14 @@ def test_each_damaged_byte_of_a_frame_costs_one_record_at_the_most() -> None:
         assert not dense.torn
 
 
-def test_room_behind_the_last_frame_is_no_damage() -> None:
+def test_preallocated_space_is_not_corruption() -> None:
     frames = Frames()
     found, dense = frames.read(frames.data + bytes(1000))
     assert found == "ABCD"
     assert not dense.torn
 
 
-def test_a_write_that_was_cut_short_is_torn() -> None:
+def test_incomplete_write_is_torn() -> None:
     frames = Frames()
     found, dense = frames.read(frames.data[:-30] + bytes(1000))
     assert found == "ABC"
@@ -141,7 +141,7 @@ def test_a_write_that_was_cut_short_is_torn() -> None:
     assert dense.end == frames.starts[3] - HEADER_SIZE
 
 
-def test_a_segment_that_another_one_follows_has_no_torn_end() -> None:
+def test_only_the_last_segment_can_have_a_torn_write() -> None:
     frames = Frames()
     found, dense = frames.read(frames.data[:-30], limit=len(frames.data) - HEADER_SIZE)
     assert found == "ABC."
@@ -163,7 +163,7 @@ def test_all_segments_are_found_in_order(whole: Contents) -> None:
     assert scanner.recovery.end == int(checkpoint_of(whole)[:20])
 
 
-def test_every_segment_with_a_damaged_header_is_read_all_the_same(whole: Contents) -> None:
+def test_segments_with_corrupt_headers_are_still_read(whole: Contents) -> None:
     since = int(checkpoint_of(whole)[:20])
     before = list(LogScanner(FaultyFiles(whole), since).items())
     contents = whole
@@ -176,20 +176,20 @@ def test_every_segment_with_a_damaged_header_is_read_all_the_same(whole: Content
     assert list(scanner.items()) == before
 
 
-def test_a_segment_with_a_damaged_index_is_told_apart(whole: Contents) -> None:
+def test_segment_with_a_corrupt_index_is_listed_separately(whole: Contents) -> None:
     name = sparse_of(whole)
     scanner = LogScanner(FaultyFiles(damaged(whole, name, len(whole[name]) - 1)))
     assert [segment.name for segment in scanner.recovery.unindexed] == [name]
 
 
-def test_a_segment_that_was_begun_and_never_synced_is_left_over() -> None:
+def test_segment_that_was_never_synced_is_obsolete() -> None:
     contents = small_log(vhosts=20)
     scanner = LogScanner(FaultyFiles({**contents, "00000000000000090000.segment": bytes(512)}))
     assert scanner.recovery.superfluous == ["00000000000000090000.segment"]
     assert scanner.problems == []
 
 
-def test_the_identity_is_that_of_the_newest_checkpoint_that_has_one(whole: Contents) -> None:
+def test_identity_comes_from_the_newest_readable_checkpoint(whole: Contents) -> None:
     name = checkpoint_of(whole)
     identity = newest_identity(FaultyFiles(whole))
     assert identity is not None

@@ -1,4 +1,4 @@
-"""Repairing: what is lost is said, all else is kept, and a power cut does no harm."""
+"""Repair reports all losses, keeps all other data, and is safe against power failures."""
 
 from __future__ import annotations
 
@@ -57,14 +57,14 @@ def message_at(contents: Contents, number: int, key: str) -> tuple[str, int]:
     return found[number]
 
 
-def test_a_whole_log_is_left_alone(whole: Contents) -> None:
+def test_intact_log_is_left_unchanged(whole: Contents) -> None:
     done, files = repaired(whole)
     assert done.problems == []
     assert done.lines() == []
     assert files.count == 0
 
 
-def test_a_damaged_message_is_the_only_one_lost(running: Contents) -> None:
+def test_only_the_corrupt_message_is_lost(running: Contents) -> None:
     before = counted(FaultyFiles(running))
     file, offset = message_at(running, 4, "new")
     done, files = repaired(damaged(running, file, offset + 80))
@@ -72,7 +72,7 @@ def test_a_damaged_message_is_the_only_one_lost(running: Contents) -> None:
     assert counted(files) == {**before, "new": before["new"] - 1}
 
 
-def test_a_damaged_message_before_the_checkpoint_is_the_only_one_lost(whole: Contents) -> None:
+def test_only_the_corrupt_message_before_the_checkpoint_is_lost(whole: Contents) -> None:
     before = counted(FaultyFiles(whole))
     (*_, offset) = (
         each["offset"]
@@ -84,28 +84,28 @@ def test_a_damaged_message_before_the_checkpoint_is_the_only_one_lost(whole: Con
     assert counted(files) == {**before, "jobs": before["jobs"] - 1}
 
 
-def test_a_damaged_frame_header_loses_nothing(running: Contents) -> None:
+def test_corrupt_frame_header_loses_nothing(running: Contents) -> None:
     before = counted(FaultyFiles(running))
     file, offset = message_at(running, 4, "new")
     _, files = repaired(damaged(running, file, offset - 20))
     assert counted(files) == before
 
 
-def test_a_damaged_segment_header_loses_nothing(running: Contents) -> None:
+def test_corrupt_segment_header_loses_nothing(running: Contents) -> None:
     before = counted(FaultyFiles(running))
     for name in segments_of(running):
         _, files = repaired(damaged(running, name, 20))
         assert counted(files) == before
 
 
-def test_a_damaged_index_loses_nothing(whole: Contents) -> None:
+def test_corrupt_index_loses_nothing(whole: Contents) -> None:
     before = counted(FaultyFiles(whole))
     name = sparse_of(whole)
     _, files = repaired(damaged(whole, name, len(whole[name]) - 30))
     assert counted(files) == before
 
 
-def test_a_missing_segment_loses_what_was_in_it_and_says_so(whole: Contents) -> None:
+def test_messages_in_a_missing_segment_are_reported_as_lost(whole: Contents) -> None:
     before = counted(FaultyFiles(whole))
     name = sparse_of(whole)
     done, files = repaired({each: data for each, data in whole.items() if each != name})
@@ -114,7 +114,7 @@ def test_a_missing_segment_loses_what_was_in_it_and_says_so(whole: Contents) -> 
     assert f"queue 'jobs' in vhost '/': {lost} messages lost" in done.lost
 
 
-def test_a_damaged_checkpoint_is_used_as_far_as_it_is_whole(whole: Contents, every: int) -> None:
+def test_intact_records_of_a_corrupt_checkpoint_are_used(whole: Contents, every: int) -> None:
     before = counted(FaultyFiles(whole))
     name = checkpoint_of(whole)
     for offset in range(0, len(whole[name]), 53 * every):
@@ -124,7 +124,7 @@ def test_a_damaged_checkpoint_is_used_as_far_as_it_is_whole(whole: Contents, eve
         assert sum(name in after for name in before) >= len(before) - 1, f"offset {offset}"
 
 
-def test_a_checkpoint_that_was_cut_is_completed_from_the_log(running: Contents) -> None:
+def test_truncated_checkpoint_is_completed_from_the_log(running: Contents) -> None:
     name = checkpoint_of(running)
     done, files = repaired({**running, name: running[name][:500]})
     assert counted(files)["new"] == counted(FaultyFiles(running))["new"]
@@ -142,7 +142,7 @@ def test_without_a_checkpoint_the_log_is_replayed_from_its_beginning(tmp_path: P
     assert counted(FaultyFiles(contents)) == {"jobs": 5}
 
 
-def test_without_checkpoint_and_beginning_the_unknown_queues_are_told(whole: Contents) -> None:
+def test_unknown_queues_are_reported_without_a_checkpoint_or_first_segment(whole: Contents) -> None:
     done, files = repaired(
         {name: data for name, data in whole.items() if name != checkpoint_of(whole)}
     )
@@ -151,7 +151,7 @@ def test_without_checkpoint_and_beginning_the_unknown_queues_are_told(whole: Con
     assert counted(files) == {}
 
 
-def test_an_older_checkpoint_is_used_if_the_newest_is_damaged(whole: Contents) -> None:
+def test_older_checkpoint_is_used_if_the_newest_is_corrupt(whole: Contents) -> None:
     before = counted(FaultyFiles(whole))
     newer = checkpoint_name(int(checkpoint_of(whole)[:20]) + 500)
     done, files = repaired({**whole, newer: b"nothing of a checkpoint"})
@@ -160,7 +160,7 @@ def test_an_older_checkpoint_is_used_if_the_newest_is_damaged(whole: Contents) -
     assert counted(files) == before
 
 
-def test_two_brokers_files_mixed_keep_those_of_the_checkpoint(
+def test_mixed_files_of_two_brokers_keep_the_log_of_the_checkpoint(
     whole: Contents, tmp_path: Path
 ) -> None:
     before = counted(FaultyFiles(whole))
@@ -175,7 +175,7 @@ def test_two_brokers_files_mixed_keep_those_of_the_checkpoint(
     assert counted(files) == before
 
 
-def test_offsets_of_a_stream_move_up_where_one_is_lost(whole: Contents) -> None:
+def test_stream_offsets_are_renumbered_to_close_a_gap(whole: Contents) -> None:
     file, offset = message_at(whole, 2, "events")
     done, files = repaired(damaged(whole, file, offset + 50))
     assert "stream 'events' in vhost '/': 1 message lost" in done.lost
@@ -193,7 +193,7 @@ def test_offsets_of_a_stream_move_up_where_one_is_lost(whole: Contents) -> None:
     assert bodies == [(1, b"e0"), (2, b"e1"), (3, b"e3"), (4, b"e4"), (5, b"e5")]
 
 
-def test_settings_priorities_and_what_exchanges_hold_are_kept(whole: Contents) -> None:
+def test_settings_priorities_and_delayed_messages_are_kept(whole: Contents) -> None:
     file, offset = message_at(whole, 0, "votes")
     _, files = repaired(damaged(whole, file, offset + 50))
     clock = ManualClock()
@@ -212,7 +212,7 @@ def test_settings_priorities_and_what_exchanges_hold_are_kept(whole: Contents) -
         assert host.queues["jobs"].message_count == jobs + 6
 
 
-def test_everything_removed_is_in_the_archive_with_a_report(whole: Contents) -> None:
+def test_removed_files_are_archived_with_a_report(whole: Contents) -> None:
     contents = damaged(whole, sparse_of(whole), 100)
     files = FaultyFiles(contents)
     archive = MemoryArchive(files)
@@ -252,9 +252,7 @@ def give_back(channel: Channel) -> None:
     channel.nack(got.entry.tag)
 
 
-def test_whatever_is_damaged_in_a_checkpoint_no_message_is_there_twice(
-    came_back: Contents, every: int
-) -> None:
+def test_checkpoint_corruption_never_duplicates_a_message(came_back: Contents, every: int) -> None:
     name = checkpoint_of(came_back)
     for offset in range(3, len(came_back[name]), 11 * every):
         _, files = repaired(damaged(came_back, name, offset))
@@ -268,7 +266,7 @@ def test_whatever_is_damaged_in_a_checkpoint_no_message_is_there_twice(
                 assert len(bodies) == {"votes": 12, "jobs": 3}[queue], f"offset {offset}, {queue}"
 
 
-def test_a_damaged_list_of_entries_loses_nothing_also_where_segments_were_rewritten(
+def test_corrupt_entry_list_loses_nothing_even_with_rewritten_segments(
     whole: Contents,
 ) -> None:
     before, name = counted(FaultyFiles(whole)), checkpoint_of(whole)
@@ -280,7 +278,7 @@ def test_a_damaged_list_of_entries_loses_nothing_also_where_segments_were_rewrit
         assert counted(files) == before
 
 
-def test_a_dry_run_says_the_same_and_changes_nothing(whole: Contents) -> None:
+def test_dry_run_gives_the_same_report_and_changes_nothing(whole: Contents) -> None:
     contents = damaged(whole, sparse_of(whole), 100)
     files = FaultyFiles(contents)
     archive = MemoryArchive(files)
@@ -290,7 +288,7 @@ def test_a_dry_run_says_the_same_and_changes_nothing(whole: Contents) -> None:
     assert planned.lines() == repaired(contents)[0].lines()
 
 
-def test_a_repaired_log_goes_on(whole: Contents) -> None:
+def test_repaired_log_accepts_new_messages(whole: Contents) -> None:
     _, files = repaired(damaged(whole, sparse_of(whole), 100))
     before = counted(files)
     with Broker(data=files, clock=ManualClock(), segment_size=4096) as broker:
@@ -300,7 +298,7 @@ def test_a_repaired_log_goes_on(whole: Contents) -> None:
 
 
 @pytest.mark.parametrize("how", [None, "all"])
-def test_a_power_cut_at_any_point_is_repaired_by_repairing_again(
+def test_repair_can_be_repeated_after_a_power_cut_at_any_point(
     whole: Contents, how: str | None
 ) -> None:
     contents = damaged(whole, sparse_of(whole), 100)
@@ -335,7 +333,7 @@ def test_a_full_disk_leaves_the_old_log_as_it_was(whole: Contents, kind: str) ->
     assert contents.items() <= files.contents().items()
 
 
-def test_a_newer_version_is_not_touched(whole: Contents) -> None:
+def test_newer_format_version_is_not_modified(whole: Contents) -> None:
     name = checkpoint_of(whole)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("minibroker.storage.journal.checkpoint.VERSION", 0)
@@ -345,12 +343,12 @@ def test_a_newer_version_is_not_touched(whole: Contents) -> None:
     assert files.count == 0
 
 
-def test_a_broker_refuses_what_is_repaired_here(whole: Contents) -> None:
+def test_broker_rejects_the_log_before_it_is_repaired(whole: Contents) -> None:
     with pytest.raises(LogCorrupt):
         counted(FaultyFiles(damaged(whole, sparse_of(whole), 100)))
 
 
-def test_files_that_are_not_of_the_log_stay(whole: Contents) -> None:
+def test_unrelated_files_are_kept(whole: Contents) -> None:
     contents = {**whole, "notes.tmp": b"mine", "1.segment.tmp": b""}
     contents[checkpoint_of(contents)] = b"damaged"
     done, files = repaired(contents)

@@ -1,4 +1,4 @@
-"""A state from what is whole: the same that a broker is filled from, where all of it is."""
+"""Salvaging a state from intact records, and making that state consistent."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .logs import checkpoint_of, damaged, segments_of
 Contents = dict[str, bytes]
 
 
-def test_a_whole_log_gives_the_state_that_a_broker_gets(running: Contents) -> None:
+def test_intact_log_salvages_to_the_same_state_as_opening(running: Contents) -> None:
     found = salvage(FaultyFiles(running), checkpoint_of(running))
     opened = open_storage(FaultyFiles(running), bytes(16))
     opened.log.close()
@@ -31,16 +31,16 @@ def test_a_whole_log_gives_the_state_that_a_broker_gets(running: Contents) -> No
         }
 
 
-def test_each_damaged_byte_of_a_checkpoint_is_one_problem_or_more(
-    whole: Contents, every: int
-) -> None:
+def test_every_corrupt_checkpoint_byte_is_reported(whole: Contents, every: int) -> None:
     name = checkpoint_of(whole)
     for offset in range(0, len(whole[name]), 7 * every):
         files = FaultyFiles(damaged(whole, name, offset))
         assert any(isinstance(item, DamagedRange) for item in checkpoint_items(files, name)), offset
 
 
-def test_a_checkpoint_that_was_cut_at_any_place_does_not_end(whole: Contents, every: int) -> None:
+def test_checkpoint_truncated_at_any_offset_is_reported_as_incomplete(
+    whole: Contents, every: int
+) -> None:
     name = checkpoint_of(whole)
     for size in range(0, len(whole[name]), 31 * every):
         files = FaultyFiles({name: whole[name][:size]})
@@ -49,7 +49,7 @@ def test_a_checkpoint_that_was_cut_at_any_place_does_not_end(whole: Contents, ev
         assert last.what == "the checkpoint has no valid end record"
 
 
-def test_a_damaged_message_is_suspected_of_having_been_in_its_queue(running: Contents) -> None:
+def test_corrupt_message_is_attributed_to_its_queue(running: Contents) -> None:
     name = segments_of(running)[-1]
     place = running[name].index(b"000039")
     found = salvage(FaultyFiles(damaged(running, name, place + 10)), checkpoint_of(running))
@@ -58,13 +58,13 @@ def test_a_damaged_message_is_suspected_of_having_been_in_its_queue(running: Con
     assert found.damaged_after_checkpoint
 
 
-def test_messages_of_queues_that_are_not_known_are_counted(whole: Contents) -> None:
+def test_messages_of_unknown_queues_are_counted(whole: Contents) -> None:
     found = salvage(FaultyFiles(whole), None)
     assert sum(found.unknown.values()) > 0
     assert found.state.queues == {}
 
 
-def test_a_position_is_in_the_name_of_a_file() -> None:
+def test_position_is_parsed_from_the_file_name() -> None:
     assert position_of("00000000000000000042.checkpoint") == 42
 
 
@@ -77,7 +77,7 @@ def with_queue(state: State, number: int, vhost: str = "/", name: str = "jobs") 
     state.add_place(number, PlaceState())
 
 
-def test_a_state_that_fits_together_stays_as_it_is() -> None:
+def test_consistent_state_is_left_unchanged() -> None:
     state = State()
     with_queue(state, 1)
     state.bind(("/", "amq.topic", True, "jobs", "a", b""))
@@ -85,14 +85,14 @@ def test_a_state_that_fits_together_stays_as_it_is() -> None:
     assert len(state.bindings) == 1
 
 
-def test_a_vhost_that_something_is_in_is_there_again() -> None:
+def test_missing_vhost_with_contents_is_restored() -> None:
     state = State()
     with_queue(state, 1, "lost")
     assert mend(state) == ["vhost 'lost' contains objects, but its declaration is missing"]
     assert list(state.vhosts) == ["/", "lost"]
 
 
-def test_of_two_queues_with_one_name_the_later_stays_with_its_bindings() -> None:
+def test_later_of_two_queues_with_the_same_name_is_kept_with_its_bindings() -> None:
     state = State()
     with_queue(state, 1)
     with_queue(state, 2)
@@ -102,7 +102,7 @@ def test_of_two_queues_with_one_name_the_later_stays_with_its_bindings() -> None
     assert (list(state.queues), list(state.places), len(state.bindings)) == ([2], [2], 1)
 
 
-def test_a_binding_with_an_end_that_is_not_there_is_left_out() -> None:
+def test_binding_with_a_missing_source_or_destination_is_dropped() -> None:
     state = State()
     with_queue(state, 1)
     for key in (
@@ -119,7 +119,7 @@ def test_a_binding_with_an_end_that_is_not_there_is_left_out() -> None:
     assert state.bindings == {}
 
 
-def test_permissions_of_a_user_who_is_not_known_make_no_user() -> None:
+def test_permissions_of_an_unknown_user_do_not_create_the_user() -> None:
     state = State()
     state.permissions["me", "/"] = ["me", "/", ["", "", ""], []]
     assert mend(state) == ["permissions in vhost '/' are set for unknown user 'me'"]

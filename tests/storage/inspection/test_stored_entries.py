@@ -1,4 +1,4 @@
-"""What is left in a place, and whether the log has it."""
+"""Listing the remaining entries of a queue store, and verifying their messages against the log."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def number_of(found: SalvagedLog, name: str) -> int:
     return next(number for number, queue in found.state.queues.items() if queue.name == name)
 
 
-def test_every_entry_of_a_whole_log_is_found_in_its_place(whole: Contents) -> None:
+def test_every_entry_of_an_intact_log_is_found_in_its_store(whole: Contents) -> None:
     found = salvaged(whole)
     log = found.scanner.log()
     for number, place in found.state.places.items():
@@ -42,7 +42,7 @@ def test_every_entry_of_a_whole_log_is_found_in_its_place(whole: Contents) -> No
     log.close()
 
 
-def test_an_entry_whose_record_is_damaged_is_named_and_the_others_are_not(whole: Contents) -> None:
+def test_only_the_entry_with_a_corrupt_record_is_reported(whole: Contents) -> None:
     before = salvaged(whole)
     number = number_of(before, "jobs")
     found = salvaged(damaged(whole, sparse_of(whole), len(whole[sparse_of(whole)]) // 2))
@@ -54,7 +54,7 @@ def test_an_entry_whose_record_is_damaged_is_named_and_the_others_are_not(whole:
     assert len(problems) > 20
 
 
-def test_an_entry_of_another_place_or_number_is_a_problem(whole: Contents) -> None:
+def test_entry_with_the_wrong_store_or_sequence_number_is_reported(whole: Contents) -> None:
     found = salvaged(whole)
     number = number_of(found, "jobs")
     place = found.state.places[number]
@@ -69,7 +69,7 @@ def test_an_entry_of_another_place_or_number_is_a_problem(whole: Contents) -> No
     assert any(what.startswith("the message has sequence number ") for what in whats)
 
 
-def test_places_are_named_by_their_queues_and_exchanges(whole: Contents) -> None:
+def test_stores_are_described_by_their_queue_or_exchange(whole: Contents) -> None:
     state = salvaged(whole).state
     names = {name_of_place(state, number) for number in (*state.places, 77)}
     assert names == {
@@ -82,7 +82,7 @@ def test_places_are_named_by_their_queues_and_exchanges(whole: Contents) -> None
     }
 
 
-def test_where_entries_have_their_messages_is_known_by_place_and_number(whole: Contents) -> None:
+def test_message_positions_are_mapped_by_store_and_sequence_number(whole: Contents) -> None:
     found = salvaged(whole)
     log = found.scanner.log()
     positions = positions_by_entry(found.state, 0, log.end)
@@ -99,7 +99,7 @@ def test_where_entries_have_their_messages_is_known_by_place_and_number(whole: C
 # -- an index that is made again
 
 
-def test_every_message_is_found_again(whole: dict[str, bytes]) -> None:
+def test_reindexing_finds_every_message(whole: dict[str, bytes]) -> None:
     name = sparse_of(whole)
     (before,) = (
         each for each in LogScanner(FaultyFiles(whole)).recovery.segments if each.name == name

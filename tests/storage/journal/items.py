@@ -1,4 +1,4 @@
-"""Entries as the journal gets them, without a queue: of that it wants a place with a number."""
+"""Stand-in entries for journal tests. Instead of a real queue, each has only a store with an ID."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The journal takes what the model reports, and gives it out in batches."""
+"""The journal collects the changes that the model reports and hands them out in batches."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def message_of(world: Restarts, queue: str) -> Message:
     return answer.entry.message
 
 
-def test_each_durable_queue_has_a_place_of_its_kind_and_a_number_of_its_own(
+def test_each_durable_queue_has_a_store_of_its_type_with_a_unique_id(
     world: Restarts,
 ) -> None:
     channel = world.channel()
@@ -68,7 +68,7 @@ def test_each_durable_queue_has_a_place_of_its_kind_and_a_number_of_its_own(
         assert number_of(world.broker.vhosts["/"].queues["s"]) == number
 
 
-def test_exchanges_that_hold_messages_have_one_too(world: Restarts) -> None:
+def test_delayed_exchanges_have_a_store(world: Restarts) -> None:
     channel = world.channel()
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
@@ -79,7 +79,7 @@ def test_exchanges_that_hold_messages_have_one_too(world: Restarts) -> None:
     assert exchanges["t"].place is exchanges["x"].place is None
 
 
-def test_a_durable_exchange_that_is_deleted_is_reported_and_another_one_is_not(
+def test_only_the_deletion_of_a_durable_exchange_is_recorded(
     world: Restarts, channel: Channel, journal: Journal
 ) -> None:
     channel.declare_exchange("x", "direct", durable=True)
@@ -94,7 +94,7 @@ def test_a_durable_exchange_that_is_deleted_is_reported_and_another_one_is_not(
 # -- a message in several places
 
 
-def test_a_message_that_goes_into_several_queues_at_once_is_one_record(
+def test_message_routed_to_several_queues_is_one_record(
     world: Restarts, channel: Channel, journal: Journal
 ) -> None:
     channel.publish("amq.fanout", "", b"m", PERSISTENT)
@@ -105,7 +105,7 @@ def test_a_message_that_goes_into_several_queues_at_once_is_one_record(
     assert message_of(world, "a") is message_of(world, "b")
 
 
-def test_if_something_happened_in_between_it_gets_a_record_more(
+def test_message_gets_a_second_record_after_an_intervening_change(
     world: Restarts, channel: Channel, journal: Journal
 ) -> None:
     channel.declare_queue("b2", durable=True)
@@ -132,7 +132,7 @@ def test_if_something_happened_in_between_it_gets_a_record_more(
 
 
 @pytest.mark.parametrize("most", [1, 2, 3])
-def test_a_record_has_so_many_places_and_a_message_as_many_records_as_it_needs(
+def test_message_with_too_many_stores_is_split_across_records(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
     monkeypatch.setattr(module, "MOST_PLACES", most)
@@ -149,7 +149,7 @@ def test_a_record_has_so_many_places_and_a_message_as_many_records_as_it_needs(
 # -- batches
 
 
-def test_a_batch_has_everything_since_the_last_one(
+def test_batch_contains_all_changes_since_the_previous_one(
     world: Restarts, channel: Channel, journal: Journal
 ) -> None:
     assert not journal.has_work
@@ -171,9 +171,7 @@ def test_a_batch_has_everything_since_the_last_one(
     world.broker._durability = None
 
 
-def test_positions_are_known_from_the_batch_on_and_are_where_the_records_are(
-    world: Restarts, channel: Channel
-) -> None:
+def test_encoding_a_batch_assigns_the_record_positions(world: Restarts, channel: Channel) -> None:
     for number in range(5):
         channel.publish("", "a", b"%d" % number, PERSISTENT)
         if number % 2:
@@ -187,7 +185,7 @@ def test_positions_are_known_from_the_batch_on_and_are_where_the_records_are(
     assert [payload[-1:] for payload in payloads] == [b"%d" % number for number in range(5)]
 
 
-def test_who_has_work_is_told_once_for_each_batch(
+def test_committer_is_notified_of_work_once_per_batch(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[str] = []
@@ -205,7 +203,7 @@ def test_who_has_work_is_told_once_for_each_batch(
     assert told == ["work"] * 3  # the publisher who waits is news
 
 
-def test_that_much_is_waiting_is_said_once_for_each_batch(
+def test_full_journal_is_signaled_once_per_batch(
     world: Restarts, channel: Channel, journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[int] = []
@@ -226,7 +224,7 @@ def test_that_much_is_waiting_is_said_once_for_each_batch(
 # -- what cannot be kept
 
 
-def test_what_amqp_cannot_carry_is_refused_before_it_goes_anywhere(
+def test_values_that_amqp_cannot_encode_are_rejected_up_front(
     world: Restarts, channel: Channel, journal: Journal
 ) -> None:
     for properties in (persistent(headers={"big": 1 << 70}), persistent(app_id="a" * 256)):
@@ -238,9 +236,7 @@ def test_what_amqp_cannot_carry_is_refused_before_it_goes_anywhere(
     assert "q" not in world.broker.vhosts["/"].queues
 
 
-def test_a_dead_letter_that_amqp_cannot_carry_does_not_stop_the_log(
-    world: Restarts, channel: Channel
-) -> None:
+def test_unencodable_dead_letter_does_not_abort_the_log(world: Restarts, channel: Channel) -> None:
     arguments = {"x-dead-letter-exchange": "amq.fanout", "x-dead-letter-routing-key": "k" * 300}
     try:
         channel.declare_queue("q", durable=True, arguments=arguments)

@@ -1,4 +1,4 @@
-"""A broker as the records of a checkpoint: applied to nothing they are what it is."""
+"""Capturing a broker as checkpoint records that reproduce its state, and finding live records."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def positions(world: Restarts) -> list[int]:
 # -- what there is
 
 
-def test_nothing_but_what_outlives_the_broker_is_in_it(world: Restarts) -> None:
+def test_checkpoint_contains_only_durable_state(world: Restarts) -> None:
     channel = declared(world)
     channel.declare_queue("transient")
     channel.declare_queue("mine", durable=True, exclusive=True)
@@ -77,7 +77,7 @@ def test_nothing_but_what_outlives_the_broker_is_in_it(world: Restarts) -> None:
     assert sorted(key[1] for key in state.bindings) == ["amq.topic", "lasting"]
 
 
-def test_users_policies_limits_and_virtual_hosts_are_in_it(world: Restarts) -> None:
+def test_checkpoint_contains_users_policies_limits_and_vhosts(world: Restarts) -> None:
     world.broker.add_vhost("v")
     world.broker.set_limits("v", queues=3)
     world.broker.add_user("u", ["tag"], 5)
@@ -94,7 +94,7 @@ def test_users_policies_limits_and_virtual_hosts_are_in_it(world: Restarts) -> N
 # -- entries
 
 
-def test_what_is_held_stands_one_by_one_and_the_rest_as_pages(world: Restarts) -> None:
+def test_in_memory_entries_are_listed_singly_and_the_rest_as_pages(world: Restarts) -> None:
     publish(declared(world), 2000)
     place = place_of(world, "q")
     level = place.levels[0]
@@ -104,7 +104,7 @@ def test_what_is_held_stands_one_by_one_and_the_rest_as_pages(world: Restarts) -
     assert (place.last_seq, place.expiring) == (2000, False)
 
 
-def test_pages_with_gaps_are_in_it_and_many_pages_take_several_records(
+def test_pages_may_have_gaps_and_span_several_records(
     world: Restarts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.journal.capture.PAGES", 2)
@@ -121,7 +121,7 @@ def test_pages_with_gaps_are_in_it_and_many_pages_take_several_records(
     assert described(world.broker) == before
 
 
-def test_entries_of_priorities_are_kept_apart(world: Restarts) -> None:
+def test_entries_are_separated_by_priority(world: Restarts) -> None:
     channel = declared(world, max_priority=3)
     for priority in (None, 1, 3, 200):
         publish(channel, priority=priority)
@@ -135,7 +135,7 @@ def test_entries_of_priorities_are_kept_apart(world: Restarts) -> None:
     assert place.delivered == {3}
 
 
-def test_what_is_unacked_or_was_is_in_it_as_delivered(world: Restarts) -> None:
+def test_unacked_and_requeued_entries_are_marked_as_delivered(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, 5)
     tags = [taken(channel) for _ in range(3)]
@@ -146,7 +146,7 @@ def test_what_is_unacked_or_was_is_in_it_as_delivered(world: Restarts) -> None:
     assert place.delivered == {1, 2}
 
 
-def test_what_a_transaction_settled_and_did_not_commit_counts_as_unacked(world: Restarts) -> None:
+def test_uncommitted_transactional_ack_counts_as_unacked(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, 2)
     channel.tx_select()
@@ -157,7 +157,7 @@ def test_what_a_transaction_settled_and_did_not_commit_counts_as_unacked(world: 
     assert place.delivered == {1}
 
 
-def test_what_came_back_to_a_quorum_queue_is_in_it_with_its_counts(world: Restarts) -> None:
+def test_requeued_quorum_entry_keeps_its_counts(world: Restarts) -> None:
     channel = declared(world, "quorum")
     publish(channel, 3)
     for tag in [taken(channel) for _ in range(3)]:
@@ -171,7 +171,7 @@ def test_what_came_back_to_a_quorum_queue_is_in_it_with_its_counts(world: Restar
     assert not any(len(level.seqs) for level in place.levels.values())
 
 
-def test_what_waits_for_its_retry_is_in_it_with_its_time(clock: ManualClock) -> None:
+def test_delayed_retry_keeps_its_due_time(clock: ManualClock) -> None:
     world = Restarts(clock, profile="rabbitmq-4.3")
     retry = {"delayed_retry_type": "all", "delayed_retry_min": 1000}
     channel = declared(world, "quorum", **retry)
@@ -186,7 +186,7 @@ def test_what_waits_for_its_retry_is_in_it_with_its_time(clock: ManualClock) -> 
     world.close()
 
 
-def test_what_stands_at_the_tail_of_a_quorum_queue_again_is_in_it_as_such(
+def test_quorum_entry_requeued_to_the_tail_is_marked_as_such(
     clock: ManualClock,
 ) -> None:
     world = Restarts(clock, profile="rabbitmq-3.10")
@@ -198,7 +198,7 @@ def test_what_stands_at_the_tail_of_a_quorum_queue_again_is_in_it_as_such(
     world.close()
 
 
-def test_a_stream_is_in_it_with_its_offsets_and_its_size(world: Restarts) -> None:
+def test_stream_is_captured_with_its_offsets_and_size(world: Restarts) -> None:
     channel = declared(world, "stream", max_length_bytes=1000)
     assert (place_of(world, "q").last_seq, place_of(world, "q").first) == (-1, 0)
     for _ in range(300):
@@ -207,7 +207,7 @@ def test_a_stream_is_in_it_with_its_offsets_and_its_size(world: Restarts) -> Non
     assert (place.first, place.last_seq, place.size) == (100, 299, 1000)
 
 
-def test_what_a_delayed_exchange_holds_is_in_it(world: Restarts) -> None:
+def test_delayed_exchange_messages_are_captured(world: Restarts) -> None:
     channel = world.channel()
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
@@ -225,7 +225,7 @@ def test_what_a_delayed_exchange_holds_is_in_it(world: Restarts) -> None:
 # -- what is needed of the log
 
 
-def test_records_are_needed_that_a_queue_has_whether_ready_or_unacked(world: Restarts) -> None:
+def test_records_of_ready_and_unacked_entries_are_live(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, 3)
     world.broker.sync()
@@ -235,7 +235,7 @@ def test_records_are_needed_that_a_queue_has_whether_ready_or_unacked(world: Res
     assert len(positions(world)) == 2
 
 
-def test_records_are_needed_until_it_is_on_the_disk_that_they_are_not(world: Restarts) -> None:
+def test_records_stay_live_until_their_settlement_is_on_disk(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, 2000)
     world.broker.sync()
@@ -248,7 +248,7 @@ def test_records_are_needed_until_it_is_on_the_disk_that_they_are_not(world: Res
     assert positions(world) == []
 
 
-def test_what_a_transaction_has_not_committed_is_needed(world: Restarts) -> None:
+def test_records_settled_in_an_uncommitted_transaction_are_live(world: Restarts) -> None:
     channel = declared(world)
     publish(channel)
     channel.tx_select()
@@ -258,9 +258,7 @@ def test_what_a_transaction_has_not_committed_is_needed(world: Restarts) -> None
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_only_what_lies_in_the_part_that_is_asked_for_is_told_in_order(
-    world: Restarts, kind: str
-) -> None:
+def test_live_positions_are_limited_to_the_range_and_sorted(world: Restarts, kind: str) -> None:
     publish(declared(world, kind), 2000)
     world.broker.sync()
     every = positions(world)
@@ -271,7 +269,7 @@ def test_only_what_lies_in_the_part_that_is_asked_for_is_told_in_order(
     assert list(needed(host, journal, end, end)) == []
 
 
-def test_what_is_needed_is_what_was_needed_when_it_was_asked_for(world: Restarts) -> None:
+def test_live_positions_reflect_the_time_of_the_call(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, 2000)
     world.broker.sync()
@@ -284,7 +282,7 @@ def test_what_is_needed_is_what_was_needed_when_it_was_asked_for(world: Restarts
     assert list(later) == before
 
 
-def test_a_message_in_several_queues_is_needed_once(world: Restarts) -> None:
+def test_message_in_several_queues_is_listed_once(world: Restarts) -> None:
     channel = declared(world)
     channel.declare_queue("r", durable=True, arguments={"x-queue-type": "quorum"})
     channel.declare_queue("transient")

@@ -1,4 +1,4 @@
-"""A checkpoint is read as it was written, or not at all."""
+"""A checkpoint file is either read back exactly as it was written, or rejected."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def contents(files: FaultyFiles, name: str = NAME) -> list[Fact]:
     return [(kind, payload) for _, kind, payload in read(files, name).records()]
 
 
-def test_it_is_read_as_it_was_written(files: FaultyFiles) -> None:
+def test_checkpoint_round_trips(files: FaultyFiles) -> None:
     found = read(files, NAME)
     assert (found.position, found.identity) == (77, IDENTITY)
     assert found.data == files.contents()[NAME]
@@ -42,7 +42,7 @@ def test_it_is_read_as_it_was_written(files: FaultyFiles) -> None:
 
 
 @pytest.mark.parametrize("piece", [1, 10, 400])
-def test_a_large_one_is_written_in_pieces(monkeypatch: pytest.MonkeyPatch, piece: int) -> None:
+def test_large_checkpoint_is_written_in_chunks(monkeypatch: pytest.MonkeyPatch, piece: int) -> None:
     monkeypatch.setattr(module, "PIECE", piece)
     files = FaultyFiles()
     size = write(files, 77, IDENTITY, FACTS)
@@ -51,13 +51,13 @@ def test_a_large_one_is_written_in_pieces(monkeypatch: pytest.MonkeyPatch, piece
     assert contents(files) == FACTS
 
 
-def test_an_empty_one_is_whole() -> None:
+def test_empty_checkpoint_is_valid() -> None:
     files = FaultyFiles()
     write(files, 0, IDENTITY, [])
     assert contents(files, checkpoint_name(0)) == []
 
 
-def test_after_a_power_cut_there_is_all_of_it_or_none() -> None:
+def test_checkpoint_is_atomic_across_a_power_cut() -> None:
     for stop in range(20):
         files = FaultyFiles()
         files.stop_at(stop)
@@ -76,7 +76,7 @@ def test_after_a_power_cut_there_is_all_of_it_or_none() -> None:
 
 
 @pytest.mark.parametrize("kind", ["create", "write", "sync", "rename"])
-def test_one_that_cannot_be_written_is_not_there(kind: str) -> None:
+def test_failed_write_leaves_no_checkpoint(kind: str) -> None:
     files = FaultyFiles()
     files.fail(kinds={kind})
     with pytest.raises(OSError):  # noqa: PT011 -- any
@@ -85,7 +85,7 @@ def test_one_that_cannot_be_written_is_not_there(kind: str) -> None:
     assert not files.opened
 
 
-def test_every_byte_counts(files: FaultyFiles) -> None:
+def test_every_changed_byte_is_detected(files: FaultyFiles) -> None:
     whole = files.contents()[NAME]
     for offset in range(len(whole)):
         flipped = whole[:offset] + bytes([whole[offset] ^ 1]) + whole[offset + 1 :]
@@ -94,7 +94,7 @@ def test_every_byte_counts(files: FaultyFiles) -> None:
         assert NAME in str(caught.value)
 
 
-def test_every_missing_or_superfluous_byte_is_noticed(files: FaultyFiles) -> None:
+def test_every_missing_or_extra_byte_is_detected(files: FaultyFiles) -> None:
     whole = files.contents()[NAME]
     for size in range(len(whole)):
         with pytest.raises(LogCorrupt):
@@ -103,7 +103,7 @@ def test_every_missing_or_superfluous_byte_is_noticed(files: FaultyFiles) -> Non
         contents(FaultyFiles({NAME: whole + b"\0"}))
 
 
-def test_a_newer_version_is_refused_by_its_number(files: FaultyFiles) -> None:
+def test_newer_version_is_rejected_with_its_number(files: FaultyFiles) -> None:
     whole = files.contents()[NAME]
     fields = bytearray(whole[: module.HEADER_SIZE - 4])
     struct.pack_into("<H", fields, 8, module.VERSION + 1)
@@ -112,13 +112,13 @@ def test_a_newer_version_is_refused_by_its_number(files: FaultyFiles) -> None:
         read(FaultyFiles({NAME: newer}), NAME)
 
 
-def test_one_under_the_name_of_another_is_damaged(files: FaultyFiles) -> None:
+def test_checkpoint_under_the_wrong_name_is_corrupt(files: FaultyFiles) -> None:
     other = checkpoint_name(78)
     with pytest.raises(LogCorrupt, match="the checkpoint header is corrupt"):
         read(FaultyFiles({other: files.contents()[NAME]}), other)
 
 
-def test_they_are_found_newest_first_and_nothing_else_is_taken_for_one() -> None:
+def test_find_lists_only_checkpoints_newest_first() -> None:
     names = [checkpoint_name(number) for number in (5, 1000, 20)]
     others = ["lock", "5.segment", "x.checkpoint", ".checkpoint", f"{names[0]}.tmp", "٣.checkpoint"]
     files = FaultyFiles(dict.fromkeys([*names, *others], b""))

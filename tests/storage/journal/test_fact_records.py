@@ -1,4 +1,4 @@
-"""Each fact as a record, and what a state is once it was applied."""
+"""The encoding of each journal record kind other than messages, and its effect on the state."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_entries_are_settled_and_delivered(state: State) -> None:
     assert (place.settled, place.delivered) == ({1, 3}, {2})
 
 
-def test_entries_come_back_with_what_was_counted(state: State) -> None:
+def test_requeued_entries_keep_their_counts(state: State) -> None:
     rows: list[list[object]] = [[3, 9, 100, 20, 1, 2, None, True], [4, 10, 200, 30, 2, 2, 5, False]]
     applied(facts.fact(kinds.RETURNED, 7, rows), state=state)
     place = state.places[7]
@@ -81,12 +81,12 @@ def test_entries_come_back_with_what_was_counted(state: State) -> None:
     assert (place.settled, place.last_seq) == ({3, 4}, 10)
 
 
-def test_a_stream_begins_later(state: State) -> None:
+def test_stream_record_advances_the_first_offset(state: State) -> None:
     applied(facts.fact(kinds.STREAM, 8, 12, 345), state=state)
     assert (state.places[8].first, state.places[8].size) == (12, 345)
 
 
-def test_what_a_place_was(state: State) -> None:
+def test_store_record_restores_the_store_state(state: State) -> None:
     row = [0, 9, 100, 20, 1, 2, None, True]
     applied(
         facts.place(7, 55, True, rows=[row]),
@@ -106,7 +106,7 @@ def test_what_a_place_was(state: State) -> None:
     assert (stream.last_seq, stream.first, stream.size) == (-1, 3, 4)
 
 
-def test_what_happens_in_a_place_that_there_is_not_is_ignored() -> None:
+def test_records_for_an_unknown_store_are_ignored() -> None:
     state = applied(
         facts.settled(9, [1]),
         facts.delivered(9, [1]),
@@ -121,7 +121,7 @@ def test_what_happens_in_a_place_that_there_is_not_is_ignored() -> None:
 # -- what there is
 
 
-def test_virtual_hosts_come_and_go_with_all_that_is_in_them(channel: Channel) -> None:
+def test_vhosts_are_added_and_removed_with_their_contents(channel: Channel) -> None:
     channel.declare_queue("q", durable=True)
     queue = channel.vhost.queues["q"]
     exchange = channel.vhost.exchanges["amq.direct"]
@@ -149,7 +149,7 @@ def test_virtual_hosts_come_and_go_with_all_that_is_in_them(channel: Channel) ->
     assert state.next_place == 6
 
 
-def test_a_queue_is_there_with_all_that_it_was_declared_with(broker: Broker) -> None:
+def test_queue_is_restored_with_its_full_declaration(broker: Broker) -> None:
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True, auto_delete=True, arguments=ARGUMENTS)
     channel.declare_queue("r", durable=True, arguments={"x-queue-type": "quorum"})
@@ -171,7 +171,7 @@ def test_a_queue_is_there_with_all_that_it_was_declared_with(broker: Broker) -> 
     assert list(state.queues) == list(state.places) == [4, 5]
 
 
-def test_an_exchange_is_there_with_its_place_if_it_has_one(channel: Channel) -> None:
+def test_exchange_is_restored_with_its_store_if_it_has_one(channel: Channel) -> None:
     delayed = {"x-delayed-type": "fanout"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=delayed)
     exchanges = channel.vhost.exchanges
@@ -189,7 +189,7 @@ def test_an_exchange_is_there_with_its_place_if_it_has_one(channel: Channel) -> 
     assert ("/", "d") not in state.exchanges
 
 
-def test_bindings_to_queues_and_exchanges_come_and_go(channel: Channel) -> None:
+def test_bindings_to_queues_and_exchanges_are_added_and_removed(channel: Channel) -> None:
     channel.declare_queue("q", durable=True)
     source = channel.vhost.exchanges["amq.headers"]
     ends: list[Destination] = [channel.vhost.queues["q"], channel.vhost.exchanges["amq.fanout"]]
@@ -206,7 +206,7 @@ def test_bindings_to_queues_and_exchanges_come_and_go(channel: Channel) -> None:
     assert list(state.bindings) == [("/", "amq.headers", False, "amq.fanout", "k", table)]
 
 
-def test_users_permissions_policies_and_limits_are_as_they_were_set_last() -> None:
+def test_latest_users_permissions_policies_and_limits_win() -> None:
     user = User("u", frozenset({"b", "a"}), connections=3)
     user.permissions["/"] = Permissions("c", "w", "r")
     user.topics["/"] = [TopicPermissions("x", "tw", "tr")]
@@ -231,10 +231,10 @@ def test_users_permissions_policies_and_limits_are_as_they_were_set_last() -> No
     assert state.limits == {None: [None, None, None, None], "v": ["v", 1, None, 3]}
 
 
-def test_numbers_of_places_go_on_from_where_they_were() -> None:
+def test_store_ids_continue_from_the_recorded_value() -> None:
     assert applied(facts.fact(kinds.NEXT_PLACE, 7)).next_place == 7
 
 
-def test_values_that_were_read_make_the_same_record_again() -> None:
+def test_decoded_values_encode_to_the_same_record() -> None:
     fact = facts.limits_set("v", Limits(1, 2, 3))
     assert facts.fact(fact[0], *values_of(*fact)) == fact

@@ -1,4 +1,4 @@
-"""A message and its places as a record, and back."""
+"""Encoding and decoding of message records and their store references."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def vars_of(death: Death) -> list[Any]:
 
 
 @given(message=PLAIN | MARKED, places=PLACES, threshold=st.none() | st.integers(0, 30))
-def test_any_message_is_read_as_it_was_written_for_each_of_its_places(
+def test_any_message_round_trips_for_each_of_its_stores(
     message: Message, places: list[tuple[int, int, int | None]], threshold: int | None
 ) -> None:
     entries = [item(place, seq, message=message, expires=time) for place, seq, time in places]
@@ -100,7 +100,7 @@ def test_any_message_is_read_as_it_was_written_for_each_of_its_places(
         assert (read.message.position, read.message.share) == (100, message.share)
 
 
-def test_messages_that_begin_alike_keep_what_differs() -> None:
+def test_messages_with_similar_prefixes_keep_their_differences() -> None:
     first = [item(1, number, b"%d" % number) for number in range(3)]
     second = [item(1, 3, message=Message("other", "key", PERSISTENT, b"x"))]
     third = [item(1, 4, message=Message("other", "other", PERSISTENT, b"y"))]
@@ -110,7 +110,7 @@ def test_messages_that_begin_alike_keep_what_differs() -> None:
     assert names[2:] == [("exchange", "key"), ("other", "key"), ("other", "other"), names[0]]
 
 
-def test_properties_that_were_not_encoded_yet_are_not_taken_for_each_other() -> None:
+def test_unencoded_properties_are_not_mistaken_for_each_other() -> None:
     message_ids = ["a", "b", "b", "c"]
     items = [item(1, seq, message_id=each) for seq, each in enumerate(message_ids)]
     for each in items:
@@ -120,7 +120,7 @@ def test_properties_that_were_not_encoded_yet_are_not_taken_for_each_other() -> 
     assert found == message_ids
 
 
-def test_other_facts_stand_between_messages_where_they_happened() -> None:
+def test_other_records_keep_their_order_between_messages() -> None:
     first, second = item(1, 1), item(1, 2)
     payloads = records(first, (7, b"a fact"), second, (8, b""))
     assert payloads[1] == b"a fact"
@@ -128,7 +128,7 @@ def test_other_facts_stand_between_messages_where_they_happened() -> None:
     assert second.message.position > first.message.position
 
 
-def test_bodies_from_the_threshold_on_are_compressed_if_that_makes_them_smaller() -> None:
+def test_large_bodies_are_compressed_if_that_makes_them_smaller() -> None:
     small, large, noise = bytes(99), bytes(100), bytes(range(256))
     payloads = records(item(1, 1, small), item(1, 2, large), item(1, 3, noise), threshold=100)
     sizes = [len(payload) for payload in payloads]
@@ -138,20 +138,20 @@ def test_bodies_from_the_threshold_on_are_compressed_if_that_makes_them_smaller(
     assert found == [small, large, noise]
 
 
-def test_what_the_places_of_a_message_share_is_what_its_record_takes() -> None:
+def test_shares_of_a_message_add_up_to_its_record_size() -> None:
     message = Message("", "q", PERSISTENT, bytes(1000))
     entries = [item(place, 1, message=message) for place in (1, 2, 3)]
     (payload,) = records(SharedMessage(message, list(entries)))
     assert message.share == (record.HEADER_SIZE + len(payload)) // 3
 
 
-def test_a_record_without_the_place_that_is_asked_for_is_refused() -> None:
+def test_decoding_for_an_unreferenced_store_is_rejected() -> None:
     (payload,) = records(item(1, 1))
     with pytest.raises(ValueError, match="no entry for store ID 2"):
         decode(payload, 0, 2)
 
 
-def test_beginnings_are_remembered_up_to_a_number(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prefix_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(messages, "MEMO", 3)
     messages._beginnings.clear()
     encoder = Encoder()
@@ -164,7 +164,7 @@ def test_beginnings_are_remembered_up_to_a_number(monkeypatch: pytest.MonkeyPatc
         assert len(messages._beginnings) <= 3
 
 
-def test_a_long_beginning_is_not_remembered() -> None:
+def test_long_prefix_is_not_cached() -> None:
     encoder = Encoder()
     messages._beginnings.clear()
     large = Properties(headers={"trace": "x" * 2000})
@@ -175,14 +175,14 @@ def test_a_long_beginning_is_not_remembered() -> None:
     assert not messages._beginnings
 
 
-def test_messages_that_begin_alike_share_their_properties_when_they_are_read() -> None:
+def test_decoded_messages_with_the_same_prefix_share_their_properties() -> None:
     payloads = records(item(1, 1, b"a", app_id="x"), item(1, 2, b"b", app_id="x"))
     first, second = (decode(payload, 0, 1).message for payload in payloads)
     assert first.properties is second.properties
     assert first.properties.encoded == encoded_once(persistent(app_id="x"))
 
 
-def test_properties_are_encoded_once_and_what_amqp_cannot_carry_is_refused() -> None:
+def test_properties_are_encoded_once_and_unencodable_values_are_rejected() -> None:
     properties = Properties(app_id="x")
     assert encoded_once(properties) is encoded_once(properties)
     with pytest.raises(ValueError, match="x-big"):

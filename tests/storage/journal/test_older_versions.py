@@ -1,4 +1,4 @@
-"""Directories that older versions of the format wrote, and that were never closed."""
+"""Opening data directories that older format versions wrote and did not close cleanly."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def data(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.mark.parametrize("data", [1], indirect=True)
-def test_version_1_which_knew_no_passwords(data: Path) -> None:
+def test_version_1_without_passwords_opens(data: Path) -> None:
     for password in (None, "secret"):
         with Broker(data=data, clock=ManualClock(), segment_size=4096) as broker:
             user = broker.users.get("ann")
@@ -41,7 +41,7 @@ def test_version_1_which_knew_no_passwords(data: Path) -> None:
 
 @pytest.mark.parametrize("data", [2], indirect=True)
 @pytest.mark.parametrize("right", [True, False])
-def test_version_2_which_knew_no_time(data: Path, right: bool) -> None:
+def test_version_2_without_time_records_opens(data: Path, right: bool) -> None:
     clock = ManualClock()  # two messages wait for an hour from now on, one is delayed for two
     if not right:
         clock = ManualClock(0)
@@ -63,7 +63,7 @@ def test_version_2_which_knew_no_time(data: Path, right: bool) -> None:
         assert bodies == [b"an hour", b"an hour, too", b"two hours"]
 
 
-def test_what_is_said_of_users_outlives_the_broker(tmp_path: Path) -> None:
+def test_user_changes_survive_a_restart(tmp_path: Path) -> None:
     with Broker(data=tmp_path, clock=ManualClock()) as broker:
         for name in ("ann", "bob", "cid"):
             broker.add_user(name, password=name)

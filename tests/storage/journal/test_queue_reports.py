@@ -1,4 +1,4 @@
-"""What queues report to the journal, as records of the next batch."""
+"""The records that queues contribute to the next batch, and loading paged-out entries."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def taken(channel: Channel, queue: str) -> int:
 # -- classic queues
 
 
-def test_what_happens_between_two_commits_is_said_in_few_records(
+def test_changes_between_commits_are_merged_into_few_records(
     world: Restarts, channel: Channel
 ) -> None:
     for number in range(6):
@@ -88,7 +88,7 @@ def test_what_happens_between_two_commits_is_said_in_few_records(
     assert batch(world) == []
 
 
-def test_what_came_and_went_before_the_commit_is_written_and_settled(
+def test_message_consumed_before_the_commit_is_written_and_settled(
     world: Restarts, channel: Channel
 ) -> None:
     channel.publish("", "c", b"m", PERSISTENT)
@@ -97,7 +97,7 @@ def test_what_came_and_went_before_the_commit_is_written_and_settled(
     accounted(world.broker)
 
 
-def test_of_transient_messages_a_classic_queue_says_nothing(
+def test_classic_queue_does_not_record_transient_messages(
     world: Restarts, channel: Channel
 ) -> None:
     for _ in range(3):
@@ -109,7 +109,7 @@ def test_of_transient_messages_a_classic_queue_says_nothing(
 
 
 @pytest.mark.parametrize("queue", ["q", "s"])
-def test_a_transient_message_that_another_queue_keeps_is_none_of_a_classic_queue(
+def test_classic_queue_does_not_persist_a_transient_message_that_another_queue_stores(
     world: Restarts, channel: Channel, queue: str
 ) -> None:
     for _ in range(400):  # not so many that the classic queue spills them
@@ -126,7 +126,7 @@ def test_a_transient_message_that_another_queue_keeps_is_none_of_a_classic_queue
     assert (world.count("c"), world.count(queue)) == (0, 401)
 
 
-def test_a_transient_message_is_confirmed_with_the_commit_where_a_queue_keeps_it(
+def test_persisted_transient_message_is_confirmed_by_the_commit(
     world: Restarts, channel: Channel
 ) -> None:
     channel.confirm_select()
@@ -140,9 +140,7 @@ def test_a_transient_message_is_confirmed_with_the_commit_where_a_queue_keeps_it
 # -- quorum queues
 
 
-def test_what_came_back_to_a_quorum_queue_is_said_with_what_it_counts(
-    world: Restarts, channel: Channel
-) -> None:
+def test_quorum_requeue_is_recorded_with_its_counts(world: Restarts, channel: Channel) -> None:
     channel.publish("", "q", b"m", PERSISTENT)
     world.broker.sync()
     tag = taken(channel, "q")
@@ -156,7 +154,7 @@ def test_what_came_back_to_a_quorum_queue_is_said_with_what_it_counts(
     assert place == world.broker.vhosts["/"].queues["q"].place.number  # type: ignore[union-attr]  # whatever queue it is
 
 
-def test_a_message_that_goes_out_before_it_is_written_is_written_as_it_was_published(
+def test_message_delivered_before_the_commit_is_written_as_published(
     world: Restarts, channel: Channel
 ) -> None:
     channel.publish("", "q", b"m", PERSISTENT)
@@ -173,7 +171,7 @@ def test_a_message_that_goes_out_before_it_is_written_is_written_as_it_was_publi
     accounted(world.broker)
 
 
-def test_a_quorum_queue_keeps_a_message_also_where_another_queue_has_it(
+def test_quorum_queue_persists_a_message_shared_with_another_queue(
     world: Restarts, channel: Channel
 ) -> None:
     channel.publish("amq.fanout", "", b"m", PERSISTENT)
@@ -187,9 +185,7 @@ def test_a_quorum_queue_keeps_a_message_also_where_another_queue_has_it(
 # -- streams
 
 
-def test_a_stream_says_where_it_begins_when_retention_let_go_of_something(
-    world: Restarts, channel: Channel
-) -> None:
+def test_stream_records_its_first_offset_after_retention(world: Restarts, channel: Channel) -> None:
     channel.publish("", "s", b"four")
     channel.publish("", "s", b"five!")
     assert [kind for kind, _ in batch(world)] == [kinds.MESSAGE] * 2
@@ -199,7 +195,7 @@ def test_a_stream_says_where_it_begins_when_retention_let_go_of_something(
     accounted(world.broker)
 
 
-def test_reading_a_stream_is_not_said(world: Restarts, channel: Channel) -> None:
+def test_reading_a_stream_is_not_recorded(world: Restarts, channel: Channel) -> None:
     channel.publish("", "s", b"m")
     world.broker.sync()
     channel.qos(10)
@@ -208,7 +204,7 @@ def test_reading_a_stream_is_not_said(world: Restarts, channel: Channel) -> None
     assert batch(world) == []
 
 
-def test_a_stream_that_is_deleted_lets_go_of_its_pages(world: Restarts, channel: Channel) -> None:
+def test_deleted_stream_releases_its_pages(world: Restarts, channel: Channel) -> None:
     for _ in range(2000):
         channel.publish("", "s", b"m")
     world.broker.sync()
@@ -221,7 +217,7 @@ def test_a_stream_that_is_deleted_lets_go_of_its_pages(world: Restarts, channel:
 # -- exchanges that hold messages
 
 
-def test_a_delayed_exchange_says_what_it_holds_and_what_it_does_not_any_more(
+def test_delayed_exchange_records_held_and_released_messages(
     world: Restarts, channel: Channel
 ) -> None:
     delayed = {"x-delayed-type": "fanout"}
@@ -248,7 +244,7 @@ def page_of(world: Restarts, queue: str = "c") -> tuple[Any, Page]:
 
 
 @pytest.mark.parametrize("queue", ["c", "q", "s"])
-def test_a_page_is_loaded_with_all_that_its_entries_were(
+def test_loaded_page_restores_its_entries_completely(
     world: Restarts, channel: Channel, queue: str
 ) -> None:
     for number in range(1000):
@@ -264,7 +260,7 @@ def test_a_page_is_loaded_with_all_that_its_entries_were(
     assert [entry.message.position for entry in entries] == list(page.positions)
 
 
-def test_a_damaged_record_is_an_error_that_names_the_queue_and_the_place(
+def test_corrupt_record_error_names_the_queue_file_and_offset(
     world: Restarts, channel: Channel
 ) -> None:
     for _ in range(1000):
@@ -284,7 +280,7 @@ def test_a_damaged_record_is_an_error_that_names_the_queue_and_the_place(
     file.close()
 
 
-def test_the_memory_alarm_counts_what_is_held_and_nothing_else(world: Restarts) -> None:
+def test_memory_alarm_counts_only_entries_in_memory(world: Restarts) -> None:
     world.options["memory_limit"] = 1 << 30
     channel = world.channel()
     channel.declare_queue("c", durable=True)
@@ -308,7 +304,7 @@ def test_the_memory_alarm_counts_what_is_held_and_nothing_else(world: Restarts) 
     assert world.broker.memory_used == 0
 
 
-def test_the_memory_alarm_counts_what_came_back_with_a_restart(world: Restarts) -> None:
+def test_memory_alarm_counts_entries_restored_at_startup(world: Restarts) -> None:
     world.options["memory_limit"] = 1 << 30
     for name, kind in {"c": "classic", "q": "quorum"}.items():
         channel = world.channel()
@@ -325,7 +321,7 @@ def test_the_memory_alarm_counts_what_came_back_with_a_restart(world: Restarts) 
     assert world.broker.memory_used == 0
 
 
-def test_a_message_that_goes_on_at_once_is_written_where_it_stays(
+def test_message_passing_through_queues_is_written_only_for_the_last(
     world: Restarts, channel: Channel
 ) -> None:
     for each in range(5):

@@ -1,4 +1,4 @@
-"""Messages that went to many queues, read back by each of them."""
+"""Loading messages that were routed to many queues."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_record_is_neither_read_nor_searched_again_for_each_queue(tmp_path, mo
 
 
 @pytest.mark.parametrize("kept", [reader.KEPT, 3000, 0])
-def test_each_queue_gets_its_own_wherever_it_stands_and_whatever_is_kept(
+def test_each_queue_reads_its_own_reference_for_any_order_and_cache_size(
     tmp_path, monkeypatch, kept
 ):
     monkeypatch.setattr(reader, "KEPT", kept)

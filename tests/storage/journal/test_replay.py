@@ -1,4 +1,4 @@
-"""Records of a frame into a state. Facts other than messages: `test_fact_records`."""
+"""Replaying a frame's records into a state. For non-message records, see `test_journal_records`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def columns(state: State, place: int, level: int = 0) -> tuple[list[int], list[i
     return list(found.seqs), list(found.positions), list(found.shares)
 
 
-def test_messages_get_into_their_places_with_their_positions(state: State) -> None:
+def test_messages_are_added_to_their_stores_with_their_positions(state: State) -> None:
     first, second = item(1, 5, b"a"), item(1, 6, b"bc", priority=7)
     records = written(first, second)
     assert replay(state, 1000, records) == 2
@@ -51,13 +51,13 @@ def test_messages_get_into_their_places_with_their_positions(state: State) -> No
     assert not state.places[1].expiring
 
 
-def test_priorities_are_kept_apart_where_they_matter(state: State) -> None:
+def test_priorities_are_separated_only_in_priority_queues(state: State) -> None:
     replay(state, 0, written(item(2, 7, priority=0), item(2, 8, priority=200)))
     replay(state, 0, written(item(2, 9, b"")))
     assert sorted(state.places[2].levels) == [-1, 0, 200]
 
 
-def test_a_message_in_several_places_is_in_each_of_them_that_is_still_there(state: State) -> None:
+def test_shared_message_is_added_to_each_remaining_store(state: State) -> None:
     message = item(1, 0, b"x").message
     entries = [item(place, 10 + place, message=message) for place in (1, 9, 2)]
     assert replay(state, 50, written(SharedMessage(message, entries), position=50)) == 1
@@ -66,15 +66,13 @@ def test_a_message_in_several_places_is_in_each_of_them_that_is_still_there(stat
     assert 9 not in state.places
 
 
-def test_an_expiry_is_noticed(state: State) -> None:
+def test_expiry_time_marks_the_store_as_expiring(state: State) -> None:
     replay(state, 0, written(item(1, 1, b"", expires=5)))
     assert state.places[1].expiring
 
 
 @pytest.mark.parametrize("threshold", [None, 10])
-def test_the_bytes_of_a_stream_are_counted_as_they_were_before_compressing(
-    state: State, threshold: int | None
-) -> None:
+def test_stream_size_counts_uncompressed_bytes(state: State, threshold: int | None) -> None:
     bodies = [bytes(1000), b"short", bytes(2000)]
     items = [item(3, offset, body, expires=7) for offset, body in enumerate(bodies)]
     records = written(*items, threshold=threshold)
@@ -84,14 +82,14 @@ def test_the_bytes_of_a_stream_are_counted_as_they_were_before_compressing(
     assert state.places[3].last_seq == 2
 
 
-def test_marks_are_passed_over(state: State) -> None:
+def test_marks_are_skipped(state: State) -> None:
     properties = item(1, 1, b"").message.properties
     marked = MarkedMessage("x", "k", properties, b"body", 5, ("cc",))
     replay(state, 0, written(item(1, 3, message=marked, expires=9), item(1, 4, b"")))
     assert columns(state, 1)[0] == [3, 4]
 
 
-def test_other_facts_between_messages_are_applied_in_their_turn(state: State) -> None:
+def test_other_records_between_messages_are_applied_in_order(state: State) -> None:
     settled = facts.settled(1, [1])
     records = written(item(1, 1, b""), settled, facts.fact(kinds.QUEUE_REMOVED, 2), item(2, 1, b""))
     assert replay(state, 0, records) == 4
@@ -99,7 +97,7 @@ def test_other_facts_between_messages_are_applied_in_their_turn(state: State) ->
     assert 2 not in state.places
 
 
-def test_pages_are_taken_over_with_and_without_gaps(state: State) -> None:
+def test_pages_are_restored_with_and_without_gaps(state: State) -> None:
     rows: list[Any] = [
         (1, 3, 30, None, record.to_bytes(array("Q", [10, 20, 30]))),
         (5, 2, 20, record.to_bytes(array("Q", [5, 9])), record.to_bytes(array("Q", [40, 50]))),
@@ -113,12 +111,12 @@ def test_pages_are_taken_over_with_and_without_gaps(state: State) -> None:
     assert (list(second.seqs), list(second.positions)) == ([5, 9], [40, 50])
 
 
-def test_an_unknown_kind_is_refused(state: State) -> None:
+def test_unknown_kind_is_rejected(state: State) -> None:
     with pytest.raises(ValueError, match="unknown record kind: 99"):
         apply(state, 99, b"")
     with pytest.raises(ValueError, match="unknown record kind: 99"):
         replay(state, 0, record.encode(99, b""))
 
 
-def test_nothing_is_no_records(state: State) -> None:
+def test_empty_frame_has_no_records(state: State) -> None:
     assert replay(state, 0, b"") == 0

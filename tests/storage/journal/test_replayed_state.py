@@ -1,4 +1,4 @@
-"""What records amount to: levels, places, and what goes with what."""
+"""The replayed state: levels, stores, pruning and cascading removal."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def filled(seqs: list[int]) -> Level:
     return level
 
 
-def test_a_level_is_filled_with_entries_and_what_belongs_to_them() -> None:
+def test_level_is_filled_with_sequence_numbers_positions_and_shares() -> None:
     level = filled([1, 2, 3, 4])
     level.fill([row for row in level.rows() if row[0] in {1, 3}])
     assert all(isinstance(each, array) for each in (level.seqs, level.positions, level.shares))
@@ -30,14 +30,14 @@ def test_a_level_is_filled_with_entries_and_what_belongs_to_them() -> None:
     assert list(level.shares) == [2, 4]
 
 
-def test_entries_are_kept_apart_by_priority_only_where_that_matters() -> None:
+def test_entries_are_separated_by_priority_only_if_required() -> None:
     plain, by_priority = PlaceState(), PlaceState(by_priority=True)
     assert plain.level(3) is plain.level(-1)
     assert by_priority.level(3) is by_priority.level(3)
     assert by_priority.level(3) is not by_priority.level(-1)
 
 
-def test_many_settled_entries_are_forgotten_and_their_numbers_with_them(
+def test_settled_entries_and_their_numbers_are_pruned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "MANY", 3)
@@ -50,7 +50,7 @@ def test_many_settled_entries_are_forgotten_and_their_numbers_with_them(
     assert (list(place.levels[0].seqs), place.settled, place.delivered) == ([5], set(), {5})
 
 
-def test_numbers_of_settled_entries_are_kept_while_a_page_may_have_them(
+def test_settled_numbers_are_kept_while_a_page_may_contain_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "MANY", 1)
@@ -61,7 +61,7 @@ def test_numbers_of_settled_entries_are_kept_while_a_page_may_have_them(
     assert (list(place.levels[0].seqs), place.settled) == ([5], {2, 4})
 
 
-def test_the_entries_behind_pages_are_not_gone_through_for_each_settlement(
+def test_pruning_does_not_run_for_each_settlement_when_there_are_pages(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "MANY", 100)
@@ -75,7 +75,7 @@ def test_the_entries_behind_pages_are_not_gone_through_for_each_settlement(
     assert len(fills) <= 10
 
 
-def test_what_came_back_and_is_settled_or_came_back_again_is_not_there_twice() -> None:
+def test_requeued_entry_is_not_duplicated_when_settled_or_requeued_again() -> None:
     place = PlaceState()
     place.come_back([[1, 5, 100, 10, 1, 1, None, False]])
     place.come_back([[5, 6, 100, 10, 2, 2, None, False]])
@@ -86,7 +86,7 @@ def test_what_came_back_and_is_settled_or_came_back_again_is_not_there_twice() -
     assert place.settled == {1, 2, 5, 6}
 
 
-def test_bindings_between_predeclared_exchanges_go_with_their_virtual_host() -> None:
+def test_bindings_between_predeclared_exchanges_are_removed_with_their_vhost() -> None:
     state = State()
     state.vhosts["v"] = None
     state.bind(("v", "amq.direct", False, "amq.fanout", "", b""))
@@ -95,7 +95,7 @@ def test_bindings_between_predeclared_exchanges_go_with_their_virtual_host() -> 
     assert [key[0] for key in state.bindings] == ["/"]
 
 
-def test_bindings_go_with_either_end_and_only_with_that() -> None:
+def test_bindings_are_removed_only_with_their_source_or_destination() -> None:
     state = State()
     keys = [
         ("/", "a", True, "q", "", b""),
@@ -115,14 +115,14 @@ def test_bindings_go_with_either_end_and_only_with_that() -> None:
     assert list(state.bindings) == [keys[3], keys[4]]
 
 
-def test_an_exchange_that_is_bound_to_itself_can_go() -> None:
+def test_exchange_bound_to_itself_can_be_removed() -> None:
     state = State()
     state.bind(("/", "x", False, "x", "", b""))
     state.remove_exchange("/", "x")
     assert not state.bindings
 
 
-def test_numbers_of_places_are_never_used_again() -> None:
+def test_store_ids_are_never_reused() -> None:
     state = State()
     state.add_place(5, PlaceState())
     state.add_place(2, PlaceState())

@@ -1,4 +1,4 @@
-"""Filling a broker from what is left. What the semantics promise: `semantics/test_m_*`."""
+"""Restoring a broker from its log. For the documented guarantees, see `semantics/test_m_*`."""
 
 from __future__ import annotations
 
@@ -51,9 +51,7 @@ def test_a_new_directory_is_a_new_broker(world: Restarts) -> None:
     fresh.close()
 
 
-def test_everything_that_a_broker_has_is_there_again(
-    world: Restarts, restart: Callable[[], Broker]
-) -> None:
+def test_all_durable_state_is_restored(world: Restarts, restart: Callable[[], Broker]) -> None:
     broker = world.broker
     broker.add_vhost("v")
     broker.set_limits("v", queues=3)
@@ -79,7 +77,7 @@ def test_everything_that_a_broker_has_is_there_again(
     assert world.broker.vhosts["v"].queues["q"].message_count == 2
 
 
-def test_what_was_restored_is_reported_from_then_on_and_not_again(world: Restarts) -> None:
+def test_restored_state_is_not_recorded_again_but_later_changes_are(world: Restarts) -> None:
     publish(declared(world), 3)
     world.restart()
     assert not world.committer.journal.has_work
@@ -90,7 +88,7 @@ def test_what_was_restored_is_reported_from_then_on_and_not_again(world: Restart
     assert world.committer.journal.has_work
 
 
-def test_what_follows_from_the_restart_is_reported(world: Restarts) -> None:
+def test_effects_of_the_restart_are_recorded(world: Restarts) -> None:
     """That the consumers of a quorum queue were lost counts, and the counts are kept."""
     channel = declared(world, "quorum")
     publish(channel, 1)
@@ -105,7 +103,7 @@ def test_what_follows_from_the_restart_is_reported(world: Restarts) -> None:
 
 
 @KINDS
-def test_segments_know_how_many_places_need_them(
+def test_segments_count_their_live_entries_after_a_restart(
     world: Restarts, restart: Callable[[], Broker], kind: str
 ) -> None:
     channel = declared(world, kind, **({"max_length_bytes": 5000} if kind == "stream" else {}))
@@ -140,7 +138,7 @@ def test_a_restart_changes_nothing_wherever_the_checkpoint_was(world: Restarts, 
             channel = world.channel()
 
 
-def test_of_a_long_backlog_nothing_but_the_head_is_loaded(world: Restarts) -> None:
+def test_only_the_head_of_a_long_backlog_is_loaded(world: Restarts) -> None:
     publish(declared(world), 3000)
     for end in (world.crash, world.restart):
         world.broker.sync()
@@ -152,7 +150,7 @@ def test_of_a_long_backlog_nothing_but_the_head_is_loaded(world: Restarts) -> No
 
 @pytest.mark.parametrize("before", sorted(PROFILES))
 @pytest.mark.parametrize("after", sorted(PROFILES))
-def test_a_quorum_queue_outlives_a_change_of_the_profile(
+def test_quorum_queue_survives_a_profile_change(
     clock: ManualClock, before: str, after: str
 ) -> None:
     world = Restarts(clock, profile=before)
@@ -174,7 +172,7 @@ def test_a_quorum_queue_outlives_a_change_of_the_profile(
     world.close()
 
 
-def test_entries_go_out_by_the_priorities_of_the_profile_that_is_in_force(
+def test_entries_are_delivered_by_the_priorities_of_the_current_profile(
     clock: ManualClock,
 ) -> None:
     world = Restarts(clock, profile="rabbitmq-3.10")
@@ -188,7 +186,7 @@ def test_entries_go_out_by_the_priorities_of_the_profile_that_is_in_force(
     world.close()
 
 
-def test_a_queue_that_a_newer_profile_would_refuse_stays(clock: ManualClock) -> None:
+def test_queue_that_a_newer_profile_would_reject_is_kept(clock: ManualClock) -> None:
     world = Restarts(clock, profile="rabbitmq-3.10")
     channel = world.channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-mode": "lazy"})
@@ -199,7 +197,7 @@ def test_a_queue_that_a_newer_profile_would_refuse_stays(clock: ManualClock) -> 
     world.close()
 
 
-def test_a_retry_that_was_due_meanwhile_goes_out_at_once(clock: ManualClock) -> None:
+def test_overdue_retry_is_delivered_immediately(clock: ManualClock) -> None:
     world = Restarts(clock, profile="rabbitmq-4.3")
     channel = declared(world, "quorum", delayed_retry_type="all", delayed_retry_min=1000)
     publish(channel, 1)
@@ -215,7 +213,7 @@ def test_a_retry_that_was_due_meanwhile_goes_out_at_once(clock: ManualClock) -> 
     world.close()
 
 
-def test_a_log_that_cannot_be_read_makes_no_broker_and_stays_as_it_is(world: Restarts) -> None:
+def test_unreadable_log_fails_to_open_and_is_left_unchanged(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, 300)
     channel.get("q")
@@ -235,7 +233,7 @@ def test_a_log_that_cannot_be_read_makes_no_broker_and_stays_as_it_is(world: Res
             broker.close()
 
 
-def test_a_record_that_a_queue_needs_and_that_is_not_there_is_damage(world: Restarts) -> None:
+def test_missing_live_record_is_corruption(world: Restarts) -> None:
     channel = declared(world)
     publish(channel, 3)
     channel.get("q")

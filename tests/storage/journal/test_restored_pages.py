@@ -1,4 +1,4 @@
-"""Which entries of a queue are left, as pages within segments; the log is a real one."""
+"""Grouping a queue's unsettled entries into pages within segments, using a real log."""
 
 from __future__ import annotations
 
@@ -83,13 +83,13 @@ def test_single_entries_become_pages_that_are_full_or_end_with_their_segment() -
     check(found.pages, level, log)
 
 
-def test_a_page_has_so_many_entries_at_the_most() -> None:
+def test_page_has_a_maximum_entry_count() -> None:
     log, level = written(3 * PAGE, each=100, segment_size=1 << 20)
     found = remaining(level, set(), set(), [], log)
     assert [len(each) for each in found.pages] == [PAGE] * 3
 
 
-def test_a_page_has_not_too_many_bytes_but_one_entry_at_least() -> None:
+def test_page_has_a_maximum_size_but_at_least_one_entry() -> None:
     log, level = written(9, size=PAGE_BYTES, segment_size=1 << 30)
     found = remaining(level, set(), set(), [], log)
     assert [len(each) for each in found.pages] == [1] * 9
@@ -99,7 +99,7 @@ def test_a_page_has_not_too_many_bytes_but_one_entry_at_least() -> None:
     check(found.pages, level, log)
 
 
-def test_what_is_gone_is_gone_and_leaves_gaps() -> None:
+def test_settled_entries_are_omitted_and_leave_gaps() -> None:
     log, level = written(300, each=50, segment_size=1 << 20)
     gone = {1, 2, 150, 300}
     found = remaining(level, gone, set(), [], log)
@@ -108,14 +108,14 @@ def test_what_is_gone_is_gone_and_leaves_gaps() -> None:
     check(found.pages, level, log)
 
 
-def test_what_is_out_stands_apart_with_its_position_and_share() -> None:
+def test_unacked_entries_are_listed_separately_with_position_and_share() -> None:
     log, level = written(10)
     found = remaining(level, {4}, {2, 9}, [], log)
     assert numbers(found.pages) == [1, 3, 5, 6, 7, 8, 10]
     assert found.out == [(seq, level.positions[seq - 1], level.shares[seq - 1]) for seq in (2, 9)]
 
 
-def test_a_page_of_which_nothing_is_gone_stays_as_it_is() -> None:
+def test_page_without_settled_entries_is_unchanged() -> None:
     log, level = written(30)
     whole, left = page(level, range(1, 11)), part(level, range(11, 31))
     left.pages.append(whole)
@@ -127,7 +127,7 @@ def test_a_page_of_which_nothing_is_gone_stays_as_it_is() -> None:
 
 @pytest.mark.parametrize("gone", [{3}, {1, 2, 3}, {10}, set(range(1, 11)), {2, 4, 6, 8}])
 @pytest.mark.parametrize("out", [set(), {5}, {5, 7}])
-def test_a_page_of_which_some_is_gone_or_out_is_taken_apart(gone: set[int], out: set[int]) -> None:
+def test_page_with_settled_or_unacked_entries_is_split(gone: set[int], out: set[int]) -> None:
     log, level = written(20)
     left = part(level, range(11, 21))
     left.pages += [page(level, range(1, 6)), page(level, [6, 7, 8, 9, 10])]
@@ -137,7 +137,7 @@ def test_a_page_of_which_some_is_gone_or_out_is_taken_apart(gone: set[int], out:
     check(found.pages, level, log)
 
 
-def test_nothing_is_read_of_a_page_but_what_is_left() -> None:
+def test_only_the_unsettled_entries_of_a_page_are_read() -> None:
     """The records of what was settled may have been given up by then."""
     log, level = written(200, each=10)
     first = log.segments[0]
@@ -148,7 +148,7 @@ def test_nothing_is_read_of_a_page_but_what_is_left() -> None:
     assert (found.pages, found.out) == ([], [])
 
 
-def test_single_entries_before_and_between_pages_keep_their_places() -> None:
+def test_single_entries_before_and_between_pages_keep_their_order() -> None:
     log, level = written(40)
     left = part(level, [1, 2, 3, *range(21, 25), 39, 40])
     left.pages += [page(level, range(11, 21)), page(level, range(30, 35))]
@@ -157,7 +157,7 @@ def test_single_entries_before_and_between_pages_keep_their_places() -> None:
     check(found.pages, level, log)
 
 
-def test_no_page_goes_across_a_break() -> None:
+def test_no_page_spans_a_break() -> None:
     log, level = written(30)
     found = remaining(level, {11}, set(), [11, 25, 99], log)
     pages = [list(each.seqs) for each in found.pages]
@@ -166,7 +166,7 @@ def test_no_page_goes_across_a_break() -> None:
     assert numbers(found.pages) == [seq for seq in range(1, 31) if seq != 11]
 
 
-def test_of_nothing_nothing_is_left() -> None:
+def test_empty_level_has_no_pages() -> None:
     log, level = written(3)
     assert remaining(Level(), set(), set(), [], log).pages == []
     assert remaining(Level(), {1}, {2}, [3], log).pages == []
@@ -177,12 +177,12 @@ def test_of_nothing_nothing_is_left() -> None:
 # -- merged
 
 
-def test_one_level_is_taken_as_it_is() -> None:
+def test_merging_a_single_level_returns_it_unchanged() -> None:
     log, level = written(3)
     assert merged([level], set(), log) is level
 
 
-def test_several_levels_become_one_in_the_order_of_numbers_whatever_was_a_page() -> None:
+def test_merged_levels_are_in_sequence_order_regardless_of_pages() -> None:
     log, level = written(60)
     levels = [
         part(level, [41, 44]),

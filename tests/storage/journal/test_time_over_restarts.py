@@ -1,4 +1,4 @@
-"""The time of a log over many starts, with a wall clock that is right or begins in 1970."""
+"""Log time across many restarts, with a wall clock that is either correct or starts in 1970."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Log:
             assert is_due or entry.ran < entry.ttl + SLACK, f"stays: {entry}"
 
 
-def test_nothing_goes_early_and_nothing_stays() -> None:
+def test_messages_never_expire_early_and_always_expire_eventually() -> None:
     for seed in range(200):
         log = Log(seed)
         for _ in range(6):

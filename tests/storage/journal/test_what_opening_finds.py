@@ -1,4 +1,4 @@
-"""Opening a directory: the newest checkpoint and the frames after it, or the reason why not."""
+"""Opening a data directory: replay from the newest checkpoint, and the errors that prevent it."""
 
 from __future__ import annotations
 
@@ -63,9 +63,7 @@ def test_an_empty_directory_is_a_new_log() -> None:
     assert list(storage.state.vhosts) == ["/"]
 
 
-def test_all_records_are_replayed_where_there_is_no_checkpoint(
-    world: Restarts, channel: Channel
-) -> None:
+def test_all_records_are_replayed_without_a_checkpoint(world: Restarts, channel: Channel) -> None:
     publish(channel, 5)
     world.broker.sync()
     storage = opened(world.files.after_kill())
@@ -74,7 +72,7 @@ def test_all_records_are_replayed_where_there_is_no_checkpoint(
     assert list(place.levels[0].seqs) == [1, 2, 3, 4, 5]
 
 
-def test_only_what_came_after_the_checkpoint_is_replayed(world: Restarts, channel: Channel) -> None:
+def test_only_records_after_the_checkpoint_are_replayed(world: Restarts, channel: Channel) -> None:
     publish(channel, 5)
     world.checkpoint()
     publish(channel, 2)
@@ -86,7 +84,7 @@ def test_only_what_came_after_the_checkpoint_is_replayed(world: Restarts, channe
     assert list(place.levels[0].seqs) == [1, 2, 3, 4, 5, 6, 7]
 
 
-def test_the_newest_checkpoint_counts_and_older_ones_are_deleted(
+def test_newest_checkpoint_is_used_and_older_ones_are_deleted(
     world: Restarts, channel: Channel
 ) -> None:
     world.checkpoint()
@@ -109,7 +107,7 @@ def test_a_checkpoint_without_its_log_is_not_enough(world: Restarts, channel: Ch
         assert opened(other).log.end == world.upkeep.checkpoint
 
 
-def test_the_log_of_another_broker_is_refused(world: Restarts, channel: Channel) -> None:
+def test_log_of_another_broker_is_rejected(world: Restarts, channel: Channel) -> None:
     publish(channel, 5)
     world.checkpoint()
     name = checkpoints.find(world.files)[0]
@@ -124,7 +122,7 @@ def test_the_log_of_another_broker_is_refused(world: Restarts, channel: Channel)
     assert files.contents() == before
 
 
-def test_a_newer_format_is_refused(world: Restarts) -> None:
+def test_newer_format_is_rejected(world: Restarts) -> None:
     world.checkpoint()
     (name,) = checkpoints.find(world.files)
     content = world.files.contents()[name]
@@ -135,7 +133,7 @@ def test_a_newer_format_is_refused(world: Restarts) -> None:
         opened(FaultyFiles({name: newer}))
 
 
-def test_records_that_make_no_sense_are_damage_with_a_place() -> None:
+def test_invalid_record_is_reported_as_corruption_with_its_location() -> None:
     with pytest.raises(LogCorrupt, match=r"a record is invalid: unknown record kind: 99"):
         opened(log_of((99, b"")))
     with pytest.raises(LogCorrupt, match=r"a record is invalid"):
@@ -158,7 +156,7 @@ def test_records_that_make_no_sense_are_damage_with_a_place() -> None:
         (kinds.PAGES, facts.NUMBER.pack(1) * 2 + b"\xc0"),
     ],
 )
-def test_a_checkpoint_that_makes_no_sense_is_damage_with_a_place(fact: Fact) -> None:
+def test_invalid_checkpoint_is_reported_as_corruption_with_its_location(fact: Fact) -> None:
     files = FaultyFiles()
     checkpoints.write(files, 0, IDENTITY, [facts.fact(kinds.VHOST_ADDED, "v"), fact])
     name = checkpoints.checkpoint_name(0)
@@ -166,7 +164,7 @@ def test_a_checkpoint_that_makes_no_sense_is_damage_with_a_place(fact: Fact) -> 
         opened(files)
 
 
-def test_a_write_that_was_torn_is_cut_off_and_told(world: Restarts, channel: Channel) -> None:
+def test_torn_write_is_truncated_and_reported(world: Restarts, channel: Channel) -> None:
     publish(channel, 5)
     world.broker.sync()
     end = world.committer.log.end
@@ -185,7 +183,7 @@ def test_a_write_that_was_torn_is_cut_off_and_told(world: Restarts, channel: Cha
     world.files.heal()
 
 
-def test_a_small_log_is_read_as_a_whole_and_a_large_one_only_behind_the_checkpoint(
+def test_small_log_is_fully_verified_and_a_large_one_only_after_the_checkpoint(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for _ in range(10):
@@ -202,9 +200,7 @@ def test_a_small_log_is_read_as_a_whole_and_a_large_one_only_behind_the_checkpoi
     assert opened(files).records == 0
 
 
-def test_a_directory_that_cannot_be_read_is_an_error_of_the_system(
-    world: Restarts, channel: Channel
-) -> None:
+def test_unreadable_directory_raises_os_error(world: Restarts, channel: Channel) -> None:
     publish(channel, 5)
     world.checkpoint()
     for kind in ("list", "open", "read"):
@@ -215,7 +211,7 @@ def test_a_directory_that_cannot_be_read_is_an_error_of_the_system(
         assert not files.opened
 
 
-def test_places_of_exchanges_are_places_as_well(world: Restarts, channel: Channel) -> None:
+def test_delayed_exchange_stores_are_restored(world: Restarts, channel: Channel) -> None:
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
     world.broker.sync()

@@ -1,8 +1,8 @@
-"""Files in memory that behave like those of a disk, and fail when a test wants them to.
+"""An in-memory file system that behaves like a disk and fails on demand.
 
-What was written and not synced is lost in a power cut, or some of it is: see `after_power_cut`. A
-kernel that outlives the process loses nothing: see `after_kill`. Operations that change something
-are counted, and any of them can be the last one (`stop_at`) or fail (`fail`).
+A power cut loses some or all unsynced data: see `after_power_cut`. Killing the process loses
+nothing, because the kernel keeps running: see `after_kill`. Modifying operations are counted, and a
+test can make any of them the last one (`stop_at`) or make it fail (`fail`).
 
     files = FaultyFiles()
     files.fail(at=3, kinds={"sync"}, code=errno.EIO, drops=True)

@@ -1,4 +1,4 @@
-"""A log that is written step by step, whatever happens to its disk, and what is left of it."""
+"""Helpers that write a log step by step on a failing disk, and check which data survives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small logs for the tests: made, opened again, and read from the first record to the last."""
+"""Helpers that create, reopen and read small logs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A log keeps records in order, in segments, and finds them again by their positions."""
+"""A log stores records in order, in segments, and reads them back by position."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_records_are_read_by_their_positions_before_and_after_a_sync() -> None:
     log._check()
 
 
-def test_a_frame_holds_all_records_of_a_commit_one_behind_the_other() -> None:
+def test_frame_contains_all_records_of_a_commit_consecutively() -> None:
     _, log = create()
     encoded = [record.encode(kind, b"x" * kind) for kind in (1, 2, 3)]
     log.append(encoded)
@@ -39,7 +39,7 @@ def test_a_frame_holds_all_records_of_a_commit_one_behind_the_other() -> None:
     assert log.end == position + FRAME_END
 
 
-def test_what_was_appended_is_unsynced_until_a_sync() -> None:
+def test_appended_data_is_unsynced_until_a_sync() -> None:
     files, log = create()
     fill(log, 10)
     assert (log.unsynced, log.synced) == (log.end, 0)
@@ -50,7 +50,7 @@ def test_what_was_appended_is_unsynced_until_a_sync() -> None:
     assert files.count == count, "there is nothing to sync"
 
 
-def test_a_segment_that_is_full_is_synced_and_gives_back_its_room() -> None:
+def test_full_segment_is_synced_and_releases_its_preallocated_space() -> None:
     files, log = create(segment_size=400)
     fill(log, 100, 100, 100)
     first, second = log.segments
@@ -59,7 +59,7 @@ def test_a_segment_that_is_full_is_synced_and_gives_back_its_room() -> None:
     assert open_log(files.after_power_cut(how="nothing")).payloads == [body(0), body(1)]
 
 
-def test_a_frame_larger_than_a_segment_has_one_for_itself() -> None:
+def test_frame_larger_than_a_segment_gets_its_own_segment() -> None:
     files, log = create(segment_size=400)
     positions = fill(log, 10, 2000, 10)
     assert [segment.base + FRAME_HEADER for segment in log.segments] == positions
@@ -67,7 +67,7 @@ def test_a_frame_larger_than_a_segment_has_one_for_itself() -> None:
     assert len(open_log(files).found) == 3
 
 
-def test_a_segment_gets_room_ahead_and_never_more_than_a_segment_is_large() -> None:
+def test_preallocation_never_exceeds_the_segment_size() -> None:
     files, log = create(segment_size=1 << 20)
     fill(log, 10)
     assert LEAST_ROOM <= files.list()[log.segments[0].name] <= LEAST_ROOM + 200
@@ -78,7 +78,7 @@ def test_a_segment_gets_room_ahead_and_never_more_than_a_segment_is_large() -> N
     assert files.history.count(f"resize {log.segments[0].name}") == resizes == 2
 
 
-def test_on_a_disk_that_is_nearly_full_a_segment_gets_no_more_room_than_it_takes() -> None:
+def test_nearly_full_disk_allocates_only_the_required_space() -> None:
     files, log = create(segment_size=1 << 20)
     files.fail(kinds={"resize"})
     fill(log, 10)
@@ -91,7 +91,7 @@ def test_on_a_disk_that_is_nearly_full_a_segment_gets_no_more_room_than_it_takes
     assert len(open_log(files.after_power_cut(how="nothing")).found) == 2
 
 
-def test_a_frame_that_takes_all_of_a_segment_asks_for_room_once() -> None:
+def test_frame_that_fills_a_segment_allocates_once() -> None:
     files, log = create(segment_size=300)
     files.fail(kinds={"resize"})
     with pytest.raises(OSError, match="No space left"):
@@ -117,7 +117,7 @@ def test_rolling_syncs_and_the_next_frame_begins_another_segment() -> None:
     log._check()
 
 
-def test_rolling_an_empty_segment_leaves_it_to_the_next_frame() -> None:
+def test_rolling_an_empty_segment_reuses_it_for_the_next_frame() -> None:
     _, log = create()
     log.broken = True
     log.sync()
@@ -129,7 +129,7 @@ def test_rolling_an_empty_segment_leaves_it_to_the_next_frame() -> None:
     assert read_all(log, positions) == [body(0, 10)]
 
 
-def test_a_log_that_was_opened_goes_on_in_its_last_segment() -> None:
+def test_reopened_log_appends_to_its_last_segment() -> None:
     files, log = create()
     fill(log, 10, 20)
     log.sync()
@@ -142,7 +142,7 @@ def test_a_log_that_was_opened_goes_on_in_its_last_segment() -> None:
     assert open_log(files).payloads == [body(0, 10), body(1, 20), body(0, 30)]
 
 
-def test_nothing_is_at_a_position_beyond_the_log_or_in_what_is_gone() -> None:
+def test_position_beyond_the_log_or_in_a_deleted_segment_is_not_found() -> None:
     _, log = create(segment_size=300)
     with pytest.raises(LogCorrupt, match="no segment contains position 0"):
         log.find(0)
@@ -160,7 +160,7 @@ def test_nothing_is_at_a_position_beyond_the_log_or_in_what_is_gone() -> None:
 # -- what is needed
 
 
-def test_sizes_and_weights_are_those_of_all_segments() -> None:
+def test_size_and_live_bytes_are_summed_over_all_segments() -> None:
     _, log = create(segment_size=300)
     positions = fill(log, 100, 100)
     log.sync()
@@ -182,7 +182,7 @@ def three(entries: int = 0) -> tuple[FaultyFiles, Log]:
     return files, log
 
 
-def test_dead_are_those_that_nobody_needs_below_a_position_and_not_the_last() -> None:
+def test_unused_segments_below_a_position_are_removed_except_the_last() -> None:
     _, log = three()
     first, second, third = log.segments
     log.read([FRAME_HEADER])
@@ -196,7 +196,7 @@ def test_dead_are_those_that_nobody_needs_below_a_position_and_not_the_last() ->
     assert Log(FaultyFiles(), bytes(16), [], 0).take_dead(9, []) == []
 
 
-def test_the_last_segment_that_is_on_the_disk_is_never_dead() -> None:
+def test_last_synced_segment_is_never_removed() -> None:
     files, log = three()
     log.roll()
     since = log.end
@@ -212,7 +212,7 @@ def test_the_last_segment_that_is_on_the_disk_is_never_dead() -> None:
     assert log.segments == [fourth]
 
 
-def test_a_log_checks_itself() -> None:
+def test_log_checks_its_invariants() -> None:
     _, log = three()
     log._check()
     for segments, end, synced in (
@@ -233,7 +233,7 @@ def sparse_for(log: Log, old: list[Segment]) -> tuple[Segment, str]:
     return rewriting.new, rewriting.file_name
 
 
-def test_a_segment_in_place_of_others_is_read_and_counts_as_they_did() -> None:
+def test_replacement_segment_is_readable_and_inherits_the_live_counts() -> None:
     _, log = three(entries=4)
     positions = [segment.base + FRAME_HEADER for segment in log.segments]
     before = read_all(log, positions)
@@ -247,7 +247,7 @@ def test_a_segment_in_place_of_others_is_read_and_counts_as_they_did() -> None:
     log._check()
 
 
-def test_a_segment_that_could_not_be_put_in_place_changes_nothing() -> None:
+def test_failed_replacement_changes_nothing() -> None:
     files, log = three()
     old = log.segments[:]
     new, file_name = sparse_for(log, old[:2])
@@ -257,7 +257,7 @@ def test_a_segment_that_could_not_be_put_in_place_changes_nothing() -> None:
     assert log.segments == old
 
 
-def test_a_segment_whose_place_is_only_not_certain_is_the_one_that_is_read() -> None:
+def test_replacement_is_used_if_the_rename_happened_but_was_not_synced() -> None:
     files, log = three()
     positions = [segment.base + FRAME_HEADER for segment in log.segments]
     before = read_all(log, positions)
@@ -273,7 +273,7 @@ def test_a_segment_whose_place_is_only_not_certain_is_the_one_that_is_read() -> 
 # -- when writing fails
 
 
-def test_what_could_not_be_written_is_kept_and_written_by_a_later_sync() -> None:
+def test_failed_append_is_kept_and_written_by_a_later_sync() -> None:
     files, log = create()
     positions = fill(log, 10)
     log.sync()
@@ -295,7 +295,7 @@ def test_what_could_not_be_written_is_kept_and_written_by_a_later_sync() -> None
     assert left.payloads == [body(0, 10), body(1), body(2)]
 
 
-def test_rolling_that_failed_leaves_the_log_in_need_of_a_new_segment() -> None:
+def test_failed_roll_makes_the_next_sync_start_a_new_segment() -> None:
     for kind in ("sync", "resize", "open"):
         files, log = create()
         fill(log, 10)
@@ -367,7 +367,9 @@ class Pair:
 
 
 @given(STEPS)
-def test_a_log_is_like_a_list_whatever_happens_to_it(steps: list[str | list[int]]) -> None:
+def test_log_matches_a_list_model_for_any_sequence_of_operations(
+    steps: list[str | list[int]],
+) -> None:
     pair = Pair()
     for step in steps:
         try:
@@ -383,5 +385,5 @@ def test_a_log_is_like_a_list_whatever_happens_to_it(steps: list[str | list[int]
     pair.reopen(power_cut=True)
 
 
-def test_a_log_of_the_usual_size_of_segments_is_made_by_default() -> None:
+def test_log_uses_the_default_segment_size() -> None:
     assert SEGMENT < Log(FaultyFiles(), bytes(16), [], 0).segment_size == 64 << 20

@@ -1,4 +1,4 @@
-"""What is changed after it was written is found, and is never taken for something else."""
+"""Data that changes after it was written is detected, and is never returned as valid."""
 
 from __future__ import annotations
 
@@ -92,7 +92,9 @@ def outcomes(sample: Sample, name: str, every: int) -> Iterator[tuple[int, int, 
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
-def test_no_bit_of_a_dense_segment_can_change_what_is_read(number: int, every: int) -> None:
+def test_flipped_bit_in_a_dense_segment_never_changes_the_data_read(
+    number: int, every: int
+) -> None:
     sample = dense()
     name = sorted(sample.contents)[number]
     for offset, bit, found in outcomes(sample, name, every):
@@ -100,7 +102,7 @@ def test_no_bit_of_a_dense_segment_can_change_what_is_read(number: int, every: i
 
 
 @pytest.mark.parametrize("number", [0, 1, 2, 3])
-def test_no_bit_of_a_log_with_a_sparse_segment_can_change_what_is_read(
+def test_flipped_bit_in_a_sparse_segment_never_changes_the_data_read(
     number: int, every: int
 ) -> None:
     sample = sparse()

@@ -1,4 +1,4 @@
-"""The files of a directory do what the log expects of them."""
+"""`DiskFileSystem` and `DiskFile` provide the behaviour that the log relies on."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def next_descriptor() -> int:
     return descriptor
 
 
-def test_the_directory_is_made_with_those_above_it(files: DiskFileSystem) -> None:
+def test_directory_is_created_with_its_parents(files: DiskFileSystem) -> None:
     assert files.directory.is_dir()
     assert files.list() == {}
     DiskFileSystem(str(files.directory))
@@ -52,7 +52,7 @@ def test_files_are_listed_with_their_sizes_and_directories_are_not(files: DiskFi
     assert files.list() == {"a": 5, "b": 0}
 
 
-def test_what_was_written_is_read_back_up_to_the_end_of_the_file(files: DiskFileSystem) -> None:
+def test_written_data_is_read_back_up_to_the_end_of_the_file(files: DiskFileSystem) -> None:
     file = files.create("a")
     file.write(3, b"defg")
     file.write(0, b"abc")
@@ -68,7 +68,7 @@ def test_what_was_written_is_read_back_up_to_the_end_of_the_file(files: DiskFile
     again.close()
 
 
-def test_more_room_reads_as_zeros_and_less_cuts(files: DiskFileSystem) -> None:
+def test_resize_extends_with_zeros_or_truncates(files: DiskFileSystem) -> None:
     file = files.create("a")
     file.write(0, b"abc")
     file.resize(10)
@@ -89,12 +89,12 @@ def test_closing_twice_does_nothing(files: DiskFileSystem) -> None:
     taken.close()
 
 
-def test_a_file_that_is_not_there_cannot_be_opened(files: DiskFileSystem) -> None:
+def test_missing_file_cannot_be_opened(files: DiskFileSystem) -> None:
     with pytest.raises(FileNotFoundError):
         files.open("none")
 
 
-def test_creating_makes_another_file_in_place_of_the_old_one(files: DiskFileSystem) -> None:
+def test_create_replaces_an_existing_file_with_a_new_one(files: DiskFileSystem) -> None:
     old = files.create("a")
     old.write(0, b"old")
     new = files.create("a")
@@ -104,7 +104,7 @@ def test_creating_makes_another_file_in_place_of_the_old_one(files: DiskFileSyst
     new.close()
 
 
-def test_a_file_can_take_the_place_of_another_one(files: DiskFileSystem) -> None:
+def test_rename_replaces_an_existing_file(files: DiskFileSystem) -> None:
     files.create("a").write(0, b"a")
     kept = files.create("b")
     kept.write(0, b"bb")
@@ -116,14 +116,14 @@ def test_a_file_can_take_the_place_of_another_one(files: DiskFileSystem) -> None
         files.rename("a", "b")
 
 
-def test_deleting_a_file_that_is_not_there_is_no_error(files: DiskFileSystem) -> None:
+def test_deleting_a_missing_file_is_not_an_error(files: DiskFileSystem) -> None:
     files.create("a").close()
     files.delete("a")
     files.delete("a")
     assert files.list() == {}
 
 
-def test_a_write_that_the_system_did_in_part_goes_on_and_says_what_stopped_it(
+def test_partial_write_is_continued_and_raises_the_final_error(
     files: DiskFileSystem,
 ) -> None:
     file = files.create("a")
@@ -133,7 +133,7 @@ def test_a_write_that_the_system_did_in_part_goes_on_and_says_what_stopped_it(
     file.close()
 
 
-def test_room_that_the_system_does_not_have_is_refused_before_anything_is_written(
+def test_allocation_fails_before_any_data_is_written(
     files: DiskFileSystem,
 ) -> None:
     file = files.create("a")
@@ -152,7 +152,7 @@ def test_no_file_stays_open_when_its_directory_cannot_be_synced(files: DiskFileS
     files.create("a").close()
 
 
-def test_a_directory_whose_parent_cannot_be_read_is_used_all_the_same(tmp_path: Path) -> None:
+def test_directory_with_an_unreadable_parent_is_usable(tmp_path: Path) -> None:
     parent = tmp_path / "passed through"
     parent.mkdir()
     parent.chmod(0o300)
@@ -163,7 +163,7 @@ def test_a_directory_whose_parent_cannot_be_read_is_used_all_the_same(tmp_path: 
     assert (parent / "log" / "a").exists()
 
 
-def test_a_copy_is_on_the_disk_when_it_is_done() -> None:
+def test_copy_is_synced_when_it_returns() -> None:
     files = FaultyFiles({"old": bytes(range(256)) * 9000})
     source = files.open("old")
     copy_file(source, files, "new", 256 * 9000 - 1)

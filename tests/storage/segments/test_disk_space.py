@@ -1,4 +1,4 @@
-"""How large the files of a log are on disks of different sizes, and the room that is kept free."""
+"""Segment sizes on disks of different capacities, and the disk reserve."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ MIB = 1 << 20
 
 
 @pytest.mark.parametrize("room", [None, 100 << 30])
-def test_where_there_is_room_segments_are_as_large_as_they_may_be(room: int | None) -> None:
+def test_large_disk_uses_the_maximum_segment_size(room: int | None) -> None:
     assert Sizes.suiting(room, SEGMENT_SIZE) == Sizes(SEGMENT_SIZE, 8 * MIB)
     assert Sizes.suiting(room, 4096) == Sizes(4096, 64 << 10)
 
 
 @pytest.mark.parametrize("room", [8 * MIB, 10 * MIB, 30 * MIB, 1 << 30])
-def test_a_small_disk_has_room_for_many_segments_and_one_rewritten(room: int) -> None:
+def test_small_disk_fits_many_segments_and_one_rewrite(room: int) -> None:
     sizes = Sizes.suiting(room, SEGMENT_SIZE)
     assert sizes.segment <= room // 64
     assert sizes.segment // 2 <= sizes.reserve <= room // 5
 
 
-def test_the_room_is_what_is_free_and_what_the_log_has(tmp_path: Path) -> None:
+def test_capacity_is_free_space_plus_the_size_of_the_log(tmp_path: Path) -> None:
     assert room_of(FaultyFiles({"a": bytes(100)}, capacity=1000)) == 1000
     files = DiskFileSystem(tmp_path)
     assert room_of(files) == pytest.approx(files.free(), rel=0.1)
 
 
-def test_a_file_system_that_cannot_tell_does_not_matter() -> None:
+def test_failure_to_query_free_space_is_tolerated() -> None:
     class Failing(FaultyFiles):
         def free(self) -> int:
             raise OSError
@@ -45,7 +45,7 @@ def test_a_file_system_that_cannot_tell_does_not_matter() -> None:
     assert room_of(Failing()) is None
 
 
-def test_a_file_system_need_not_tell_its_room() -> None:
+def test_file_system_need_not_report_free_space() -> None:
     class Silent:
         """One with the methods that are asked for alone."""
 
@@ -58,7 +58,7 @@ def test_a_file_system_need_not_tell_its_room() -> None:
 # -- the reserve
 
 
-def test_the_room_is_taken_once_and_given_back() -> None:
+def test_reserve_is_allocated_once_and_released() -> None:
     files = FaultyFiles()
     reserve = Reserve(files, 1000)
     assert not reserve.held
@@ -73,7 +73,7 @@ def test_the_room_is_taken_once_and_given_back() -> None:
 
 
 @pytest.mark.parametrize("kind", ["create", "resize"])
-def test_a_disk_without_so_much_room_keeps_none_of_it_and_says_why(kind: str) -> None:
+def test_failed_reserve_allocation_leaves_no_file_and_records_the_error(kind: str) -> None:
     files = FaultyFiles()
     reserve = Reserve(files, 1000)
     files.fail(kinds={kind})
@@ -86,7 +86,7 @@ def test_a_disk_without_so_much_room_keeps_none_of_it_and_says_why(kind: str) ->
     assert reserve.hold()
 
 
-def test_a_disk_on_which_nothing_can_be_done_is_no_error_until_the_room_is_needed() -> None:
+def test_failing_disk_raises_only_when_the_reserve_is_released() -> None:
     files = FaultyFiles()
     reserve = Reserve(files, 1000)
     reserve.hold()

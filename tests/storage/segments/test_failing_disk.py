@@ -1,4 +1,4 @@
-"""A disk that fails, once or for ever, loses nothing that was promised, and nothing is doubled."""
+"""Temporary and permanent disk failures neither lose synced data nor duplicate records."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def failed_run(fault: dict[str, Any], number: int) -> Run:
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_what_was_synced_is_there_whatever_fails_and_a_later_sync_writes_the_rest(
+def test_synced_data_survives_any_failure_and_a_later_sync_writes_the_rest(
     name: str,
 ) -> None:
     for number in count():
@@ -78,7 +78,7 @@ def test_what_was_synced_is_there_whatever_fails_and_a_later_sync_writes_the_res
 # -- one thing at a time
 
 
-def test_a_segment_of_which_nothing_is_certain_is_written_anew() -> None:
+def test_segment_without_synced_data_is_written_again() -> None:
     files, log = create()
     positions = fill(log, 10, 20)
     files.fail(kinds={"sync"}, times=2, code=errno.EIO, drops=True)
@@ -91,7 +91,7 @@ def test_a_segment_of_which_nothing_is_certain_is_written_anew() -> None:
     assert len(open_log(files.after_power_cut(how="nothing")).found) == 2
 
 
-def test_what_is_given_up_does_not_come_back_when_the_next_segment_is_gone() -> None:
+def test_abandoned_frames_do_not_reappear_after_the_next_segment_is_deleted() -> None:
     files, log = create()
     kept = fill(log, 10)
     log.sync()
@@ -111,7 +111,7 @@ def test_what_is_given_up_does_not_come_back_when_the_next_segment_is_gone() -> 
         assert open_log(left, since).payloads == [body(0, 30)]
 
 
-def test_a_file_that_cannot_be_cut_or_closed_does_not_matter() -> None:
+def test_failure_to_truncate_or_close_a_file_is_tolerated() -> None:
     files, log = create()
     fill(log, 10)
     log.sync()
@@ -140,7 +140,7 @@ def given_up(size: int) -> tuple[FaultyFiles, Log, list[int]]:
 
 
 @pytest.mark.parametrize("size", [20, 300, 700])
-def test_what_could_not_be_cut_off_does_not_matter_when_the_next_segment_is_gone(size: int) -> None:
+def test_untruncated_data_is_ignored_after_the_next_segment_is_deleted(size: int) -> None:
     files, log, kept = given_up(size)
     log.roll()
     since = log.end
@@ -154,7 +154,7 @@ def test_what_could_not_be_cut_off_does_not_matter_when_the_next_segment_is_gone
         assert read_all(opened.log, kept) == [body(0, 10)]
 
 
-def test_what_could_not_be_cut_off_is_when_the_log_is_opened() -> None:
+def test_failed_truncation_is_retried_when_the_log_is_opened() -> None:
     files, log, kept = given_up(20)
     log.close()
     opened = open_log(files)

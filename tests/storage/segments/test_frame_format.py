@@ -1,4 +1,4 @@
-"""A frame knows its place; what is wrong with one was torn, or else changed."""
+"""The frame format, and distinguishing torn frames from corrupt ones."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_the_header_of_a_frame_is_read_back(
 
 
 @given(POSITIONS, POSITIONS, st.integers(0, 8 * frame.HEADER_SIZE - 1))
-def test_a_changed_bit_makes_a_header_none_that_still_resembles_one(
+def test_header_with_a_flipped_bit_is_invalid_but_recognizable(
     position: int, synced: int, bit: int
 ) -> None:
     encoded = bytearray(frame.encode(position, synced, b"records"))
@@ -37,14 +37,14 @@ def test_a_changed_bit_makes_a_header_none_that_still_resembles_one(
     assert frame.resembles(head, position, 0)
 
 
-def test_what_is_too_short_is_no_header() -> None:
+def test_short_data_is_not_a_header() -> None:
     head = frame.encode(0, 0, b"")[: frame.HEADER_SIZE - 1]
     assert frame.parse(head) is None
     assert not frame.resembles(head, 0, 0)
     assert frame.parse(b"") is None
 
 
-def test_a_good_checksum_without_the_magic_is_no_header() -> None:
+def test_valid_checksum_without_the_magic_is_not_a_header() -> None:
     wrong = b"\xf1MBg" + bytes(24)
     crc = crc32(wrong).to_bytes(4, "little")
     assert frame.parse(wrong + crc) is None
@@ -54,7 +54,7 @@ def test_zeros_do_not_resemble_a_header_even_at_position_0() -> None:
     assert not frame.resembles(bytes(frame.HEADER_SIZE), 0, 0)
 
 
-def test_a_header_without_its_checksum_was_never_written_to_its_end() -> None:
+def test_header_without_its_checksum_is_torn() -> None:
     head = frame.encode(7, 7, b"records")[: frame.HEADER_SIZE - 4] + bytes(4)
     assert not frame.resembles(head, 7, 0)
 

@@ -1,4 +1,4 @@
-"""A directory has one owner, whose death gives it free."""
+"""The directory lock allows one owner, and is released when the owner's process exits."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ def start(program: str, directory: Path) -> subprocess.Popen[str]:
     )
 
 
-def test_who_has_the_lock_is_written_in_the_file(tmp_path: Path) -> None:
+def test_lock_file_contains_the_owners_process_id(tmp_path: Path) -> None:
     with DirectoryLock(tmp_path):
         assert (tmp_path / LOCK_FILE).read_text() == f"{os.getpid()}\n"
 
 
-def test_a_second_opener_in_this_process_is_refused_with_its_process_id(tmp_path: Path) -> None:
+def test_second_lock_in_this_process_is_rejected_with_its_process_id(tmp_path: Path) -> None:
     lock = DirectoryLock(str(tmp_path))
     for _ in range(2):
         with pytest.raises(LogLocked) as caught:
@@ -61,7 +61,7 @@ def test_a_second_opener_in_this_process_is_refused_with_its_process_id(tmp_path
     DirectoryLock(tmp_path).release()
 
 
-def test_another_process_is_refused_with_the_id_of_this_one(tmp_path: Path) -> None:
+def test_another_process_is_rejected_with_the_owners_process_id(tmp_path: Path) -> None:
     with DirectoryLock(tmp_path), start(TAKER, tmp_path) as taker:
         said, _ = taker.communicate()
     assert said == f"{tmp_path} is open in process {os.getpid()}\n"
@@ -89,7 +89,7 @@ def test_a_copy_of_a_directory_is_not_locked(tmp_path: Path) -> None:
             pass
 
 
-def test_letting_go_twice_does_nothing_and_takes_nothing_from_the_next_owner(
+def test_releasing_twice_does_not_affect_the_next_owner(
     tmp_path: Path,
 ) -> None:
     lock = DirectoryLock(tmp_path)
@@ -100,7 +100,7 @@ def test_letting_go_twice_does_nothing_and_takes_nothing_from_the_next_owner(
             DirectoryLock(tmp_path)
 
 
-def test_an_owner_that_has_not_said_yet_who_it_is_is_another_process(tmp_path: Path) -> None:
+def test_owner_without_a_written_id_is_reported_as_another_process(tmp_path: Path) -> None:
     descriptor = os.open(tmp_path / LOCK_FILE, os.O_RDWR | os.O_CREAT)
     fcntl.flock(descriptor, fcntl.LOCK_EX)
     with pytest.raises(LogLocked, match="is open in another process$"):
@@ -108,13 +108,13 @@ def test_an_owner_that_has_not_said_yet_who_it_is_is_another_process(tmp_path: P
     os.close(descriptor)
 
 
-def test_a_longer_process_id_of_the_owner_before_is_overwritten(tmp_path: Path) -> None:
+def test_longer_process_id_of_the_previous_owner_is_overwritten(tmp_path: Path) -> None:
     (tmp_path / LOCK_FILE).write_text("12345678901234567890\n")
     with DirectoryLock(tmp_path):
         assert (tmp_path / LOCK_FILE).read_text() == f"{os.getpid()}\n"
 
 
-def test_a_directory_that_is_not_there_is_an_error_of_the_system(tmp_path: Path) -> None:
+def test_missing_directory_raises_os_error(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         DirectoryLock(tmp_path / "none")
 

@@ -1,4 +1,4 @@
-"""Wherever the power goes off, what was synced is there, and of the rest a beginning."""
+"""After a power cut at any point, the log contains all synced data and a prefix of the rest."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def stopped_runs() -> list[Run]:
     raise AssertionError
 
 
-def test_at_every_operation_the_power_may_go_off(every: int) -> None:
+def test_power_cut_at_any_operation_keeps_synced_data(every: int) -> None:
     runs = stopped_runs()
     assert len(runs) > 60
     for run in runs[::-every]:
@@ -34,7 +34,7 @@ def test_at_every_operation_the_power_may_go_off(every: int) -> None:
         check(run.files.after_power_cut(how="all"), run.written, run.appended)
 
 
-def test_at_every_operation_the_process_may_be_killed_and_nothing_written_is_lost() -> None:
+def test_kill_at_any_operation_keeps_written_data() -> None:
     for run in stopped_runs():
         check(run.files.after_kill(), run.written, run.appended)
 
@@ -54,7 +54,7 @@ def test_opening_may_be_interrupted_by_another_power_cut(every: int) -> None:
                 check(again.after_power_cut(seed), run.promised, run.appended)
 
 
-def test_what_was_read_after_a_power_cut_is_still_there_after_the_next_one(every: int) -> None:
+def test_data_recovered_after_a_power_cut_survives_the_next_one(every: int) -> None:
     for run in stopped_runs()[:: -max(every, 2)]:
         for seed in range(6):
             left = run.files.after_power_cut(seed)
@@ -66,7 +66,7 @@ def test_what_was_read_after_a_power_cut_is_still_there_after_the_next_one(every
 
 
 @pytest.mark.parametrize("steps", ["a", "aa", "aasaa", "aaaaaas", "asa"])
-def test_what_is_read_after_a_kill_gets_to_the_disk_even_if_a_sync_had_dropped_it(
+def test_data_recovered_after_a_kill_is_synced_even_if_an_earlier_sync_dropped_it(
     steps: str,
 ) -> None:
     files = FaultyFiles()

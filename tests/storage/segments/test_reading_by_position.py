@@ -1,4 +1,4 @@
-"""Records are read by their positions, few files stay open, and what lies close is read at once."""
+"""Reading records by position, with read-ahead and a bounded number of open files."""
 
 from __future__ import annotations
 
@@ -56,25 +56,25 @@ def made(*sizes: int) -> tuple[Watched, Segment, list[int], list[tuple[int, byte
     return Watched(files.open(segment.name)), segment, positions, records
 
 
-def test_records_that_lie_close_together_are_read_together() -> None:
+def test_nearby_records_are_fetched_with_one_read() -> None:
     file, segment, positions, records = made(*[100] * 50)
     assert log.read_records(file, segment, positions) == records
     assert len(file.reads) == 1
 
 
-def test_one_record_is_read_with_little_else() -> None:
+def test_single_record_needs_little_read_ahead() -> None:
     file, segment, positions, records = made(*[100] * 5000)
     assert log.read_records(file, segment, positions[70:71]) == records[70:71]
     assert [size for _, size in file.reads] == [log.LEAST]
 
 
-def test_records_that_lie_far_apart_are_read_each_for_itself() -> None:
+def test_distant_records_are_read_separately() -> None:
     file, segment, positions, records = made(*[100] * 2000)
     assert log.read_records(file, segment, positions[::500]) == records[::500]
     assert [size for _, size in file.reads] == [log.LEAST] * 4
 
 
-def test_many_records_are_read_in_pieces() -> None:
+def test_many_records_are_read_in_chunks() -> None:
     file, segment, positions, records = made(*[1000] * 2000)
     assert log.read_records(file, segment, positions) == records
     assert 5 < len(file.reads) < 20
@@ -82,19 +82,19 @@ def test_many_records_are_read_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 4086, 4087, 4088, 20_000, 300_000, 2_000_000])
-def test_a_record_of_any_size_is_read_whole(size: int) -> None:
+def test_record_of_any_size_is_read_completely(size: int) -> None:
     file, segment, positions, records = made(10, size, 20, size, 0)
     for some in (slice(None), slice(1, 2), slice(3, None), slice(None, None, 2)):
         assert log.read_records(file, segment, positions[some]) == records[some]
 
 
-def test_positions_in_any_order_are_read_all_the_same() -> None:
+def test_positions_can_be_read_in_any_order() -> None:
     file, segment, positions, records = made(*[100] * 3)
     found = log.read_records(file, segment, positions[::-1])
     assert found == records[::-1]
 
 
-def test_a_position_that_a_sparse_segment_does_not_have_is_damage() -> None:
+def test_position_missing_from_a_sparse_segment_is_corruption() -> None:
     file, segment, positions, records = made(5, 6)
     segment.index = Index(
         array("Q", [7, positions[0]]), array("I", [HEADER_SIZE + 14, HEADER_SIZE])
@@ -111,7 +111,7 @@ def check_damaged(file: Watched, segment: Segment, positions: Sequence[int]) -> 
     assert caught.value.offset == segment.offset(positions[-1])
 
 
-def test_what_is_no_record_is_damage_and_nothing_large_is_read_because_of_it() -> None:
+def test_invalid_record_is_corruption_and_causes_no_large_read() -> None:
     file, segment, positions, _ = made(50, 50, 50)
     check_damaged(file, segment, [positions[0], positions[1] + 1])
     check_damaged(file, segment, [segment.end - 5])
@@ -126,7 +126,7 @@ def some_segments(count: int) -> tuple[FaultyFiles, list[Segment]]:
     return FaultyFiles({segment.name: b"%d" % segment.base for segment in segments}), segments
 
 
-def test_the_files_used_last_stay_open_and_no_more_of_them() -> None:
+def test_only_the_most_recently_used_files_stay_open() -> None:
     files, segments = some_segments(log.MOST_FILES + 3)
     opened = log.Readers(files)
     first = opened.file(segments[0])
@@ -141,7 +141,7 @@ def test_the_files_used_last_stay_open_and_no_more_of_them() -> None:
     assert files.opened == []
 
 
-def test_a_file_that_was_used_again_outlives_those_opened_after_it() -> None:
+def test_reused_file_is_evicted_last() -> None:
     files, segments = some_segments(log.MOST_FILES + 1)
     opened = log.Readers(files)
     first, second = opened.file(segments[0]), opened.file(segments[1])
@@ -154,7 +154,7 @@ def test_a_file_that_was_used_again_outlives_those_opened_after_it() -> None:
     opened.close()
 
 
-def test_a_file_that_was_forgotten_is_opened_anew() -> None:
+def test_evicted_file_is_reopened() -> None:
     files, segments = some_segments(2)
     opened = log.Readers(files)
     opened.file(segments[0])

@@ -1,4 +1,4 @@
-"""A dense segment is read frame by frame up to where it ends, and its end is judged."""
+"""Reading a dense segment frame by frame, and classifying its end as clean, torn or corrupt."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_reading_may_begin_at_any_frame() -> None:
     assert frames.end == end
 
 
-def test_reading_ends_where_the_next_segment_begins_whatever_stands_there() -> None:
+def test_reading_stops_where_the_next_segment_begins() -> None:
     content, expected = made(0, 0, 0)
     limit = expected[2][0] - frame.HEADER_SIZE
     frames = frames_of(content[:-20] + b"x" * 20, limit=limit)
@@ -61,7 +61,7 @@ def test_reading_ends_where_the_next_segment_begins_whatever_stands_there() -> N
     assert (frames.end, frames.torn) == (limit, False)
 
 
-def test_frames_that_are_missing_before_the_next_segment_are_damage() -> None:
+def test_frames_missing_before_the_next_segment_are_corruption() -> None:
     content, _ = made(0, 0)
     end = BASE + len(content) - HEADER_SIZE
     for wrong in (content, content[:-40], content + bytes(100)):
@@ -70,13 +70,13 @@ def test_frames_that_are_missing_before_the_next_segment_are_damage() -> None:
             list(frames)
 
 
-def test_a_next_segment_that_begins_within_a_frame_is_damage() -> None:
+def test_next_segment_that_begins_inside_a_frame_is_corruption() -> None:
     content, expected = made(0, 0)
     with pytest.raises(LogCorrupt, match="frames are missing"):
         list(frames_of(content, limit=expected[1][0]))
 
 
-def test_room_behind_the_end_is_not_torn_and_anything_else_is() -> None:
+def test_trailing_zeros_are_not_torn_but_other_trailing_data_is() -> None:
     content, expected = made(0, 0)
     for rest, torn in ((bytes(500), False), (bytes(499) + b"x", True), (b"x" * 50, True)):
         frames = frames_of(content + rest)
@@ -84,14 +84,14 @@ def test_room_behind_the_end_is_not_torn_and_anything_else_is() -> None:
         assert frames.torn is torn
 
 
-def test_a_frame_of_another_place_is_damage() -> None:
+def test_frame_with_the_wrong_position_is_corruption() -> None:
     content, _ = made(0, 0)
     for other in (BASE, 7):
         with pytest.raises(LogCorrupt, match="frame header"):
             list(frames_of(content + frame.encode(other, other, b"")))
 
 
-def test_a_header_that_was_changed_is_damage() -> None:
+def test_changed_header_is_corruption() -> None:
     content, _ = made(0, 0)
     place = content.rindex(frame.MAGIC)
     for offset in range(place, place + frame.HEADER_SIZE):
@@ -102,7 +102,7 @@ def test_a_header_that_was_changed_is_damage() -> None:
         assert caught.value.offset == place
 
 
-def test_a_header_whose_checksum_ends_in_a_zero_is_damaged_if_anything_follows_it() -> None:
+def test_header_whose_checksum_ends_in_zero_is_corrupt_if_data_follows() -> None:
     position = HEADER_SIZE
     wanted = next(size for size in range(9999) if frame.encode(BASE, BASE, bytes(size))[31] == 0)
     content = encode_header(Segment(BASE, BASE, HEADER_SIZE), IDENTITY)
@@ -117,7 +117,7 @@ def test_a_header_whose_checksum_ends_in_a_zero_is_damaged_if_anything_follows_i
     assert cut.torn
 
 
-def test_records_that_were_changed_are_damage_and_records_that_were_torn_are_the_end() -> None:
+def test_changed_records_are_corruption_and_torn_records_end_the_log() -> None:
     content, expected = made(0, 0, size=600)
     changed = bytearray(content)
     changed[-100] ^= 1
@@ -129,7 +129,7 @@ def test_records_that_were_changed_are_damage_and_records_that_were_torn_are_the
         assert frames.torn
 
 
-def test_a_torn_frame_is_damage_if_a_later_one_knew_that_it_was_synced() -> None:
+def test_torn_frame_is_corruption_if_a_later_frame_shows_it_was_synced() -> None:
     content, expected = made(0, 0, 2, 2)
     second = expected[1][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
     third = expected[2][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
@@ -156,7 +156,7 @@ def test_a_length_that_is_beyond_the_file_is_not_read() -> None:
 
 
 @pytest.mark.parametrize("room", [0, 10, 1000])
-def test_the_last_frame_is_found_across_the_pieces_that_are_read(
+def test_last_frame_is_found_across_read_boundaries(
     room: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     content, expected = made(0, 0, 0, 3, 3)
@@ -176,7 +176,7 @@ def test_the_last_frame_is_found_across_the_pieces_that_are_read(
             list(holed)
 
 
-def test_bytes_within_a_record_that_look_like_a_frame_are_none() -> None:
+def test_frame_like_bytes_inside_a_record_are_ignored() -> None:
     stray = frame.encode(123456, 123456, b"") + frame.MAGIC
     content = encode_header(Segment(BASE, BASE, HEADER_SIZE), IDENTITY)
     content += frame.encode(BASE, BASE, record.encode(1, stray))[:-60] + bytes(60)

@@ -1,4 +1,6 @@
-"""Segments of which little is needed are rewritten, and space stays near what is needed."""
+"""Mostly unused segments are rewritten, which keeps disk usage close to the size of
+the live data.
+"""
 
 from __future__ import annotations
 
@@ -89,33 +91,33 @@ def chosen(*segments: Segment, before: int = END) -> list[int]:
     return places
 
 
-def test_nothing_is_rewritten_of_which_half_is_needed() -> None:
+def test_half_live_segment_is_not_rewritten() -> None:
     assert chosen() == []
     assert chosen(dense(0, SIZE // 2), dense(SIZE, SIZE)) == []
     assert chosen(sparse(0, 50, 100, SIZE // 2)) == []
     assert worth_rewriting(Log(FaultyFiles(), IDENTITY, [], 0), END) == []
 
 
-def test_a_segment_is_rewritten_when_less_than_half_is_needed() -> None:
+def test_segment_is_rewritten_when_less_than_half_is_live() -> None:
     assert chosen(dense(0, SIZE // 2 - 1)) == [0]
     assert chosen(dense(0, SIZE), dense(SIZE, 0), dense(2 * SIZE, SIZE)) == [1]
     assert chosen(sparse(0, 49, 100, SIZE // 2)) == [0]
 
 
-def test_neighbours_are_rewritten_into_one_as_long_as_that_is_no_larger_than_others() -> None:
+def test_adjacent_segments_are_merged_up_to_the_segment_size() -> None:
     third = SIZE // 3
     segments = [dense(number * SIZE, third) for number in range(7)]
     assert chosen(*segments) == [0, 1, 2]
     assert chosen(segments[0], dense(SIZE, SIZE), *segments[2:4]) == [2, 3]
 
 
-def test_what_does_not_end_below_the_position_is_left() -> None:
+def test_segment_that_ends_after_the_position_is_not_rewritten() -> None:
     segments = [dense(number * SIZE, 10) for number in range(4)]
     assert chosen(*segments, before=2 * SIZE) == [0, 1]
     assert chosen(*segments, before=2 * SIZE - 1) == [0]
 
 
-def test_small_ones_are_merged_with_one_that_is_rewritten_anyway() -> None:
+def test_small_segments_are_merged_into_an_adjacent_rewrite() -> None:
     small = SIZE // 8 - 1
     segments = [sparse(number * SIZE, small, small, small) for number in range(3)]
     assert chosen(*segments) == []
@@ -123,18 +125,18 @@ def test_small_ones_are_merged_with_one_that_is_rewritten_anyway() -> None:
     assert chosen(*segments, sparse(3 * SIZE, SIZE // 8, SIZE // 8, SIZE // 8)) == []
 
 
-def test_many_small_ones_are_merged_by_themselves() -> None:
+def test_many_small_segments_are_merged_on_their_own() -> None:
     segments = [sparse(number * SIZE, 100, 100, 200) for number in range(reclaim.SMALL)]
     assert chosen(*segments) == list(range(reclaim.SMALL))
     assert chosen(*segments[1:]) == []
 
 
-def test_a_dense_segment_that_is_small_is_not_merged_for_that() -> None:
+def test_small_dense_segment_is_not_merged_for_its_size_alone() -> None:
     segments = [dense(number * SIZE, 90, 100) for number in range(reclaim.SMALL)]
     assert chosen(*segments) == []
 
 
-def test_no_more_is_rewritten_into_one_than_an_index_can_point_into() -> None:
+def test_merged_size_is_limited_by_the_index_offsets() -> None:
     # Of each record of many places one is left: it weighs little, and is copied as a whole.
     size = reclaim.MOST // 4
     segments = [dense(number * size, 10, size) for number in range(9)]
@@ -144,7 +146,7 @@ def test_no_more_is_rewritten_into_one_than_an_index_can_point_into() -> None:
 # -- rewriting
 
 
-def test_what_is_needed_is_read_as_before_and_the_rest_is_gone() -> None:
+def test_rewrite_keeps_live_records_and_drops_the_rest() -> None:
     needed = Needed(9)
     positions = list(needed.bodies)
     old = needed.log.segments[:3]
@@ -171,7 +173,7 @@ def test_a_sparse_segment_can_be_rewritten_again() -> None:
     needed.check(left.log)
 
 
-def test_nothing_needed_makes_an_empty_segment() -> None:
+def test_rewrite_without_live_records_gives_an_empty_segment() -> None:
     needed = Needed(6)
     needed.keep({5})
     new = needed.rewrite(needed.log.segments[:2])
@@ -179,7 +181,7 @@ def test_nothing_needed_makes_an_empty_segment() -> None:
     needed.check(open_log(needed.files, new.end).log)
 
 
-def test_much_is_copied_slice_by_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_rewrite_is_copied_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reclaim, "SLICE", 2000)
     needed = Needed(150, 1 << 20, 100)
     needed.log.roll()
@@ -193,7 +195,7 @@ def test_much_is_copied_slice_by_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     needed.check()
 
 
-def test_rewriting_stops_at_what_is_damaged() -> None:
+def test_rewrite_stops_at_corruption() -> None:
     needed = Needed(6)
     file = needed.files.open(needed.log.segments[0].name)
     file.write(needed.log.segments[0].size - 30, b"\xff" * 3)
@@ -202,7 +204,7 @@ def test_rewriting_stops_at_what_is_damaged() -> None:
         list(needed.begin(needed.log.segments[:2]))
 
 
-def test_rewriting_can_be_given_up_at_any_point() -> None:
+def test_rewrite_can_be_abandoned_at_any_point() -> None:
     needed = Needed(6)
     needed.log.close()
     rewriting = needed.begin(needed.log.segments[:2])
@@ -215,7 +217,7 @@ def test_rewriting_can_be_given_up_at_any_point() -> None:
     assert open_log(needed.files).superfluous == [rewriting.file_name]
 
 
-def test_when_rewriting_fails_the_log_is_as_it_was() -> None:
+def test_failed_rewrite_leaves_the_log_unchanged() -> None:
     for number in count():
         needed = Needed(9)
         needed.keep({0, 3, 8})
@@ -236,7 +238,7 @@ def test_when_rewriting_fails_the_log_is_as_it_was() -> None:
             return
 
 
-def test_a_new_file_that_took_its_place_is_used_even_if_that_is_not_on_the_disk() -> None:
+def test_renamed_file_is_used_even_if_the_rename_was_not_synced() -> None:
     needed = Needed(9)
     old = needed.log.segments[:3]
     needed.keep({0, 1, 3, 4, 5, 8})
@@ -253,7 +255,7 @@ def test_a_new_file_that_took_its_place_is_used_even_if_that_is_not_on_the_disk(
         needed.check(open_log(needed.files.after_power_cut(seed), since).log)
 
 
-def test_at_every_operation_of_rewriting_the_power_may_go_off() -> None:
+def test_rewrite_survives_a_power_cut_at_any_operation() -> None:
     for number in count():
         needed = Needed(12)
         needed.keep({0, 3, 4, 7, 9, 10, 11})
@@ -277,7 +279,7 @@ def test_at_every_operation_of_rewriting_the_power_may_go_off() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_log_that_is_rewritten_takes_twice_what_is_needed_and_its_last_segment(
+def test_compacted_log_is_at_most_twice_the_live_data_plus_the_last_segment(
     seed: int,
 ) -> None:
     random = Random(seed)

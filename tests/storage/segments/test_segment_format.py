@@ -1,4 +1,4 @@
-"""A segment's file says which one it is, and an index where in it a record is."""
+"""The segment header, segment file names, and the index of a sparse segment."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def index(**offsets: int) -> Index:
 
 
 @given(st.integers(0, 2**63), st.integers(0, 2**20), NUMBERS)
-def test_the_header_of_a_dense_segment_is_read_back_with_its_end_from_the_file_s_size(
+def test_dense_segment_end_is_derived_from_the_file_size(
     base: int, length: int, basis: int
 ) -> None:
     made = Segment(base, base, HEADER_SIZE, basis=basis)
@@ -38,7 +38,7 @@ def test_the_header_of_a_dense_segment_is_read_back_with_its_end_from_the_file_s
     assert identity == IDENTITY
 
 
-def test_the_header_of_a_sparse_segment_says_where_it_ends() -> None:
+def test_sparse_segment_header_contains_its_end() -> None:
     made = Segment(100, 900, 300, index(p100=60), basis=40)
     head = segment.encode_header(made, IDENTITY)
     found, _ = segment.parse_header(head, made.name, 300)
@@ -47,7 +47,7 @@ def test_the_header_of_a_sparse_segment_says_where_it_ends() -> None:
     assert len(found.index.positions) == 0
 
 
-def test_a_header_with_a_changed_bit_is_damaged_and_was_written_once() -> None:
+def test_header_with_a_flipped_bit_is_corrupt_and_not_torn() -> None:
     made = Segment(100, 100, HEADER_SIZE)
     whole = segment.encode_header(made, IDENTITY)
     for bit in range(8 * HEADER_SIZE):
@@ -59,13 +59,13 @@ def test_a_header_with_a_changed_bit_is_damaged_and_was_written_once() -> None:
         assert segment.was_written(bytes(head), made.name)
 
 
-def test_a_header_under_another_name_is_damaged() -> None:
+def test_header_under_the_wrong_file_name_is_corrupt() -> None:
     head = segment.encode_header(Segment(100, 100, HEADER_SIZE), IDENTITY)
     with pytest.raises(LogCorrupt):
         segment.parse_header(head, segment.segment_name(101), 500)
 
 
-def test_a_header_that_is_not_all_there_was_never_written() -> None:
+def test_incomplete_header_counts_as_never_written() -> None:
     made = Segment(100, 100, HEADER_SIZE)
     head = segment.encode_header(made, IDENTITY)
     for part in (b"", head[:-1], head[:-4] + bytes(4), bytes(HEADER_SIZE)):
@@ -75,7 +75,7 @@ def test_a_header_that_is_not_all_there_was_never_written() -> None:
     assert not segment.was_written(b"?" * HEADER_SIZE, made.name)
 
 
-def test_a_newer_format_is_named() -> None:
+def test_newer_format_version_is_named_in_the_error() -> None:
     made = Segment(100, 100, HEADER_SIZE)
     fields = bytearray(segment.encode_header(made, IDENTITY)[:-4])
     fields[8] = segment.VERSION + 1
@@ -85,7 +85,7 @@ def test_a_newer_format_is_named() -> None:
         segment.parse_header(head, made.name, 500)
 
 
-def test_names_are_in_the_order_of_positions() -> None:
+def test_file_names_sort_by_position() -> None:
     bases = [0, 9, 10, 99, 2**63, 2**64 - 1]
     names = [segment.segment_name(base) for base in bases]
     assert names == sorted(names)
@@ -96,11 +96,11 @@ def test_names_are_in_the_order_of_positions() -> None:
 @pytest.mark.parametrize(
     "name", ["lock", "segment", ".segment", "x.segment", "1.segment.tmp", "٣.segment"]
 )
-def test_other_names_are_not_those_of_segments(name: str) -> None:
+def test_other_file_names_are_not_segments(name: str) -> None:
     assert not segment.is_segment(name)
 
 
-def test_in_a_dense_segment_a_position_is_a_place_in_the_file() -> None:
+def test_dense_segment_computes_the_offset_from_the_position() -> None:
     made = Segment(100, 200, HEADER_SIZE + 100)
     assert made.offset(100) == HEADER_SIZE
     assert made.offset(150) == HEADER_SIZE + 50
@@ -133,7 +133,7 @@ def test_an_index_is_the_same_bytes_on_a_machine_of_the_other_endianness(
     assert (found.positions, found.offsets) == (swapped.positions, swapped.offsets)
 
 
-def test_an_index_with_a_changed_bit_is_damaged() -> None:
+def test_index_with_a_flipped_bit_is_corrupt() -> None:
     encoded = index(p1=2, p3=4).encode()
     for bit in range(8 * len(encoded)):
         changed = bytearray(encoded)
@@ -142,14 +142,14 @@ def test_an_index_with_a_changed_bit_is_damaged() -> None:
             Index.parse(bytes(changed), "a file", 7)
 
 
-def test_an_index_that_is_cut_is_damaged() -> None:
+def test_truncated_index_is_corrupt() -> None:
     encoded = index(p1=2).encode()
     for size in range(len(encoded)):
         with pytest.raises(LogCorrupt):
             Index.parse(encoded[:size], "a file", 0)
 
 
-def test_a_segment_checks_itself() -> None:
+def test_segment_checks_its_invariants() -> None:
     Segment(0, 0, 60)._check()
     Segment(0, 9, 69, entries=1, weight=9)._check()
     Segment(0, 9, 69, entries=1)._check()

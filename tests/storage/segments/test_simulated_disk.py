@@ -1,4 +1,4 @@
-"""The disk of the tests keeps what was synced, loses what was not, and fails when asked to."""
+"""The simulated disk keeps synced data, can lose unsynced data, and fails on demand."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def written(synced: bytes, unsynced: bytes) -> FaultyFiles:
     return files
 
 
-def test_what_was_synced_is_never_lost_and_what_was_not_may_be() -> None:
+def test_only_unsynced_data_can_be_lost() -> None:
     files = written(b"abc", b"def")
     assert outcomes(files) == {b"abc", b"abcd", b"abcde", b"abcdef", b"abc\0\0\0"}
     assert outcomes(files, "nothing") == {b"abc"}
@@ -31,7 +31,7 @@ def test_what_was_synced_is_never_lost_and_what_was_not_may_be() -> None:
     assert outcomes(files) == {b"abcdef"}
 
 
-def test_any_sectors_of_what_was_not_synced_may_be_zeros() -> None:
+def test_any_unsynced_sector_may_read_as_zeros() -> None:
     files = written(b"", b"x" * 1024)
     left = outcomes(files, "sectors")
     assert {b"", b"x" * 512, b"x" * 1024, bytes(512) + b"x" * 512, bytes(1024)} <= left
@@ -40,7 +40,7 @@ def test_any_sectors_of_what_was_not_synced_may_be_zeros() -> None:
     )
 
 
-def test_room_may_be_there_and_may_not_be() -> None:
+def test_unsynced_allocation_may_be_lost() -> None:
     files = FaultyFiles({"a": b"abc"})
     files.open("a").resize(6)
     files.open("a").write(3, b"d")
@@ -49,7 +49,7 @@ def test_room_may_be_there_and_may_not_be() -> None:
     assert outcomes(files) >= {b"a", b"abc"}
 
 
-def test_files_that_were_made_renamed_and_deleted_are_so_for_certain() -> None:
+def test_create_rename_and_delete_are_durable() -> None:
     files = FaultyFiles({"a": b"old", "b": b"b"})
     files.create("c")
     files.rename("b", "a")
@@ -58,7 +58,7 @@ def test_files_that_were_made_renamed_and_deleted_are_so_for_certain() -> None:
     assert all(set(files.after_power_cut(0, how).list()) == {"a", "c"} for how in HOW)
 
 
-def test_a_change_of_the_directory_that_failed_on_its_way_to_the_disk_may_be_lost() -> None:
+def test_directory_change_whose_sync_failed_may_be_lost() -> None:
     files = FaultyFiles({"a": b"old"})
     files.fail(kinds={"create"}, done=True)
     with pytest.raises(OSError, match="No space"):
@@ -77,7 +77,7 @@ def test_a_killed_process_loses_nothing() -> None:
     assert outcomes(files, "nothing") == {b"abc"}, "they share nothing"
 
 
-def test_a_sync_that_drops_what_it_had_makes_later_ones_lie() -> None:
+def test_data_dropped_by_a_failed_sync_is_not_written_by_later_syncs() -> None:
     files = written(b"", b"abc")
     files.fail(kinds={"sync"}, code=errno.EIO, drops=True)
     file = files.open("a")
@@ -89,7 +89,7 @@ def test_a_sync_that_drops_what_it_had_makes_later_ones_lie() -> None:
     assert outcomes(files) == {b"\0\0\0d"}
 
 
-def test_a_write_that_fails_has_written_as_much_as_was_asked_for() -> None:
+def test_failed_write_stores_the_configured_number_of_bytes() -> None:
     files = written(b"", b"")
     files.fail(at=1, kinds={"write"}, times=2, part=2)
     file = files.open("a")
@@ -107,7 +107,7 @@ def test_a_write_that_fails_has_written_as_much_as_was_asked_for() -> None:
     file.resize(0)
 
 
-def test_reading_fails_if_asked_for() -> None:
+def test_reads_can_be_made_to_fail() -> None:
     files = written(b"abc", b"")
     files.fail(kinds={"read", "list"})
     file = files.open("a")
@@ -116,7 +116,7 @@ def test_reading_fails_if_asked_for() -> None:
     assert file.read(0, 1) == b"a"
 
 
-def test_nothing_works_after_the_power_went_off() -> None:
+def test_all_operations_fail_after_a_power_cut() -> None:
     files = written(b"abc", b"")
     files.stop_at(files.count + 1)
     file = files.open("a")
@@ -147,7 +147,7 @@ def test_misuse_is_noticed() -> None:
     assert files.history == ["rename a"]
 
 
-def test_a_deleted_file_is_still_read_by_whoever_has_it_open() -> None:
+def test_deleted_file_stays_readable_while_it_is_open() -> None:
     files = FaultyFiles({"a": b"abc"})
     file = files.open("a")
     files.delete("a")

@@ -1,4 +1,4 @@
-"""What was written and never synced may be there in part: it is cut off, and never an error."""
+"""Unsynced data may be partly on disk after a crash. It is truncated, and is never an error."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def check_prefix(contents: dict[str, bytes], bodies: list[bytes], least: int = 0
     return count
 
 
-def test_the_last_segment_may_be_cut_at_any_byte(every: int) -> None:
+def test_last_segment_may_be_truncated_at_any_byte(every: int) -> None:
     contents, bodies = frames(300, 400, 100, 10, 0, 200)
     last = max(contents)
     sealed = check_prefix({name: data for name, data in contents.items() if name != last}, bodies)
@@ -57,7 +57,7 @@ def test_the_last_segment_may_be_cut_at_any_byte(every: int) -> None:
 
 
 @pytest.mark.parametrize("room", [0, 7, 600])
-def test_from_any_byte_of_the_last_segment_on_there_may_be_zeros(room: int, every: int) -> None:
+def test_last_segment_may_be_zeroed_from_any_byte(room: int, every: int) -> None:
     contents, bodies = frames(300, 400, 100, 10, 0, 200)
     last = max(contents)
     whole = contents[last]
@@ -74,7 +74,7 @@ def test_from_any_byte_of_the_last_segment_on_there_may_be_zeros(room: int, ever
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_garbage_behind_the_end_is_cut_off(seed: int) -> None:
+def test_garbage_after_the_end_is_truncated(seed: int) -> None:
     contents, bodies = frames(50, 60)
     last = max(contents)
     random = Random(seed)
@@ -83,7 +83,7 @@ def test_garbage_behind_the_end_is_cut_off(seed: int) -> None:
     assert check_prefix({last: contents[last] + room + garbage}, bodies) == 2
 
 
-def test_what_is_cut_off_is_told_with_file_and_offset() -> None:
+def test_truncation_is_reported_with_file_and_offset() -> None:
     contents, _ = frames(50, 60)
     (name,) = contents
     opened = open_log(FaultyFiles({name: contents[name] + b"garbage"}))
@@ -93,7 +93,7 @@ def test_what_is_cut_off_is_told_with_file_and_offset() -> None:
 
 
 @pytest.mark.parametrize("shift", range(40))
-def test_any_sectors_of_the_last_frame_may_be_missing_wherever_it_lies(
+def test_any_sectors_of_the_last_frame_may_be_missing_at_any_alignment(
     shift: int, every: int
 ) -> None:
     # The header of the frame lies across the end of the first sector, or beside it.
@@ -128,7 +128,7 @@ def test_any_sectors_of_several_frames_may_be_missing(shift: int) -> None:
         check_prefix({name: bytes(left)}, bodies)
 
 
-def test_a_hole_below_what_a_later_frame_knew_to_be_synced_is_damage() -> None:
+def test_hole_below_a_synced_position_is_corruption() -> None:
     files, log = create()
     ends = []
     for number in range(3):
@@ -145,7 +145,7 @@ def test_a_hole_below_what_a_later_frame_knew_to_be_synced_is_damage() -> None:
         assert (caught.value.file, caught.value.offset) == (name, start)
 
 
-def test_a_hole_above_what_any_frame_knew_to_be_synced_is_a_torn_end() -> None:
+def test_hole_above_all_synced_positions_is_a_torn_write() -> None:
     files, log = create()
     log.append([record.encode(1, body(0))])
     log.sync()

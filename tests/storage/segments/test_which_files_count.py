@@ -1,4 +1,4 @@
-"""Opening finds which files belong to a log and where it ends, and changes nothing before."""
+"""Recovery determines a log's files and its end before it changes any file."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_an_empty_directory_is_a_log_that_begins_at_0() -> None:
     assert files.contents() == {}
 
 
-def test_without_segments_a_log_goes_on_where_its_owner_says() -> None:
+def test_log_without_segments_starts_at_the_given_position() -> None:
     opened = open_log(FaultyFiles(), since=700)
     assert opened.log.end == 700
     opened.log.append([record.encode(1, b"x")])
@@ -68,7 +68,7 @@ def test_only_frames_from_a_position_on_are_read() -> None:
         opened.log.close()
 
 
-def test_other_files_do_not_matter_and_temporary_ones_are_deleted() -> None:
+def test_unrelated_files_are_ignored_and_temporary_files_are_deleted() -> None:
     files, _ = filled(2)
     temporary = ["00.segment.tmp", "00.segment.tmp.7.tmp", "5.checkpoint.tmp", "reserve.1.tmp"]
     others = ["2026.tmp", "5.checkpoint", "lock", "my.segment.tmp", "notes.tmp"]
@@ -92,7 +92,7 @@ def test_all_segments_carry_the_same_identity() -> None:
         Recovery(files, 0, b"o" * 16)
 
 
-def test_a_newer_version_is_named_wherever_it_is() -> None:
+def test_newer_version_is_reported_in_any_segment() -> None:
     files, _ = filled(4)
     contents = files.contents()
     for name in contents:
@@ -104,7 +104,7 @@ def test_a_newer_version_is_named_wherever_it_is() -> None:
             Recovery(newer)
 
 
-def test_a_segment_that_is_missing_in_the_middle_is_named() -> None:
+def test_missing_middle_segment_is_named_in_the_error() -> None:
     files, positions = filled(6)
     names = sorted(files.list())
     for name in names[:2]:
@@ -117,7 +117,7 @@ def test_a_segment_that_is_missing_in_the_middle_is_named() -> None:
     assert len(open_log(FaultyFiles(contents), since=positions[4] - 32).found) == 2
 
 
-def test_a_segment_that_was_shortened_is_damaged_unless_it_is_the_last() -> None:
+def test_truncated_segment_is_corrupt_unless_it_is_the_last() -> None:
     files, positions = filled(6)
     first, _, last = sorted(files.list())
     contents = files.contents()
@@ -144,7 +144,7 @@ def test_a_last_segment_that_was_never_finished_is_deleted() -> None:
         assert left.contents() == base
 
 
-def test_a_damaged_header_of_a_last_segment_with_frames_is_damage() -> None:
+def test_corrupt_header_of_a_last_segment_with_frames_is_corruption() -> None:
     files, _ = filled(3)
     contents = files.contents()
     last = max(contents)
@@ -154,7 +154,7 @@ def test_a_damaged_header_of_a_last_segment_with_frames_is_damage() -> None:
         check_damaged(wrong, last, "the segment header is corrupt")
 
 
-def test_a_last_segment_of_which_a_frame_knew_that_it_was_synced_is_not_given_up() -> None:
+def test_last_segment_is_not_discarded_if_a_frame_shows_it_was_synced() -> None:
     files, log = create(1 << 20)
     for number in range(3):
         log.append([record.encode(1, body(number, 300))])
@@ -164,7 +164,7 @@ def test_a_last_segment_of_which_a_frame_knew_that_it_was_synced_is_not_given_up
     check_damaged(torn, name, "the segment header is corrupt")
 
 
-def test_a_segment_that_was_given_up_ends_where_the_next_one_begins() -> None:
+def test_abandoned_segment_ends_where_the_next_one_begins() -> None:
     files, positions = filled(4)
     contents = files.contents()
     first = min(contents)
@@ -201,7 +201,7 @@ def test_segments_that_were_merged_into_another_one_are_deleted() -> None:
     assert read_all(opened.log, needed) == [body(each, 50) for each in (0, 2, 4, 5)]
 
 
-def test_frames_of_a_sparse_segment_cannot_be_asked_for() -> None:
+def test_frames_cannot_be_replayed_from_a_sparse_segment() -> None:
     files, positions, _ = rewritten()
     check_damaged(files, segment_name(0), "the segment was compacted")
     check_damaged(files, segment_name(0), "the segment was compacted", positions[1] - 32)
@@ -219,7 +219,7 @@ def test_a_sparse_segment_may_be_the_last_one() -> None:
     opened.log._check()
 
 
-def test_a_damaged_index_is_found_when_it_is_opened() -> None:
+def test_corrupt_index_is_detected_on_opening() -> None:
     files, _, since = rewritten()
     contents = files.contents()
     name = segment_name(0)
@@ -228,7 +228,7 @@ def test_a_damaged_index_is_found_when_it_is_opened() -> None:
         check_damaged(cut, name, "the index is corrupt", since)
 
 
-def test_verifying_finds_what_was_changed_below_the_position() -> None:
+def test_verify_detects_corruption_before_the_start_position() -> None:
     files, positions, _ = rewritten(8)
     contents = files.contents()
     for name in sorted(contents)[:3:2]:
@@ -243,7 +243,7 @@ def test_verifying_finds_what_was_changed_below_the_position() -> None:
         assert wrong.opened == []
 
 
-def test_a_sparse_segment_of_zeros_is_found_damaged() -> None:
+def test_zeroed_sparse_segment_is_corrupt() -> None:
     index = Index(array("Q", [9]), array("I", [HEADER_SIZE]))
     sparse = Segment(0, 500, HEADER_SIZE, index)
     content = encode_header(sparse, IDENTITY) + bytes(50) + index.encode()
@@ -253,7 +253,7 @@ def test_a_sparse_segment_of_zeros_is_found_damaged() -> None:
 # -- finishing
 
 
-def test_finishing_cuts_what_is_torn_and_syncs_what_was_read() -> None:
+def test_finish_truncates_a_torn_write_and_syncs_the_replayed_data() -> None:
     files, log = create()
     log.append([record.encode(1, body(1))])
     log.close()
@@ -267,7 +267,7 @@ def test_finishing_cuts_what_is_torn_and_syncs_what_was_read() -> None:
     assert open_log(left.after_power_cut(how="nothing")).payloads == [body(1)]
 
 
-def test_finishing_that_failed_can_be_done_again() -> None:
+def test_failed_finish_can_be_retried() -> None:
     files, _ = filled(3)
     for number in range(4):
         left = files.after_kill()

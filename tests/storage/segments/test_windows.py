@@ -1,4 +1,4 @@
-"""A log on Windows, by a double of what Windows lets one do with files."""
+"""The log on Windows, tested with a double that enforces Windows file restrictions."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def files(tmp_path: Path, system: WindowsOs) -> WindowsFileSystem:
     return WindowsFileSystem(tmp_path)
 
 
-def test_what_is_written_is_read_back_from_anywhere(files: WindowsFileSystem) -> None:
+def test_written_data_is_read_back_from_any_offset(files: WindowsFileSystem) -> None:
     file = files.create("a")
     file.write(0, b"hello world")
     file.write(6, b"there")
@@ -48,7 +48,7 @@ def test_what_is_written_is_read_back_from_anywhere(files: WindowsFileSystem) ->
 
 
 @pytest.mark.parametrize("links", [True, False])
-def test_who_reads_a_file_goes_on_when_it_is_replaced_or_deleted(
+def test_open_file_stays_readable_after_it_is_replaced_or_deleted(
     files: WindowsFileSystem, system: WindowsOs, links: bool
 ) -> None:
     system.links = links
@@ -69,7 +69,7 @@ def test_who_reads_a_file_goes_on_when_it_is_replaced_or_deleted(
     assert not system.refused
 
 
-def test_another_program_in_the_way_is_waited_for(
+def test_operation_is_retried_while_another_program_has_the_file_open(
     files: WindowsFileSystem, system: WindowsOs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.segments.windows.PATIENCE", 60)
@@ -89,9 +89,7 @@ def test_another_program_in_the_way_is_waited_for(
     assert files.list() == {"b": 0}
 
 
-def test_a_name_that_cannot_be_given_leaves_all_as_it_was(
-    files: WindowsFileSystem, system: WindowsOs
-) -> None:
+def test_failed_rename_changes_nothing(files: WindowsFileSystem, system: WindowsOs) -> None:
     old, new = files.create("a"), files.create("b")
     old.write(0, b"old")
     new.write(0, b"new")
@@ -111,7 +109,7 @@ def test_a_directory_has_one_owner(tmp_path: Path, system: WindowsOs) -> None:
     DirectoryLock(tmp_path).release()
 
 
-def test_a_broker_keeps_its_log_while_segments_are_rewritten_under_its_readers(
+def test_broker_data_survives_rewrites_of_segments_that_are_being_read(
     tmp_path: Path, system: WindowsOs
 ) -> None:
     """Rolled segments, checkpoints, a backlog on the disk, rewriting, a snapshot, a restart."""

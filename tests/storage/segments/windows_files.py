@@ -1,8 +1,11 @@
-"""`os` as it is on Windows, as far as files go: what is not there is missing, and what Windows
-refuses while a file is open is refused. Sources: the documentation of Python's `os`, and of
-Windows' `CreateFile` (sharing modes) and `MoveFileEx`.
+"""A double of the `os` module's file functions as they behave on Windows.
 
-Knows the files that were opened through it alone, so a test closes what it opened otherwise.
+Functions that Windows lacks are missing, and operations that Windows forbids on open files fail.
+Sources: the documentation of Python's `os`, and of Windows' `CreateFile` (sharing modes) and
+`MoveFileEx`.
+
+The double only tracks files that were opened through it, so a test must close any file that it
+opened another way.
 """
 
 from __future__ import annotations
