@@ -1,4 +1,4 @@
-"""What the client's tests share: a broker with a clock that stands still, and connections to it."""
+"""Shared fixtures for the client tests: a broker with a manual clock, and connections to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A channel has the methods of Kombu's and py-amqp's channels, by their names and arguments."""
+"""The Kombu and py-amqp method names and signatures on `Channel`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ONLY_THERE = {"argsig", "args", "kwargs"}
 
 
 @pytest.mark.parametrize("name", [name for name in METHODS if name != "basic_publish_confirm"])
-def test_arguments_stand_in_the_same_order(name: str) -> None:
+def test_arguments_are_in_the_same_order_as_in_py_amqp(name: str) -> None:
     theirs = inspect.signature(getattr(amqp.Channel, name)).parameters
     ours = inspect.signature(getattr(Channel, name)).parameters
     assert list(ours) == [each for each in theirs if each not in ONLY_THERE]
@@ -100,7 +100,7 @@ def test_options_of_a_queue_are_written_as_its_arguments(channel: Channel) -> No
         channel.prepare_queue_arguments(None, max_lenght=1)
 
 
-def test_what_rabbitmq_does_not_have_is_said(channel: Channel) -> None:
+def test_features_that_rabbitmq_lacks_raise_an_error(channel: Channel) -> None:
     channel.flow(True)
     with pytest.raises(NotImplementedByBroker):
         channel.flow(False)
@@ -110,7 +110,7 @@ def test_what_rabbitmq_does_not_have_is_said(channel: Channel) -> None:
         channel.basic_consume("q", no_local=True)
 
 
-def test_with_gives_a_channel_back_to_its_pool(connection: Connection) -> None:
+def test_with_block_returns_a_channel_to_its_pool(connection: Connection) -> None:
     with connection.ChannelPool(limit=1) as pool:
         with pool.acquire() as channel, pytest.raises(NotFound):
             Queue("nowhere", channel=channel).get()
@@ -118,7 +118,7 @@ def test_with_gives_a_channel_back_to_its_pool(connection: Connection) -> None:
             pass
 
 
-def test_a_channel_may_be_open(channel: Channel) -> None:
+def test_is_open_is_false_after_close(channel: Channel) -> None:
     assert channel.is_open
     channel.close()
     assert not channel.is_open

@@ -1,4 +1,4 @@
-"""Exchanges and queues are values, of which copies are bound to channels."""
+"""Binding copies of exchanges and queues to channels."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ def test_an_unbound_entity_has_no_channel() -> None:
         _ = Queue("q").channel
 
 
-def test_a_dict_of_it_goes_as_deep_as_asked() -> None:
+def test_as_dict_converts_nested_entities_only_with_recurse() -> None:
     named = Named()
     assert named.as_dict() == {"name": "", "parts": (Exchange("a"),)}
     assert named.as_dict(recurse=True)["parts"][0]["name"] == "a"
 
 
-def test_bound_to_a_connection_it_shows_that(connection: Connection) -> None:
+def test_repr_shows_the_connection_that_an_entity_is_bound_to(connection: Connection) -> None:
     assert "bound to <Connection: memory://" in repr(Exchange("e")(connection))

@@ -1,4 +1,4 @@
-"""What a broker URL says, and how it is shown."""
+"""Parsing and formatting broker URLs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Embedded:
         """A stand-in: it is only named here."""
 
 
-def test_a_url_has_kombus_parts() -> None:
+def test_parse_url_returns_kombus_keys() -> None:
     assert parse_url("amqp://me:s%20ecret@Host:5673/v%2Fhost?heartbeat=2.5&connect_timeout=1") == {
         "transport": "amqp", "hostname": "Host", "port": 5673, "userid": "me",
         "password": "s ecret", "virtual_host": "v/host", "heartbeat": 2.5, "connect_timeout": 1.0,
@@ -42,7 +42,7 @@ def test_names_keep_their_case_and_addresses_their_colons() -> None:
     assert parse_url("amqp://[::1]:5672/")["hostname"] == "::1"
 
 
-def test_an_unknown_parameter_is_refused() -> None:
+def test_an_unknown_query_parameter_is_rejected() -> None:
     with pytest.raises(ValueError, match="'colour' in broker URL; available: connect_timeout"):
         parse_url("memory://?colour=red")
     with pytest.raises(
@@ -53,7 +53,7 @@ def test_an_unknown_parameter_is_refused() -> None:
         parse_url("memory://?heartbeat=often")
 
 
-def test_a_url_may_have_kombus_parameters_of_tls() -> None:
+def test_kombus_tls_query_parameters_are_parsed() -> None:
     url = "rediss://h/0?ssl_cert_reqs=CERT_NONE&ssl_ca_certs=%2Fca.pem&ssl_check_hostname=false"
     assert parse_url(url)["ssl"] == {
         "cert_reqs": ssl.CERT_NONE, "ca_certs": "/ca.pem", "check_hostname": False,
@@ -67,14 +67,14 @@ def test_a_url_may_have_kombus_parameters_of_tls() -> None:
         parse_url("amqps://h?ssl_cert_reqs=no")
 
 
-def test_a_url_wins_over_what_was_there() -> None:
+def test_url_values_override_existing_parameters() -> None:
     given = Parameters("a", "me", "secret", "v", 1)
     changed = given.with_url("memory://you@b/w")
     assert changed == Parameters("b", "you", "secret", "w", 1, transport="memory")
     assert given.with_url("c") == Parameters("c", "me", "secret", "v", 1)
 
 
-def test_a_password_may_be_asked_for() -> None:
+def test_the_password_may_be_a_function() -> None:
     passwords = iter(["one", "two", "three"])
     parameters = Parameters("a", "me", lambda: next(passwords), transport="memory")
     assert parameters.address({}).password == "one"
@@ -83,7 +83,7 @@ def test_a_password_may_be_asked_for() -> None:
     assert parameters.as_uri(include_password=True) == "memory://me:three@a//"
 
 
-def test_a_url_comes_back_from_its_parts() -> None:
+def test_a_url_round_trips_through_its_parts() -> None:
     for url in ("amqp://me:p%2Fw@host:5672/v", "memory://a//", "memory:////", "amqp://me@h/v%20w"):
         assert Parameters().with_url(url).as_uri(include_password=True) == url
     assert Parameters(None).as_uri() == "amqp:////"
@@ -93,7 +93,7 @@ def test_a_url_comes_back_from_its_parts() -> None:
     )
 
 
-def test_what_leads_to_the_same_place_has_the_same_identity() -> None:
+def test_urls_for_the_same_broker_have_the_same_identity() -> None:
     broker, other = Embedded(), Embedded()
     assert Parameters("a").identity() == Parameters("a", heartbeat=5).identity()
     assert Parameters("a").identity() != Parameters("b").identity()
@@ -119,7 +119,7 @@ def test_what_leads_to_the_same_place_has_the_same_identity() -> None:
         ("~/data", None),
     ],
 )
-def test_a_host_without_a_scheme_is_reached_or_refused(typed: str, url: str | None) -> None:
+def test_a_host_without_a_scheme_is_parsed_or_rejected(typed: str, url: str | None) -> None:
     if url is None:
         with pytest.raises(
             ValueError, match="two slashes after its scheme|write %23|data directory, use file:"
@@ -133,7 +133,7 @@ def test_a_host_without_a_scheme_is_reached_or_refused(typed: str, url: str | No
         assert Connection(typed).as_uri() == url
 
 
-def test_no_client_goes_to_another_host_for_a_password_with_a_semicolon() -> None:
+def test_a_semicolon_in_a_password_does_not_split_the_url() -> None:
     connection = Connection("amqp://ann:a;b@one/;amqp://ann:c;d@two/")
     assert connection.parameters.password == "a;b"
     assert connection.alt == ["amqp://ann:a;b@one/", "amqp://ann:c;d@two/"]
@@ -142,7 +142,7 @@ def test_no_client_goes_to_another_host_for_a_password_with_a_semicolon() -> Non
     assert connection.as_uri(include_password=True) == "amqp://ann:a%3Bb@one//"
 
 
-def test_nothing_that_has_a_password_shows_it() -> None:
+def test_reprs_and_errors_never_show_the_password() -> None:
     url = "amqp://ann:s3cret@localhost:1/v"
     connection = Connection([url, url], ssl={"password": "s3cret"})
     shown = [
@@ -170,7 +170,7 @@ def test_nothing_that_has_a_password_shows_it() -> None:
         ("SQS://KEY:a%2Fb+c@", ("sqs", "", "/", "KEY", "a/b+c")),
     ],
 )
-def test_urls_of_kombu_celery_and_redis_lead_where_they_lead_there(
+def test_kombu_celery_and_redis_urls_keep_their_meaning(
     url: str, parts: tuple[str | None, ...]
 ) -> None:
     found = Connection(url).parameters
@@ -180,7 +180,7 @@ def test_urls_of_kombu_celery_and_redis_lead_where_they_lead_there(
     assert Connection(found.as_uri(include_password=True)).parameters.identity() == found.identity()
 
 
-def test_several_logins_may_follow_one_scheme() -> None:
+def test_failover_urls_may_share_one_scheme() -> None:
     connection = Connection("amqp://me:a@one.example;you:b@two.example:1//;three")
     assert connection.as_uri(include_password=True) == "amqp://me:a@one.example//"
     connection.maybe_switch_next()
@@ -200,11 +200,11 @@ def test_several_logins_may_follow_one_scheme() -> None:
         ("kombu.transport.SQS:Transport", "sqs"),
     ],
 )
-def test_a_transport_may_be_named_as_kombu_names_it(name: str, scheme: str) -> None:
+def test_kombus_transport_aliases_are_accepted(name: str, scheme: str) -> None:
     assert Connection(transport=name).parameters.transport == scheme
 
 
 @pytest.mark.parametrize("scheme", ["confluentkafka", "filesystem", "sqla+sqlite", "zookeeper"])
-def test_a_transport_that_is_not_there_is_refused_with_those_that_are(scheme: str) -> None:
+def test_an_unknown_transport_error_lists_the_available_ones(scheme: str) -> None:
     with pytest.raises(ValueError, match=f"'{re.escape(scheme)}'.* available: amqp://.* sqs://"):
         Connection(f"{scheme}://host")

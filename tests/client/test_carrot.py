@@ -1,4 +1,4 @@
-"""Carrot's names: producers and consumers that declare what they are given the name of."""
+"""The Carrot-compatible publishers and consumers, which declare entities from their names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compression: Kombu's formats both ways, and bodies that are damaged or would explode."""
+"""Compression: compatibility with Kombu's formats, corrupt bodies and decompression bombs."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ bodies = st.binary() | st.tuples(st.binary(max_size=9), st.integers(0, 30_000)).
 
 @settings(deadline=None)
 @given(bodies)
-def test_what_is_compressed_comes_back(body: bytes) -> None:
+def test_compression_round_trips(body: bytes) -> None:
     for content_type in encoders():
         packed, name = compress(body, content_type)
         assert name == content_type
@@ -102,7 +102,7 @@ def test_gzip_files_and_legacy_lzma_are_read_too() -> None:
     assert decompress(lzma.compress(b"x", lzma.FORMAT_ALONE), "lzma") == b"x"
 
 
-def test_the_codecs_are_handed_out_by_name() -> None:
+def test_codecs_are_looked_up_by_name() -> None:
     encoder, content_type = get_encoder("bzip2")
     assert content_type == "application/x-bz2"
     assert get_decoder("bzip2")(encoder(b"x")) == b"x"
@@ -112,14 +112,14 @@ def test_the_codecs_are_handed_out_by_name() -> None:
 # --- damaged -------------------------------------------------------------------------------------
 
 
-def test_a_body_cut_at_any_byte_is_refused(kind: str) -> None:
+def test_a_body_truncated_at_any_byte_is_rejected(kind: str) -> None:
     packed, content_type = compress(bytes(range(256)) * 3, kind)
     for cut in range(len(packed)):
         with pytest.raises(DecodeError, match=f"cannot decompress {content_type} content: "):
             decompress(packed[:cut], kind)
 
 
-def test_bytes_after_the_end_are_refused(kind: str) -> None:
+def test_trailing_bytes_are_rejected(kind: str) -> None:
     packed, content_type = compress(b"spam" * 40, kind)
     for tail in (b"\0", b"more", packed, b"x" * 100_000):
         with pytest.raises(DecodeError, match=f"cannot decompress {content_type} content: "):
@@ -128,7 +128,7 @@ def test_bytes_after_the_end_are_refused(kind: str) -> None:
 
 @settings(deadline=None)
 @given(st.binary())
-def test_garbage_is_refused_with_the_cause(garbage: bytes) -> None:
+def test_garbage_is_rejected_with_the_cause(garbage: bytes) -> None:
     for content_type in encoders():
         error = error_of(partial(decompress, garbage, content_type, max_size=MIB))
         assert error is None or isinstance(error, DecompressedTooLarge) or error.__cause__
@@ -142,7 +142,7 @@ def error_of(call: Callable[[], object]) -> DecodeError | None:
     return None
 
 
-def test_what_is_not_bytes_is_an_error_of_the_codec(kind: str) -> None:
+def test_a_body_that_is_not_bytes_raises_a_codec_error(kind: str) -> None:
     with pytest.raises(DecodeError, match="cannot decompress"):
         decompress(5, kind)  # type: ignore[arg-type]  # the mistake tested
     with pytest.raises(EncodeError, match="cannot compress as application/"):
@@ -167,7 +167,7 @@ def bombs() -> dict[str, bytes]:
     return {}
 
 
-def test_a_bomb_is_refused_without_the_memory_it_asks_for(
+def test_a_decompression_bomb_is_rejected_without_allocating_its_size(
     kind: str, bombs: dict[str, bytes]
 ) -> None:
     bomb = bombs.setdefault(kind, streamed(kind, 20 * MIB))
@@ -210,7 +210,7 @@ def test_the_limit_of_the_process_is_128_mib_and_can_be_set(
 
 
 @pytest.mark.parametrize("size", [-1, sys.maxsize])
-def test_a_limit_that_makes_no_sense_is_refused(size: int) -> None:
+def test_an_invalid_limit_is_rejected(size: int) -> None:
     with pytest.raises(ValueError, match=f"max_size must be between 0 and .* got {size}"):
         decompress(zlib.compress(b""), "zlib", max_size=size)
 
@@ -244,7 +244,9 @@ def zstandard() -> Any:
     return pytest.importorskip("zstandard")
 
 
-def test_the_older_zstd_package_does_the_same(zstandard: Any, bombs: dict[str, bytes]) -> None:
+def test_the_zstandard_package_enforces_the_same_rules(
+    zstandard: Any, bombs: dict[str, bytes]
+) -> None:
     decode = partial(compression._zstandard_decode, zstandard)
     body = bytes(range(256)) * 5000
     packed = zstandard.compress(body)
@@ -273,7 +275,7 @@ def test_the_older_zstd_package_is_used_when_it_is_the_only_one(
 # --- the registry --------------------------------------------------------------------------------
 
 
-def test_a_compression_of_ones_own_is_measured_when_it_is_done() -> None:
+def test_a_custom_codecs_output_size_is_checked_afterwards() -> None:
     own = CompressionRegistry()
     own.register(lambda body: body[::-1], lambda body: body[::-1], "application/x-rev", ["rev"])
     assert own.compress(b"abc", "rev") == (b"cba", "application/x-rev")
@@ -294,7 +296,7 @@ def test_a_decoders_own_errors_are_not_wrapped_again() -> None:
         own.decompress(b"", "application/x-own")
 
 
-def test_a_compression_of_ones_own_takes_the_place_of_a_lazy_one() -> None:
+def test_a_custom_codec_replaces_a_lazy_one() -> None:
     own = CompressionRegistry()
     own.register_lazy(lambda: pytest.fail("not to be loaded"), "application/x-lz4", ["lz4"])
     own.register(bytes, bytes, "application/x-lz4")
@@ -302,7 +304,7 @@ def test_a_compression_of_ones_own_takes_the_place_of_a_lazy_one() -> None:
     assert own.decompress(b"x", "lz4") == b"x"
 
 
-def test_a_compression_that_does_not_exist_is_named() -> None:
+def test_an_unknown_compression_is_named_in_the_error() -> None:
     for call in (get_encoder, get_decoder, partial(decompress, b""), partial(compress, b"")):
         with pytest.raises(
             CompressionNotInstalled, match=r"unknown compression 'zip' .available: brotli,"
@@ -322,7 +324,7 @@ def test_a_compression_that_does_not_exist_is_named() -> None:
         (compression._load_lzma, ["lzma"], "lzma is missing: use a Python build that includes it"),
     ],
 )
-def test_a_missing_package_comes_with_the_command_that_installs_it(
+def test_a_missing_package_error_includes_the_install_command(
     monkeypatch: pytest.MonkeyPatch,
     loader: Callable[[], tuple[Any, Any]],
     hidden: list[str],
@@ -338,7 +340,9 @@ def test_a_missing_package_comes_with_the_command_that_installs_it(
     assert own.encoders() == ["application/x-own"]
 
 
-def test_a_brotli_that_cannot_stop_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_brotli_version_without_an_output_limit_is_not_used(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     brotli = pytest.importorskip("brotli")
     monkeypatch.setattr(brotli, "Decompressor", object)
     with pytest.raises(

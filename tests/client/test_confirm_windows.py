@@ -1,4 +1,4 @@
-"""Publishing without waiting for each confirm: in a window, and in a batch."""
+"""Pipelined publisher confirms with `confirm_window` and `Producer.batch`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def windowed(request: pytest.FixtureRequest, broker: Broker) -> Iterator[Connect
             yield connection
 
 
-def test_a_window_bounds_what_is_unconfirmed(windowed: Connection) -> None:
+def test_the_window_limits_unconfirmed_messages(windowed: Connection) -> None:
     channel = windowed.default_channel
     channel.declare_queue("q")
     for _ in range(20):
@@ -41,7 +41,7 @@ def test_a_window_bounds_what_is_unconfirmed(windowed: Connection) -> None:
     assert channel.declare_queue("q", passive=True).message_count == 20
 
 
-def test_a_refused_message_is_raised_by_a_later_call(windowed: Connection) -> None:
+def test_a_nack_is_raised_by_a_later_call(windowed: Connection) -> None:
     channel = windowed.default_channel
     channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     channel.publish("", "q", b"1")
@@ -51,14 +51,14 @@ def test_a_refused_message_is_raised_by_a_later_call(windowed: Connection) -> No
     channel.wait_for_confirms(timeout=20)
 
 
-def test_a_message_that_comes_back_is_raised_by_a_later_call(windowed: Connection) -> None:
+def test_a_returned_message_is_raised_by_a_later_call(windowed: Connection) -> None:
     channel = windowed.default_channel
     channel.publish("", "nowhere", b"x", mandatory=True)
     with pytest.raises(MessageReturned, match="nowhere"):
         channel.wait_for_confirms(timeout=20)
 
 
-def test_with_a_time_for_the_confirm_a_message_is_waited_for_all_the_same(
+def test_publish_with_confirm_timeout_waits_despite_the_window(
     windowed: Connection,
 ) -> None:
     channel = windowed.default_channel
@@ -104,7 +104,7 @@ def test_confirms_are_waited_for_at_the_end_of_a_batch(
         assert waits == [0, 0]
 
 
-def test_what_came_back_is_raised_at_the_end_and_not_over_another_error(broker: Broker) -> None:
+def test_a_batch_raises_returns_at_its_end_without_masking_another_error(broker: Broker) -> None:
     def fill(divisor: int) -> None:
         with producer.batch():
             producer.publish(1, routing_key="nobody", mandatory=True)
@@ -119,7 +119,7 @@ def test_what_came_back_is_raised_at_the_end_and_not_over_another_error(broker: 
             fill(0)
 
 
-def test_without_confirms_a_batch_is_publishing(connection: Connection) -> None:
+def test_a_batch_without_confirms_publishes_normally(connection: Connection) -> None:
     producer = connection.Producer()
     with producer.batch():
         producer.publish(1, routing_key="q", declare=[Queue("q")])
@@ -138,7 +138,7 @@ def test_a_channel_makes_producers_and_consumers(connection: Connection) -> None
         assert seen == [1]
 
 
-def test_the_class_of_a_transport_is_found_by_its_names() -> None:
+def test_a_transport_class_is_found_by_each_of_its_names() -> None:
     kind = get_transport_cls("pyamqp")
     assert kind is get_transport_cls() is Connection("amqp://h").get_transport_cls()
     assert (kind.driver_type, get_transport_cls("memory").driver_type) == ("amqp", "memory")
@@ -148,7 +148,7 @@ def test_the_class_of_a_transport_is_found_by_its_names() -> None:
 
 
 @pytest.mark.parametrize("one_channel", [True, False])
-def test_publishes_are_waited_for_after_batches_that_overlap(
+def test_publish_waits_for_confirms_again_after_overlapping_batches(
     broker: Broker, one_channel: bool
 ) -> None:
     with Connection(broker, transport_options={"confirm_publish": True}) as connection:

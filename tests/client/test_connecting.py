@@ -1,4 +1,4 @@
-"""How long and how often one tries to connect: the first time as every time."""
+"""Connection timeouts and retries, which also apply to the first connection."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def down(network: Network) -> Network:
         ({"max_retries": 0}, 0),
     ],
 )
-def test_a_retry_policy_counts_for_the_first_connection(
+def test_a_retry_policy_applies_to_the_first_connection(
     down: Network, policy: dict[str, Any], seconds: float
 ) -> None:
     connection = down.connection()
@@ -106,7 +106,7 @@ def test_a_retry_policy_counts_for_the_first_connection(
     assert seconds == down.took(connection.autoretry(print, **policy))
 
 
-def test_the_transport_options_say_how_to_try(down: Network) -> None:
+def test_transport_options_configure_connection_retries(down: Network) -> None:
     def took(**options: Any) -> float:
         return down.took(lambda: down.connection(transport_options=options).default_channel)
 
@@ -117,7 +117,7 @@ def test_the_transport_options_say_how_to_try(down: Network) -> None:
     assert took(interval_start=0.1) == took() == 5
 
 
-def test_the_time_to_connect_counts_for_each_attempt_and_without_more_for_all(
+def test_connect_timeout_applies_per_attempt_and_by_default_overall(
     network: Network,
 ) -> None:
     network.takes["a"] = SILENT
@@ -142,7 +142,7 @@ def test_the_timeout_of_a_publish_bounds_the_first_connection(
     assert seconds <= took <= seconds + 0.25
 
 
-def test_what_connecting_took_is_not_waited_again_for_a_blocked_broker(
+def test_connection_time_is_deducted_from_the_publish_timeout(
     down: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     given: list[Any] = []
@@ -153,7 +153,7 @@ def test_what_connecting_took_is_not_waited_again_for_a_blocked_broker(
     assert given == [6]
 
 
-def test_a_broker_that_comes_within_the_policy_gets_the_message_once(down: Network) -> None:
+def test_a_broker_that_starts_during_retries_gets_the_message_once(down: Network) -> None:
     down.until = 7
     policy = {"max_retries": 20, "interval_start": 1, "interval_step": 0}
     with down.connection() as connection:
@@ -168,7 +168,7 @@ def test_a_broker_that_comes_within_the_policy_gets_the_message_once(down: Netwo
 
 
 @pytest.mark.parametrize("how", [REFUSED, SILENT])
-def test_each_alternate_has_its_turn_within_the_policy(network: Network, how: float) -> None:
+def test_each_alternate_is_tried_within_the_policy(network: Network, how: float) -> None:
     network.takes.update(a=how, b=how)
     uses: tuple[Callable[[Connection], Any], ...] = (
         lambda connection: connection.default_channel,

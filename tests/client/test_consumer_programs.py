@@ -1,4 +1,4 @@
-"""Programs made of `ConsumerMixin`, which consume through lost connections."""
+"""`ConsumerMixin` workers, which keep consuming across connection losses."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def send(connection: Connection, *bodies: Any) -> None:
         Producer(connection).publish(body, "q")
 
 
-def test_it_consumes_until_it_should_stop(connection: Connection, worker: Worker) -> None:
+def test_run_consumes_until_should_stop(connection: Connection, worker: Worker) -> None:
     send(connection, {"a": 1}, "stop", "late")
     worker.run(option=1)
     assert worker.bodies == [{"a": 1}, "stop"]
@@ -81,7 +81,7 @@ def test_it_consumes_until_it_should_stop(connection: Connection, worker: Worker
     assert worker.told[3:] == []
 
 
-def test_a_closed_channel_is_made_anew_after_a_second(
+def test_a_closed_channel_is_replaced_after_a_second(
     connection: Connection, worker: Worker, caplog: pytest.LogCaptureFixture
 ) -> None:
     send(connection, "break", "stop")
@@ -98,13 +98,13 @@ def test_a_limit_ends_consuming(connection: Connection, worker: Worker) -> None:
     assert worker.bodies == [1, 2]
 
 
-def test_consuming_times_out_after_so_long_without_an_event(worker: Worker) -> None:
+def test_consume_times_out_without_events(worker: Worker) -> None:
     events = worker.consume(timeout=0.002, safety_interval=0.001)
     with pytest.raises(TimeoutError):
         next(events)
 
 
-def test_an_os_error_ends_consuming_quietly_only_if_it_should_stop(
+def test_an_os_error_is_suppressed_only_if_should_stop_is_set(
     connection: Connection, worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(_: Connection, timeout: float | None = None) -> None:
@@ -122,7 +122,7 @@ def test_an_os_error_ends_consuming_quietly_only_if_it_should_stop(
     assert list(worker.consume()) == []
 
 
-def test_what_cannot_be_decoded_is_logged_and_acked(
+def test_an_undecodable_message_is_logged_and_acked(
     connection: Connection, worker: Worker, caplog: pytest.LogCaptureFixture
 ) -> None:
     connection.default_channel.publish("", "q", b"{", {"content_type": "application/json"})
@@ -133,21 +133,21 @@ def test_what_cannot_be_decoded_is_logged_and_acked(
     assert connection.default_channel.get("q") is None
 
 
-def test_a_connection_that_cannot_be_made_is_logged(
+def test_a_failed_connection_attempt_is_logged(
     worker: Worker, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker.on_connection_error(OSError("refused"), 2.0)
     assert "trying again in 2.0 seconds: OSError('refused')" in caplog.text
 
 
-def test_errors_of_connections_can_be_ignored(connection: Connection, worker: Worker) -> None:
+def test_maybe_conn_error_ignores_connection_errors(connection: Connection, worker: Worker) -> None:
     assert worker.maybe_conn_error(lambda: 5) == 5
     assert worker.maybe_conn_error(lambda: connection.channel().get("nowhere")) is None
     with pytest.raises(ZeroDivisionError):
         worker.maybe_conn_error(lambda: 1 / 0)
 
 
-def test_a_bare_mixin_does_not_know_what_to_consume(connection: Connection) -> None:
+def test_get_consumers_must_be_implemented(connection: Connection) -> None:
     mixin = ConsumerMixin()
     mixin.connection = connection
     mixin.on_connection_revived()
@@ -156,7 +156,7 @@ def test_a_bare_mixin_does_not_know_what_to_consume(connection: Connection) -> N
         mixin.get_consumers(Consumer, connection.default_channel)
 
 
-def test_a_producer_mixin_publishes_on_a_connection_of_its_own(connection: Connection) -> None:
+def test_a_producer_mixin_publishes_on_a_separate_connection(connection: Connection) -> None:
     class Echo(ConsumerProducerMixin):
         def __init__(self) -> None:
             self.connection = connection
@@ -186,12 +186,12 @@ def test_a_producer_mixin_publishes_on_a_connection_of_its_own(connection: Conne
     echo.on_consume_end(connection, connection.default_channel)
 
 
-def test_channel_errors_are_those_of_the_connection(connection: Connection) -> None:
+def test_channel_errors_match_the_connections(connection: Connection) -> None:
     with pytest.raises(NotFound):
         connection.channel().get("nowhere")
 
 
-def test_it_goes_on_after_an_ack_that_came_too_late(connection: Connection, worker: Worker) -> None:
+def test_run_continues_after_a_late_ack(connection: Connection, worker: Worker) -> None:
     class Careless(Worker):
         def on_task(self, body: Any, message: Message) -> None:
             if not self.bodies:
@@ -206,7 +206,7 @@ def test_it_goes_on_after_an_ack_that_came_too_late(connection: Connection, work
     assert careless.bodies == ["closed", "stop", "stop"]
 
 
-def test_a_subclass_says_how_often_it_begins_and_with_which_connection(
+def test_a_subclass_can_override_restart_limit_and_create_connection(
     connection: Connection, worker: Worker
 ) -> None:
     class Own(Worker):

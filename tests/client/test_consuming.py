@@ -1,4 +1,4 @@
-"""Consumers, with Kombu's calls."""
+"""The Kombu-compatible `Consumer`."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def test_queues_are_declared_with_the_consumer(channel: Channel) -> None:
         channel.declare_queue("other", passive=True)
 
 
-def test_a_queue_that_the_broker_names_is_consumed_by_that_name(
+def test_a_server_named_queue_is_consumed_by_its_generated_name(
     connection: Connection, received: Received
 ) -> None:
     with Consumer(connection, Queue(), callbacks=[received]) as consumer:
@@ -120,7 +120,7 @@ def test_a_queue_that_the_broker_names_is_consumed_by_that_name(
     assert received.bodies == ["1"]
 
 
-def test_without_acks_messages_are_settled_when_they_come(
+def test_no_ack_messages_are_settled_on_delivery(
     connection: Connection, received: Received
 ) -> None:
     with Consumer(connection, Queue("q"), no_ack=True, callbacks=[received]):
@@ -130,9 +130,7 @@ def test_without_acks_messages_are_settled_when_they_come(
     assert connection.channel().get("q") is None
 
 
-def test_a_queue_says_itself_whether_it_wants_acks(
-    connection: Connection, received: Received
-) -> None:
+def test_no_ack_defaults_to_the_queues_setting(connection: Connection, received: Received) -> None:
     queues = [Queue("a", no_ack=True), Queue("b")]
     with Consumer(connection, queues, callbacks=[received]):
         send(connection.default_channel, b"1", "a")
@@ -153,9 +151,7 @@ def test_on_message_gets_the_message_undecoded(connection: Connection) -> None:
 
 
 @pytest.mark.semantics(130)
-def test_content_that_is_not_accepted_is_refused(
-    connection: Connection, received: Received
-) -> None:
+def test_content_not_in_accept_is_rejected(connection: Connection, received: Received) -> None:
     with Consumer(connection, Queue("q"), callbacks=[received], accept=["msgpack"]):
         send(connection.default_channel, [1], serializer="msgpack")
         send(connection.default_channel, [2], serializer="json")
@@ -166,9 +162,7 @@ def test_content_that_is_not_accepted_is_refused(
 
 
 @pytest.mark.semantics(130)
-def test_pickle_is_refused_unless_it_is_asked_for(
-    connection: Connection, received: Received
-) -> None:
+def test_pickle_is_rejected_unless_accepted(connection: Connection, received: Received) -> None:
     with Consumer(connection, Queue("q"), callbacks=[received]) as consumer:
         send(connection.default_channel, {1, 2}, serializer="pickle")
         with pytest.raises(ContentDisallowed, match="pickle"):
@@ -180,7 +174,7 @@ def test_pickle_is_refused_unless_it_is_asked_for(
 
 
 @pytest.mark.parametrize("how", ["disable", "disable_all_but", "accept"])
-def test_what_is_forbidden_is_refused_also_after_many_of_its_kind(
+def test_a_newly_disallowed_type_is_rejected_after_earlier_messages_of_it(
     connection: Connection, received: Received, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     monkeypatch.setattr(registry, "_disabled", frozenset())
@@ -202,7 +196,7 @@ def test_what_is_forbidden_is_refused_also_after_many_of_its_kind(
     assert received.bodies == [0, 1, 2, 3, 4]
 
 
-def test_a_consumer_decodes_by_the_serializers_that_there_are_now(
+def test_a_running_consumer_uses_the_current_serializers(
     connection: Connection, received: Received
 ) -> None:
     def five() -> None:
@@ -222,7 +216,7 @@ def test_a_consumer_decodes_by_the_serializers_that_there_are_now(
     assert received.bodies == ["a"] * 5 + [b"A"] * 5 + ["a"] * 5
 
 
-def test_a_compressed_message_among_plain_ones_of_its_kind_is_decompressed(
+def test_a_compressed_message_among_uncompressed_ones_is_decompressed(
     connection: Connection, received: Received
 ) -> None:
     producer = Producer(connection, routing_key="q")
@@ -240,7 +234,7 @@ def test_a_compressed_message_among_plain_ones_of_its_kind_is_decompressed(
         (b"junk", {"headers": {"compression": "application/x-gzip"}}),
     ],
 )
-def test_what_cannot_be_decoded_goes_to_on_decode_error(
+def test_an_undecodable_message_goes_to_on_decode_error(
     connection: Connection, received: Received, body: bytes, properties: dict[str, Any]
 ) -> None:
     failed: list[tuple[Message, Exception]] = []
@@ -275,7 +269,7 @@ def test_an_error_of_a_callback_is_not_a_decode_error(connection: Connection) ->
     assert failed == []
 
 
-def test_compressed_bodies_are_undone(connection: Connection, received: Received) -> None:
+def test_compressed_bodies_are_decompressed(connection: Connection, received: Received) -> None:
     with Consumer(connection, Queue("q"), callbacks=[received]):
         headers = {"compression": "application/x-gzip"}
         connection.default_channel.publish(
@@ -285,7 +279,7 @@ def test_compressed_bodies_are_undone(connection: Connection, received: Received
     assert received.bodies == [b"long"]
 
 
-def test_a_consumer_without_callbacks_says_so(connection: Connection) -> None:
+def test_a_consumer_without_callbacks_raises(connection: Connection) -> None:
     with Consumer(connection, Queue("q")):
         for body in (b"1", "text"):
             send(connection.default_channel, body)
@@ -293,7 +287,7 @@ def test_a_consumer_without_callbacks_says_so(connection: Connection) -> None:
                 connection.drain_events(timeout=0)
 
 
-def test_a_subclass_can_receive_in_its_own_way(connection: Connection) -> None:
+def test_a_subclass_can_override_receive(connection: Connection) -> None:
     class Own(Consumer):
         bodies: list[Any] = []  # noqa: RUF012 -- one instance
 
@@ -317,7 +311,7 @@ def test_callbacks_of_a_subclass_are_kept(connection: Connection, received: Rece
     assert received.bodies == [b"1"]
 
 
-def test_the_prefetch_count_limits_what_is_unacked(
+def test_the_prefetch_count_limits_unacked_messages(
     connection: Connection, received: Received
 ) -> None:
     with Consumer(connection, Queue("q"), callbacks=[received], prefetch_count=1) as consumer:
@@ -333,7 +327,7 @@ def test_the_prefetch_count_limits_what_is_unacked(
     assert received[2][1].delivery_info["redelivered"]
 
 
-def test_queues_can_be_added_and_left(connection: Connection, received: Received) -> None:
+def test_queues_can_be_added_and_cancelled(connection: Connection, received: Received) -> None:
     with Consumer(connection, Queue("a"), callbacks=[received], tag_prefix="mine-") as consumer:
         consumer.add_queue(Queue("b"))
         assert not consumer.consuming_from("b")
@@ -363,7 +357,7 @@ def test_purging_empties_all_queues(channel: Channel) -> None:
     assert consumer.purge() == 3
 
 
-def test_reviving_goes_on_with_what_was_consumed(
+def test_revive_resumes_the_active_subscriptions(
     connection: Connection, received: Received
 ) -> None:
     consumer = Consumer(connection.channel(), Queue("a"), callbacks=[received], prefetch_count=5)
@@ -403,7 +397,9 @@ def leave(consumer: Consumer, error: BaseException | None) -> None:
 
 
 @pytest.mark.parametrize("error", [RecoverableConnectionError("lost"), OSError("a file")])
-def test_no_error_keeps_a_consumer_that_was_left(connection: Connection, error: Exception) -> None:
+def test_a_consumer_is_cancelled_whatever_exception_ends_its_block(
+    connection: Connection, error: Exception
+) -> None:
     consumer = Consumer(connection, Queue("q"))
     with pytest.raises(type(error)):
         leave(consumer, error)
@@ -411,7 +407,7 @@ def test_no_error_keeps_a_consumer_that_was_left(connection: Connection, error: 
     assert connection.default_channel.declare_queue("q", passive=True).consumer_count == 0
 
 
-def test_leaving_with_a_closed_channel_hides_no_error(connection: Connection) -> None:
+def test_exiting_with_a_closed_channel_masks_no_error(connection: Connection) -> None:
     consumer = Consumer(connection, Queue("q"))
     consumer.consume()
     consumer.channel.close()
@@ -421,7 +417,7 @@ def test_leaving_with_a_closed_channel_hides_no_error(connection: Connection) ->
         consumer.consume()
 
 
-def test_an_error_of_leaving_itself_is_raised(connection: Connection) -> None:
+def test_an_error_during_cancel_is_raised(connection: Connection) -> None:
     class Stubborn(Consumer):
         def cancel(self) -> None:
             raise ChannelError("no")
@@ -433,7 +429,7 @@ def test_an_error_of_leaving_itself_is_raised(connection: Connection) -> None:
 
 
 @pytest.mark.parametrize("error", [StopIteration, ValueError, KeyboardInterrupt])
-def test_what_a_callback_raises_when_its_consumer_is_left_comes_as_it_is(
+def test_a_callback_error_during_cancel_is_raised_unchanged(
     connection: Connection, error: type[BaseException]
 ) -> None:
     def callback(body: Any, message: Message) -> None:
@@ -446,7 +442,7 @@ def test_what_a_callback_raises_when_its_consumer_is_left_comes_as_it_is(
         consumer.cancel()
 
 
-def test_a_consumer_knows_its_connection(connection: Connection) -> None:
+def test_a_consumer_exposes_its_connection(connection: Connection) -> None:
     consumer = connection.Consumer(Queue("q"))
     assert consumer.connection is connection
     assert repr(consumer).startswith("<Consumer: [<Queue q ->")
@@ -488,7 +484,7 @@ def test_a_consumer_that_could_not_be_cancelled_may_be_cancelled_again(
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
-def test_a_kind_of_message_that_came_before_is_still_checked_one_by_one(
+def test_messages_of_a_cached_content_type_are_still_checked_individually(
     connection: Connection, received: Received, encoding: str
 ) -> None:
     failed: list[Exception] = []
@@ -509,7 +505,7 @@ def test_a_kind_of_message_that_came_before_is_still_checked_one_by_one(
         assert [type(each) for each in failed] == [DecodeError, ContentDisallowed]
 
 
-def test_a_subclass_says_what_its_consumers_accept(channel: Channel) -> None:
+def test_a_subclass_can_set_accept(channel: Channel) -> None:
     class Strict(Consumer):
         accept = {"json"}  # noqa: RUF012 -- as programs write it
 
@@ -517,7 +513,7 @@ def test_a_subclass_says_what_its_consumers_accept(channel: Channel) -> None:
     assert Strict(channel, accept=["msgpack"]).accept == {"application/x-msgpack"}
 
 
-def test_a_consumer_that_the_broker_has_ended_can_be_started_again(channel: Channel) -> None:
+def test_a_consumer_cancelled_by_the_broker_can_be_restarted(channel: Channel) -> None:
     queue = Queue("again")(channel)
     with Consumer(channel, queue) as consumer:
         queue.delete()
@@ -528,7 +524,7 @@ def test_a_consumer_that_the_broker_has_ended_can_be_started_again(channel: Chan
         assert queue.queue_declare(passive=True).consumer_count == 1
 
 
-def test_a_consumer_has_all_its_queues_without_names(channel: Channel) -> None:
+def test_a_consumer_keeps_all_its_unnamed_queues(channel: Channel) -> None:
     with Consumer(channel, [Queue("", name, exclusive=True) for name in "ab"]) as consumer:
         assert [each.queue_declare(passive=True).consumer_count for each in consumer.queues] == [
             1,

@@ -1,4 +1,4 @@
-"""Delays by queues behind one another, as Celery has them for quorum queues."""
+"""Delayed delivery through a chain of queues, as Celery uses with quorum queues."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_a_message_comes_after_its_delay_and_not_before(
     assert message.payload == "late"
 
 
-def test_what_is_declared_is_what_kombu_declares(broker: Broker, connection: Connection) -> None:
+def test_declarations_match_kombus(broker: Broker, connection: Connection) -> None:
     pytest.importorskip("kombu")
     kombus = import_module("kombu.transport.native_delayed_delivery")
     from minibroker.kombu import reset, use  # noqa: PLC0415 -- only with Kombu
@@ -61,7 +61,7 @@ def test_what_is_declared_is_what_kombu_declares(broker: Broker, connection: Con
     assert calculate_routing_key(77, "a.b") == key == calculate_routing_key(77, key)
 
 
-def test_a_direct_exchange_is_told_of(
+def test_binding_a_direct_exchange_logs_a_warning(
     connection: Connection, caplog: pytest.LogCaptureFixture
 ) -> None:
     declare_native_delayed_delivery_exchanges_and_queues(connection, "classic")
@@ -71,7 +71,7 @@ def test_a_direct_exchange_is_told_of(
     assert "direct->jobs>: a direct exchange matches the entire routing key" in caplog.text
 
 
-def test_what_cannot_be_delayed_is_refused(connection: Connection) -> None:
+def test_invalid_delay_arguments_are_rejected(connection: Connection) -> None:
     for wrong in ((0, "k"), (1, "")):
         with pytest.raises(ValueError, match="countdown must be .* not 0|requires a routing key"):
             calculate_routing_key(*wrong)

@@ -1,4 +1,4 @@
-"""A connection says where it goes and what it can do there, by Kombu's names."""
+"""The Kombu-compatible `Connection` attributes that describe the broker and the transport."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_the_parts_of_the_url_are_attributes() -> None:
         ("memory://", None, False, None, "memory"),
     ],
 )
-def test_what_the_url_does_not_say_is_what_counts(
+def test_omitted_url_parts_use_the_transport_defaults(
     url: str, port: int | None, ssl: bool, user: str | None, driver: str
 ) -> None:
     connection = Connection(url)
@@ -48,7 +48,7 @@ def test_what_the_url_does_not_say_is_what_counts(
     assert connection.info()["port"] == port
 
 
-def test_a_part_can_be_set_before_it_connects() -> None:
+def test_parameters_can_be_set_before_connecting() -> None:
     with Broker() as broker, broker.listen() as server:
         connection = Connection("amqp://nowhere.invalid:1", login_method="AMQPLAIN")
         connection.hostname, connection.port = "127.0.0.1", urlsplit(server.url).port
@@ -59,7 +59,7 @@ def test_a_part_can_be_set_before_it_connects() -> None:
             assert connection.qos_semantics_matches_spec
 
 
-def test_the_login_method_is_what_the_broker_is_told() -> None:
+def test_the_login_method_is_sent_to_the_broker() -> None:
     with Broker() as broker, broker.listen() as server:
         with pytest.raises(AccessRefused, match="EXTERNAL"):
             Connection(server.url, login_method="EXTERNAL").connect()
@@ -72,7 +72,7 @@ def test_the_login_method_is_what_the_broker_is_told() -> None:
     ("version", "matches"),
     [("3.2.4", True), ("3.3.0", False), ("3.13.7", False), ("4.0.1", True), ("4.2", True)],
 )
-def test_the_scope_of_a_prefetch_is_that_of_the_version(
+def test_qos_semantics_depend_on_the_broker_version(
     connection: Connection, version: str, matches: bool
 ) -> None:
     connection.connect()
@@ -83,7 +83,7 @@ def test_the_scope_of_a_prefetch_is_that_of_the_version(
     assert connection.qos_semantics_matches_spec is matches
 
 
-def test_a_connection_has_no_connection_once_it_is_closed(connection: Connection) -> None:
+def test_the_connection_attribute_is_none_after_close(connection: Connection) -> None:
     assert connection.connection is connection
     connection.close()
     assert connection.connection is None
@@ -92,7 +92,7 @@ def test_a_connection_has_no_connection_once_it_is_closed(connection: Connection
     assert connection.connection is connection
 
 
-def test_the_transport_says_what_it_can_do(connection: Connection) -> None:
+def test_the_transport_reports_its_features(connection: Connection) -> None:
     transport = connection.transport
     assert "topic" in transport.implements.exchange_type
     assert transport.supports_heartbeats is connection.supports_heartbeats is False
@@ -105,7 +105,7 @@ def test_the_transport_says_what_it_can_do(connection: Connection) -> None:
         transport.register_with_event_loop(connection, None)
 
 
-def test_the_transport_passes_calls_on(connection: Connection) -> None:
+def test_the_transport_object_delegates_calls(connection: Connection) -> None:
     transport = connection.transport
     opened = transport.establish_connection()
     channel = transport.create_channel(opened)
@@ -134,13 +134,13 @@ def test_the_manager_needs_its_package_and_a_management_api(
     assert connection.manager == ("there:80", "ann", "secret")
 
 
-def test_a_clone_leads_to_the_same_pool(connection: Connection) -> None:
+def test_a_clone_uses_the_same_pool(connection: Connection) -> None:
     assert connections[connection.clone()] is connections[connection]
     again = Connection(**connection.info())
     assert again.parameters.broker is connection.parameters.broker
 
 
-def test_a_url_that_cannot_be_used_changes_nothing(connection: Connection) -> None:
+def test_switching_to_an_invalid_url_changes_nothing(connection: Connection) -> None:
     connection.connect()
     with pytest.raises(ValueError, match="Invalid transport scheme"):
         connection.switch("some.module://localhost")
@@ -153,7 +153,7 @@ def test_connections_that_differ_in_tls_do_not_share_a_pool() -> None:
 
 
 @pytest.mark.parametrize("copy", [Connection.clone, lambda each: pickle.loads(pickle.dumps(each))])
-def test_a_copy_has_what_each_url_says_before_the_options(copy) -> None:
+def test_in_a_copy_each_urls_query_still_overrides_the_options(copy) -> None:
     urls = ["amqp://a?heartbeat=7&connect_timeout=2", "amqp://b"]
     copied = copy(Connection(urls, transport_options={"heartbeat": 30}))
     assert (copied.heartbeat, copied.connect_timeout) == (7, 2)

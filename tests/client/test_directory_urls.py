@@ -1,4 +1,4 @@
-"""Directories in URLs, as people type them."""
+"""The accepted spellings of `file:` URLs."""
 
 from __future__ import annotations
 
@@ -49,18 +49,18 @@ def test_a_directory_is_found_however_it_is_written(url: str, path: str, home: P
     "url",
     ["file:///C:/data", "file://C:/data", "file:C:/data", "file:///C|/data", "file:///C%3A/data"],
 )
-def test_drives_of_windows_are_known_there(url: str) -> None:
+def test_windows_drive_letters_are_parsed_on_windows(url: str) -> None:
     assert path_of_url(url, windows=True)[0] == "C:/data"
 
 
-def test_what_may_be_meant_in_two_ways_is_refused_with_both() -> None:
+def test_an_ambiguous_url_is_rejected_with_both_alternatives() -> None:
     with pytest.raises(ValueError, match=r"file:///var/lib .* file:var/lib"):
         Connection("file://var/lib")
     with pytest.raises(ValueError, match="supported only on Windows"):
         parse_url("file:C:/data")
 
 
-def test_the_root_is_no_directory_for_a_log() -> None:
+def test_the_root_is_rejected_as_a_data_directory() -> None:
     with (
         Connection("file:///") as connection,
         pytest.raises(ValueError, match="requires a directory"),
@@ -68,7 +68,7 @@ def test_the_root_is_no_directory_for_a_log() -> None:
         connection.connect()
 
 
-def test_clients_whose_names_differ_after_a_hash_have_their_own_messages() -> None:
+def test_paths_that_differ_after_a_hash_are_separate_directories() -> None:
     async def first(url: str) -> object:
         async with aio.connect(url) as connection:
             queue = await (await connection.channel()).declare_queue("q", passive=True)
@@ -83,7 +83,7 @@ def test_clients_whose_names_differ_after_a_hash_have_their_own_messages() -> No
 
 
 @pytest.mark.parametrize("longer", ["file:client#1", "file:client?1", "file:client;1"])
-def test_messages_that_a_shorter_path_has_are_told_of(longer: str) -> None:
+def test_data_at_the_truncated_path_causes_a_warning(longer: str) -> None:
     with Connection("file:client") as connection:
         connection.SimpleQueue("q").put(1)
     with (
@@ -95,7 +95,7 @@ def test_messages_that_a_shorter_path_has_are_told_of(longer: str) -> None:
         connection.connect()
 
 
-def test_a_directory_that_cannot_be_made_is_named(home: Path) -> None:
+def test_a_directory_that_cannot_be_created_is_named_in_the_error(home: Path) -> None:
     (home / "taken").write_text("a file")
     with Connection("file:taken") as connection, pytest.raises(OperationalError, match="taken"):
         connection.connect()

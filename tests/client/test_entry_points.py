@@ -1,4 +1,4 @@
-"""Serializers, compressions and matchers that installed packages offer by entry points."""
+"""Serializers, compression codecs and matchers that packages provide through entry points."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def new() -> SerializerRegistry:
 
 
 @pytest.mark.filterwarnings("ignore::minibroker.common.advice.UsageWarning")
-def test_a_serializer_is_found_when_it_is_asked_for() -> None:
+def test_a_serializer_is_discovered_on_first_use() -> None:
     sent = new().dumps("abc", "turned")
     assert sent == ("application/x-turned", "utf-8", "cba")
     assert new().loads(b"cba", *sent[:2]) == "abc"
@@ -74,7 +74,7 @@ def test_a_serializer_is_found_when_it_is_asked_for() -> None:
 
 
 @pytest.mark.filterwarnings("ignore::minibroker.common.advice.UsageWarning")
-def test_what_is_found_later_was_disabled_with_the_others() -> None:
+def test_disable_all_but_also_disables_entry_point_serializers() -> None:
     registry = new()
     registry.disable_all_but(["json"])
     with pytest.raises(SerializerNotInstalled, match="disabled content of type turned"):
@@ -83,12 +83,12 @@ def test_what_is_found_later_was_disabled_with_the_others() -> None:
     assert registry.loads(b"cba", "application/x-turned", "utf-8") == "abc"
 
 
-def test_a_package_that_cannot_be_imported_is_told_of() -> None:
+def test_an_entry_point_that_fails_to_load_causes_a_warning() -> None:
     with pytest.warns(UsageWarning, match=r"cannot load entry point 'broken' .* kombu.serializers"):
         assert new().type_of("turned")
 
 
-def test_a_compression_and_a_matcher_are_found_likewise() -> None:
+def test_compression_codecs_and_matchers_are_discovered() -> None:
     registry = CompressionRegistry(GROUP)
     assert registry.compress(b"abc", "turned") == (b"cba", "application/x-turned")
     assert CompressionRegistry(GROUP).decompress(b"cba", "application/x-turned") == b"abc"

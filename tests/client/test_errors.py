@@ -1,4 +1,4 @@
-"""The client's errors: one class per reply code, with what the broker said."""
+"""The client's exceptions: one class per reply code, carrying the broker's reply."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_every_reply_code_of_the_broker_has_a_class() -> None:
     assert theirs == {code for code, _ in CODES}
 
 
-def test_an_unknown_reply_code_closes_the_connection_unless_the_caller_says_otherwise() -> None:
+def test_an_unknown_reply_code_defaults_to_a_connection_error() -> None:
     error = error_for_code(599, "ODD")
     assert type(error) is ConnectionException
     assert error.reply_code == 599
@@ -71,7 +71,7 @@ def test_an_unknown_reply_code_closes_the_connection_unless_the_caller_says_othe
     assert ConnectionException.reply_code == 0
 
 
-def test_an_error_reads_as_method_code_and_text() -> None:
+def test_str_of_an_error_has_method_code_and_text() -> None:
     text = "NOT_FOUND - no queue 'jobs' in vhost '/'"
     assert str(NotFound(text, "queue.declare")) == f"queue.declare: (404) {text}"
     assert str(NotFound(text)) == f"(404) {text}"
@@ -107,16 +107,16 @@ def test_a_return_carries_the_message_and_where_it_was_sent() -> None:
 @pytest.mark.parametrize(
     "name", ["ConnectionForced", "ResourceError", "ConnectionLost", "RecoverableConnectionError"]
 )
-def test_what_a_new_connection_may_cure_is_recoverable(name: str) -> None:
+def test_errors_that_reconnecting_may_fix_are_recoverable(name: str) -> None:
     assert issubclass(getattr(exceptions, name), exceptions.RecoverableConnectionError)
 
 
-def test_a_locked_queue_may_be_free_on_the_next_try() -> None:
+def test_resource_locked_is_recoverable() -> None:
     assert issubclass(exceptions.ResourceLocked, exceptions.RecoverableChannelError)
     assert not issubclass(exceptions.NotFound, exceptions.RecoverableChannelError)
 
 
-def test_everything_raised_on_purpose_has_one_base() -> None:
+def test_all_client_errors_share_one_base_class() -> None:
     for name in exceptions.__all__:
         thing = getattr(exceptions, name)
         if isinstance(thing, type):
@@ -133,7 +133,7 @@ def test_every_error_has_a_code() -> None:
     assert exceptions.HttpError(503, "busy").code == 503
 
 
-def test_an_error_has_what_py_amqp_calls_its_parts() -> None:
+def test_an_error_has_py_amqps_attributes() -> None:
     error = error_for_code(404, "NOT_FOUND - x", "queue.declare")
     assert (error.message, error.method_name, error.method_sig) == (
         "NOT_FOUND - x", "Queue.declare", (50, 10),
@@ -143,7 +143,7 @@ def test_an_error_has_what_py_amqp_calls_its_parts() -> None:
     assert exceptions.ChannelError("text").method_sig is None
 
 
-def test_errors_have_the_names_and_the_families_that_kombu_and_py_amqp_give_them() -> None:
+def test_error_names_and_hierarchy_match_kombu_and_py_amqp() -> None:
     kombus = pytest.importorskip("kombu.exceptions")
     for name in kombus.__all__:
         assert getattr(exceptions, name)
@@ -161,7 +161,7 @@ def test_errors_have_the_names_and_the_families_that_kombu_and_py_amqp_give_them
                     assert issubclass(ours, getattr(exceptions, base.__name__)), (name, base)
 
 
-def test_an_error_that_was_caught_can_be_raised_elsewhere() -> None:
+def test_reraise_raises_a_caught_error() -> None:
     try:
         int("x")
     except ValueError as error:
@@ -171,7 +171,7 @@ def test_an_error_that_was_caught_can_be_raised_elsewhere() -> None:
     assert raised.value is caught
 
 
-def test_a_mandatory_message_that_came_back_is_an_error_of_the_channel(
+def test_message_returned_is_a_channel_error(
     connection: Connection,
 ) -> None:
     channel = connection.channel()

@@ -11,7 +11,7 @@ from minibroker_client.exceptions import NotBoundError, NotFound, PreconditionFa
 from minibroker_client.exchange import maybe_delivery_mode
 
 
-def test_an_exchange_is_durable_and_direct_unless_told_otherwise(channel: Channel) -> None:
+def test_an_exchange_is_durable_and_direct_by_default(channel: Channel) -> None:
     Exchange("e")(channel).declare()
     channel.declare_exchange("e", "direct", durable=True)
     other = Exchange(
@@ -23,13 +23,13 @@ def test_an_exchange_is_durable_and_direct_unless_told_otherwise(channel: Channe
     )
 
 
-def test_an_exchange_that_exists_with_other_properties_is_refused(channel: Channel) -> None:
+def test_redeclaring_with_different_properties_fails(channel: Channel) -> None:
     Exchange("e")(channel).declare()
     with pytest.raises(PreconditionFailed, match="inequivalent arg 'type' for exchange 'e'"):
         Exchange("e", "fanout")(channel).declare()
 
 
-def test_passive_only_looks(connection: Connection) -> None:
+def test_a_passive_declare_does_not_create_the_exchange(connection: Connection) -> None:
     with pytest.raises(NotFound):
         Exchange("e", passive=True)(connection).declare()
     with pytest.raises(NotFound):
@@ -116,7 +116,7 @@ def test_a_message_can_be_published_to_another_exchange(channel: Channel) -> Non
     assert queue.get() is None
 
 
-def test_immediate_is_refused(channel: Channel) -> None:
+def test_immediate_is_rejected(channel: Channel) -> None:
     with pytest.raises(NotImplementedError, match="immediate"):
         Exchange("")(channel).publish(b"", "q", immediate=True)
 
@@ -143,19 +143,19 @@ def test_exchanges_are_equal_by_value() -> None:
     assert hash(Exchange("e", "topic")) == hash(Exchange("e"))
 
 
-def test_a_pickled_exchange_comes_back_unbound(channel: Channel) -> None:
+def test_an_unpickled_exchange_is_unbound(channel: Channel) -> None:
     exchange = Exchange("e", "topic", durable=False)(channel)
     copy = pickle.loads(pickle.dumps(exchange))
     assert copy == exchange
     assert not copy.is_bound
 
 
-def test_it_shows_its_name_and_type(channel: Channel) -> None:
+def test_repr_shows_name_and_type(channel: Channel) -> None:
     assert repr(Exchange("e")) == "<unbound Exchange e(direct)>"
     assert repr(Exchange("")(channel)) == "<Exchange ''(direct) bound to chan:1>"
 
 
-def test_a_declaration_that_may_go_by_itself_is_not_cached() -> None:
+def test_an_auto_delete_declaration_is_not_cached() -> None:
     assert Exchange("e").can_cache_declaration
     assert not Exchange("e", auto_delete=True).can_cache_declaration
 

@@ -1,4 +1,4 @@
-"""A channel goes on after an error: its consumers are there, and what was unacked comes again."""
+"""Reopening a channel after an error: consumers are restored and unacked messages redelivered."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def drain_until(connection: Connection, got: list[Any], count: int) -> None:
         connection.drain_events(timeout=SECONDS)
 
 
-def test_a_channel_takes_calls_after_an_error(channel: Channel) -> None:
+def test_a_channel_accepts_calls_after_an_error(channel: Channel) -> None:
     for _ in range(3):
         break_it(channel)
         assert channel.is_open
@@ -79,7 +79,7 @@ def test_a_producer_publishes_after_an_error(channel: Channel) -> None:
     assert [JOBS(channel).get(no_ack=True).payload for _ in range(2)] == [1, 2]
 
 
-def test_an_error_of_a_publish_is_raised_once_and_the_next_ones_arrive(
+def test_a_publish_error_is_raised_once_and_later_messages_arrive(
     connection: Connection, channel: Channel
 ) -> None:
     raised = []
@@ -93,7 +93,7 @@ def test_an_error_of_a_publish_is_raised_once_and_the_next_ones_arrive(
     assert JOBS(channel).queue_declare(passive=True).message_count == 2
 
 
-def test_consumers_go_on_after_an_error(connection: Connection, channel: Channel) -> None:
+def test_consumers_resume_after_an_error(connection: Connection, channel: Channel) -> None:
     got: list[Any] = []
 
     def take(body: Any, message: Message) -> None:
@@ -111,7 +111,7 @@ def test_consumers_go_on_after_an_error(connection: Connection, channel: Channel
     assert not channel.consumers
 
 
-def test_what_was_unacked_comes_again_and_the_old_delivery_is_void(
+def test_unacked_messages_are_redelivered_and_old_deliveries_invalid(
     connection: Connection, channel: Channel
 ) -> None:
     got: list[Message] = []
@@ -149,7 +149,7 @@ def test_confirms_are_on_after_an_error(channel: Channel) -> None:
 
 
 @pytest.mark.parametrize("answer_was_read", [False, True])
-def test_what_had_no_confirm_when_the_channel_was_closed_is_told(
+def test_messages_unconfirmed_when_the_channel_closed_are_reported(
     connection: Connection, answer_was_read: bool
 ) -> None:
     connection.confirm_window = 10
@@ -176,7 +176,7 @@ def test_the_default_channel_stays_the_same(connection: Connection) -> None:
     channel.declare_queue(exclusive=True)
 
 
-def test_who_holds_a_channel_of_a_pool_goes_on_with_it(connection: Connection) -> None:
+def test_a_pooled_channel_stays_usable_after_an_error(connection: Connection) -> None:
     with connection.ChannelPool(limit=1) as pool:
         with pool.acquire() as channel:
             break_it(channel)
@@ -186,7 +186,7 @@ def test_who_holds_a_channel_of_a_pool_goes_on_with_it(connection: Connection) -
             assert after.declare_queue(exclusive=True).message_count == 0
 
 
-def test_who_gets_a_connection_from_a_pool_hears_nothing_of_an_error_before(
+def test_a_pooled_connection_does_not_raise_its_previous_users_error(
     connection: Connection,
 ) -> None:
     with connection.Pool(limit=1) as pool:
@@ -198,7 +198,7 @@ def test_who_gets_a_connection_from_a_pool_hears_nothing_of_an_error_before(
         again.default_channel.declare_queue(exclusive=True)
 
 
-def test_a_channel_that_was_closed_from_here_stays_closed(channel: Channel) -> None:
+def test_an_explicitly_closed_channel_stays_closed(channel: Channel) -> None:
     break_it(channel)
     channel.close()
     channel.close()
@@ -208,7 +208,7 @@ def test_a_channel_that_was_closed_from_here_stays_closed(channel: Channel) -> N
         channel.declare_queue("q")
 
 
-def test_a_wrong_delivery_tag_is_an_error_and_no_end(
+def test_an_unknown_delivery_tag_raises_but_the_channel_reopens(
     connection: Connection, channel: Channel
 ) -> None:
     raised = []
@@ -221,7 +221,7 @@ def test_a_wrong_delivery_tag_is_an_error_and_no_end(
     assert channel.declare_queue(JOBS.name, passive=True).queue == JOBS.name
 
 
-def test_a_channel_that_is_closed_after_an_error_says_so(channel: Channel) -> None:
+def test_closing_a_failed_channel_makes_later_calls_raise(channel: Channel) -> None:
     break_it(channel)
     channel.close()
     with pytest.raises(RecoverableConnectionError, match="closed"):
@@ -230,7 +230,7 @@ def test_a_channel_that_is_closed_after_an_error_says_so(channel: Channel) -> No
         channel.ack(1)
 
 
-def test_a_channel_goes_on_after_an_error_in_a_batch(channel: Channel) -> None:
+def test_a_channel_reopens_after_an_error_in_a_batch(channel: Channel) -> None:
     channel.confirm_select()
     producer = Producer(channel, routing_key=JOBS.name)
     producer.publish(1)
@@ -242,7 +242,7 @@ def test_a_channel_goes_on_after_an_error_in_a_batch(channel: Channel) -> None:
     assert JOBS(channel).queue_declare(passive=True).message_count == 3
 
 
-def test_a_connection_tells_of_the_confirms_of_a_channel_that_an_error_closed(
+def test_wait_for_confirms_reports_confirms_lost_with_a_failed_channel(
     connection: Connection,
 ) -> None:
     connection.confirm_window = 10
@@ -255,7 +255,7 @@ def test_a_connection_tells_of_the_confirms_of_a_channel_that_an_error_closed(
         connection.wait_for_confirms(SECONDS)
 
 
-def test_what_is_tried_again_stays_on_its_channel_with_confirms(channel: Channel) -> None:
+def test_a_retried_publish_stays_on_its_confirm_channel(channel: Channel) -> None:
     channel.confirm_select()
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     name = channel.declare_queue(exclusive=True, arguments=full).queue
@@ -265,7 +265,7 @@ def test_what_is_tried_again_stays_on_its_channel_with_confirms(channel: Channel
     assert producer.channel is channel
 
 
-def test_a_loop_over_two_queues_gives_back_once_what_came_ahead(
+def test_a_loop_over_two_queues_requeues_prefetched_messages_once(
     connection: Connection, channel: Channel
 ) -> None:
     for number in range(2):

@@ -1,8 +1,7 @@
-"""Threads that import the client for the first time, each another part of it, do not wait for each
-other for ever.
+"""Threads that concurrently import different parts of the client do not deadlock.
 
-An import locks its module, and a module that is begun with from outside is locked before its
-package. So no module may be locked by one thread and awaited by another the other way round.
+An import locks its module, and a submodule that is imported directly is locked before its package.
+No two modules may therefore be locked in opposite orders by different threads.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What Kombu has in `common`: declaring once, draining in loops, replies, prefetch counts."""
+"""The helpers in `common`: cached declarations, event loops, replies and prefetch counts."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ def test_an_entity_is_declared_once_on_a_connection(connection: Connection) -> N
     connection.default_channel.declare_exchange("e", passive=True)
 
 
-def test_what_may_go_by_itself_is_declared_each_time(channel: Channel) -> None:
+def test_entities_that_may_be_auto_deleted_are_declared_each_time(channel: Channel) -> None:
     queue = Queue("q", auto_delete=True)
     assert maybe_declare(queue, channel)
     assert maybe_declare(queue, channel)
 
 
-def test_a_queue_that_the_broker_names_keeps_its_name(channel: Channel) -> None:
+def test_a_server_named_queue_keeps_its_name(channel: Channel) -> None:
     one, two = Queue(), Queue()
     assert maybe_declare(one, channel)
     assert maybe_declare(two, channel)
@@ -63,7 +63,7 @@ def test_a_queue_that_the_broker_names_keeps_its_name(channel: Channel) -> None:
     assert not maybe_declare(one, channel)
 
 
-def test_declaring_can_be_tried_again(connection: Connection) -> None:
+def test_a_declaration_can_be_retried(connection: Connection) -> None:
     revived: list[Channel] = []
     channel = connection.channel()
     channel.close()
@@ -75,7 +75,7 @@ def test_declaring_can_be_tried_again(connection: Connection) -> None:
 # -- loops
 
 
-def test_the_event_loop_drains_so_many_events(connection: Connection) -> None:
+def test_eventloop_stops_at_its_limit(connection: Connection) -> None:
     received: list[Any] = []
     callbacks = [lambda body, _: received.append(body)]
     with connection.Consumer(Queue("q"), callbacks=callbacks):
@@ -115,7 +115,7 @@ def test_messages_of_a_queue_can_be_iterated(connection: Connection) -> None:
 # -- replies
 
 
-def test_a_request_is_answered_where_it_says(connection: Connection) -> None:
+def test_send_reply_publishes_to_reply_to(connection: Connection) -> None:
     replies, requests = Queue("r")(connection), Queue("q")(connection)
     replies.declare()
     requests.declare()
@@ -132,7 +132,7 @@ def test_a_request_is_answered_where_it_says(connection: Connection) -> None:
         assert reply.properties["correlation_id"] == "c"
 
 
-def test_replies_are_collected_with_or_without_acks(connection: Connection) -> None:
+def test_replies_are_collected_with_manual_or_auto_ack(connection: Connection) -> None:
     Queue("q")(connection).declare()
     for no_ack in (True, False):
         send(connection, 1)
@@ -141,7 +141,7 @@ def test_replies_are_collected_with_or_without_acks(connection: Connection) -> N
     assert connection.default_channel.get("q") is None
 
 
-def test_every_consumer_of_a_broadcast_gets_all(broker: Broker) -> None:
+def test_every_broadcast_consumer_gets_every_message(broker: Broker) -> None:
     with Connection(broker) as one, Connection(broker) as two:
         queues = [Broadcast("news")(one), Broadcast("news", queue="mine")(two)]
         for queue in queues:
@@ -173,7 +173,7 @@ def get_from_nowhere(connection: Connection, channel: Channel) -> None:
     channel.get("nowhere")
 
 
-def test_a_call_with_a_pooled_connection_is_tried_again(connection: Connection) -> None:
+def test_insured_retries_with_a_pooled_connection(connection: Connection) -> None:
     failures = [RecoverableConnectionError("lost")]
     revived: list[Channel] = []
 
@@ -203,7 +203,7 @@ class Told:
         self.told.append(prefetch_count)
 
 
-def test_a_prefetch_count_is_changed_by_many_and_told_by_one() -> None:
+def test_qos_changes_are_sent_on_update() -> None:
     told: list[int] = []
     qos = QoS(Told(told), 10, max_prefetch=12)
     qos.update()

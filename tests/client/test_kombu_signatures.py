@@ -1,4 +1,4 @@
-"""The client's parameters against Kombu's: each difference is one that is meant."""
+"""The client's signatures compared with Kombu's. Every difference must be deliberate."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def named(value: Any) -> str:
 
 
 @pytest.mark.parametrize(("ours", "theirs", "gone", "new"), CASES, ids=named)
-def test_parameters_are_kombus_but_for_the_differences_that_are_meant(
+def test_parameters_match_kombus_except_for_deliberate_differences(
     ours: Callable[..., Any], theirs: Callable[..., Any], gone: set[str], new: set[str]
 ) -> None:
     parameters = inspect.signature(ours).parameters
@@ -157,11 +157,11 @@ MODULES = [
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_the_modules_are_called_as_in_kombu(name: str) -> None:
+def test_modules_are_named_as_in_kombu(name: str) -> None:
     importlib.import_module(f"minibroker_client.{name}")
 
 
-def test_the_names_of_a_message_are_kombus() -> None:
+def test_message_attributes_match_kombus() -> None:
     ours, theirs = set(dir(minibroker_client.Message)), set(dir(kombu.Message))
     assert {name for name in theirs - ours if not name.startswith("_")} == set()
     assert "_reraise_error" in ours

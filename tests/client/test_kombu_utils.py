@@ -1,4 +1,4 @@
-"""The small tools of Kombu: each expression has the same value there and here."""
+"""Kombu's utility functions: each expression has the same value with Kombu and with the client."""
 
 from __future__ import annotations
 
@@ -111,14 +111,14 @@ def test_an_expression_has_the_value_that_it_has_with_kombu(module: str, express
     assert ours == kombus
 
 
-def test_the_names_that_kombu_has_in_utils_itself_are_there() -> None:
+def test_kombus_top_level_utils_names_exist() -> None:
     assert set(import_module("kombu.utils").__all__) == set(utils.__all__)
     assert all(callable(getattr(utils, name)) for name in utils.__all__)
     with pytest.raises(AttributeError, match="no attribute 'nothing'"):
         _ = utils.nothing
 
 
-def test_programs_may_ask_for_the_version_and_for_modules_they_did_not_import() -> None:
+def test_the_version_and_unimported_submodules_are_accessible() -> None:
     assert minibroker_client.__version__
     assert minibroker_client.VERSION >= (5, 7)
     assert minibroker_client.version_info.major == 5
@@ -127,7 +127,7 @@ def test_programs_may_ask_for_the_version_and_for_modules_they_did_not_import() 
         _ = minibroker_client.hub
 
 
-def test_a_cache_forgets_what_was_used_longest_ago() -> None:
+def test_lru_cache_evicts_the_least_recently_used_key() -> None:
     cache = LRUCache(limit=2)
     cache["a"], cache["b"] = 1, 2
     assert cache["a"] == 1
@@ -143,7 +143,7 @@ def test_a_cache_forgets_what_was_used_longest_ago() -> None:
     assert cache.popitem() == ("n", "2")
 
 
-def test_a_function_that_remembers_counts_how_often_it_did() -> None:
+def test_memoize_counts_hits_and_misses() -> None:
     calls: list[Any] = []
 
     @memoize(maxsize=2)
@@ -157,7 +157,7 @@ def test_a_function_that_remembers_counts_how_often_it_did() -> None:
     assert (double(2), double.hits, double.misses) == (4, 0, 1)
 
 
-def test_a_cached_property_is_computed_once_and_told_of_changes() -> None:
+def test_cached_property_is_computed_once_and_calls_its_hooks() -> None:
     log: list[Any] = []
 
     class Thing:
@@ -197,14 +197,14 @@ def test_a_bucket_gives_as_many_tokens_as_it_holds() -> None:
     assert bucket.pop() == "a"
 
 
-def test_what_cannot_be_pickled_is_kept_as_text(caplog: pytest.LogCaptureFixture) -> None:
+def test_unpicklable_state_is_dumped_as_text(caplog: pytest.LogCaptureFixture) -> None:
     for state, read in (({"a": 1}, pickle.loads), ([threading.Lock()], bytes.decode)):
         path = emergency_dump_state(state)
         assert str(read(Path(path).read_bytes()))[:1] in "{["
         assert path in caplog.text
 
 
-def test_context_managers_are_left_in_turn() -> None:
+def test_nested_context_managers_exit_in_order() -> None:
     left: list[str] = []
 
     class Manager:
@@ -231,7 +231,7 @@ def test_events_are_in_the_order_of_their_clocks() -> None:
     assert copy.copy(one) == pickle.loads(pickle.dumps(one)) == one
 
 
-def test_a_kind_of_pattern_can_be_added_and_removed() -> None:
+def test_a_matcher_can_be_registered_and_unregistered() -> None:
     register("end", lambda name, pattern: name.endswith(pattern))
     assert match("a.example", "example", "end")
     unregister("end")
@@ -266,6 +266,6 @@ def test_calls_of_any_object_can_be_logged(caplog: pytest.LogCaptureFixture) -> 
     assert caplog.messages == ["[3, 1] sort(reverse=True)"]
 
 
-def test_the_tools_leave_no_file_behind_that_was_asked_for(tmp_path: Path) -> None:
+def test_setup_logging_with_a_file_returns_the_root_logger(tmp_path: Path) -> None:
     path = tmp_path / "log"
     assert log.setup_logging(logfile=str(path)) is logging.getLogger()

@@ -1,4 +1,4 @@
-"""Mailboxes: programs that call each other, with Kombu at either end."""
+"""Remote commands through mailboxes, with Kombu on either side."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def kombus(broker: Broker) -> tuple[Callable[..., Any], Any]:
     [(ours, ours), (ours, kombus), (kombus, ours)],
     ids=lambda each: each.__name__,
 )
-def test_programs_call_each_other_whoever_has_kombu(
+def test_calls_work_with_kombu_on_either_side(
     broker: Broker, caller: Callable[..., Any], called: Callable[..., Any]
 ) -> None:
     (box, connection), (other_box, other) = caller(broker), called(broker)
@@ -111,7 +111,7 @@ def test_programs_call_each_other_whoever_has_kombu(
             assert calls(box("app", type="fanout")(connection)) == ANSWERS
 
 
-def test_nobody_waits_for_what_is_cast(broker: Broker) -> None:
+def test_cast_does_not_wait_for_replies(broker: Broker) -> None:
     seen: list[str] = []
     came = threading.Event()
     with Connection(broker) as connection, Connection(broker) as other:
@@ -132,7 +132,9 @@ def test_nobody_waits_for_what_is_cast(broker: Broker) -> None:
     assert seen == ["a", "c"]
 
 
-def test_a_name_is_one_nodes_alone(broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_duplicate_node_name_is_detected(
+    broker: Broker, caplog: pytest.LogCaptureFixture
+) -> None:
     with Connection(broker) as connection, Connection(broker) as other:
         mailbox = Mailbox("app")
         mailbox(connection).Node("one").listen()
@@ -145,7 +147,7 @@ def test_a_name_is_one_nodes_alone(broker: Broker, caplog: pytest.LogCaptureFixt
         assert "a node named 'one' is already listening on mailbox 'shared'" in caplog.text
 
 
-def test_a_mailbox_says_what_it_needs() -> None:
+def test_invalid_mailbox_usage_raises_a_helpful_error() -> None:
     with pytest.raises(ValueError, match="queue_exclusive=False"):
         Mailbox("app", queue_durable=True)
     with pytest.raises(TypeError, match=r"call mailbox\(connection\)"):
@@ -154,7 +156,7 @@ def test_a_mailbox_says_what_it_needs() -> None:
         Mailbox("app").call("one", "x")  # type: ignore[arg-type]  # on purpose
 
 
-def test_answers_that_come_too_late_are_not_kept(broker: Broker) -> None:
+def test_late_replies_are_discarded(broker: Broker) -> None:
     with Connection(broker) as connection:
         mailbox = Mailbox("late", type="fanout")(connection)
         mailbox.reply_queue(connection).declare()

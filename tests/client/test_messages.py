@@ -1,4 +1,4 @@
-"""A message as a consumer gets it: payload, properties, settling."""
+"""Received messages: payload, properties and settling."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def received(
     return message
 
 
-def test_a_message_has_what_was_published(channel: Channel) -> None:
+def test_a_message_has_its_published_body_and_properties(channel: Channel) -> None:
     when = datetime(2026, 11, 24, tzinfo=UTC)
     message = received(
         channel, b'{"a": 1}', content_type="application/json", content_encoding="utf-8",
@@ -97,7 +97,7 @@ def test_a_timestamp_is_a_datetime_and_a_number(channel: Channel) -> None:
     assert pickle.loads(pickle.dumps(sent)) == when
 
 
-def test_what_a_consumer_changes_is_not_seen_by_another(channel: Channel) -> None:
+def test_one_consumers_changes_are_invisible_to_another(channel: Channel) -> None:
     for queue in ("a", "b"):
         channel.declare_queue(queue)
         channel.bind_queue(queue, "amq.fanout")
@@ -119,7 +119,7 @@ def test_fields_can_be_set(channel: Channel) -> None:
     assert (message.headers, message.body) == ({"mine": 1}, b"other")
 
 
-def test_the_payload_is_made_of_what_the_application_has_set(channel: Channel) -> None:
+def test_the_payload_is_decoded_from_attributes_set_by_the_application(channel: Channel) -> None:
     message = received(channel, b"[1]")
     message.content_type, message.content_encoding = "application/json", "utf-8"
     assert message.payload == [1]
@@ -151,14 +151,14 @@ def test_a_message_can_be_rejected_or_requeued(channel: Channel) -> None:
     assert channel.get("q") is None
 
 
-def test_an_ack_can_mean_all_up_to_a_message(channel: Channel) -> None:
+def test_ack_with_multiple_settles_earlier_messages(channel: Channel) -> None:
     one, two = received(channel), received(channel)
     two.ack(multiple=True)
     with pytest.raises(PreconditionFailed):
         one.ack()
 
 
-def test_without_acks_there_is_nothing_to_settle(channel: Channel) -> None:
+def test_a_no_ack_message_is_already_settled(channel: Channel) -> None:
     message = received(channel, no_ack=True)
     assert isinstance(message, SettledMessage)
     assert message.acknowledged
@@ -169,7 +169,7 @@ def test_without_acks_there_is_nothing_to_settle(channel: Channel) -> None:
     assert not channel.closed
 
 
-def test_a_message_of_ones_own_has_no_channel() -> None:
+def test_a_manually_created_message_has_no_channel() -> None:
     message = Message(b"1", content_type="application/json")
     assert message.payload == 1
     with pytest.raises(MessageStateError, match="not received on a channel"):
@@ -178,12 +178,12 @@ def test_a_message_of_ones_own_has_no_channel() -> None:
         message.reject()
 
 
-def test_text_of_ones_own_is_encoded_if_asked() -> None:
+def test_postencode_encodes_a_string_body() -> None:
     assert Message("é", postencode="latin-1").body == b"\xe9"
     assert Message("é").body == "é"
 
 
-def test_a_compressed_body_is_undone_by_its_header(channel: Channel) -> None:
+def test_the_body_is_decompressed_according_to_its_header(channel: Channel) -> None:
     headers = {"compression": "application/x-gzip"}
     message = received(channel, zlib.compress(b"long"), headers=headers)
     assert message.body == b"long"
@@ -205,7 +205,7 @@ def test_a_body_that_cannot_be_decompressed_is_an_error_of_the_message(channel: 
     assert told == [(message, message.errors[0][1])]
 
 
-def test_accept_says_what_is_decoded(channel: Channel) -> None:
+def test_accept_restricts_decoding(channel: Channel) -> None:
     message = received(channel, b"1", content_type="application/json")
     message.accept = {"application/x-msgpack"}
     with pytest.raises(ContentDisallowed):
@@ -214,7 +214,7 @@ def test_accept_says_what_is_decoded(channel: Channel) -> None:
     assert message.decode() == 1
 
 
-def test_content_that_is_off_unless_asked_for_is_refused(channel: Channel) -> None:
+def test_disabled_content_types_are_rejected(channel: Channel) -> None:
     message = received(channel, b"N.", content_type="application/x-python-serialize")
     with pytest.raises(ContentDisallowed):
         _ = message.payload
@@ -253,7 +253,7 @@ def test_a_broken_pipe_is_logged_and_raised(caplog: pytest.LogCaptureFixture) ->
     assert len(caplog.records) == 1
 
 
-def test_it_shows_what_it_is(channel: Channel) -> None:
+def test_repr_shows_the_message_details(channel: Channel) -> None:
     shown = repr(received(channel, b"abc", content_type="text/plain"))
     assert "state='RECEIVED'" in shown
     assert "body_length=3" in shown
@@ -261,7 +261,7 @@ def test_it_shows_what_it_is(channel: Channel) -> None:
     assert "body_length=None" in repr(Message())
 
 
-def test_a_mock_made_after_it_has_all_its_attributes() -> None:
+def test_an_autospec_mock_has_all_message_attributes() -> None:
     message = create_autospec(Message, instance=True, channel=None, delivery_tag=3)
     assert (message.delivery_tag, message.channel, len(message.body)) == (3, None, 0)
 
@@ -281,9 +281,7 @@ def test_a_compressed_message_is_published_compressed(channel: Channel) -> None:
 
 
 @pytest.mark.parametrize("said", [["gzip"], {"by": "gzip"}, 7])
-def test_a_header_compression_that_is_no_name_is_an_error_of_the_body(
-    channel: Channel, said: object
-) -> None:
+def test_a_non_string_compression_header_is_a_body_error(channel: Channel, said: object) -> None:
     message = received(channel, b"x", headers={"compression": said})
     assert message.body == b"x"
     with pytest.raises(CompressionNotInstalled, match="unknown compression"):

@@ -1,4 +1,4 @@
-"""A keyword argument that there is not is an error that says which one was meant."""
+"""An unknown keyword argument raises an error that suggests the intended one."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
         (lambda **given: Connection("memory://", **given), "credential_provider", "a function"),
     ],
 )  # fmt: skip
-def test_the_error_says_what_to_write(make: Callable[..., Any], wrong: str, said: str) -> None:
+def test_the_error_suggests_a_replacement(make: Callable[..., Any], wrong: str, said: str) -> None:
     with pytest.raises(TypeError, match=f"unexpected keyword argument '{wrong}'.*{said}"):
         make(**{wrong: True})
 
 
-def test_other_errors_of_a_type_stay_as_they_are() -> None:
+def test_other_type_errors_are_unchanged() -> None:
     with pytest.raises(TypeError, match="missing 1 required positional argument: 'channel'"):
         Producer()  # type: ignore[call-arg]  # on purpose
     with pytest.raises(TypeError, match="not iterable"):
         Queue("q", bindings=3)  # type: ignore[arg-type]  # on purpose
 
 
-def test_the_signature_is_that_of_the_constructor() -> None:
+def test_the_wrapper_keeps_the_constructors_signature() -> None:
     assert "max_priority" in inspect.signature(Queue).parameters

@@ -1,7 +1,7 @@
-"""What comes to an application has one owner at every moment, however the application leaves.
+"""Every delivered message has exactly one owner, however the application stops consuming.
 
-Of five messages, those that were handled and those that somebody else finds in the queue right
-after are all five, each once and in order: for each way of leaving, on each kind of URL.
+Of five messages, each is either handled or found in the queue immediately afterwards, exactly once
+and in order. This is tested for each way of stopping and each kind of URL.
 """
 
 from __future__ import annotations
@@ -365,7 +365,9 @@ def test_each_message_was_handled_or_is_in_its_queue(
 # -- what else is on the channel
 
 
-def test_other_consumers_of_the_channel_keep_theirs(url: str, connection: Connection) -> None:
+def test_other_consumers_on_the_channel_keep_their_messages(
+    url: str, connection: Connection
+) -> None:
     fill(connection)
     got: list[Message] = []
     channel = connection.channel()
@@ -389,7 +391,7 @@ def test_other_consumers_of_the_channel_keep_theirs(url: str, connection: Connec
 
 
 @pytest.mark.parametrize("how", ["ack", "nack", "recover", "undone"])
-def test_what_was_settled_with_others_is_not_given_back(
+def test_messages_settled_with_multiple_are_not_requeued(
     url: str, connection: Connection, how: str
 ) -> None:
     fill(connection)
@@ -413,7 +415,7 @@ def test_what_was_settled_with_others_is_not_given_back(
 
 
 @pytest.mark.parametrize("end", ["tx_commit", "tx_rollback"])
-def test_a_transaction_holds_nothing_that_nobody_saw(
+def test_unseen_messages_are_requeued_when_a_transaction_ends(
     url: str, connection: Connection, end: str
 ) -> None:
     fill(connection)
@@ -455,7 +457,7 @@ def one_of_a_loop(connection: Connection, queue: Queue) -> Message:
 
 
 @pytest.mark.parametrize("take", [one_of_a_simple_queue, one_of_a_loop])
-def test_a_quorum_queue_gives_up_nothing_that_nobody_saw(
+def test_a_quorum_queue_drops_no_unseen_message(
     connection: Connection, take: Callable[[Connection, Queue], Message]
 ) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum", "x-delivery-limit": 3})
@@ -466,7 +468,7 @@ def test_a_quorum_queue_gives_up_nothing_that_nobody_saw(
         message.ack()
 
 
-def test_leaving_takes_no_message_that_could_not_come_back(
+def test_cancelling_fetches_no_message_that_would_exceed_its_delivery_limit(
     url: str, connection: Connection
 ) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
@@ -573,7 +575,7 @@ def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None
         assert not connection.default_channel.prefetch
 
 
-def test_a_consumer_of_a_stream_is_left(url: str, connection: Connection) -> None:
+def test_a_stream_consumer_can_be_cancelled(url: str, connection: Connection) -> None:
     queue = Queue(
         "jobs", queue_arguments={"x-queue-type": "stream"},
         consumer_arguments={"x-stream-offset": "first"},
@@ -587,7 +589,7 @@ def test_a_consumer_of_a_stream_is_left(url: str, connection: Connection) -> Non
 
 
 @pytest.mark.parametrize("begin", [None, {"x-stream-offset": "first"}])
-def test_a_consumer_of_a_stream_goes_on_with_what_may_be_unacked(
+def test_a_stream_consumer_resumes_at_possibly_unacked_messages(
     connection: Connection, begin: dict[str, str] | None
 ) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "stream"}, consumer_arguments=begin)
@@ -604,7 +606,7 @@ def test_a_consumer_of_a_stream_goes_on_with_what_may_be_unacked(
     assert handled == [*ALL, 3, 4, 5]
 
 
-def test_a_consumer_that_the_broker_cancelled_is_left(url: str, connection: Connection) -> None:
+def test_a_consumer_cancelled_by_the_broker_can_be_closed(url: str, connection: Connection) -> None:
     fill(connection)
     handled: list[int] = []
     with connection.Consumer(JOBS, callbacks=[handling(handled)]):
@@ -616,7 +618,7 @@ def test_a_consumer_that_the_broker_cancelled_is_left(url: str, connection: Conn
     assert left(url) == []
 
 
-def test_priorities_are_as_before(url: str, connection: Connection) -> None:
+def test_requeuing_to_a_priority_queue_preserves_order(url: str, connection: Connection) -> None:
     queue = Queue("jobs", max_priority=5)
     fill(connection, queue)
     with suppress(Wrong), connection.Consumer(queue, callbacks=[handling([])]):
@@ -634,7 +636,7 @@ def test_a_buffer_that_ends_with_its_consumer_can_still_be_emptied(connection: C
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_tasks_that_call_one_channel_at_once_get_their_own_answers(url: str, kind: str) -> None:
+def test_concurrent_calls_on_one_channel_get_their_own_replies(url: str, kind: str) -> None:
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(url) as connection:
             channel = await connection.channel()

@@ -1,4 +1,4 @@
-"""What the extras of the package bring, and that frozen programs find what is imported by name."""
+"""Package extras, and the PyInstaller hooks for dynamically imported modules."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ print("works")
 """
 
 
-def test_the_package_tells_pyinstaller_where_its_hooks_are() -> None:
+def test_the_package_registers_its_pyinstaller_hooks() -> None:
     points = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["entry-points"]
     module, _, function = points["pyinstaller40"]["hook-dirs"].partition(":")
     assert getattr(sys.modules[module], function)() == hooks.hook_directories()
     assert list(Path(hooks.hook_directories()[0]).glob("hook-minibroker_client.py"))
 
 
-def test_a_module_that_was_left_out_is_named_with_those_there_are(
+def test_a_missing_module_error_lists_the_available_ones(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     modules = {**transport._MODULES, "amqp": "minibroker_client.transport.left_out"}
@@ -78,7 +78,7 @@ def test_a_frozen_program_reaches_every_broker(tmp_path: Path) -> None:
 FOR_DEVELOPERS = {"bench", "dev", "interop", "test"}
 
 
-def test_all_brings_every_driver_and_format() -> None:
+def test_the_all_extra_includes_every_driver_and_format() -> None:
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = project["optional-dependencies"]
     [named] = extras["all"]

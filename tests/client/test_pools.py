@@ -1,4 +1,4 @@
-"""Pools: of any resource, of connections and channels, and those that a process shares."""
+"""Generic resource pools, connection and channel pools, and the process-wide pools."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _fresh() -> Iterator[None]:
 
 
 @pytest.mark.semantics(131)
-def test_connections_to_the_same_place_share_a_pool(broker: Broker) -> None:
+def test_connections_to_the_same_broker_share_a_pool(broker: Broker) -> None:
     one, two, other = Connection(broker), Connection(broker), Connection("memory://other")
     assert connections[one] is connections[two]
     assert connections[one] is not connections[other]
@@ -36,7 +36,7 @@ def test_connections_to_the_same_place_share_a_pool(broker: Broker) -> None:
     assert (one in connections, len(connections)) == (True, 2)
 
 
-def test_a_producer_comes_with_a_connection_that_goes_back(broker: Broker) -> None:
+def test_releasing_a_producer_releases_its_connection(broker: Broker) -> None:
     with Connection(broker) as connection:
         queue = Queue("q", Exchange("e"), "k")
         pool = producers[connection]
@@ -52,7 +52,7 @@ def test_a_producer_comes_with_a_connection_that_goes_back(broker: Broker) -> No
             assert again.connection is used
 
 
-def test_an_error_in_a_with_block_costs_the_connection(broker: Broker) -> None:
+def test_an_error_in_a_with_block_discards_the_connection(broker: Broker) -> None:
     pool = producers[Connection(broker)]
     producer = pool.acquire()
     producer.publish(b"x")
@@ -65,13 +65,13 @@ def test_an_error_in_a_with_block_costs_the_connection(broker: Broker) -> None:
         assert producer.connection is not used
 
 
-def test_a_producer_without_a_pool_to_go_back_to_just_lets_go() -> None:
+def test_releasing_a_producer_without_a_pool_does_nothing() -> None:
     producer = pools.PooledProducer(None)
     producer.release()
     producer.close()
 
 
-def test_closing_a_pool_of_producers_gives_their_connections_back(broker: Broker) -> None:
+def test_closing_a_producer_pool_releases_its_connections(broker: Broker) -> None:
     connection = Connection(broker)
     producer = producers[connection].acquire()
     producer.publish(b"x")
@@ -82,7 +82,7 @@ def test_closing_a_pool_of_producers_gives_their_connections_back(broker: Broker
     assert connections[connection].acquire() is used
 
 
-def test_a_producer_that_cannot_be_prepared_gives_its_connection_back(
+def test_a_producer_that_cannot_be_prepared_releases_its_connection(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
@@ -97,7 +97,7 @@ def test_a_producer_that_cannot_be_prepared_gives_its_connection_back(
 
 
 @pytest.mark.semantics(131)
-def test_the_limit_is_that_of_all_pools(broker: Broker) -> None:
+def test_set_limit_applies_to_all_pools(broker: Broker) -> None:
     connection = Connection(broker)
     pool = producers[connection]
     assert pools.set_limit(1) == pools.get_limit() == 1
@@ -117,7 +117,7 @@ def test_reset_closes_and_forgets_all_pools(broker: Broker) -> None:
     assert (len(connections), len(producers)) == (0, 0)
 
 
-def test_a_group_of_ones_own_has_a_limit_of_its_own(broker: Broker) -> None:
+def test_a_custom_group_has_its_own_limit(broker: Broker) -> None:
     class Own(pools.PoolGroup[ConnectionPool]):
         def create(self, connection: Connection, limit: int | None) -> ConnectionPool:
             return connection.Pool(limit)
@@ -129,7 +129,7 @@ def test_a_group_of_ones_own_has_a_limit_of_its_own(broker: Broker) -> None:
         _ = pools.PoolGroup[ConnectionPool]()[Connection(broker)]
 
 
-def test_connections_come_from_the_pool_and_go_back(connection: Connection) -> None:
+def test_connections_are_acquired_and_released(connection: Connection) -> None:
     with connection.Pool(limit=1) as pool:
         with pool.acquire() as one:
             assert one is not connection
@@ -145,7 +145,7 @@ def test_connections_come_from_the_pool_and_go_back(connection: Connection) -> N
     assert not one.connected
 
 
-def test_a_connection_that_an_error_went_through_is_not_used_again(
+def test_a_connection_is_not_reused_after_an_exception(
     connection: Connection,
 ) -> None:
     with connection.Pool(limit=1) as pool:
@@ -156,14 +156,14 @@ def test_a_connection_that_an_error_went_through_is_not_used_again(
         assert pool.acquire() is not one
 
 
-def test_a_channel_can_be_had_with_its_connection(connection: Connection) -> None:
+def test_acquire_channel_yields_a_connection_and_its_channel(connection: Connection) -> None:
     with connection.Pool(limit=1) as pool:
         with pool.acquire_channel(block=True) as (one, channel):
             assert channel is one.default_channel
         assert pool.acquire() is one
 
 
-def test_channels_come_from_the_pool_and_go_back(connection: Connection) -> None:
+def test_channels_are_acquired_and_released(connection: Connection) -> None:
     pool = connection.ChannelPool(limit=1)
     channel = pool.acquire()
     with pytest.raises(ChannelLimitExceeded):
@@ -206,7 +206,7 @@ class Things(Resource[Thing]):
         return resource
 
 
-def test_what_is_released_is_handed_out_again_the_last_one_first() -> None:
+def test_the_most_recently_released_resource_is_reused_first() -> None:
     pool = Things(limit=2)
     one, two = pool.acquire(), pool.acquire()
     pool.release(one)
@@ -216,7 +216,7 @@ def test_what_is_released_is_handed_out_again_the_last_one_first() -> None:
     assert pool.made == 2
 
 
-def test_a_pool_without_a_limit_makes_and_closes() -> None:
+def test_an_unlimited_pool_creates_and_closes_resources_on_demand() -> None:
     for limit in (None, 0):
         pool = Things(limit)
         one, two = pool.acquire(), pool.acquire()
@@ -226,7 +226,7 @@ def test_a_pool_without_a_limit_makes_and_closes() -> None:
         assert pool.limit == limit
 
 
-def test_an_exhausted_pool_refuses() -> None:
+def test_an_exhausted_pool_raises() -> None:
     pool = Things(limit=1)
     pool.acquire()
     with pytest.raises(LimitExceeded, match="1"):
@@ -235,7 +235,7 @@ def test_an_exhausted_pool_refuses() -> None:
         pool.acquire(block=True, timeout=0.001)
 
 
-def test_with_block_it_waits_for_a_release() -> None:
+def test_a_blocking_acquire_waits_for_a_release() -> None:
     pool = Things(limit=1)
     one = pool.acquire()
     got: list[Thing] = []
@@ -254,7 +254,7 @@ def test_releasing_twice_does_nothing() -> None:
     assert pool.acquire() is not pool.acquire()
 
 
-def test_a_resource_that_cannot_be_prepared_does_not_take_a_place() -> None:
+def test_a_resource_that_cannot_be_prepared_frees_its_slot() -> None:
     pool = Things(limit=1)
     pool.broken = True
     for _ in range(2):
@@ -309,7 +309,7 @@ def test_shrinking_closes_the_free_ones_over_the_limit() -> None:
     assert [thing.closed for thing in things] == [True, True, False]
 
 
-def test_a_pool_in_use_shrinks_only_if_told_how() -> None:
+def test_a_pool_in_use_shrinks_only_with_force_or_ignore_errors() -> None:
     pool = Things(limit=3)
     one = pool.acquire()
     with pytest.raises(RuntimeError, match="from 3 to 2"):
@@ -323,7 +323,7 @@ def test_a_pool_in_use_shrinks_only_if_told_how() -> None:
     assert two.closed
 
 
-def test_what_is_released_over_the_limit_is_closed() -> None:
+def test_a_resource_released_over_the_limit_is_closed() -> None:
     pool = Things(limit=2)
     one, two = pool.acquire(), pool.acquire()
     pool.resize(1, ignore_errors=True)
@@ -338,7 +338,7 @@ def test_a_limit_is_a_number(limit: object) -> None:
         Things(limit)  # type: ignore[arg-type]  # on purpose
 
 
-def test_a_bare_pool_does_not_know_what_it_holds() -> None:
+def test_new_must_be_implemented() -> None:
     pool = Resource[Thing](limit=1)
     with pytest.raises(NotImplementedError, match="Resource must implement new"):
         pool.acquire()
@@ -346,7 +346,7 @@ def test_a_bare_pool_does_not_know_what_it_holds() -> None:
 
 
 @pytest.mark.parametrize("kind", ["Pool", "ChannelPool"])
-def test_a_consumer_that_fails_when_it_is_stopped_keeps_no_place(
+def test_a_consumer_error_during_release_frees_the_pool_slot(
     connection: Connection, kind: str
 ) -> None:
     pool = getattr(connection, kind)(limit=1)

@@ -1,4 +1,4 @@
-"""Producers, with Kombu's calls."""
+"""The Kombu-compatible `Producer`."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def only(queue: Queue) -> Message:
 
 
 @pytest.mark.semantics(129)
-def test_what_is_published_is_serialized_by_its_type(channel: Channel, queue: Queue) -> None:
+def test_the_body_is_serialized_according_to_its_type(channel: Channel, queue: Queue) -> None:
     publisher = Producer(channel, Exchange("e"), "k")
     for body, content_type, payload in (
         ({"a": 1}, "application/json", {"a": 1}),
@@ -58,14 +58,16 @@ def test_what_is_published_is_serialized_by_its_type(channel: Channel, queue: Qu
         assert message.properties == {"delivery_mode": 2, "priority": 0}
 
 
-def test_the_serializer_can_be_named_for_one_or_all(channel: Channel, queue: Queue) -> None:
+def test_the_serializer_can_be_set_per_message_or_per_producer(
+    channel: Channel, queue: Queue
+) -> None:
     Producer(channel, "e", "k").publish([1], serializer="msgpack")
     assert only(queue).content_type == "application/x-msgpack"
     Producer(channel, "e", "k", serializer="msgpack").publish("text")
     assert only(queue).content_type == "application/x-msgpack"
 
 
-def test_a_body_with_a_content_type_goes_as_it_is(channel: Channel, queue: Queue) -> None:
+def test_a_body_with_a_content_type_is_not_serialized(channel: Channel, queue: Queue) -> None:
     publisher = Producer(channel, "e", "k")
     for body, encoding, sent in (
         (b"\xff", None, (b"\xff", "binary")),
@@ -94,7 +96,7 @@ def test_all_properties_of_amqp_can_be_given(channel: Channel, queue: Queue) -> 
     }  # fmt: skip
 
 
-def test_an_unknown_argument_is_refused(channel: Channel) -> None:
+def test_an_unknown_argument_is_rejected(channel: Channel) -> None:
     with pytest.raises(TypeError, match="colour"):
         Producer(channel).publish(b"", colour="red")  # type: ignore[call-arg]  # on purpose
 
@@ -149,12 +151,12 @@ def test_the_exchange_is_declared_with_the_first_publish(channel: Channel) -> No
     channel.declare_exchange("new", passive=True)
 
 
-def test_the_exchange_is_not_declared_if_that_is_off(channel: Channel) -> None:
+def test_the_exchange_is_not_declared_without_auto_declare(channel: Channel) -> None:
     with pytest.raises(NotFound):
         Producer(channel, Exchange("new"), auto_declare=False).publish(b"x")
 
 
-def test_an_exchange_that_may_go_by_itself_is_declared_each_time(channel: Channel) -> None:
+def test_an_auto_delete_exchange_is_declared_each_time(channel: Channel) -> None:
     publisher = Producer(channel, Exchange("new", auto_delete=True))
     publisher.publish(b"x", **RAW)
     channel.delete_exchange("new")
@@ -196,7 +198,7 @@ def test_entities_can_be_declared_before_the_message(channel: Channel) -> None:
     assert only(queue(channel)).body == b"x"
 
 
-def test_immediate_is_refused(channel: Channel) -> None:
+def test_immediate_is_rejected(channel: Channel) -> None:
     with pytest.raises(NotImplementedError, match="immediate"):
         Producer(channel).publish(b"x", immediate=True)
 
@@ -213,7 +215,7 @@ def test_a_returned_message_goes_to_on_return(connection: Connection) -> None:
     ] * 2
 
 
-def test_a_refused_message_is_raised_in_confirm_mode(broker: Broker) -> None:
+def test_a_nack_is_raised_in_confirm_mode(broker: Broker) -> None:
     with Connection(broker, transport_options={"confirm_publish": True}) as connection:
         arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
         queue = Queue("q", queue_arguments=arguments)
@@ -237,7 +239,7 @@ def test_a_channel_may_change_to_confirm_mode_at_any_time(channel: Channel) -> N
         publisher.publish(b"3", **RAW)
 
 
-def test_a_blocked_publisher_waits_as_long_as_it_is_told() -> None:
+def test_a_blocked_publisher_waits_until_its_timeout() -> None:
     with Broker(memory_limit=10) as broker, Connection(broker) as connection:
         publisher = Producer(connection, routing_key="q")
         publisher.publish(bytes(20), declare=[Queue("q")])
@@ -247,7 +249,7 @@ def test_a_blocked_publisher_waits_as_long_as_it_is_told() -> None:
                 publisher.publish(b"x", timeout=0, **options)
 
 
-def test_a_lost_connection_is_made_anew_with_retry(connection: Connection) -> None:
+def test_retry_reconnects_after_a_connection_loss(connection: Connection) -> None:
     publisher = Producer(connection, Exchange("e"))
     revived: list[Channel] = []
     publisher.publish(b"1", **RAW)
@@ -268,20 +270,20 @@ def test_retrying_needs_a_connection() -> None:
         publisher.publish(b"x")
 
 
-def test_a_producer_knows_its_connection(connection: Connection) -> None:
+def test_a_producer_exposes_its_connection(connection: Connection) -> None:
     assert Producer(connection).connection is connection
     assert Producer(connection.channel()).connection is connection
     assert Producer(connection).__connection__ is connection
 
 
-def test_a_pickled_producer_comes_back_without_a_channel(channel: Channel) -> None:
+def test_an_unpickled_producer_has_no_channel(channel: Channel) -> None:
     publisher = Producer(channel, Exchange("e"), "k", "msgpack", False, "zlib")
     copy = pickle.loads(pickle.dumps(publisher))
     assert (copy.exchange, copy.routing_key, copy.serializer) == (Exchange("e"), "k", "msgpack")
     assert (copy.auto_declare, copy.compression, copy.connection) == (False, "zlib", None)
 
 
-def test_many_kinds_of_messages_do_not_use_ever_more_memory(
+def test_the_property_cache_is_bounded(
     channel: Channel, queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(producer, "MEMO_LIMIT", 2)
@@ -293,7 +295,7 @@ def test_many_kinds_of_messages_do_not_use_ever_more_memory(
     assert types == [f"a/{number}" for number in range(5)]
 
 
-def test_messages_of_a_kind_each_have_their_own_headers_and_ids(
+def test_messages_with_cached_properties_have_their_own_headers_and_ids(
     channel: Channel, queue: Queue
 ) -> None:
     publisher = Producer(channel, "e", "k")
@@ -319,7 +321,7 @@ def test_messages_of_a_kind_each_have_their_own_headers_and_ids(
 @pytest.mark.parametrize(
     "own", [{"headers": {"a": object()}}, {"correlation_id": "x" * 256}, {"message_id": 2.5}]
 )
-def test_what_amqp_cannot_carry_is_found_in_each_message(
+def test_values_invalid_in_amqp_are_detected_in_every_message(
     channel: Channel, queue: Queue, own: dict[str, Any]
 ) -> None:
     publisher = Producer(channel, "e", "k")
@@ -336,7 +338,7 @@ def test_entities_are_declared_once_on_a_connection(channel: Channel) -> None:
     assert not publisher.maybe_declare(None)
 
 
-def test_a_with_block_releases_it(connection: Connection) -> None:
+def test_a_with_block_releases_the_producer(connection: Connection) -> None:
     with Producer(connection) as publisher:
         publisher.publish(b"x")
     with pytest.raises(KeyError), Producer(connection):
@@ -402,9 +404,7 @@ def test_a_subclass_may_have_a_compression(channel: Channel, queue: Queue) -> No
     assert only(queue).headers == {"compression": "application/x-gzip"}
 
 
-def test_a_retry_policy_that_was_changed_counts_with_the_next_publish(
-    channel: Channel, queue: Queue
-) -> None:
+def test_a_changed_retry_policy_applies_to_the_next_publish(channel: Channel, queue: Queue) -> None:
     publisher, policy = Producer(channel, "e", "k"), {"max_retries": 1}
     publisher.publish(b"x", retry=True, retry_policy=policy)
     policy["max_retries"] = -1
@@ -412,7 +412,7 @@ def test_a_retry_policy_that_was_changed_counts_with_the_next_publish(
         publisher.publish(b"x", retry=True, retry_policy=policy)
 
 
-def test_what_is_declared_and_checked_already_is_not_made_again(
+def test_repeated_publishes_reuse_declarations_policy_and_properties(
     channel: Channel, queue: Queue
 ) -> None:
     publisher = Producer(channel, "e", "k")

@@ -1,4 +1,4 @@
-"""Who has imported py-amqp catches errors of a broker by its names, as with Kombu."""
+"""If py-amqp is imported, broker errors can be caught by its class names, as with Kombu."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_each_reply_code_has_both_classes(code: int) -> None:
     assert (str(copy), copy.code, copy.method) == (str(error), code, "queue.declare")
 
 
-def test_nothing_is_imported_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_client_does_not_import_py_amqp(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "amqp.exceptions")
     error = error_for_code(404, "text")
     assert type(error) is NotFound

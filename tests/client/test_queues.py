@@ -88,7 +88,7 @@ def test_the_broker_names_a_queue_without_a_name(channel: Channel) -> None:
     assert declared == [(name, 0, 0)]
 
 
-def test_a_queue_that_is_not_to_be_declared_is_not(channel: Channel) -> None:
+def test_no_declare_skips_the_declaration(channel: Channel) -> None:
     assert Queue("q", no_declare=True)(channel).declare() == "q"
     with pytest.raises(NotFound):
         channel.declare_queue("q", passive=True)
@@ -113,7 +113,7 @@ def test_get_fetches_one_message_or_none(channel: Channel) -> None:
     assert queue.get() is None
 
 
-def test_get_accepts_what_it_is_told(channel: Channel) -> None:
+def test_get_applies_its_accept_argument(channel: Channel) -> None:
     queue = Queue("q", no_ack=True)(channel)
     queue.declare()
     for _ in range(2):
@@ -191,7 +191,7 @@ def test_queues_are_equal_by_value() -> None:
     assert len({Queue("q"), Queue("q")}) == 1
 
 
-def test_a_pickled_queue_comes_back_unbound_and_without_its_callback(channel: Channel) -> None:
+def test_an_unpickled_queue_is_unbound_and_has_no_callback(channel: Channel) -> None:
     queue = Queue("q", Exchange("e"), "k", on_declared=print, max_length=3)(channel)
     copy = pickle.loads(pickle.dumps(queue))
     assert copy == queue
@@ -199,13 +199,13 @@ def test_a_pickled_queue_comes_back_unbound_and_without_its_callback(channel: Ch
     assert copy.max_length == 3
 
 
-def test_a_queue_shows_itself(channel: Channel) -> None:
+def test_repr_describes_the_queue(channel: Channel) -> None:
     queue = Queue("q", Exchange("e"), "k")
     assert repr(queue) == "<unbound Queue q -> Exchange e(direct) -> 'k'>"
     assert "bound to chan:1" in repr(queue(channel))
 
 
-def test_what_makes_up_a_queue_as_a_dict() -> None:
+def test_as_dict_returns_the_queues_attributes() -> None:
     queue = Queue("q", [Exchange("e").binding("k")], max_length=3)
     flat, deep = queue.as_dict(), queue.as_dict(recurse=True)
     assert flat["bindings"] == queue.bindings
@@ -214,7 +214,7 @@ def test_what_makes_up_a_queue_as_a_dict() -> None:
     assert Queue("q", Exchange("e")).as_dict(recurse=True)["exchange"]["type"] == "direct"
 
 
-def test_a_queue_from_a_configuration() -> None:
+def test_from_dict_builds_a_queue_from_flat_options() -> None:
     queue = Queue.from_dict(
         "q", exchange="e", exchange_type="topic", binding_key="a", routing_key="b", durable=False,
         queue_durable=True, exchange_arguments={"alternate-exchange": "x"}, max_length=3,
@@ -231,7 +231,7 @@ def test_a_queue_from_a_configuration() -> None:
         Queue.from_dict("q", colour="red")
 
 
-def test_a_declaration_that_may_go_by_itself_is_not_cached() -> None:
+def test_an_auto_delete_or_expiring_declaration_is_not_cached() -> None:
     assert Queue("q").can_cache_declaration
     assert not Queue("q", auto_delete=True).can_cache_declaration
     assert not Queue("q", expires=1).can_cache_declaration

@@ -1,4 +1,4 @@
-"""What is noted to be declared again after a reconnect."""
+"""Recording declarations so that they can be replayed after a reconnect."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from minibroker_client import Channel, Connection
 
 
-def test_what_is_declared_is_recorded_and_what_is_undone_forgotten(
+def test_declarations_are_recorded_and_deletions_remove_them(
     connection: Connection, channel: Channel
 ) -> None:
     topology = connection.topology
@@ -35,7 +35,7 @@ def test_what_is_declared_is_recorded_and_what_is_undone_forgotten(
     assert (list(topology.queues), list(topology.exchanges)) == ([], ["b"])
 
 
-def test_what_is_only_looked_at_is_not_recorded(connection: Connection, channel: Channel) -> None:
+def test_passive_declarations_are_not_recorded(connection: Connection, channel: Channel) -> None:
     channel.declare_exchange("amq.topic", "topic", passive=True)
     with pytest.raises(NotFound):
         channel.declare_queue("q", passive=True)
@@ -67,7 +67,7 @@ def test_an_auto_delete_queue_is_forgotten_with_its_last_consumer(connection: Co
     assert not connection.topology.queues
 
 
-def test_cancelling_a_consumer_of_a_lasting_queue_does_not_look_at_the_others(
+def test_cancelling_on_a_non_auto_delete_queue_does_not_scan_other_consumers(
     connection: Connection, channel: Channel
 ) -> None:
     channel.declare_queue("q")
@@ -76,7 +76,7 @@ def test_cancelling_a_consumer_of_a_lasting_queue_does_not_look_at_the_others(
 
 
 @pytest.mark.parametrize("how", ["queue", "exchange", "by another"])
-def test_what_is_known_to_be_deleted_is_declared_again(connection: Connection, how: str) -> None:
+def test_an_entity_known_to_be_deleted_is_declared_again(connection: Connection, how: str) -> None:
     queue = Queue("q", Exchange("e"), "k")
     producer, channel = connection.Producer(), connection.channel()
     producer.maybe_declare(queue)

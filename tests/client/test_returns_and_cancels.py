@@ -1,4 +1,4 @@
-"""What a channel tells unasked: returned and refused messages, cancelled consumers, its end."""
+"""Asynchronous channel events: returns, nacks, consumer cancellation and channel closure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
 
 
-def test_the_methods_of_amqp_are_there_without_their_class(channel: Channel) -> None:
+def test_amqp_methods_are_available_under_short_names(channel: Channel) -> None:
     channel.declare_exchange("e", "fanout")
     channel.declare_queue("q")
     channel.bind_queue("q", "e")
@@ -33,7 +33,9 @@ def test_the_methods_of_amqp_are_there_without_their_class(channel: Channel) -> 
     channel.unbind_exchange("e", "amq.fanout")
 
 
-def test_consume_hands_out_deliveries(connection: Connection, channel: Channel) -> None:
+def test_consume_passes_deliveries_to_the_callback(
+    connection: Connection, channel: Channel
+) -> None:
     channel.declare_queue("q")
     deliveries: list[Delivery] = []
     tag = channel.consume("q", deliveries.append)
@@ -44,7 +46,7 @@ def test_consume_hands_out_deliveries(connection: Connection, channel: Channel) 
     channel.cancel(tag)
 
 
-def test_a_consumer_that_was_cancelled_by_its_broker_is_told(
+def test_on_cancel_is_called_when_the_broker_cancels_a_consumer(
     connection: Connection, channel: Channel
 ) -> None:
     told: list[str] = []
@@ -78,7 +80,7 @@ def test_a_returned_message_goes_to_the_callbacks(connection: Connection, channe
     assert message.delivery_info == {"exchange": "", "routing_key": "nowhere"}
 
 
-def test_a_returned_message_that_nobody_listens_for_is_raised_by_drain_events(
+def test_an_unhandled_return_is_raised_by_drain_events(
     connection: Connection, channel: Channel
 ) -> None:
     channel.publish("", "nowhere", b"1", mandatory=True)
@@ -96,7 +98,7 @@ def test_in_confirm_mode_a_returned_message_is_raised_by_publish(channel: Channe
     channel.publish("", "q", b"1", mandatory=True)
 
 
-def test_in_confirm_mode_callbacks_are_told_before_publish_returns(channel: Channel) -> None:
+def test_in_confirm_mode_return_callbacks_run_before_publish_returns(channel: Channel) -> None:
     channel.confirm_select()
     told: list[object] = []
     channel.events["basic_return"].add(lambda *args: told.append(args))
@@ -104,7 +106,7 @@ def test_in_confirm_mode_callbacks_are_told_before_publish_returns(channel: Chan
     assert len(told) == 1
 
 
-def test_in_confirm_mode_a_refused_message_is_raised_by_publish(channel: Channel) -> None:
+def test_in_confirm_mode_a_nack_is_raised_by_publish(channel: Channel) -> None:
     channel.confirm_select()
     channel.declare_queue("q", arguments=FULL)
     with pytest.raises(MessageNacked, match="routing key 'q'") as caught:
@@ -142,7 +144,7 @@ def test_channels_are_numbered_on_their_connection(connection: Connection) -> No
     assert repr(one).startswith("<Channel 1 of <Connection: memory://")
 
 
-def test_a_connection_stands_for_its_default_channel(connection: Connection) -> None:
+def test_a_connection_can_be_used_in_place_of_its_default_channel(connection: Connection) -> None:
     channel = connection.channel()
     assert maybe_channel(channel) is channel
     assert maybe_channel(connection) is connection.default_channel

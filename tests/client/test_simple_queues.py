@@ -1,4 +1,4 @@
-"""`SimpleQueue` and `SimpleBuffer`, and what comes ahead of being asked for."""
+"""`SimpleQueue`, `SimpleBuffer` and their handling of prefetched messages."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def left_by_break_in_a_loop(url: str) -> list[int]:
 
 @pytest.mark.parametrize("protocol", ["amqp", "minibroker"])
 @pytest.mark.parametrize("left", [left_by_break, left_by_break_in_a_loop])
-def test_loops_that_are_left_do_not_use_up_the_deliveries_of_what_nobody_has_seen(
+def test_abandoned_loops_do_not_exhaust_unseen_messages_delivery_limit(
     protocol: str, left: Callable[[str], list[int]]
 ) -> None:
     with Broker() as broker, broker.listen() as server:
@@ -68,7 +68,7 @@ def test_loops_that_are_left_do_not_use_up_the_deliveries_of_what_nobody_has_see
             assert jobs.message_count == 60 - LEFT
 
 
-def test_what_is_put_can_be_got_and_acked(connection: Connection) -> None:
+def test_put_get_and_ack(connection: Connection) -> None:
     with connection.SimpleQueue("s") as queue:
         queue.put({"a": 1})
         queue.put("two", serializer="msgpack", headers={"h": 1}, compression="zlib", priority=1)
@@ -81,7 +81,7 @@ def test_what_is_put_can_be_got_and_acked(connection: Connection) -> None:
         assert (again.payload, again.delivery_info["redelivered"]) == ("two", True)
 
 
-def test_an_empty_queue_says_so(connection: Connection) -> None:
+def test_an_empty_queue_raises_empty(connection: Connection) -> None:
     queue = connection.SimpleQueue("s")
     for get in (
         queue.get_nowait,
@@ -94,7 +94,7 @@ def test_an_empty_queue_says_so(connection: Connection) -> None:
     assert queue
 
 
-def test_what_was_delivered_already_is_got_without_waiting(connection: Connection) -> None:
+def test_a_prefetched_message_is_returned_without_waiting(connection: Connection) -> None:
     queue = connection.SimpleQueue("s")
     with pytest.raises(queue.Empty):
         queue.get(timeout=0)
@@ -103,14 +103,14 @@ def test_what_was_delivered_already_is_got_without_waiting(connection: Connectio
     assert queue.get_nowait().payload == 1
 
 
-def test_it_is_durable_with_an_exchange_of_its_own(connection: Connection) -> None:
+def test_a_simple_queue_is_durable_and_has_its_own_exchange(connection: Connection) -> None:
     connection.SimpleQueue("s", queue_args={"x-max-length": 5}).put(1)
     channel = connection.channel()
     channel.declare_queue("s", durable=True, arguments={"x-max-length": 5})
     channel.declare_exchange("s", "direct", durable=True)
 
 
-def test_clear_removes_what_is_ready(connection: Connection) -> None:
+def test_clear_removes_ready_messages(connection: Connection) -> None:
     queue = connection.SimpleQueue("s")
     queue.put(1)
     queue.put(2)
@@ -158,7 +158,7 @@ def test_a_buffer_lives_as_long_as_its_connection(broker: Broker) -> None:
         connection.channel().declare_queue("b", passive=True)
 
 
-def test_a_queue_without_acks_stays_so_on_another_channel(connection: Connection) -> None:
+def test_no_ack_emulation_survives_revive_on_another_channel(connection: Connection) -> None:
     queue = connection.SimpleQueue("s", no_ack=True)
     for number in range(3):
         queue.put(number)
@@ -174,7 +174,7 @@ def test_a_queue_without_acks_stays_so_on_another_channel(connection: Connection
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
 @pytest.mark.parametrize("protocol", ["memory", "amqp", "minibroker"])
-def test_who_waits_for_a_queue_that_is_deleted_hears_it(
+def test_a_blocked_get_raises_when_the_queue_is_deleted(
     monkeypatch: pytest.MonkeyPatch, protocol: str, kind: str
 ) -> None:
     with Broker() as broker, broker.listen() as server:
@@ -195,7 +195,7 @@ def test_who_waits_for_a_queue_that_is_deleted_hears_it(
                 queue.get(timeout=0)
 
 
-def test_a_forgotten_one_is_closed_without_keeping_the_collector_waiting() -> None:
+def test_a_garbage_collected_queue_closes_without_blocking_the_collector() -> None:
     with Broker() as broker, Connection(broker) as connection, ThreadPoolExecutor(1) as another:
         queue = connection.SimpleQueue("s")
         for number in range(3):
@@ -212,7 +212,7 @@ def test_a_forgotten_one_is_closed_without_keeping_the_collector_waiting() -> No
 
 
 @pytest.mark.parametrize("protocol", ["memory", "amqp", "minibroker"])
-def test_a_wait_ends_where_a_test_has_frozen_the_time(
+def test_get_times_out_when_a_test_has_frozen_time(
     monkeypatch: pytest.MonkeyPatch, protocol: str
 ) -> None:
     with Broker() as broker, broker.listen() as server:
@@ -235,13 +235,13 @@ def test_no_python_code_of_ours_runs_with_each_garbage_collection() -> None:
     assert not [name for name in modules if name.startswith("minibroker")]
 
 
-def test_a_queue_that_the_broker_names_gets_what_is_put(connection: Connection) -> None:
+def test_put_reaches_a_server_named_queue(connection: Connection) -> None:
     with connection.SimpleQueue(Queue(exclusive=True)) as simple:
         simple.put("x")
         assert simple.get_nowait().payload == "x"
 
 
-def test_nothing_is_kept_of_the_consumers_of_earlier_waits(connection: Connection) -> None:
+def test_consumers_of_earlier_waits_leave_no_state_behind(connection: Connection) -> None:
     with connection.SimpleQueue("q", no_ack=True, queue_args={"x-queue-type": "quorum"}) as simple:
         for _ in range(5):
             with pytest.raises(simple.Empty):

@@ -1,4 +1,4 @@
-"""Many threads on one broker through the client, a connection for each."""
+"""Many threads that use one broker through the client, each with its own connection."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def run(targets: list[tuple[Callable[[int], None], int]]) -> None:
     assert not any(thread.is_alive() for thread in threads)
 
 
-def test_nothing_is_lost_or_doubled_between_many_publishers_and_consumers() -> None:
+def test_nothing_is_lost_or_duplicated_with_many_publishers_and_consumers() -> None:
     with Broker() as broker:
         load = Load(broker)
         run(
@@ -73,7 +73,7 @@ def test_nothing_is_lost_or_doubled_between_many_publishers_and_consumers() -> N
     assert set(load.received.values()) == {1}
 
 
-def test_a_name_can_be_connected_to_from_many_threads() -> None:
+def test_many_threads_can_connect_to_one_named_broker() -> None:
     done: list[int] = []
     start = threading.Barrier(8)
 

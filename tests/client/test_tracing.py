@@ -1,4 +1,4 @@
-"""Traces with OpenTelemetry: from who publishes to who consumes."""
+"""OpenTelemetry traces from publisher to consumer."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def follows(span: ReadableSpan, parent: ReadableSpan) -> bool:
     return span.parent is not None and span.parent.span_id == parent.context.span_id
 
 
-def test_a_callback_continues_the_trace_of_who_published(spans: Spans) -> None:
+def test_a_callback_continues_the_publishers_trace(spans: Spans) -> None:
     with Connection("memory://") as connection:
         seen: list[dict[str, Any]] = []
 
@@ -93,7 +93,7 @@ def test_a_callback_continues_the_trace_of_who_published(spans: Spans) -> None:
     }
 
 
-def test_an_error_of_a_callback_is_that_of_its_span(spans: Spans) -> None:
+def test_a_callback_error_is_recorded_on_its_span(spans: Spans) -> None:
     with Connection("memory://") as connection:
 
         def fail(_: object, message: Any) -> None:
@@ -108,7 +108,7 @@ def test_an_error_of_a_callback_is_that_of_its_span(spans: Spans) -> None:
     assert spans["process"].end_time is not None
 
 
-def test_messages_that_are_asked_for_are_received_and_then_processed(spans: Spans) -> None:
+def test_pulled_messages_get_receive_and_process_spans(spans: Spans) -> None:
     with Connection("memory://") as connection:
         queue = connection.SimpleQueue("jobs")
         queue.put("one")
@@ -122,7 +122,7 @@ def test_messages_that_are_asked_for_are_received_and_then_processed(spans: Span
     assert spans["receive"].kind is trace.SpanKind.CLIENT
 
 
-def test_coroutines_continue_the_trace_of_who_published(spans: Spans) -> None:
+def test_coroutines_continue_the_publishers_trace(spans: Spans) -> None:
     async def main() -> None:
         async with aio.connect("memory://") as connection:
             channel = await connection.channel()
@@ -150,7 +150,7 @@ def test_coroutines_continue_the_trace_of_who_published(spans: Spans) -> None:
     assert follows(spans["receive looped:looped"], spans["publish looped"])
 
 
-def test_without_traces_the_client_is_as_it_was() -> None:
+def test_uninstrument_restores_the_client() -> None:
     before = Producer.publish
     Tracing().instrument()
     Tracing().instrument()

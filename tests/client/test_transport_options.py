@@ -1,4 +1,4 @@
-"""Transport options: who reads them, and who is told of those that nobody reads."""
+"""Validation of transport options, and warnings about options that no transport uses."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def told(url: str, options: dict[str, Any]) -> list[str]:
     return [str(each.message) for each in seen]
 
 
-def test_a_misspelled_option_is_told_once_with_what_was_meant() -> None:
+def test_a_misspelled_option_warns_once_with_a_suggestion() -> None:
     assert told("memory://", {"confirm_publsh": True}) == [
         "unknown transport option 'confirm_publsh'; did you mean 'confirm_publish'?"
     ]
@@ -42,13 +42,13 @@ def test_a_misspelled_option_is_told_once_with_what_was_meant() -> None:
                    source_options={"fsnyc": "never"})  # fmt: skip
 
 
-def test_one_program_may_have_the_options_of_all_its_systems() -> None:
+def test_options_for_other_backends_cause_no_warning() -> None:
     options = {"lease": 5, "fsync": "never", "login_method": "PLAIN", "visibility_timeout": 3600,
                "polling_interval": 1, "global_keyprefix": "app:"}  # fmt: skip
     assert told("memory://", options) == []
 
 
-def test_options_of_kombu_do_what_they_mean_or_say_why_not() -> None:
+def test_kombu_options_work_or_warn_with_a_reason() -> None:
     connection = Connection(
         "redis://", transport_options={"socket_connect_timeout": 3, "visibility_timeout": 7}
     )
@@ -69,7 +69,7 @@ def test_options_of_kombu_do_what_they_mean_or_say_why_not() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(NUMBERS))
-def test_a_number_may_be_a_text_and_what_is_none_is_refused_at_once(name: str) -> None:
+def test_numbers_may_be_strings_and_invalid_ones_are_rejected_early(name: str) -> None:
     assert Connection("memory://", transport_options={name: " 3\n"}).transport_options[name] == 3
     for wrong in ("3s", "-1", "nan"):
         with pytest.raises(
@@ -79,7 +79,7 @@ def test_a_number_may_be_a_text_and_what_is_none_is_refused_at_once(name: str) -
 
 
 @pytest.mark.parametrize("name", ["confirm_publish", "create", "deduplicate", "recover", "ssl"])
-def test_yes_and_no_may_be_texts_and_another_word_is_refused(name: str) -> None:
+def test_booleans_may_be_strings_and_invalid_ones_are_rejected(name: str) -> None:
     def read(value: str) -> object:
         connection = Connection("sqs://", transport_options={name: value})
         return connection.ssl if name == "ssl" else connection.transport_options[name]
@@ -90,19 +90,19 @@ def test_yes_and_no_may_be_texts_and_another_word_is_refused(name: str) -> None:
         read("ture")
 
 
-def test_the_values_of_another_transports_options_are_its_own() -> None:
+def test_a_third_party_transports_option_values_are_not_converted() -> None:
     options = {"create": "lazily", "credit": "auto", "recover": "no"}
     assert checked_options(options, ["carrier-pigeon"]) == {**options, "recover": False}
 
 
 @pytest.mark.parametrize("where", [Path("shop"), b"amqp://localhost"])
-def test_a_url_that_is_no_text_is_named(where: Any) -> None:
+def test_a_non_string_url_is_named_in_the_error(where: Any) -> None:
     with pytest.raises(TypeError, match="a broker URL must be a str, such as"):
         Connection(where)
 
 
 @pytest.mark.parametrize("name", ["heartbeat", "connect_timeout"])
-def test_seconds_of_a_connection_are_read_alike_wherever_they_stand(name: str) -> None:
+def test_timeouts_are_parsed_alike_in_arguments_options_and_urls(name: str) -> None:
     def ways(value: Any) -> list[Callable[[], Connection]]:
         return [
             partial(Connection, "memory://", **{name: value}),
@@ -125,11 +125,13 @@ def test_seconds_of_a_connection_are_read_alike_wherever_they_stand(name: str) -
         ({"buffer": {"max_messages": None}}, "max_messages must be .* got None"),
     ],
 )
-def test_what_would_fail_a_later_publish_is_refused_at_once(options: Any, said: str) -> None:
+def test_options_that_would_fail_a_later_publish_are_rejected_early(
+    options: Any, said: str
+) -> None:
     with pytest.raises(ValueError, match=said):
         Connection("memory://", transport_options=options)
 
 
-def test_a_transport_of_somebody_else_reads_what_it_likes() -> None:
+def test_a_third_party_transport_accepts_any_option() -> None:
     register("theirs", "minibroker_client.transport.memory")
     assert told("theirs://", {"colour": "red"}) == []

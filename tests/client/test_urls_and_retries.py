@@ -1,4 +1,4 @@
-"""Where a connection leads, and calls that are tried again on it."""
+"""Connection URLs, cloning, and retrying calls with `ensure` and `autoretry`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Revived:
         return result + suffix
 
 
-def test_a_name_is_shared_in_the_process_and_gone_with_its_last_connection() -> None:
+def test_a_named_broker_is_shared_and_closes_with_its_last_connection() -> None:
     with Connection("memory://shared") as one:
         Queue("q")(one).declare()
         with Connection("memory://shared") as two, Connection("memory://other") as other:
@@ -69,7 +69,7 @@ def test_the_path_of_the_url_is_the_virtual_host(broker: Broker) -> None:
     assert Connection(None, transport="memory").as_uri() == "memory:////"
 
 
-def test_a_url_without_a_transport_is_refused() -> None:
+def test_a_url_with_an_unknown_scheme_is_rejected() -> None:
     for url in ("gopher://x", "kafka://x"):
         with pytest.raises(ValueError, match="memory://"):
             Connection(url)
@@ -83,7 +83,7 @@ def test_a_url_hides_its_password() -> None:
     assert "secret" not in repr(connection)
 
 
-def test_a_clone_leads_to_the_same_place(broker: Broker) -> None:
+def test_a_clone_connects_to_the_same_broker(broker: Broker) -> None:
     with Connection(broker, transport_options={"confirm_publish": True}) as one:
         two = one.clone()
         assert two.identity() == one.identity()
@@ -92,7 +92,7 @@ def test_a_clone_leads_to_the_same_place(broker: Broker) -> None:
         assert one.clone(transport_options={}).identity() != one.identity()
 
 
-def test_a_pickled_connection_comes_back_unconnected() -> None:
+def test_an_unpickled_connection_is_not_connected() -> None:
     with Connection("memory://a;memory://b", userid="me", heartbeat=3) as connection:
         connection.connect()
         copy = pickle.loads(pickle.dumps(connection))
@@ -100,7 +100,7 @@ def test_a_pickled_connection_comes_back_unconnected() -> None:
     assert not copy.connected
 
 
-def test_it_makes_producers_and_consumers(connection: Connection) -> None:
+def test_a_connection_creates_producers_and_consumers(connection: Connection) -> None:
     channel = connection.channel()
     assert isinstance(connection.Producer(), Producer)
     assert connection.Producer(channel, routing_key="k").channel is channel
@@ -113,21 +113,21 @@ def test_it_makes_producers_and_consumers(connection: Connection) -> None:
     assert buffer.channel is channel
 
 
-def test_its_errors_are_those_of_connections_and_channels(connection: Connection) -> None:
+def test_a_connection_lists_connection_and_channel_errors(connection: Connection) -> None:
     with pytest.raises(connection.channel_errors):
         connection.default_channel.get("nowhere")
     with pytest.raises(connection.connection_errors):
         connection.drain_events(timeout=0)
 
 
-def test_it_knows_what_its_transport_can_do(connection: Connection) -> None:
+def test_a_connection_reports_its_transports_capabilities(connection: Connection) -> None:
     assert connection.supports_exchange_type("topic")
     assert not connection.supports_exchange_type("x-random")
     assert connection.capabilities.confirms
     assert not connection.capabilities.heartbeats
 
 
-def test_a_connection_is_one(connection: Connection) -> None:
+def test_is_connection_distinguishes_connections_from_channels(connection: Connection) -> None:
     assert is_connection(connection)
     assert not is_connection(connection.channel())
 
@@ -183,7 +183,7 @@ def test_after_a_lost_connection_a_call_is_tried_with_a_new_channel(
     assert obj.channels[-1] is connection.default_channel
 
 
-def test_a_closed_channel_does_not_cost_the_connection(connection: Connection) -> None:
+def test_a_closed_channel_does_not_drop_the_connection(connection: Connection) -> None:
     channel = connection.default_channel
     channel.close()
     obj = Revived(RecoverableConnectionError("the channel is closed"))
@@ -194,7 +194,7 @@ def test_a_closed_channel_does_not_cost_the_connection(connection: Connection) -
 
 
 @pytest.mark.semantics(128)
-def test_a_channel_error_that_may_go_away_is_tried_again_after_a_wait(
+def test_a_recoverable_channel_error_is_retried_after_a_delay(
     connection: Connection,
 ) -> None:
     obj = Revived(ResourceLocked("q"), MessageNacked("full"))
@@ -219,7 +219,7 @@ def test_without_an_errback_channel_errors_are_tried_again_quietly(
     assert ensured(connection, Revived(ResourceLocked("q")))("a") == "a"
 
 
-def test_giving_up_raises_operational_error(connection: Connection) -> None:
+def test_exhausted_retries_raise_operational_error(connection: Connection) -> None:
     obj = Revived(*[RecoverableConnectionError("lost")] * 3)
     with pytest.raises(OperationalError, match="lost"):
         ensured(connection, obj, max_retries=2)("a")
@@ -238,7 +238,7 @@ def test_an_errback_that_raises_ends_the_attempts(connection: Connection, error:
     assert obj.errors == [error]
 
 
-def test_errors_to_retry_can_be_added_and_are_raised_as_they_are(connection: Connection) -> None:
+def test_retry_errors_are_retried_and_finally_raised_unwrapped(connection: Connection) -> None:
     assert ensured(connection, Revived(KeyError("k")), retry_errors=(KeyError,))("a") == "a"
     with pytest.raises(KeyError):
         ensured(connection, Revived(KeyError("k")), retry_errors=(KeyError,), max_retries=0)("a")
@@ -273,7 +273,7 @@ def pickled(connection: Connection) -> Connection:
 
 
 @pytest.mark.parametrize("copy", [Connection.clone, pickled])
-def test_a_copy_keeps_what_the_url_says_to_the_driver(copy: Any) -> None:
+def test_a_copy_keeps_the_urls_driver_query(copy: Any) -> None:
     connection = Connection("mongodb://me:secret@a:1,b:2/db?replicaSet=one&authSource=admin")
     assert copy(connection).parameters == connection.parameters
 
@@ -288,7 +288,7 @@ def test_a_copy_fails_over_as_the_original_does(copy: Any) -> None:
         twin.maybe_switch_next()
 
 
-def test_what_a_clone_is_given_counts_for_its_alternates_too() -> None:
+def test_clone_arguments_also_apply_to_alternates() -> None:
     twin = Connection("amqp://me@a;amqp://b").clone(userid="other")
     twin.switch("amqp://b")
     assert twin.userid == "other"

@@ -1,4 +1,4 @@
-"""The program of docs/migrating-from-kombu.md, between Celery and Kombu."""
+"""Runs the program in docs/migrating-from-kombu.md against Celery and Kombu."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OPTIONS = 'OPTIONS = {"envelope": "kombu"}'
 @pytest.mark.integration
 @pytest.mark.skipif("redis" not in KINDS, reason="not one of the systems to test")
 @pytest.mark.filterwarnings("default")  # theirs
-def test_tasks_are_received_and_called(capsys: pytest.CaptureFixture[str]) -> None:
+def test_celery_tasks_are_received_and_sent(capsys: pytest.CaptureFixture[str]) -> None:
     kombu, celery = needed_module("kombu"), needed_module("celery")
     url, options = server_of("redis").url, {"global_keyprefix": f"t{secrets.token_hex(4)}:"}
     with celery.Celery("tests", broker=url, set_as_current=False) as application:

@@ -1,4 +1,4 @@
-"""Runs the coroutines of tests."""
+"""Helpers that run a test's coroutine in an event loop."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cancels a task at a given await of the coroutine that it runs."""
+"""A helper that cancels a task at a chosen await in its coroutine."""
 
 from __future__ import annotations
 

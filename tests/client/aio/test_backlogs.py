@@ -1,4 +1,4 @@
-"""An application that is slower than its broker is not flooded, and holds up nobody else."""
+"""Backpressure: a slow consumer is not flooded and does not stall other consumers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Transport(asyncio.ReadTransport):
         self.told.append("resume")
 
 
-def test_it_goes_on_for_as_long_as_somebody_waits_for_an_answer() -> None:
+def test_reading_continues_while_a_call_awaits_a_reply() -> None:
     reading, transport = ReadingSwitch(lambda: 7.0), Transport()
     reading.transport = transport
     reading.ask(1)
@@ -52,7 +52,7 @@ def test_it_goes_on_for_as_long_as_somebody_waits_for_an_answer() -> None:
     assert transport.told[2:] == ["pause", "resume"]
 
 
-def test_nothing_is_said_to_a_socket_that_is_not_there_or_closed() -> None:
+def test_a_missing_or_closing_socket_is_not_paused() -> None:
     reading, transport = ReadingSwitch(lambda: 0.0), Transport()
     reading.hold(True)
     reading.hold(False)
@@ -62,7 +62,7 @@ def test_nothing_is_said_to_a_socket_that_is_not_there_or_closed() -> None:
     assert transport.told == []
 
 
-def test_it_waits_while_what_was_read_is_to_be_dealt_with() -> None:
+def test_reading_pauses_while_received_events_are_pending() -> None:
     reading, transport = ReadingSwitch(lambda: 0.0), Transport()
     reading.transport = transport
     reading.behind(True)
@@ -114,7 +114,7 @@ def test_a_slow_application_is_not_flooded(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("soon_full")
-def test_who_has_enough_to_do_still_gets_answers_and_may_leave(run: Run) -> None:
+def test_a_full_consumer_still_gets_replies_and_can_be_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
         queue = await full(connection, 60)
         async with queue.iterator() as messages:
@@ -144,7 +144,7 @@ async def crowded(connection: Connection, count: int) -> Queue:
 
 @NEIGHBOURS
 @pytest.mark.usefixtures("soon_full")
-def test_who_has_enough_rests_while_a_neighbour_wants_messages(run: Run) -> None:
+def test_a_full_consumer_is_paused_while_another_needs_messages(run: Run) -> None:
     async def test(connection: Connection) -> None:
         queue = await crowded(connection, 300)
         channel = await connection.channel()
@@ -169,7 +169,7 @@ def test_who_has_enough_rests_while_a_neighbour_wants_messages(run: Run) -> None
 
 @NEIGHBOURS
 @pytest.mark.usefixtures("soon_full")
-def test_who_rests_may_leave(run: Run) -> None:
+def test_a_paused_consumer_can_be_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
         queue = await crowded(connection, 100)
         other = await connection.channel()
@@ -206,7 +206,7 @@ def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run
 
 @NEIGHBOURS
 @pytest.mark.usefixtures("soon_full")
-def test_who_rests_hears_that_its_queue_is_gone(run: Run) -> None:
+def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> None:
     async def test(connection: Connection) -> None:
         queue = await crowded(connection, 100)
         other = await connection.channel()
@@ -248,7 +248,7 @@ def test_an_overflowing_backlog_stops_the_whole_connection(
 
 
 @pytest.mark.usefixtures("soon_full")
-def test_an_application_that_has_enough_does_not_hold_up_its_neighbour(run: Run) -> None:
+def test_a_full_consumer_does_not_stall_another(run: Run) -> None:
     async def test(connection: Connection) -> None:
         slow = await full(connection, 200)
         quick = await (await connection.channel()).declare_queue("quick")
@@ -262,7 +262,7 @@ def test_an_application_that_has_enough_does_not_hold_up_its_neighbour(run: Run)
 
 @pytest.mark.parametrize("where", ["memory", "amqp", "minibroker"], indirect=True)
 @pytest.mark.parametrize("by", ["loop", "callback"])
-def test_a_backlog_leaves_the_event_loop_to_others(where: Any, by: str) -> None:
+def test_a_backlog_does_not_starve_the_event_loop(where: Any, by: str) -> None:
     count = 2500
 
     async def main() -> int:

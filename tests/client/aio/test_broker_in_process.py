@@ -1,4 +1,4 @@
-"""An event loop and a broker in the same process."""
+"""The asyncio client with an in-process broker."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_a_broker_that_is_closed_ends_the_connection(real_broker: Broker) -> Non
     asyncio.run(main())
 
 
-def test_a_virtual_host_that_is_missing(real_broker: Broker) -> None:
+def test_a_missing_virtual_host_raises(real_broker: Broker) -> None:
     async def main() -> None:
         with pytest.raises(NotAllowed):
             await aio.connect(real_broker, virtual_host="x")
@@ -73,7 +73,7 @@ def test_a_virtual_host_that_is_missing(real_broker: Broker) -> None:
     asyncio.run(main())
 
 
-def test_names_in_memory_are_shared_with_other_connections() -> None:
+def test_named_memory_brokers_are_shared_with_other_connections() -> None:
     async def main() -> None:
         async with aio.connect("memory://shared") as one, aio.connect("memory://shared") as other:
             await (await one.channel()).declare_queue("q")
@@ -82,7 +82,7 @@ def test_names_in_memory_are_shared_with_other_connections() -> None:
     asyncio.run(main())
 
 
-def test_a_broker_that_is_short_holds_up_who_publishes_and_not_the_loop(
+def test_an_alarm_blocks_publishers_but_not_the_loop(
     real_broker: Broker,
 ) -> None:
     gate, guard = real_broker.model.gate, real_broker.model.guard
@@ -108,7 +108,7 @@ def test_a_broker_that_is_short_holds_up_who_publishes_and_not_the_loop(
     asyncio.run(main())
 
 
-def test_who_is_held_up_hears_that_the_connection_was_closed(real_broker: Broker) -> None:
+def test_a_blocked_publisher_fails_when_the_connection_closes(real_broker: Broker) -> None:
     gate, guard = real_broker.model.gate, real_broker.model.guard
 
     async def main() -> None:
@@ -128,7 +128,7 @@ def test_who_is_held_up_hears_that_the_connection_was_closed(real_broker: Broker
     asyncio.run(main())
 
 
-def test_who_publishes_hears_at_once_where_waiting_is_no_use(real_broker: Broker) -> None:
+def test_publishers_fail_immediately_when_blocked_permanently(real_broker: Broker) -> None:
     gate, guard = real_broker.model.gate, real_broker.model.guard
 
     async def main() -> None:
@@ -170,7 +170,7 @@ def test_a_publish_costs_no_more_among_many_that_wait(tmp_path: Path, routing_ke
 
 
 @pytest.mark.parametrize("ends", ["channel", "error", "connection"])
-def test_who_waits_for_a_confirm_hears_that_none_will_come(real_broker: Broker, ends: str) -> None:
+def test_a_wait_for_a_confirm_fails_when_none_can_arrive(real_broker: Broker, ends: str) -> None:
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
             channel = await connection.channel()

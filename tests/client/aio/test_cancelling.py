@@ -1,4 +1,4 @@
-"""Each await may be cancelled: no message, consumer, channel or connection stays with nobody."""
+"""Cancelling any await leaks no message, consumer, channel or connection."""
 
 from __future__ import annotations
 
@@ -164,7 +164,7 @@ def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
 @BROKERS
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("recover", [False, True])
-def test_no_connection_stays_behind(
+def test_no_connection_is_leaked(
     where: Any, counts: Callable[[], tuple[int, int]], mode: str, recover: bool
 ) -> None:
     async def use() -> None:
@@ -185,9 +185,7 @@ def test_no_connection_stays_behind(
 
 @BROKERS
 @pytest.mark.parametrize("mode", MODES)
-def test_no_channel_stays_behind(
-    where: Any, counts: Callable[[], tuple[int, int]], mode: str
-) -> None:
+def test_no_channel_is_leaked(where: Any, counts: Callable[[], tuple[int, int]], mode: str) -> None:
     async def main() -> None:
         async with aio.connect(where) as connection:
 
@@ -203,7 +201,7 @@ def test_no_channel_stays_behind(
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_no_thread_stays_behind(tmp_path: Any, mode: str) -> None:
+def test_no_thread_is_leaked(tmp_path: Any, mode: str) -> None:
     async def main() -> None:
         url = f"{howto_driver()}:///{tmp_path}/queues.db"
         before = set(threading.enumerate())

@@ -1,4 +1,4 @@
-"""What an error, or a cancelled call, does to a channel and its neighbours."""
+"""The effects of an error or a cancelled call on its channel and on other channels."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ...proxy import Proxy
 from .running import Run, within
 
 
-def test_an_error_closes_the_channel_and_leaves_the_connection(run: Run) -> None:
+def test_an_error_closes_the_channel_but_not_the_connection(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         with pytest.raises(NotFound, match="nowhere"):
@@ -36,7 +36,7 @@ def test_an_error_closes_the_channel_and_leaves_the_connection(run: Run) -> None
     run(test)
 
 
-def test_an_answer_that_nobody_waits_for_any_more_harms_nobody(run: Run) -> None:
+def test_a_reply_to_a_cancelled_call_is_harmless(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         for _ in range(3):
@@ -68,7 +68,7 @@ WRONG: dict[str, Callable[[Any], Awaitable[Any]]] = {
 }
 
 
-def test_a_value_of_the_wrong_type_is_the_error_of_its_call_alone(run: Run) -> None:
+def test_a_value_of_the_wrong_type_fails_only_its_own_call(run: Run) -> None:
     async def test(connection: Connection) -> None:
         other = await connection.channel()
         queue = await other.declare_queue("q")

@@ -1,4 +1,4 @@
-"""Making a connection in an event loop."""
+"""Opening a connection with `aio.connect`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_the_example_of_the_module_runs() -> None:
     assert asyncio.run(main()) == [{"hello": "world"}]
 
 
-def test_it_is_awaited_or_entered(proxy: Proxy, scheme: str) -> None:
+def test_connect_can_be_awaited_or_used_in_async_with(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         connection = await aio.connect(proxy.url(scheme))
         assert connection.connected
@@ -49,7 +49,7 @@ def test_it_is_awaited_or_entered(proxy: Proxy, scheme: str) -> None:
     within(test)
 
 
-def test_the_first_url_that_answers_is_used(proxy: Proxy, scheme: str) -> None:
+def test_the_first_reachable_url_is_used(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         dead = f"{scheme}://127.0.0.1:1/"
         async with aio.connect([dead, proxy.url(scheme)]) as connection:
@@ -60,7 +60,7 @@ def test_the_first_url_that_answers_is_used(proxy: Proxy, scheme: str) -> None:
     within(test)
 
 
-def test_refusals_name_the_url_without_its_password(proxy: Proxy, scheme: str) -> None:
+def test_login_errors_show_the_url_without_its_password(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         url = f"{scheme}://guest:secret@127.0.0.1:{proxy.port}/"
         with pytest.raises(AccessRefused, match=r"guest:\*\*@") as caught:
@@ -72,7 +72,7 @@ def test_refusals_name_the_url_without_its_password(proxy: Proxy, scheme: str) -
     within(test)
 
 
-def test_an_unknown_scheme_is_refused_at_once() -> None:
+def test_an_unknown_scheme_is_rejected_immediately() -> None:
     with pytest.raises(ValueError, match="gopher"):
         aio.connect("gopher://x")
 
@@ -102,6 +102,6 @@ def test_connecting_can_be_a_task_that_is_cancelled(proxy: Proxy, scheme: str) -
     within(test)
 
 
-def test_a_list_without_urls_is_refused() -> None:
+def test_an_empty_url_list_is_rejected() -> None:
     with pytest.raises(ValueError, match="no URL"):
         aio.connect([])

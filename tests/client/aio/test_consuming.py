@@ -1,4 +1,4 @@
-"""Consumers with callbacks: functions and coroutine functions."""
+"""asyncio consumers whose callbacks are functions or coroutine functions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from minibroker_client.aio import Connection
 from .running import Run, until
 
 
-def test_a_coroutine_function_gets_messages_so_many_at_a_time(run: Run) -> None:
+def test_limit_bounds_concurrent_coroutine_callbacks(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -38,7 +38,7 @@ def test_a_coroutine_function_gets_messages_so_many_at_a_time(run: Run) -> None:
     run(test)
 
 
-def test_what_waits_for_its_turn_goes_back_when_the_consumer_is_cancelled(run: Run) -> None:
+def test_waiting_messages_are_requeued_when_the_consumer_is_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -61,7 +61,7 @@ def test_what_waits_for_its_turn_goes_back_when_the_consumer_is_cancelled(run: R
     run(test)
 
 
-def test_an_error_of_a_coroutine_goes_to_the_loop_and_the_next_message_on(run: Run) -> None:
+def test_a_coroutine_error_goes_to_the_loop_and_consuming_continues(run: Run) -> None:
     async def test(connection: Connection) -> None:
         told: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
@@ -110,7 +110,7 @@ def test_a_callback_gets_messages_until_it_is_cancelled(run: Run) -> None:
     run(test)
 
 
-def test_the_broker_may_end_a_consumer(run: Run) -> None:
+def test_the_broker_may_cancel_a_consumer(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -144,7 +144,7 @@ def test_an_error_in_a_callback_goes_to_the_loop(run: Run) -> None:
     run(test)
 
 
-def test_a_callback_that_starts_no_task_holds_up_none_that_wait(run: Run) -> None:
+def test_a_callback_that_starts_no_task_does_not_stall_waiting_messages(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -166,7 +166,7 @@ def test_a_callback_that_starts_no_task_holds_up_none_that_wait(run: Run) -> Non
     run(test)
 
 
-def test_nothing_is_kept_of_a_consumer_that_the_broker_has_ended(run: Run) -> None:
+def test_a_consumer_cancelled_by_the_broker_leaves_no_state_behind(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")

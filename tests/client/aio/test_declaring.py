@@ -1,4 +1,4 @@
-"""Declaring, binding and deleting from an event loop."""
+"""Declaring, binding and deleting with the asyncio client."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from minibroker_client.exceptions import (
 from .running import Run
 
 
-def test_what_is_declared_is_there_and_recorded(run: Run) -> None:
+def test_declarations_take_effect_and_are_recorded(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         await channel.declare_exchange("e", "topic", durable=True)

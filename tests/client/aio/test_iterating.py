@@ -1,4 +1,4 @@
-"""`async for message in queue`: how it begins, is shared, and ends."""
+"""Starting, sharing and ending `async for message in queue`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_queue_is_iterated_over(run: Run) -> None:
     run(test)
 
 
-def test_at_the_end_of_the_block_what_was_not_asked_for_goes_back(run: Run) -> None:
+def test_unread_messages_are_requeued_at_the_end_of_the_block(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -84,7 +84,7 @@ def test_the_iteration_ends_when_the_queue_is_deleted(run: Run) -> None:
     run(test)
 
 
-def test_several_iterate_over_one_queue(run: Run) -> None:
+def test_several_iterators_consume_one_queue(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         await channel.qos(1)
@@ -112,7 +112,7 @@ def test_several_iterate_over_one_queue(run: Run) -> None:
     run(test)
 
 
-def test_who_iterates_hears_why_the_channel_was_closed(run: Run) -> None:
+def test_an_iterator_raises_the_error_that_closed_its_channel(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -150,7 +150,7 @@ def test_tasks_that_share_an_iterator_each_get_a_message(run: Run) -> None:
     run(test)
 
 
-def test_tasks_that_share_a_loop_go_on_when_one_is_cancelled(run: Run) -> None:
+def test_tasks_that_share_a_loop_continue_when_one_is_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -172,7 +172,7 @@ def test_tasks_that_share_a_loop_go_on_when_one_is_cancelled(run: Run) -> None:
     run(test)
 
 
-def test_iterators_hear_why_another_call_has_closed_their_channel(run: Run) -> None:
+def test_iterators_raise_another_calls_channel_error(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -191,7 +191,7 @@ def test_iterators_hear_why_another_call_has_closed_their_channel(run: Run) -> N
     run(test)
 
 
-def test_a_channel_that_is_closed_here_ends_its_iterators(run: Run) -> None:
+def test_closing_a_channel_ends_its_iterators(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         waiting = asyncio.create_task(anext(aiter(await channel.declare_queue("q"))))
@@ -204,7 +204,7 @@ def test_a_channel_that_is_closed_here_ends_its_iterators(run: Run) -> None:
 
 
 @pytest.mark.parametrize("turns", range(4))
-def test_iterators_that_begin_together_each_take_few_of_a_quorum_queue(real_broker, turns) -> None:
+def test_concurrently_started_quorum_iterators_each_limit_prefetch(real_broker, turns) -> None:
     async def test() -> None:
         async with aio.connect(server.url) as connection:
             channel = await connection.channel()

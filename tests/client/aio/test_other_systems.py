@@ -1,4 +1,4 @@
-"""A connection whose library is called on threads: what the loop sees of it."""
+"""The asyncio client on backends, whose blocking drivers run on threads."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_many_publishes_are_sent_together_and_each_is_confirmed(url: str) -> Non
     within(test)
 
 
-def test_a_publish_and_its_confirm_are_one_turn_of_the_thread(url: str) -> None:
+def test_a_publish_and_its_confirm_need_one_trip_to_the_thread(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url) as connection:
             channel = await connection.channel()
@@ -105,7 +105,7 @@ def test_a_publish_is_sent_although_the_next_one_is_cancelled(url: str) -> None:
     within(test)
 
 
-def test_a_system_that_cannot_be_reached_is_an_error(tmp_path: Path) -> None:
+def test_an_unreachable_backend_raises(tmp_path: Path) -> None:
     async def test() -> None:
         with pytest.raises(ConnectionForced, match="unable to open"):
             await aio.connect(f"{howto_driver()}:///{tmp_path}/nowhere/queues.db")
@@ -113,7 +113,7 @@ def test_a_system_that_cannot_be_reached_is_an_error(tmp_path: Path) -> None:
     within(test)
 
 
-def test_what_is_called_after_the_end_says_so(url: str) -> None:
+def test_calls_after_close_raise(url: str) -> None:
     async def test() -> None:
         connection = await aio.connect(url)
         channel = await connection.channel()
@@ -149,7 +149,7 @@ def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
     within(test)
 
 
-def test_acks_that_wait_for_the_thread_go_to_the_system_together(url: str) -> None:
+def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url) as connection:
             channel = await connection.channel()
@@ -209,7 +209,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
     within(test)
 
 
-def test_nothing_is_leased_while_the_application_has_enough(url: str) -> None:
+def test_nothing_is_leased_while_the_backlog_is_full(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url) as connection:
             channel = await connection.channel()
@@ -226,7 +226,7 @@ def test_nothing_is_leased_while_the_application_has_enough(url: str) -> None:
 
 
 @needs_redis
-def test_a_consumer_goes_on_when_its_server_is_back(server: RedisServer) -> None:
+def test_a_consumer_resumes_when_the_backend_recovers(server: RedisServer) -> None:
     async def test() -> None:
         url = f"redis://{server.host}:{server.port}"
         options = {"interval_start": 0.05, "interval_step": 0}
@@ -266,7 +266,7 @@ def test_an_ack_lets_the_next_message_come_at_once(
     within(test)
 
 
-def test_many_gets_are_one_question_and_each_has_its_message(url: str) -> None:
+def test_concurrent_gets_share_one_request(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url) as connection:
             channel = await connection.channel()
@@ -335,7 +335,7 @@ def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
     within(test)
 
 
-def test_gets_that_are_cancelled_leave_their_messages_to_others(url: str) -> None:
+def test_cancelled_gets_requeue_their_messages(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url) as connection:
             channel = await connection.channel()
@@ -401,7 +401,7 @@ def test_a_lease_is_renewed_while_the_loop_is_busy(url: str) -> None:
     within(test)
 
 
-def test_a_consumer_can_be_left_and_its_channel_closed_when_the_system_is_lost(url: str) -> None:
+def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url) as connection:
             channel = await connection.channel()
@@ -416,7 +416,7 @@ def test_a_consumer_can_be_left_and_its_channel_closed_when_the_system_is_lost(u
     within(test)
 
 
-def test_with_recover_a_publish_does_not_fail_for_the_error_of_another(url: str) -> None:
+def test_with_recover_a_publish_survives_another_publishs_error(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url, recover=True) as connection:
             channel = await connection.channel()

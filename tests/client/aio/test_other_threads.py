@@ -1,4 +1,4 @@
-"""What other threads may do with a connection, and what they are told."""
+"""Using an asyncio connection from other threads and event loops."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from minibroker_client.aio import Connection
 from .running import Run
 
 
-def test_another_event_loop_is_refused(run: Run) -> None:
+def test_use_from_another_event_loop_is_rejected(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")

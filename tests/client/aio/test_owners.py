@@ -1,7 +1,7 @@
-"""What comes to a program in an event loop has one owner at every moment, however it leaves.
+"""Every message delivered to an asyncio program has exactly one owner, however it stops.
 
-As `tests/client/test_owners.py`: of five messages those that were handled and those that who asks
-next finds are all five, each once and in order.
+As in `tests/client/test_owners.py`, each of five messages is either handled or found in the queue
+afterwards, exactly once and in order.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Publishing from an event loop: bodies, confirms, returns and transactions."""
+"""Publishing with the asyncio client: bodies, confirms, returns and transactions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from minibroker_client.exceptions import (
 from .running import Run
 
 
-def test_bodies_are_serialized_and_compressed_as_by_the_other_producer(run: Run) -> None:
+def test_bodies_are_serialized_and_compressed_as_by_the_blocking_producer(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -62,7 +62,7 @@ def test_a_body_may_be_bytes_or_of_a_content_type(run: Run) -> None:
     run(test)
 
 
-def test_what_cannot_be_encoded_or_is_not_known_is_refused(run: Run) -> None:
+def test_unencodable_bodies_and_unknown_arguments_are_rejected(run: Run) -> None:
     async def test(connection: Connection) -> None:
         producer = await connection.producer(routing_key="q")
         with pytest.raises(EncodeError):
@@ -98,7 +98,7 @@ def test_many_publishes_at_a_time_keep_their_order(run: Run) -> None:
     run(test)
 
 
-def test_a_refused_message_is_raised_where_it_was_published(run: Run) -> None:
+def test_a_nack_is_raised_by_its_publish(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         full = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -115,7 +115,7 @@ def test_a_refused_message_is_raised_where_it_was_published(run: Run) -> None:
     run(test)
 
 
-def test_a_message_that_comes_back_is_raised_where_it_was_published(run: Run) -> None:
+def test_a_return_is_raised_by_its_publish(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         await channel.declare_queue("q")
@@ -145,7 +145,7 @@ def test_a_channel_without_confirms_does_not_wait(run: Run) -> None:
     run(test)
 
 
-def test_a_publish_to_an_exchange_that_is_not_there_is_raised(run: Run) -> None:
+def test_publishing_to_a_missing_exchange_raises(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         with pytest.raises(NotFound, match="no exchange"):
@@ -154,7 +154,7 @@ def test_a_publish_to_an_exchange_that_is_not_there_is_raised(run: Run) -> None:
     run(test)
 
 
-def test_what_may_be_changed_is_sent_as_it_was(run: Run) -> None:
+def test_mutable_values_are_sent_as_they_were_at_publish(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -193,7 +193,7 @@ def test_a_transaction_publishes_at_its_commit(run: Run) -> None:
     run(test)
 
 
-def test_each_of_many_messages_that_come_back_is_raised(run: Run) -> None:
+def test_each_of_many_returns_is_raised(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         results = await asyncio.gather(
@@ -205,7 +205,7 @@ def test_each_of_many_messages_that_come_back_is_raised(run: Run) -> None:
     run(test)
 
 
-def test_a_return_that_nobody_waited_for_is_not_that_of_a_later_publish(run: Run) -> None:
+def test_an_unawaited_return_is_not_raised_by_a_later_publish(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         given_up = asyncio.create_task(channel.publish("", "q", b"x", mandatory=True))
@@ -220,7 +220,7 @@ def test_a_return_that_nobody_waited_for_is_not_that_of_a_later_publish(run: Run
     run(test)
 
 
-def test_messages_that_differ_in_their_headers_alone_are_told_apart(run: Run) -> None:
+def test_returns_that_differ_only_in_headers_are_distinguished(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q", durable=True)

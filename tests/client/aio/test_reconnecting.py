@@ -1,4 +1,4 @@
-"""A connection that is lost: raised, or with `recover` made again with all that it had."""
+"""Connection loss with asyncio: it is raised or, with `recover`, all state is restored."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def recovering(proxy: Proxy, scheme: str) -> Any:
     return aio.connect(proxy.url(scheme), recover=True, transport_options=QUICK)
 
 
-def test_a_lost_connection_is_raised_where_one_waits(proxy: Proxy, scheme: str) -> None:
+def test_a_lost_connection_is_raised_in_waiting_tasks(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         connection = await aio.connect(proxy.url(scheme))
         channel = await connection.channel()
@@ -47,7 +47,7 @@ def test_a_lost_connection_is_raised_where_one_waits(proxy: Proxy, scheme: str) 
     within(test)
 
 
-def test_what_is_to_recover_comes_back_by_itself(
+def test_recover_restores_the_connection_automatically(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     async def test() -> None:
@@ -98,7 +98,7 @@ def test_publishes_in_flight_are_published_again_with_the_same_id(
     assert proxy.accepted > 1
 
 
-def test_it_gives_up_after_as_many_tries_as_were_asked_for(proxy: Proxy, scheme: str) -> None:
+def test_reconnecting_stops_after_max_retries(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         options = {**QUICK, "max_retries": 2}
         connection = await aio.connect(proxy.url(scheme), recover=True, transport_options=options)
@@ -128,7 +128,7 @@ def test_closing_ends_attempts_to_connect(proxy: Proxy, scheme: str) -> None:
     within(test)
 
 
-def test_an_iterator_waits_for_a_queue_that_is_not_there_after_a_loss(
+def test_an_iterator_waits_for_a_missing_queue_after_a_reconnect(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     inside = real_broker.connect().channel()
@@ -156,7 +156,7 @@ def test_an_iterator_waits_for_a_queue_that_is_not_there_after_a_loss(
     within(test)
 
 
-def test_an_auto_delete_queue_comes_back_as_long_as_it_has_a_consumer_here(
+def test_an_auto_delete_queue_is_restored_while_it_has_a_consumer(
     proxy: Proxy, scheme: str
 ) -> None:
     async def test() -> None:
@@ -175,7 +175,7 @@ def test_an_auto_delete_queue_comes_back_as_long_as_it_has_a_consumer_here(
     within(test)
 
 
-def test_the_limit_of_an_iterator_is_not_that_of_its_neighbours_after_a_loss(
+def test_an_iterators_prefetch_does_not_affect_others_after_a_reconnect(
     proxy: Proxy, scheme: str
 ) -> None:
     async def test() -> None:
@@ -197,7 +197,7 @@ def test_the_limit_of_an_iterator_is_not_that_of_its_neighbours_after_a_loss(
     within(test)
 
 
-def test_calls_wait_for_a_broker_that_is_away(proxy: Proxy, scheme: str) -> None:
+def test_calls_wait_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         async with recovering(proxy, scheme) as connection:
             channel = await connection.channel()
@@ -222,7 +222,7 @@ def test_calls_wait_for_a_broker_that_is_away(proxy: Proxy, scheme: str) -> None
     within(test)
 
 
-def test_who_waits_for_a_broker_that_is_away_hears_of_the_end(proxy: Proxy, scheme: str) -> None:
+def test_calls_waiting_for_a_reconnect_fail_on_close(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         connection = await recovering(proxy, scheme)
         channel = await connection.channel()
@@ -243,7 +243,7 @@ def test_who_waits_for_a_broker_that_is_away_hears_of_the_end(proxy: Proxy, sche
     within(test)
 
 
-def test_a_refused_login_after_a_restart_is_tried_again(real_broker: Broker, scheme: str) -> None:
+def test_a_rejected_login_after_a_restart_is_retried(real_broker: Broker, scheme: str) -> None:
     real_broker.add_user("u", password="a")
     real_broker.set_permissions("u")
 
@@ -263,7 +263,7 @@ def test_a_refused_login_after_a_restart_is_tried_again(real_broker: Broker, sch
     within(test)
 
 
-def test_an_error_is_for_the_call_that_made_it(proxy: Proxy, scheme: str) -> None:
+def test_an_error_is_raised_by_the_call_that_caused_it(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         async with recovering(proxy, scheme) as connection:
             channel = await connection.channel()
@@ -282,9 +282,7 @@ def test_an_error_is_for_the_call_that_made_it(proxy: Proxy, scheme: str) -> Non
     within(test)
 
 
-def test_no_task_publishes_on_a_channel_that_is_not_in_confirm_mode_again(
-    proxy: Proxy, scheme: str
-) -> None:
+def test_no_task_publishes_before_confirm_mode_is_restored(proxy: Proxy, scheme: str) -> None:
     """Its message would count as confirmed, and each later one get the answer of the one before."""
 
     async def test() -> None:
@@ -304,7 +302,7 @@ def test_no_task_publishes_on_a_channel_that_is_not_in_confirm_mode_again(
     within(test)
 
 
-def test_an_error_while_a_channel_comes_back_does_not_close_it_for_good(
+def test_an_error_during_channel_recovery_does_not_close_it_permanently(
     proxy: Proxy, scheme: str
 ) -> None:
     async def test() -> None:
@@ -323,9 +321,7 @@ def test_an_error_while_a_channel_comes_back_does_not_close_it_for_good(
     within(test)
 
 
-def test_a_connection_that_recovers_is_no_error_for_a_channel_that_closes(
-    proxy: Proxy, scheme: str
-) -> None:
+def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
         async with aio.connect(proxy.url(scheme), **options) as connection:

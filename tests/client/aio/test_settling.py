@@ -1,4 +1,4 @@
-"""A message in an event loop: its properties, and the ways to settle it."""
+"""The properties of an `IncomingMessage` and the ways to settle it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_amqps_properties_are_attributes(run: Run) -> None:
     run(test)
 
 
-def test_a_block_acks_its_message_or_refuses_it(run: Run) -> None:
+def test_process_acks_or_rejects_its_message(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -116,7 +116,7 @@ def test_settling_in_every_way(run: Run) -> None:
     run(test)
 
 
-def test_what_is_unacked_is_taken_back(run: Run) -> None:
+def test_recover_requeues_unacked_messages(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")

@@ -1,4 +1,4 @@
-"""A connection over a socket: heartbeats, TLS, answers, and a broker that does not read."""
+"""asyncio socket connections: heartbeats, TLS, replies and a broker that stops reading."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from ..transport.test_giving_up import Stopping
 from .running import within
 
 
-def test_a_silent_broker_is_found_by_its_missing_heartbeats(proxy: Proxy, scheme: str) -> None:
+def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         connection = await aio.connect(proxy.url(scheme), heartbeat=1)
         channel = await connection.channel()
@@ -52,7 +52,7 @@ def test_heartbeats_keep_an_idle_connection(proxy: Proxy, scheme: str) -> None:
     within(test)
 
 
-def test_somebody_who_says_nothing(scheme: str) -> None:
+def test_connecting_to_a_silent_server_times_out(scheme: str) -> None:
     async def test() -> None:
         listener, port = answering(b"")
         with listener, pytest.raises(TimeoutError, match=r"did not answer within 0.1 seconds"):
@@ -61,7 +61,7 @@ def test_somebody_who_says_nothing(scheme: str) -> None:
     within(test)
 
 
-def test_who_publishes_while_the_broker_is_short_waits_or_gives_up(
+def test_a_blocked_publisher_waits_or_times_out(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     async def test() -> None:
@@ -133,7 +133,7 @@ def test_a_unix_socket(real_broker: Broker, tmp_path: Path, scheme: str) -> None
     within(test)
 
 
-def test_who_is_held_up_hears_that_the_connection_was_closed(
+def test_a_blocked_publisher_fails_when_the_connection_closes(
     proxy: Proxy, scheme: str, real_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sockets, "PATIENCE", 0.1)
@@ -165,7 +165,7 @@ def test_who_is_held_up_hears_that_the_connection_was_closed(
     within(test)
 
 
-def test_closing_does_not_wait_for_a_broker_that_says_nothing(
+def test_closing_does_not_wait_for_a_silent_broker(
     proxy: Proxy, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sockets, "PATIENCE", 0.1)
@@ -213,7 +213,7 @@ def answer(pending: PendingAnswer, timeout: float | None = None) -> Answer:
     return Answer(pending, timeout, ReadingSwitch(lambda: 0.0))
 
 
-def test_an_answer_is_awaited_or_there_already() -> None:
+def test_a_reply_can_be_awaited_before_or_after_it_arrives() -> None:
     async def main() -> None:
         pending = PendingAnswer("queue.declare")
         task = asyncio.ensure_future(resolve(answer(pending)))
@@ -226,7 +226,7 @@ def test_an_answer_is_awaited_or_there_already() -> None:
     asyncio.run(main())
 
 
-def test_an_answer_that_does_not_come_in_time() -> None:
+def test_a_missing_reply_times_out() -> None:
     async def main() -> None:
         with pytest.raises(TimeoutError, match=r"queue.declare: no answer within 0.01 seconds"):
             await answer(PendingAnswer("queue.declare"), 0.01)
@@ -234,7 +234,7 @@ def test_an_answer_that_does_not_come_in_time() -> None:
     asyncio.run(main())
 
 
-def test_who_stops_waiting_does_not_disturb_the_answer() -> None:
+def test_cancelling_a_wait_does_not_affect_the_reply() -> None:
     async def main() -> None:
         pending = PendingAnswer("queue.declare")
         task = asyncio.ensure_future(resolve(answer(pending)))

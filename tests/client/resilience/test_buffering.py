@@ -1,4 +1,4 @@
-"""Publishes that are kept until they are confirmed: nothing that was accepted is lost."""
+"""The publish buffer: no accepted message is lost before it is confirmed."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_a_connection_that_is_cut_anywhere_loses_nothing(
     check_nothing_lost(arrived(durable), bodies)
 
 
-def test_publishes_while_the_broker_is_away_arrive_in_order_when_it_is_back(
+def test_messages_published_during_an_outage_arrive_in_order(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     proxy.refusing = True
@@ -101,9 +101,7 @@ def test_publishes_while_the_broker_is_away_arrive_in_order_when_it_is_back(
     assert arrived(real_broker) == [(body.decode(), body) for body in bodies]
 
 
-def test_publishing_goes_on_after_the_broker_went_and_came(
-    proxy: Proxy, scheme: str, durable: Broker
-) -> None:
+def test_publishing_continues_after_an_outage(proxy: Proxy, scheme: str, durable: Broker) -> None:
     bodies = [b"%d" % number for number in range(30)]
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         producer = connection.Producer()
@@ -119,7 +117,7 @@ def test_publishing_goes_on_after_the_broker_went_and_came(
 
 
 @pytest.mark.parametrize("away", [False, True])
-def test_what_is_declared_with_a_publish_is_no_reason_to_fail_when_the_connection_was_lost(
+def test_publish_with_declare_does_not_fail_on_a_lost_connection(
     proxy: Proxy, scheme: str, real_broker: Broker, away: bool
 ) -> None:
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
@@ -136,7 +134,7 @@ def test_what_is_declared_with_a_publish_is_no_reason_to_fail_when_the_connectio
 
 
 @pytest.mark.parametrize("limit", [{"max_messages": 5}, {"max_bytes": 50}])
-def test_a_full_buffer_says_so_and_keeps_nothing_of_it(
+def test_a_full_buffer_raises_and_does_not_store_the_message(
     proxy: Proxy, scheme: str, durable: Broker, limit: dict[str, int]
 ) -> None:
     proxy.refusing = True
@@ -153,7 +151,7 @@ def test_a_full_buffer_says_so_and_keeps_nothing_of_it(
     assert [body for _, body in arrived(durable)] == [bytes(10)] * 5 + [b"room again"]
 
 
-def test_a_full_buffer_waits_for_confirms_while_the_broker_is_there(
+def test_a_full_buffer_waits_for_confirms_while_connected(
     proxy: Proxy, scheme: str, durable: Broker
 ) -> None:
     limited = options(max_messages=7)
@@ -164,7 +162,7 @@ def test_a_full_buffer_waits_for_confirms_while_the_broker_is_there(
     assert [body for _, body in arrived(durable)] == [b"%d" % number for number in range(100)]
 
 
-def test_a_spool_outlives_the_application(
+def test_a_spool_survives_an_application_restart(
     proxy: Proxy, scheme: str, durable: Broker, tmp_path: Path
 ) -> None:
     proxy.refusing = True
@@ -190,7 +188,7 @@ def test_a_spool_outlives_the_application(
     assert [body for _, body in arrived(durable)] in ([b"1", b"2"], [b"2"])
 
 
-def test_a_broker_that_takes_no_messages_holds_up_nobody_and_gets_them_in_order(
+def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
     proxy: Proxy, scheme: str, durable: Broker
 ) -> None:
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
@@ -210,7 +208,7 @@ def test_a_broker_that_takes_no_messages_holds_up_nobody_and_gets_them_in_order(
     assert [body for _, body in arrived(durable)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_a_broker_whose_log_has_ended_is_asked_again_after_a_while(durable: Broker) -> None:
+def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) -> None:
     gate, slept = durable.model.gate, list[float]()
 
     def sleep(seconds: float) -> None:
@@ -255,15 +253,13 @@ def test_a_thread_that_waits_for_the_broker_does_not_hold_up_one_that_publishes(
     assert [body for _, body in arrived(durable)] == [b"1", b"2"]
 
 
-def test_closing_waits_for_what_is_not_confirmed(
-    proxy: Proxy, scheme: str, durable: Broker
-) -> None:
+def test_closing_waits_for_unconfirmed_messages(proxy: Proxy, scheme: str, durable: Broker) -> None:
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         connection.Producer().publish(b"x", routing_key="q")
     assert len(arrived(durable)) == 1
 
 
-def test_closing_while_the_broker_is_away_says_what_is_gone(
+def test_closing_during_an_outage_logs_discarded_messages(
     proxy: Proxy, scheme: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     proxy.refusing = True
@@ -272,7 +268,7 @@ def test_closing_while_the_broker_is_away_says_what_is_gone(
     assert "1 unconfirmed messages were discarded" in caplog.text
 
 
-def test_waiting_for_confirms_ends_with_its_time(proxy: Proxy, scheme: str) -> None:
+def test_waiting_for_confirms_times_out(proxy: Proxy, scheme: str) -> None:
     proxy.refusing = True
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         connection.Producer().publish(b"x", routing_key="q")
@@ -280,7 +276,7 @@ def test_waiting_for_confirms_ends_with_its_time(proxy: Proxy, scheme: str) -> N
             connection.wait_for_confirms(timeout=0.1)
 
 
-def test_a_refused_message_is_said_and_not_kept(
+def test_a_nacked_message_is_reported_and_discarded(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     full: dict[str, Any] = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -295,7 +291,7 @@ def test_a_refused_message_is_said_and_not_kept(
     assert [body for _, body in arrived(real_broker)] == [b"1"]
 
 
-def test_one_that_closes_the_channel_is_found_and_the_others_arrive(
+def test_a_message_that_closes_the_channel_is_isolated_and_the_rest_arrive(
     proxy: Proxy, scheme: str, durable: Broker
 ) -> None:
     bodies = [b"%d" % number for number in range(10)]
@@ -317,7 +313,7 @@ def test_one_that_closes_the_channel_is_found_and_the_others_arrive(
     check_nothing_lost(arrived(durable), [body for body in bodies if body != b"4"])
 
 
-def test_a_mandatory_message_comes_back(proxy: Proxy, scheme: str) -> None:
+def test_an_unroutable_mandatory_message_is_returned(proxy: Proxy, scheme: str) -> None:
     returned: list[MessageReturned] = []
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         producer = connection.Producer(on_return=lambda error, *_: returned.append(error))
@@ -336,7 +332,7 @@ def test_transactions_are_not_buffered(proxy: Proxy, scheme: str, durable: Broke
     assert arrived(durable) == []
 
 
-def test_what_needs_the_broker_says_that_it_is_away(proxy: Proxy, scheme: str) -> None:
+def test_calls_that_need_the_broker_raise_during_an_outage(proxy: Proxy, scheme: str) -> None:
     proxy.refusing = True
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         channel = connection.default_channel
@@ -351,7 +347,7 @@ def test_what_needs_the_broker_says_that_it_is_away(proxy: Proxy, scheme: str) -
                 call()
 
 
-def test_what_was_declared_and_consumed_while_it_was_away_comes_true(
+def test_offline_declarations_and_consumers_take_effect_on_connect(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     got: list[Any] = []
@@ -369,7 +365,7 @@ def test_what_was_declared_and_consumed_while_it_was_away_comes_true(
 
 
 @pytest.mark.parametrize("away", [False, True])
-def test_what_cannot_be_carried_is_refused_at_once_and_keeps_nothing(
+def test_an_unsendable_message_is_rejected_immediately_and_not_stored(
     proxy: Proxy, scheme: str, durable: Broker, away: bool
 ) -> None:
     proxy.refusing = away
@@ -406,7 +402,7 @@ def test_headers_that_turn_out_too_long_hold_up_no_other_message(
     assert [body for _, body in arrived(durable)] == [b"short"]
 
 
-def test_closing_raises_no_refusal_and_lets_go_of_the_outbox(
+def test_closing_raises_no_rejection_and_releases_the_outbox(
     proxy: Proxy, durable: Broker, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     proxy.refusing = True

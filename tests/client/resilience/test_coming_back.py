@@ -1,4 +1,4 @@
-"""What a user sees of a connection that was lost and made again."""
+"""Recovery after a connection loss, as the application sees it."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def acking(got: list[Any]) -> Callable[[Any, Message], None]:
     return callback
 
 
-def test_a_lost_connection_is_raised_once_and_can_be_made_again(proxy: Proxy, scheme: str) -> None:
+def test_a_lost_connection_is_raised_once_and_can_be_reopened(proxy: Proxy, scheme: str) -> None:
     with Connection(proxy.url(scheme)) as connection:
         channel = connection.default_channel
         proxy.cut()
@@ -60,16 +60,14 @@ def test_a_lost_connection_is_raised_once_and_can_be_made_again(proxy: Proxy, sc
         assert connection.default_channel is channel
 
 
-def test_a_connection_that_the_broker_has_closed_is_made_again_before_anybody_meets_the_error(
-    proxy: Proxy, scheme: str
-) -> None:
+def test_ensure_connection_detects_and_reopens_a_lost_connection(proxy: Proxy, scheme: str) -> None:
     with Connection(proxy.url(scheme)).connect() as connection:
         proxy.cut()
         connection.ensure_connection(max_retries=3)
         connection.default_channel.declare_queue("q")
 
 
-def test_everything_comes_back_after_a_reconnect(
+def test_everything_is_restored_after_a_reconnect(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     got: list[tuple[Any, Message]] = []
@@ -103,9 +101,7 @@ def test_everything_comes_back_after_a_reconnect(
             assert len(model.channels[0].consumers) == 1
 
 
-def test_draining_makes_a_lost_connection_again_if_it_is_asked_to(
-    proxy: Proxy, scheme: str
-) -> None:
+def test_drain_events_reconnects_with_recover(proxy: Proxy, scheme: str) -> None:
     got: list[Any] = []
     options = {"recover": True, "interval_start": 0, "interval_step": 0.1, "interval_max": 0.1}
     with Connection(proxy.url(scheme), transport_options=options) as connection:
@@ -120,9 +116,7 @@ def test_draining_makes_a_lost_connection_again_if_it_is_asked_to(
     assert set(got) == set(range(5))
 
 
-def test_draining_gives_up_after_its_time_while_the_broker_is_away(
-    proxy: Proxy, scheme: str
-) -> None:
+def test_drain_events_times_out_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -> None:
     options = {"recover": True, "interval_start": 0, "interval_step": 0, "interval_max": 0}
     with Connection(proxy.url(scheme), transport_options=options) as connection:
         connection.connect()
@@ -132,7 +126,7 @@ def test_draining_gives_up_after_its_time_while_the_broker_is_away(
             connection.drain_events(timeout=0.2)
 
 
-def test_a_consumer_program_goes_on_through_lost_connections(proxy: Proxy, scheme: str) -> None:
+def test_a_consumer_mixin_survives_connection_losses(proxy: Proxy, scheme: str) -> None:
     class Program(ConsumerMixin):
         def __init__(self, connection: Connection) -> None:
             self.connection = connection
@@ -162,7 +156,7 @@ def test_a_consumer_program_goes_on_through_lost_connections(proxy: Proxy, schem
     assert set(program.got) >= {0, 1} or len(program.got) >= 3
 
 
-def test_a_queue_that_was_declared_anew_with_other_arguments_is_left_out(
+def test_a_queue_redeclared_with_other_arguments_is_skipped(
     proxy: Proxy, scheme: str, real_broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:
     with Connection(proxy.url(scheme)) as connection:
@@ -203,7 +197,7 @@ def test_an_exclusive_queue_that_the_lost_connection_still_has_is_waited_for(bro
         assert (sum(waited), len(channel.consumers)) == ((10, 1) if held == 10 else (180, 0))
 
 
-def test_a_shared_queue_that_another_has_made_its_own_is_not_waited_for(broker):
+def test_a_shared_queue_that_became_exclusive_elsewhere_is_not_waited_for(broker):
     with Connection(broker) as connection, Connection(broker) as other:
         connection.default_channel.declare_queue("q")
         connection.collect()
@@ -234,7 +228,7 @@ def test_a_consumer_whose_queue_is_gone_is_cancelled(
         assert channel.declare_queue("stays", passive=True).consumer_count == 1
 
 
-def test_a_queue_that_the_broker_named_gets_a_new_name_and_its_consumer(
+def test_a_server_named_queue_gets_a_new_name_and_keeps_its_consumer(
     proxy: Proxy, scheme: str
 ) -> None:
     with Connection(proxy.url(scheme)) as connection:
@@ -254,7 +248,7 @@ def test_a_queue_that_the_broker_named_gets_a_new_name_and_its_consumer(
 
 
 @pytest.mark.parametrize("is_new", [False, True])
-def test_a_stream_is_read_on_unless_it_was_made_anew(broker, is_new):
+def test_a_stream_consumer_resumes_unless_the_stream_was_recreated(broker, is_new):
     queue = Queue(
         "q", queue_arguments={"x-queue-type": "stream"},
         consumer_arguments={"x-stream-offset": "first"},
@@ -276,7 +270,7 @@ def test_a_stream_is_read_on_unless_it_was_made_anew(broker, is_new):
     assert got[3:] == ([3] if is_new else [2, 3])
 
 
-def test_transactions_come_back(proxy: Proxy, scheme: str) -> None:
+def test_transaction_mode_is_restored(proxy: Proxy, scheme: str) -> None:
     with Connection(proxy.url(scheme)) as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -291,7 +285,7 @@ def test_transactions_come_back(proxy: Proxy, scheme: str) -> None:
 
 
 @pytest.mark.parametrize("held", [0, 1])
-def test_a_commit_fails_if_publishes_were_lost_in_a_reconnect_that_nobody_heard_of(
+def test_a_commit_fails_if_publishes_were_lost_in_a_silent_reconnect(
     proxy, scheme, real_broker, held
 ):
     with Connection(proxy.url(scheme), transport_options={"recover": True}) as connection:
@@ -335,7 +329,7 @@ def test_a_publish_that_is_tried_again_stays_in_its_transaction(proxy, options, 
 
 
 @pytest.mark.parametrize("options", [{}, {"recover": True}])
-def test_who_has_heard_of_the_loss_begins_a_new_transaction(proxy, options):
+def test_a_new_transaction_starts_after_a_reported_connection_loss(proxy, options):
     with Connection(proxy.url(), transport_options=options) as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -375,7 +369,7 @@ def test_a_commit_fails_if_an_error_has_closed_the_channel_of_its_publishes(
     ("calls", "ready"),
     [([(3, False), (4, True)], [2, 4]), ([(4, True), (3, False)], [2, 2]), ([(4, True)], [1, 5])],
 )
-def test_the_limits_of_consumers_and_of_the_channel_both_come_back(broker, calls, ready):
+def test_consumer_and_channel_prefetch_limits_are_both_restored(broker, calls, ready):
     with Connection(broker) as connection:
         channel = connection.channel()
         for call in calls:
@@ -404,7 +398,7 @@ def test_any_number_of_consumers_may_be_missing(broker, caplog):
         assert not channel.consumers
 
 
-def test_who_is_told_that_a_consumer_is_missing_may_start_another(broker):
+def test_on_cancel_may_start_another_consumer_during_recovery(broker):
     def start(_: str = "") -> None:
         channel.declare_queue("q")
         channel.consume("q", print, exclusive=True, on_cancel=start)
@@ -420,7 +414,7 @@ def test_who_is_told_that_a_consumer_is_missing_may_start_another(broker):
         assert len(channel.consumers) == channel.declare_queue("q").consumer_count == 1
 
 
-def test_what_was_closed_from_here_does_not_come_back(proxy: Proxy, scheme: str) -> None:
+def test_explicitly_closed_objects_are_not_restored(proxy: Proxy, scheme: str) -> None:
     with Connection(proxy.url(scheme)) as connection:
         kept, closed = connection.channel(), connection.channel()
         closed.close()
@@ -431,7 +425,7 @@ def test_what_was_closed_from_here_does_not_come_back(proxy: Proxy, scheme: str)
         assert closed.closed
 
 
-def test_several_urls_are_failed_over_between(proxy: Proxy, scheme: str) -> None:
+def test_the_client_fails_over_between_urls(proxy: Proxy, scheme: str) -> None:
     dead = f"{scheme}://127.0.0.1:1/"
     for strategy in ("round-robin", "shuffle"):
         with Connection([dead, proxy.url(scheme)], failover_strategy=strategy) as connection:
@@ -440,7 +434,7 @@ def test_several_urls_are_failed_over_between(proxy: Proxy, scheme: str) -> None
             connection.default_channel.declare_queue("q")
 
 
-def test_a_consumer_goes_on_at_the_other_url(proxy: Proxy, scheme: str) -> None:
+def test_a_consumer_resumes_at_the_failover_url(proxy: Proxy, scheme: str) -> None:
     from ...proxy import Proxy as Another  # noqa: PLC0415 -- a second one
 
     with Another(proxy.target) as second:
@@ -465,7 +459,7 @@ def test_a_virtual_host_that_is_missing_is_not_tried_again(proxy: Proxy, scheme:
 
 
 @pytest.mark.parametrize("mode", ["confirm_select", "tx_select"])
-def test_no_thread_publishes_on_a_channel_that_is_not_in_its_mode_again(
+def test_no_thread_publishes_before_the_channel_mode_is_restored(
     proxy: Proxy, scheme: str, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     call, refused = ProtocolChannel.call, []
@@ -486,7 +480,7 @@ def test_no_thread_publishes_on_a_channel_that_is_not_in_its_mode_again(
         assert len(refused) == 1
 
 
-def test_a_thread_that_wants_the_connection_waits_until_another_has_restored_it(
+def test_a_thread_waits_while_another_restores_the_connection(
     proxy: Proxy, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     call, was_closed = ProtocolChannel.call, []
@@ -512,7 +506,7 @@ def test_a_thread_that_wants_the_connection_waits_until_another_has_restored_it(
 
 
 @pytest.mark.parametrize("is_back", [False, True])
-def test_confirms_that_were_lost_with_the_connection_are_told(
+def test_confirms_lost_with_the_connection_are_reported(
     proxy: Proxy, scheme: str, is_back: bool
 ) -> None:
     options = {"confirm_publish": True, "confirm_window": 10}
@@ -540,7 +534,7 @@ def test_a_lost_connection_that_has_all_its_confirms_has_nothing_to_wait_for(
         connection.wait_for_confirms()
 
 
-def test_an_error_of_a_callback_is_not_taken_for_a_lost_connection(real_broker: Broker) -> None:
+def test_a_callback_error_is_not_mistaken_for_a_lost_connection(real_broker: Broker) -> None:
     def fail(_: object) -> None:
         raise FileNotFoundError("a.avi")
 

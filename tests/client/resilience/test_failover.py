@@ -1,4 +1,4 @@
-"""When a connection is made, how often that is tried, and at which of its URLs."""
+"""Lazy connecting, connection retries and failover between URLs."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_a_closed_default_channel_is_replaced(connection: Connection) -> None:
     assert connection.default_channel is not first
 
 
-def test_what_was_declared_is_forgotten_with_the_connection(connection: Connection) -> None:
+def test_the_declaration_cache_is_cleared_with_the_connection(connection: Connection) -> None:
     connection.connect()
     connection.declared_entities.add(1)
     connection.close()
@@ -102,7 +102,7 @@ def test_connecting_is_tried_again_with_growing_waits(broker: Broker) -> None:
         assert connection.ensure_connection() is connection
 
 
-def test_giving_up_raises_operational_error(broker: Broker) -> None:
+def test_exhausted_retries_raise_operational_error(broker: Broker) -> None:
     with Connection(broker) as connection:
         unreachable(connection, 9)
         with pytest.raises(OperationalError, match="attempt 3") as caught:
@@ -110,7 +110,7 @@ def test_giving_up_raises_operational_error(broker: Broker) -> None:
         assert isinstance(caught.value.__cause__, ConnectionRefusedError)
 
 
-def test_connect_tries_once_and_raises_what_the_transport_said(broker: Broker) -> None:
+def test_connect_tries_once_and_raises_the_transports_error(broker: Broker) -> None:
     with Connection(broker) as connection:
         transport = unreachable(connection, 9)
         with pytest.raises(ConnectionRefusedError, match="attempt 1"):
@@ -118,12 +118,12 @@ def test_connect_tries_once_and_raises_what_the_transport_said(broker: Broker) -
         assert len(transport.tried) == 1
 
 
-def test_an_error_that_will_not_go_away_is_raised_at_once(broker: Broker) -> None:
+def test_an_irrecoverable_error_is_raised_immediately(broker: Broker) -> None:
     with Connection(broker, virtual_host="x") as connection, pytest.raises(NotAllowed):
         connection.ensure_connection()
 
 
-def test_the_default_channel_connects_as_the_transport_options_say(broker: Broker) -> None:
+def test_the_default_channel_uses_the_retry_transport_options(broker: Broker) -> None:
     options = {"max_retries": 1, "interval_start": 0, "connect_retries_timeout": 5}
     with Connection(broker, transport_options=options) as connection:
         transport = unreachable(connection, 9)
@@ -136,7 +136,7 @@ def test_the_default_channel_connects_as_the_transport_options_say(broker: Broke
 
 
 @pytest.mark.semantics(132)
-def test_alternates_are_tried_in_turn_and_waits_are_between_rounds() -> None:
+def test_alternates_are_tried_in_order_with_delays_between_rounds() -> None:
     with Connection("memory://a;memory://b") as connection:
         transport = unreachable(connection, 3)
         switched = connection.switch
@@ -186,7 +186,7 @@ def test_shuffling_goes_through_all_urls_in_each_round() -> None:
     assert sorted(tried[:3]) == sorted(tried[3:]) == urls
 
 
-def test_an_alternate_without_a_transport_is_refused_at_once() -> None:
+def test_an_alternate_with_an_unknown_scheme_is_rejected_immediately() -> None:
     with pytest.raises(ValueError, match="gopher"):
         Connection("memory://a;gopher://b")
 
@@ -222,7 +222,7 @@ def test_alternates_besides_the_url_are_all_tried() -> None:
     assert list(islice(twin.cycle, 2)) == ["memory://b", "memory://a"]
 
 
-def test_what_one_url_says_is_not_carried_over_to_the_next() -> None:
+def test_one_urls_settings_do_not_carry_over_to_the_next() -> None:
     connection = Connection("memory://me@a/v;memory://b", userid="you")
     connection.maybe_switch_next()
     assert connection.as_uri() == "memory://you@b//"

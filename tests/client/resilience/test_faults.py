@@ -1,4 +1,4 @@
-"""Connections that cannot be made, or fall silent: found, and told clearly."""
+"""Failed and unresponsive connections are detected and reported clearly."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SECONDS = 100.0
 SECRET = "s3cret"
 
 
-def test_a_silent_broker_is_found_by_its_missing_heartbeats(proxy: Proxy, scheme: str) -> None:
+def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> None:
     with Connection(f"{proxy.url(scheme)}?heartbeat=1") as connection:
         channel = connection.default_channel
         channel.declare_queue("q")
@@ -47,7 +47,7 @@ def test_a_silent_broker_is_found_by_its_missing_heartbeats(proxy: Proxy, scheme
         assert not connection.connected
 
 
-def test_heartbeats_need_no_help_from_who_is_busy(proxy: Proxy, scheme: str) -> None:
+def test_heartbeats_are_sent_while_the_application_is_busy(proxy: Proxy, scheme: str) -> None:
     with Connection(f"{proxy.url(scheme)}?heartbeat=1") as connection:
         queue = Queue("q", durable=False)
         stop = threading.Event()
@@ -60,7 +60,7 @@ def test_heartbeats_need_no_help_from_who_is_busy(proxy: Proxy, scheme: str) -> 
             connection.drain_events(timeout=SECONDS)
 
 
-def test_nobody_at_the_port(scheme: str) -> None:
+def test_a_closed_port_raises_connection_refused(scheme: str) -> None:
     url = f"{scheme}://me:{SECRET}@127.0.0.1:1/v"
     with pytest.raises(
         ConnectionRefusedError, match=f"{scheme}://me:\\*\\*@127.0.0.1:1/v"
@@ -71,12 +71,12 @@ def test_nobody_at_the_port(scheme: str) -> None:
         Connection(url).ensure_connection(max_retries=1, interval_start=0)
 
 
-def test_a_name_that_is_none(scheme: str) -> None:
+def test_an_unresolvable_host_name_raises(scheme: str) -> None:
     with pytest.raises(OSError, match=f"cannot connect to {scheme}://nowhere.invalid"):
         Connection(f"{scheme}://nowhere.invalid").connect()
 
 
-def test_a_refused_login(real_broker: Broker, scheme: str) -> None:
+def test_a_rejected_login_raises(real_broker: Broker, scheme: str) -> None:
     with real_broker.listen() as server:
         port = urlsplit(server.url).port
         url = f"{scheme}://guest:{SECRET}@127.0.0.1:{port}/"
@@ -86,13 +86,13 @@ def test_a_refused_login(real_broker: Broker, scheme: str) -> None:
         assert caught.value.reply_code == 403
 
 
-def test_something_else_at_the_port(scheme: str) -> None:
+def test_another_protocol_at_the_port_raises(scheme: str) -> None:
     listener, port = answering(b"HTTP/1.1 400 Bad Request\r\n\r\n")
     with listener, pytest.raises(FrameInvalid, match=f"HTTP/1.*127.0.0.1:{port}"):
         Connection(f"{scheme}://127.0.0.1:{port}").connect()
 
 
-def test_somebody_who_says_nothing(scheme: str) -> None:
+def test_connecting_to_a_silent_server_times_out(scheme: str) -> None:
     listener, port = answering(b"")
     url = f"{scheme}://127.0.0.1:{port}?connect_timeout=0.2"
     with listener, pytest.raises(TimeoutError, match=f"{scheme}://.* did not answer within 0.2"):
@@ -137,7 +137,7 @@ def tls_url(server: HostedServer, scheme: str) -> str:
     return f"{scheme}s://localhost:{urlsplit(server.url).port}/"
 
 
-def test_tls_works_with_the_right_authority(
+def test_tls_works_with_the_right_ca(
     secure: Callable[..., HostedServer], authority: trustme.CA, tmp_path: Path, scheme: str
 ) -> None:
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
@@ -154,12 +154,12 @@ def test_tls_works_with_the_right_authority(
     assert [len(body) for body in got] == [300_000, 5]
 
 
-def test_an_unknown_authority_is_refused(secure: Callable[..., HostedServer], scheme: str) -> None:
+def test_an_unknown_ca_is_rejected(secure: Callable[..., HostedServer], scheme: str) -> None:
     with pytest.raises(ssl.SSLCertVerificationError, match=f"TLS handshake with {scheme}s://"):
         Connection(tls_url(secure(), scheme)).connect()
 
 
-def test_a_certificate_for_another_name_is_refused(
+def test_a_certificate_for_another_name_is_rejected(
     secure: Callable[..., HostedServer], authority: trustme.CA, tmp_path: Path, scheme: str
 ) -> None:
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
@@ -171,7 +171,7 @@ def test_a_certificate_for_another_name_is_refused(
         connection.connect()
 
 
-def test_tls_to_a_port_without_it_and_the_other_way_round(
+def test_a_tls_mismatch_in_either_direction_raises(
     secure: Callable[..., HostedServer], proxy: Proxy, scheme: str
 ) -> None:
     with pytest.raises(OSError, match=f"{scheme}s://"):
@@ -189,7 +189,7 @@ def test_an_unknown_tls_option_is_named(scheme: str) -> None:
 # -- blocked, and many threads
 
 
-def test_who_publishes_while_the_broker_is_short_waits_or_gives_up(
+def test_a_blocked_publisher_waits_or_times_out(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     with Connection(proxy.url(scheme)) as connection:

@@ -1,4 +1,4 @@
-"""What `publish` and `ack` returned for is with the system: whatever becomes of the process."""
+"""`publish` and `ack` hand their data to the operating system before they return."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def url_of(server: HostedServer, scheme: str) -> str:
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_what_was_published_and_acked_outlives_the_process(
+def test_publishes_and_acks_survive_the_end_of_the_process(
     server: HostedServer, real_broker: Broker, scheme: str, end: str
 ) -> None:
     with Connection(real_broker) as connection:
@@ -128,7 +128,7 @@ class Restarting:
 
 
 @pytest.mark.parametrize("options", [{}, {"confirm_publish": True}, {"confirm_window": 100}])
-def test_what_an_idle_producer_publishes_after_a_restart_arrives_once(
+def test_an_idle_producers_message_arrives_once_after_a_broker_restart(
     restarting: Restarting, real_broker: Broker, options: dict[str, Any]
 ) -> None:
     with Connection(restarting.url, transport_options=options) as connection:
@@ -149,7 +149,7 @@ def _no_pools_left() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_no_pools_left")
-def test_a_pooled_connection_that_was_lost_while_idle_is_made_anew(
+def test_a_pooled_connection_lost_while_idle_reconnects(
     restarting: Restarting, real_broker: Broker
 ) -> None:
     connection = Connection(restarting.url)
@@ -191,7 +191,7 @@ def test_without_retry_the_first_publish_after_a_restart_raises(
         assert taken(connection, "q", 1) == ["before"]
 
 
-def test_closing_says_what_may_not_have_arrived(
+def test_closing_warns_about_data_that_may_not_have_arrived(
     restarting: Restarting, caplog: pytest.LogCaptureFixture
 ) -> None:
     connection = Connection(restarting.url)
@@ -207,7 +207,7 @@ def test_closing_says_what_may_not_have_arrived(
     assert "confirm_publish" in record.getMessage()
 
 
-def test_closing_in_peace_says_nothing(
+def test_a_clean_close_logs_nothing(
     restarting: Restarting, caplog: pytest.LogCaptureFixture
 ) -> None:
     with Connection(restarting.url) as connection:
@@ -236,7 +236,7 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("size", [10, 300_000], ids=["small", "more than the socket takes"])
-def test_what_was_awaited_without_confirms_outlives_the_process(
+def test_awaited_publishes_without_confirms_survive_the_end_of_the_process(
     server: HostedServer, real_broker: Broker, scheme: str, size: int
 ) -> None:
     channel = real_broker.connect().channel()

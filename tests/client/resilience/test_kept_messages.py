@@ -1,4 +1,4 @@
-"""Where unconfirmed messages are kept: in memory, or in a directory."""
+"""The store for unconfirmed messages, in memory and in a directory."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_memory_keeps_the_order_and_counts() -> None:
     store.close()
 
 
-def test_what_is_kept_is_there_again_and_what_is_done_is_not(tmp_path: Path) -> None:
+def test_pending_messages_survive_reopening_and_finished_ones_do_not(tmp_path: Path) -> None:
     directory = str(tmp_path / "spool")
     store = MessageStore(directory)
     messages = [

@@ -1,4 +1,4 @@
-"""A consumer that was left, and a lost connection: nobody takes what a successor should get."""
+"""A cancelled consumer is not restored after a reconnect, and holds on to no messages."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def lose(connection: Connection, proxy: Proxy) -> None:
         connection.drain_events(timeout=SECONDS)
 
 
-def test_a_simple_queue_that_was_left_does_not_come_back(
+def test_a_closed_simple_queue_is_not_restored(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     with Connection(proxy.url(scheme)) as connection:
@@ -47,7 +47,7 @@ def test_a_simple_queue_that_was_left_does_not_come_back(
             assert jobs.get(timeout=SECONDS).payload == "second"
 
 
-def test_a_consumer_whose_block_was_left_does_not_come_back(
+def test_a_consumer_whose_block_ended_is_not_restored(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     with Connection(proxy.url(scheme)) as connection:
@@ -60,7 +60,7 @@ def test_a_consumer_whose_block_was_left_does_not_come_back(
             assert count(real_broker) == 1
 
 
-def test_a_block_that_ends_on_a_lost_connection_gives_everything_back(
+def test_a_block_that_ends_on_a_lost_connection_requeues_everything(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     got: list[Any] = []
@@ -84,7 +84,7 @@ def test_a_block_that_ends_on_a_lost_connection_gives_everything_back(
     assert count(real_broker) == 0
 
 
-def test_what_came_without_acks_is_handed_out_though_the_connection_is_lost(
+def test_no_ack_deliveries_are_dispatched_although_the_connection_is_lost(
     proxy: Proxy, scheme: str
 ) -> None:
     got: list[Any] = []
@@ -101,7 +101,9 @@ def test_what_came_without_acks_is_handed_out_though_the_connection_is_lost(
         assert got == [0, 1, 2, 3, 4]
 
 
-def test_what_a_simple_queue_kept_comes_once_after_a_reconnect(proxy: Proxy, scheme: str) -> None:
+def test_a_simple_queues_prefetched_messages_arrive_once_after_a_reconnect(
+    proxy: Proxy, scheme: str
+) -> None:
     with Connection(proxy.url(scheme)) as connection:
         jobs = connection.SimpleQueue("jobs")
         for number in range(3):
@@ -122,7 +124,7 @@ def test_what_a_simple_queue_kept_comes_once_after_a_reconnect(proxy: Proxy, sch
         jobs.close()
 
 
-def test_an_iterator_that_is_left_while_the_connection_is_away_does_not_come_back(
+def test_an_iterator_closed_during_an_outage_is_not_restored(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     async def main() -> None:
@@ -146,7 +148,9 @@ def test_an_iterator_that_is_left_while_the_connection_is_away_does_not_come_bac
 
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
 @pytest.mark.parametrize("way", ["in process", "url", "native_url"])
-def test_what_was_copied_from_a_stream_with_its_headers_is_not_lost(profile: str, way: str) -> None:
+def test_a_message_with_a_stream_offset_header_in_a_queue_is_not_lost(
+    profile: str, way: str
+) -> None:
     with Broker(profile=profile) as broker, broker.listen("127.0.0.1", 0) as server:
         with Connection(getattr(server, way, broker)) as connection:
             headers = {"x-stream-offset": 7}
@@ -160,7 +164,9 @@ def test_what_was_copied_from_a_stream_with_its_headers_is_not_lost(profile: str
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-3.13"])
 @pytest.mark.parametrize("arguments", [None, {"x-stream-offset": "next"}])
 @pytest.mark.parametrize("way", ["in process", "url"])
-def test_a_stream_is_left_without_an_error(profile: str, arguments: Any, way: str) -> None:
+def test_a_stream_consumer_is_cancelled_without_an_error(
+    profile: str, arguments: Any, way: str
+) -> None:
     with (
         Broker(profile=profile) as broker,
         broker.listen("127.0.0.1", 0) as server,

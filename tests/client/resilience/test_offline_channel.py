@@ -1,4 +1,4 @@
-"""What a channel accepts for later, and what it refuses, while the broker is away."""
+"""The operations that a channel defers or rejects while the broker is unreachable."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from minibroker_client.exceptions import LeaseLost, RecoverableConnectionError
 from minibroker_client.resilience.buffering.offline import OfflineChannel
 
 
-def test_declarations_and_consumers_are_taken_for_later() -> None:
+def test_declarations_and_consumers_are_deferred() -> None:
     channel = OfflineChannel()
     channel.call(ExchangeDeclare("e", "topic", durable=True))
     assert channel.call(QueueDeclare("q", durable=True)) == ("q", 0, 0)
@@ -33,7 +33,7 @@ def test_declarations_and_consumers_are_taken_for_later() -> None:
     assert (channel.closed, channel.lost, channel.unconfirmed) == (False, True, 0)
 
 
-def test_what_needs_the_broker_is_refused() -> None:
+def test_operations_that_need_the_broker_raise() -> None:
     channel = OfflineChannel()
     for call in (
         lambda: channel.call(QueueDeclare()), lambda: channel.call(QueueDeclare("q", passive=True)),
@@ -46,7 +46,7 @@ def test_what_needs_the_broker_is_refused() -> None:
             call()
 
 
-def test_acks_of_lost_deliveries_are_told_so() -> None:
+def test_acks_of_lost_deliveries_raise_lease_lost() -> None:
     lost = OfflineChannel()
     lost.highest_tag = 5
     channel = OfflineChannel()

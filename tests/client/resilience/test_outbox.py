@@ -1,4 +1,4 @@
-"""An outbox, which is a buffer with a directory: it owns a message until a queue has it."""
+"""The outbox, an on-disk publish buffer that stores each message until it reaches a queue."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def by_simple_queue(producer: Producer) -> None:
 
 
 @pytest.mark.parametrize("use", [by_declare, by_maybe_declare, by_itself, by_simple_queue])
-def test_what_was_declared_for_a_kept_message_is_declared_before_it_is_sent(
+def test_stored_declarations_are_replayed_before_stored_messages(
     device: Device, real_broker: Broker, use: Callable[[Producer], None]
 ) -> None:
     device.publishes_offline(use)
@@ -170,7 +170,7 @@ def test_a_message_may_wait_longer_than_a_broker_waits_for_an_ack(
     assert bodies(real_broker) == [b"before", b"after"]
 
 
-def test_a_declaration_is_kept_once_and_goes_with_the_messages(device: Device) -> None:
+def test_a_declaration_is_stored_once_and_deleted_with_the_messages(device: Device) -> None:
     def declarations() -> int:
         with Broker(data=device.directory) as broker:
             return broker.vhosts["/"].queues[DECLARATIONS].message_count
@@ -188,7 +188,7 @@ def test_a_declaration_is_kept_once_and_goes_with_the_messages(device: Device) -
 
 
 @ANY_PROTOCOL
-def test_to_keep_a_declaration_costs_no_more_among_many(device: Device) -> None:
+def test_storing_a_declaration_costs_no_more_among_many(device: Device) -> None:
     costs: list[int] = []
 
     def publish(producer: Producer) -> None:
@@ -202,7 +202,7 @@ def test_to_keep_a_declaration_costs_no_more_among_many(device: Device) -> None:
 
 
 @ANY_PROTOCOL
-def test_what_is_declared_for_the_next_is_what_was_declared_last(
+def test_the_latest_declarations_are_replayed_by_the_next_process(
     device: Device, real_broker: Broker
 ) -> None:
     def publish(producer: Producer) -> None:
@@ -226,7 +226,7 @@ def test_what_is_declared_for_the_next_is_what_was_declared_last(
 
 
 @pytest.mark.parametrize("how", ["closed", "killed"])
-def test_an_outbox_of_the_first_format_is_sent_whole(
+def test_a_version_1_outbox_is_sent_completely(
     device: Device, real_broker: Broker, how: str
 ) -> None:
     shutil.copytree(RELEASED / how, device.directory)
@@ -255,7 +255,7 @@ def test_an_outbox_of_the_first_format_is_sent_whole(
     ("then", "now", "arrives"),
     [(2e9, 2e9 + 30, True), (2e9, 2e9 + 90, False), (100, 2e9, True), (2e9, 100, True)],
 )
-def test_the_time_in_the_outbox_counts_for_a_message_that_expires_if_clocks_were_right(
+def test_time_in_the_outbox_counts_toward_expiration_if_clocks_were_right(
     device: Device, real_broker: Broker, then: float, now: float, arrives: bool
 ) -> None:
     declare(real_broker)
@@ -276,7 +276,7 @@ def test_the_time_in_the_outbox_counts_for_a_message_that_expires_if_clocks_were
 # -- what the broker does not take stays
 
 
-def test_what_no_queue_takes_stays_does_not_hold_up_the_rest_and_is_told_once(
+def test_an_unroutable_message_stays_blocks_nothing_and_is_reported_once(
     device: Device, real_broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING)
@@ -304,7 +304,7 @@ def test_what_no_queue_takes_stays_does_not_hold_up_the_rest_and_is_told_once(
     assert bodies(real_broker, "nowhere") == [b"0", b"1", b"2"]
 
 
-def test_what_was_refused_is_tried_again_when_its_queue_was_declared(
+def test_a_rejected_message_is_retried_when_its_queue_is_declared(
     device: Device, real_broker: Broker
 ) -> None:
     with device.starts() as connection:
@@ -326,7 +326,7 @@ def test_what_was_refused_is_tried_again_when_its_queue_was_declared(
         assert bodies(real_broker, "p") == [b"other"]
 
 
-def test_an_exchange_that_is_gone_keeps_its_messages_and_nothing_else(
+def test_only_messages_for_a_missing_exchange_stay_in_the_outbox(
     device: Device, real_broker: Broker
 ) -> None:
     def publish(producer: Producer) -> None:
@@ -374,7 +374,7 @@ def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones
     assert len(opened) < 5 * 30
 
 
-def test_a_refusal_is_raised_once_for_who_waits_and_the_message_stays(
+def test_a_rejection_is_raised_once_by_a_wait_and_the_message_stays(
     device: Device, real_broker: Broker
 ) -> None:
     declare(real_broker, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -409,7 +409,7 @@ def test_a_declaration_that_differs_now_does_not_hold_up_its_messages(
     assert bodies(real_broker) == [b"1"]
 
 
-def test_a_mandatory_message_that_came_back_is_the_applications(device: Device) -> None:
+def test_a_message_passed_to_on_return_is_removed_from_the_outbox(device: Device) -> None:
     returned: list[MessageReturned] = []
     with device.starts() as connection:
         producer = connection.Producer(on_return=lambda error, *_: returned.append(error))
@@ -421,7 +421,7 @@ def test_a_mandatory_message_that_came_back_is_the_applications(device: Device) 
 # -- limits
 
 
-def test_a_full_outbox_refuses_and_gives_up_only_what_nobody_needs_to_want(
+def test_a_full_outbox_drops_only_optional_messages_and_then_raises(
     device: Device, caplog: pytest.LogCaptureFixture
 ) -> None:
     with device.starts(max_messages=3) as connection:
@@ -480,7 +480,7 @@ def test_a_full_disk_is_raised_and_nothing_is_lost(device: Device, real_broker: 
 # -- processes and threads
 
 
-def test_what_was_confirmed_leaves_the_outbox_while_the_program_does_something_else(
+def test_confirmed_messages_are_removed_in_the_background(
     device: Device, real_broker: Broker
 ) -> None:
     declare(real_broker)
@@ -506,9 +506,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def test_a_program_that_is_killed_loses_nothing_that_it_has_published(
-    device: Device, real_broker: Broker
-) -> None:
+def test_a_killed_program_loses_no_published_message(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
     program = [sys.executable, "-c", KILLED, device.proxy.url(device.scheme), str(device.directory)]
     done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
@@ -533,7 +531,7 @@ Connection(sys.argv[1], transport_options=options).Producer().publish("x", routi
 
 
 @ANY_PROTOCOL
-def test_another_process_is_told_plainly_that_the_outbox_is_in_use(device: Device) -> None:
+def test_another_process_gets_a_clear_error_that_the_outbox_is_in_use(device: Device) -> None:
     with device.starts() as connection:
         connection.connect()
         program = [sys.executable, "-c", OTHER, device.proxy.url(), str(device.directory)]
@@ -543,7 +541,7 @@ def test_another_process_is_told_plainly_that_the_outbox_is_in_use(device: Devic
 
 @pytest.mark.parametrize("mark", [pytest.param(0, marks=FORKS)])
 @pytest.mark.parametrize("spooled", [True, False])
-def test_a_forked_child_neither_sends_nor_deletes_what_is_its_parents(
+def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
     device: Device, real_broker: Broker, spooled: bool, mark: int
 ) -> None:
     declare(real_broker)
@@ -588,7 +586,7 @@ def test_connections_of_one_process_share_an_outbox(device: Device, real_broker:
     assert bodies(real_broker) == [b"pooled"]
 
 
-def test_it_is_one_outbox_however_its_directory_is_named(
+def test_different_paths_to_one_directory_share_an_outbox(
     proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("HOME", "USERPROFILE"):
@@ -606,7 +604,7 @@ def test_it_is_one_outbox_however_its_directory_is_named(
             assert len(third.buffer or ()) == 1
 
 
-def test_what_a_forgotten_connection_has_kept_is_taken_over_by_the_next(
+def test_the_next_connection_adopts_an_unclosed_connections_messages(
     device: Device, real_broker: Broker
 ) -> None:
     declare(real_broker)
@@ -659,7 +657,7 @@ def test_an_outbox_of_a_newer_version_is_left_alone(device: Device) -> None:
         connection.connect()
 
 
-def test_an_outbox_goes_on_after_a_publish_was_interrupted(
+def test_an_outbox_still_works_after_an_interrupted_publish(
     device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(*_: object) -> None:
@@ -679,7 +677,7 @@ def test_an_outbox_goes_on_after_a_publish_was_interrupted(
     assert bodies(real_broker) == [b"1", b"3"]
 
 
-def test_a_refusal_is_forgotten_with_its_message(device: Device) -> None:
+def test_a_rejection_is_removed_with_its_message(device: Device) -> None:
     full = Queue("q", queue_arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
     with device.starts() as connection:
         connection.Producer().publish(b"1", routing_key="q", declare=[full])
@@ -693,7 +691,7 @@ def test_a_refusal_is_forgotten_with_its_message(device: Device) -> None:
         connection.wait_for_confirms(timeout=SECONDS)
 
 
-def test_of_two_with_one_id_it_is_the_one_that_came_back_which_stays() -> None:
+def test_of_two_messages_with_one_id_the_returned_one_stays() -> None:
     values = {"message_id": "m"}
     back = deque([Returned(Message("e", "k", Properties(**values), b"2"), 312, "NO_ROUTE")])
     assert _take_returned(back, KeptMessage("e", "k", b"1", values, False, 0.0)) is None

@@ -1,4 +1,4 @@
-"""Forks, signals and ends: in processes of their own, as a user meets them."""
+"""Forks, signals and process exit, tested in real subprocesses."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ kept = connection  # not closed: the end of the process sends what is left
 """
 
 
-def test_what_was_published_is_sent_when_the_process_ends(
+def test_published_messages_are_sent_when_the_process_ends(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     real_broker.connect().channel().declare_queue("q", durable=True)
@@ -151,7 +151,7 @@ def publish_through_restarts(
 
 @pytest.mark.integration
 @pytest.mark.parametrize("spooled", [False, True])
-def test_a_broker_that_is_killed_in_mid_traffic_loses_nothing_that_was_accepted(
+def test_killing_the_broker_mid_traffic_loses_no_accepted_message(
     fresh_amqp_server: AmqpServer, scheme: str, tmp_path: Path, spooled: bool
 ) -> None:
     server = fresh_amqp_server
@@ -167,7 +167,7 @@ def test_a_broker_that_is_killed_in_mid_traffic_loses_nothing_that_was_accepted(
 
 
 @pytest.mark.integration
-def test_rabbitmq_that_is_started_again_loses_nothing_that_was_accepted(
+def test_restarting_rabbitmq_loses_no_accepted_message(
     own_rabbitmq: AmqpServer,
 ) -> None:
     # RabbitMQ 3.10 that is killed just after a durable queue was declared may come back without

@@ -1,4 +1,4 @@
-"""What a connection remembers of its declarations, and how it declares them again."""
+"""Recording a connection's topology and replaying it after a reconnect."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ def destinations(topology: Topology) -> list[str]:
     return [each[0] for each in topology.bindings]
 
 
-def test_the_same_binding_is_noted_once() -> None:
+def test_the_same_binding_is_recorded_once() -> None:
     topology = filled()
     topology.note(QueueBind("q", "a", "k", arguments={"x": [1]}))
     assert destinations(topology) == ["q", "amq.gen-1", "b"]
 
 
-def test_what_is_only_looked_for_is_not_noted_nor_what_changes_nothing() -> None:
+def test_passive_declarations_and_purges_are_not_recorded() -> None:
     topology = Topology()
     topology.note(ExchangeDeclare("a", passive=True))
     topology.note(QueueDeclare("q", passive=True), QueueDeclareOk("q"))
@@ -60,7 +60,7 @@ def test_what_is_only_looked_for_is_not_noted_nor_what_changes_nothing() -> None
     assert (topology.exchanges, topology.queues, topology.changes) == ({}, {}, 0)
 
 
-def test_what_is_unbound_is_forgotten() -> None:
+def test_unbinding_removes_the_binding() -> None:
     topology = filled()
     topology.note(QueueUnbind("q", "a", "k", {"x": [1]}))
     topology.note(ExchangeUnbind("b", "a"))
@@ -75,7 +75,7 @@ def test_a_binding_is_undone_with_its_arguments_in_any_order() -> None:
     assert not topology.bindings
 
 
-def test_what_is_deleted_is_forgotten_with_its_bindings() -> None:
+def test_deleting_an_entity_removes_its_bindings() -> None:
     topology = filled()
     topology.note(QueueDelete("q"))
     topology.note(ExchangeDelete("b"))
@@ -97,7 +97,7 @@ class Name(str):
 
 
 @pytest.mark.parametrize("method", [QueueDelete(Name("q")), ExchangeDelete(Name("a"))])
-def test_deleting_does_not_look_at_the_bindings_of_others(method: Any) -> None:
+def test_deleting_does_not_scan_unrelated_bindings(method: Any) -> None:
     few, many = filled(), filled()
     for number in range(100):
         many.note(QueueBind(f"other {number}", "c"))
@@ -115,7 +115,7 @@ def test_without_channels_or_declarations_there_is_nothing_to_do() -> None:
     run(restore(Topology(), None, []))
 
 
-def test_an_error_that_the_steps_do_not_expect_ends_it() -> None:
+def test_a_connection_error_aborts_the_restore() -> None:
     topology = Topology()
     topology.note(QueueDeclare("q"), QueueDeclareOk("q"))
 
@@ -127,7 +127,7 @@ def test_an_error_that_the_steps_do_not_expect_ends_it() -> None:
         run(restore(topology, SimpleNamespace(channel=lambda _: raw), []))
 
 
-def test_a_binding_that_is_refused_does_not_keep_the_next_from_coming() -> None:
+def test_a_rejected_binding_does_not_prevent_restoring_the_next() -> None:
     topology = Topology()
     topology.note(QueueBind("q", "gone"))
     topology.note(QueueBind("q", "there"))

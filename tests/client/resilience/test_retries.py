@@ -1,4 +1,4 @@
-"""Trying again: waits, limits and callbacks, with a clock that the test turns."""
+"""Retry delays, limits and callbacks, tested with a manual clock."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_step_over_the_maximum_gives_the_maximum() -> None:
     assert list(islice(intervals(2, 50, 30), 3)) == [2.0, 30.0, 30.0]
 
 
-def test_the_waits_are_two_to_thirty_seconds_when_nothing_is_said() -> None:
+def test_delays_default_to_two_to_thirty_seconds() -> None:
     clock = Clock()
     run(Flaky(16), clock)
     assert clock.now == sum(range(2, 31, 2)) + 30
@@ -124,7 +124,7 @@ def test_an_attempt_that_takes_longer_than_the_timeout_is_the_last() -> None:
     assert clock.slept == []
 
 
-def test_the_errback_hears_of_each_failure_and_says_how_long_to_wait() -> None:
+def test_the_errback_receives_each_failure_and_returns_the_delay() -> None:
     clock = Clock()
     heard: list[tuple[str, int]] = []
 
@@ -143,7 +143,7 @@ def test_the_errback_cannot_wait_longer_than_the_maximum() -> None:
     assert clock.slept == [0.5]
 
 
-def test_a_negative_wait_is_none() -> None:
+def test_a_negative_delay_does_not_wait() -> None:
     clock = Clock()
     run(Flaky(1), clock, errback=lambda *_: -3)
     assert clock.slept == []
@@ -163,7 +163,7 @@ def test_an_error_that_is_not_caught_is_raised_at_once() -> None:
     steps=st.integers(1, 6),
     max_retries=st.none() | st.integers(0, 12),
 )
-def test_waits_and_attempts_are_those_of_kombu(
+def test_delays_and_attempts_match_kombus(
     failures: int, start: float, step: float, steps: int, max_retries: int | None
 ) -> None:
     # Kombu stays a step below a maximum that is not a whole number of steps over the start.
@@ -198,7 +198,7 @@ def test_a_policy_has_kombus_defaults() -> None:
     assert list(islice(policy.intervals(), 3)) == [1.0, 1.0, 1.0]
 
 
-def test_a_policy_takes_the_keys_of_kombus_retry_policy() -> None:
+def test_a_policy_accepts_the_keys_of_kombus_retry_policy() -> None:
     policy = RetryPolicy(
         max_retries=3,
         interval_start=0,
@@ -223,13 +223,13 @@ def test_a_policy_takes_the_keys_of_kombus_retry_policy() -> None:
         {"timeout": True},
     ],
 )
-def test_a_policy_names_the_value_that_makes_no_sense(policy: dict[str, Any]) -> None:
+def test_a_policy_names_an_invalid_value(policy: dict[str, Any]) -> None:
     (name,) = policy
     with pytest.raises(ValueError, match=f"{name} must be a non-negative number, got "):
         RetryPolicy(**policy)
 
 
-def test_jitter_takes_a_random_part_of_each_wait() -> None:
+def test_jitter_randomizes_part_of_each_delay() -> None:
     chances = iter([0.0, 1.0, 0.5])
     waits = intervals(10, 0, 10, 0.5, lambda: next(chances))
     assert [next(waits) for _ in range(3)] == [5.0, 10.0, 7.5]

@@ -1,4 +1,4 @@
-"""One connection over a socket that several threads and signal handlers use."""
+"""One socket connection shared by several threads and signal handlers."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_threads_publish_on_one_connection(connection: Connection, confirm: bool
         assert [number for each, number in bodies if each == thread] == list(range(EACH))
 
 
-def test_a_thread_that_drains_may_publish_again_what_came_back_to_another(
+def test_a_draining_thread_may_republish_another_threads_return(
     connection: Connection,
 ) -> None:
     channel = connection.default_channel
@@ -99,7 +99,7 @@ def test_a_thread_that_drains_may_publish_again_what_came_back_to_another(
 
 
 @pytest.mark.parametrize("other", ["drain_events", "wait_for_confirms"])
-def test_a_publisher_hears_of_its_return_that_another_thread_has_read_at_once(
+def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
     connection: Connection, other: str
 ) -> None:
     channel = connection.default_channel
@@ -128,7 +128,7 @@ def test_a_publisher_hears_of_its_return_that_another_thread_has_read_at_once(
     assert not stolen
 
 
-def test_what_came_back_to_a_publish_that_failed_is_not_raised_by_the_next(
+def test_a_failed_publishs_return_is_not_raised_by_the_next(
     connection: Connection,
 ) -> None:
     channel = connection.default_channel
@@ -158,7 +158,7 @@ class Changed:
         return getattr(self._raw, name)
 
 
-def test_each_thread_hears_of_its_own_message_that_came_back(connection: Connection) -> None:
+def test_each_thread_gets_its_own_returned_message(connection: Connection) -> None:
     channel = connection.default_channel
     channel.declare_queue("q")
     channel.confirm_select()
@@ -178,7 +178,7 @@ def test_each_thread_hears_of_its_own_message_that_came_back(connection: Connect
     assert in_threads(publish) == [[True] * 20] * THREADS
 
 
-def test_threads_ask_and_each_gets_its_answer(connection: Connection) -> None:
+def test_concurrent_calls_each_get_their_own_reply(connection: Connection) -> None:
     channel = connection.default_channel
 
     def ask(thread: int) -> list[int]:
@@ -247,7 +247,7 @@ def test_closing_wakes_the_thread_that_waits(connection: Connection) -> None:
     assert not isinstance(ended[0], TimeoutError)
 
 
-def test_what_recovers_does_not_come_back_when_it_was_closed_from_here(
+def test_recover_does_not_reconnect_after_an_explicit_close(
     connection: Connection,
 ) -> None:
     with connection.clone(transport_options={"recover": True}) as recovering:
@@ -351,7 +351,7 @@ def test_a_handler_that_interrupts_the_reading_may_send_and_close_but_not_wait(
     assert message.entry.message.body == b"from the handler"
 
 
-def test_a_channel_may_be_opened_while_the_connection_goes_through_its_own() -> None:
+def test_a_channel_may_be_opened_while_the_connection_iterates_its_channels() -> None:
     class Opening(dict[str, Any]):
         def values(self) -> Any:
             opened.append(connection.channel())  # as another thread may

@@ -1,4 +1,4 @@
-"""The built-in serializers: Kombu's formats both ways, and what is off unless asked for."""
+"""The built-in serializers: compatibility with Kombu, and the formats disabled by default."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ values = st.recursive(
 @pytest.mark.parametrize("name", ["json", "msgpack", "yaml", "pickle"])
 @settings(deadline=None)
 @given(value=values)
-def test_what_kombu_writes_is_read_and_the_other_way_round(name: str, value: Any) -> None:
+def test_formats_are_compatible_with_kombu_in_both_directions(name: str, value: Any) -> None:
     needs(name)
     content_type, content_encoding, payload = dumps(value, name)
     theirs = kombu.dumps(value, name)
@@ -91,7 +91,7 @@ def test_what_kombu_writes_is_read_and_the_other_way_round(name: str, value: Any
 
 @settings(deadline=None)
 @given(st.text(alphabet=st.characters(exclude_categories=["Cs"])) | st.binary())
-def test_text_and_bytes_travel_as_kombu_sends_them(value: str | bytes) -> None:
+def test_text_and_bytes_are_encoded_as_in_kombu(value: str | bytes) -> None:
     for serializer in (None, "raw"):
         content_type, content_encoding, payload = dumps(value, serializer)
         assert (content_type, content_encoding, payload) == kombu.dumps(value, serializer)
@@ -113,7 +113,7 @@ def test_yaml_reads_every_kind_of_buffer() -> None:
 
 @pytest.mark.semantics(130)
 @pytest.mark.parametrize("name", ["pickle", "yaml"])
-def test_pickle_and_yaml_are_off_unless_asked_for(name: str) -> None:
+def test_pickle_and_yaml_are_disabled_by_default(name: str) -> None:
     needs(name)
     content_type, content_encoding, payload = dumps([1], name)
     with pytest.raises(ContentDisallowed, match=f"disabled content of type {name} .{content_type}"):
@@ -126,7 +126,7 @@ def test_pickle_and_yaml_are_off_unless_asked_for(name: str) -> None:
 
 
 @pytest.mark.semantics(130)
-def test_accept_refuses_what_it_does_not_list_before_looking_at_it() -> None:
+def test_accept_rejects_unlisted_types_before_decoding() -> None:
     trap = pickle.dumps(Trap())
     refusing: list[Any] = [{"json"}, {JSON}, [], (), "json", f"{PICKLE}-not"]
     for accept in refusing:
@@ -160,7 +160,7 @@ def test_disabling_leaves_json_and_plain_content() -> None:
         loads(b"\x90", MSGPACK, "binary")
 
 
-def test_enabling_takes_names_and_content_types() -> None:
+def test_enabling_accepts_names_and_content_types() -> None:
     enable_insecure_serializers(None)
     assert registry._disabled == {PICKLE, YAML}
     enable_insecure_serializers([PICKLE])
@@ -234,7 +234,7 @@ def test_a_value_that_cannot_be_encoded_names_its_type_and_the_format(
     ("name", "package", "hint"),
     [("yaml", "yaml", r"minibroker\[yaml\]"), ("msgpack", "msgpack", "minibroker")],
 )
-def test_a_missing_package_comes_with_the_command_that_installs_it(
+def test_a_missing_package_error_includes_the_install_command(
     monkeypatch: pytest.MonkeyPatch, name: str, package: str, hint: str
 ) -> None:
     serialization._package.cache_clear()
@@ -245,7 +245,7 @@ def test_a_missing_package_comes_with_the_command_that_installs_it(
         loads(b"x", registry.name_to_type[name], "binary", accept={name})
 
 
-def test_serializers_that_packages_made_for_kombu_offer_are_found() -> None:
+def test_serializers_from_kombu_plugin_packages_are_found() -> None:
     table = {"a": [1, b"x"]}  # this package offers Kombu one for tables of AMQP
     content_type, encoding, body = dumps(table, "amqp-table")
     assert loads(body, content_type, encoding, accept=["amqp-table"]) == table
@@ -260,14 +260,14 @@ def test_json_is_read_in_any_encoding(encoding: str | None) -> None:
         assert loads(body, JSON, "utf-8") == loads(memoryview(body), JSON, None) == {"a": "ä"}
 
 
-def test_json_in_an_encoding_that_there_is_not_is_refused() -> None:
+def test_json_in_an_unknown_encoding_is_rejected() -> None:
     with pytest.raises(DecodeError, match="unknown encoding: odd"):
         loads(b"{}", JSON, "odd")
     with pytest.raises(DecodeError, match="cannot decode application/json"):
         loads(b"\xff{}", JSON, "utf-8")
 
 
-def test_a_serializer_can_be_put_back_by_its_own_function() -> None:
+def test_a_built_in_serializer_can_be_registered_again() -> None:
     before = dict(registry.name_to_type)
     for name in ("json", "yaml", "msgpack", "pickle"):
         registry.unregister(name)
@@ -283,7 +283,7 @@ def test_the_default_serializer_can_be_set_by_kombus_name() -> None:
         registry.set_default_serializer("json")
 
 
-def test_text_that_is_translated_late_is_text() -> None:
+def test_a_lazily_translated_string_is_encoded_as_a_string() -> None:
     promise = type("Promise", (), {"__module__": "django.utils.functional"})
     late = type("__proxy__", (promise,), {"__str__": lambda _: "hello"})
     assert loads(*_reordered(dumps([late()], "json"))) == ["hello"]

@@ -1,4 +1,4 @@
-"""Json with types: what Kombu writes is read, and the other way round."""
+"""Typed JSON, which is compatible with Kombu in both directions."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _unchanged_types() -> Iterator[None]:
 @pytest.mark.semantics(129, 130)
 @settings(deadline=None)
 @given(values)
-def test_the_text_is_what_kombu_writes_and_reads(value: Any) -> None:
+def test_json_output_is_compatible_with_kombu(value: Any) -> None:
     text = encode(value)
     assert text == kombu.dumps(value)
     assert decode(text.encode()) == value
@@ -78,7 +78,7 @@ def test_subclasses_tuples_and_hooks_are_encoded_as_kombu_does() -> None:
     assert decode(encode(value)) == [moment, [1, 2], [3, 4], "20 C"]
 
 
-def test_the_tags_are_those_of_kombu() -> None:
+def test_type_markers_match_kombus() -> None:
     value = {
         "d": date(2026, 11, 23),
         "t": time(1, 2),
@@ -104,23 +104,23 @@ def test_text_and_every_kind_of_buffer_is_read() -> None:
     assert decode(memoryview(b"[1]")) == [1]
 
 
-def test_a_dict_with_more_than_a_tag_is_left_alone() -> None:
+def test_a_dict_with_extra_keys_is_not_treated_as_a_typed_value() -> None:
     value = {"__type__": "date", "__value__": "2026-11-23", "more": 1}
     assert decode(encode(value)) == value
 
 
-def test_a_tag_that_nobody_registered_is_named() -> None:
+def test_an_unregistered_marker_is_named_in_the_error() -> None:
     with pytest.raises(ValueError, match="unknown __type__ 'unheard'"):
         decode('{"__type__": "unheard", "__value__": 1}')
 
 
-def test_a_value_without_a_rule_is_named() -> None:
+def test_an_unsupported_type_is_named_in_the_error() -> None:
     with pytest.raises(TypeError, match="set is not JSON serializable"):
         encode({1})
 
 
 @pytest.mark.usefixtures("_unchanged_types")
-def test_a_registered_type_travels_under_its_marker() -> None:
+def test_a_registered_type_is_encoded_with_its_marker() -> None:
     register_type(complex, "complex", str, complex)
     assert json.loads(encode([1j])) == [{"__type__": "complex", "__value__": "1j"}]
     assert decode(encode([1j])) == [1j]
@@ -133,7 +133,7 @@ def test_a_type_without_a_marker_is_only_transformed() -> None:
 
 
 @pytest.mark.usefixtures("_unchanged_types")
-def test_a_type_may_come_back_as_its_encoded_form() -> None:
+def test_a_type_without_a_decoder_is_decoded_as_its_encoded_form() -> None:
     register_type(frozenset, "frozenset", sorted)
     assert decode(encode(frozenset({2, 1}))) == [1, 2]
 
@@ -167,7 +167,7 @@ def _result(function: Callable[[str], Any], text: str) -> str:
 
 @pytest.mark.usefixtures("_library")
 @pytest.mark.parametrize("text", SURPRISES, ids=lambda text: ascii(text[:20]))
-def test_a_text_means_the_same_whatever_reads_it(text: str) -> None:
+def test_all_decoders_give_the_same_result(text: str) -> None:
     by_json = json.JSONDecoder(object_hook=typed_json.object_hook).decode
     assert _result(decode, text) == _result(by_json, text)
 
@@ -175,11 +175,11 @@ def test_a_text_means_the_same_whatever_reads_it(text: str) -> None:
 @pytest.mark.usefixtures("_library")
 @settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(values)
-def test_a_value_comes_back_whatever_reads_it(value: Any) -> None:
+def test_values_round_trip_with_every_decoder(value: Any) -> None:
     assert decode(encode(value)) == value
 
 
-def test_a_value_that_contains_itself_is_refused() -> None:
+def test_a_circular_reference_is_rejected() -> None:
     ring: list[Any] = []
     ring.append(ring)
     with pytest.raises(ValueError, match="Circular reference"):

@@ -1,4 +1,4 @@
-"""The table of serializers: registering, accepting, plain content and errors."""
+"""The serializer registry: registration, `accept` lists, plain content and errors."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_an_encoder_must_return_bytes_or_text(registry: SerializerRegistry) -> N
         registry.dumps([], "odd")
 
 
-def test_what_a_codec_raises_becomes_an_error_with_a_cause(registry: SerializerRegistry) -> None:
+def test_a_codec_exception_is_wrapped_with_its_cause(registry: SerializerRegistry) -> None:
     with pytest.raises(EncodeError, match=f"cannot encode int as {UPPER}: ") as encoding:
         registry.dumps(5, "upper")
     assert isinstance(encoding.value.__cause__, TypeError)
@@ -113,7 +113,7 @@ def test_subclasses_and_buffers_of_bytes_are_sent_as_bytes(registry: SerializerR
         (b"x", "text", "text/plain"),
     ],
 )
-def test_what_is_neither_bytes_nor_text_is_refused_by_name(
+def test_a_value_that_is_neither_bytes_nor_text_is_rejected_with_its_type(
     registry: SerializerRegistry, value: Any, serializer: str | None, content_type: str
 ) -> None:
     with pytest.raises(
@@ -134,7 +134,7 @@ def test_text_is_decoded_in_its_charset_and_binary_is_left_alone(
 
 
 @pytest.mark.parametrize("charset", ["zlib", "hex", "no-such", "utf-8\0"])
-def test_a_charset_that_is_not_one_is_refused(registry: SerializerRegistry, charset: str) -> None:
+def test_an_invalid_charset_is_rejected(registry: SerializerRegistry, charset: str) -> None:
     with pytest.raises(DecodeError, match="cannot decode text/plain content"):
         registry.loads(b"x\x9c", "text/plain", charset)
 
@@ -150,7 +150,7 @@ def test_empty_text_is_text_and_an_empty_body_is_not_given_to_a_decoder(
 
 
 @pytest.mark.semantics(130)
-def test_accept_takes_names_and_content_types(registry: SerializerRegistry) -> None:
+def test_accept_may_list_names_and_content_types(registry: SerializerRegistry) -> None:
     accepting: list[Any] = [{"upper"}, [UPPER], ("text", "upper"), "upper", UPPER]
     for accept in accepting:
         assert registry.loads("HI", UPPER, "ascii", accept=accept) == "hi"
@@ -161,14 +161,14 @@ def test_accept_takes_names_and_content_types(registry: SerializerRegistry) -> N
 
 
 @pytest.mark.semantics(130)
-def test_plain_data_needs_no_place_in_accept(registry: SerializerRegistry) -> None:
+def test_plain_data_need_not_be_listed_in_accept(registry: SerializerRegistry) -> None:
     assert registry.loads(b"x", "application/data", "binary", accept=set()) == b"x"
     assert registry.loads(b"x", None, None, accept={"upper"}) == "x"
     with pytest.raises(ContentDisallowed, match=r"text \(text/plain\)"):
         registry.loads(b"x", "text/plain", "utf-8", accept={"upper"})
 
 
-def test_content_of_an_unknown_type_is_named_in_the_refusal(registry: SerializerRegistry) -> None:
+def test_an_unknown_content_type_is_named_in_the_error(registry: SerializerRegistry) -> None:
     with pytest.raises(ContentDisallowed, match=r"of type image/png$"):
         registry.loads(b"x", "image/png", "binary", accept={"upper"})
 
@@ -208,14 +208,14 @@ def test_all_but_some_can_be_disabled(registry: SerializerRegistry) -> None:
         registry.loads("HI", UPPER, "ascii")
 
 
-def test_a_content_type_stands_for_itself() -> None:
+def test_a_content_type_resolves_to_itself() -> None:
     assert type_for("a/b", {}) == "a/b"
     assert type_for("a", {"a": "x/a"}) == "x/a"
     with pytest.raises(SerializerNotInstalled, match=r"unknown serializer 'b' \(available: a\)"):
         type_for("b", {"a": "x/a"})
 
 
-def test_a_content_type_is_no_name_to_unregister() -> None:
+def test_unregister_rejects_a_content_type() -> None:
     registry = SerializerRegistry()
     registry.register("upper", str.upper, str.lower, UPPER)
     with pytest.raises(SerializerNotInstalled, match="unknown serializer"):
