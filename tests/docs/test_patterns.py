@@ -1,4 +1,4 @@
-"""The programs of docs/patterns.md on every transport: only the URL is another one."""
+"""Runs the programs in docs/patterns.md on every transport, changing only the URL."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PROGRAMS = dict(
     )
 )
 OURS = 'URL = "memory://"'
-NEEDS_A_BROKER = {"Requests and replies", "Replaying a stream"}
+NEEDS_A_BROKER = {"Request and reply", "Replaying a stream"}
 WHERE = ["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS]
 
 
@@ -32,7 +32,7 @@ WHERE = ["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS]
 def url(
     request: pytest.FixtureRequest, tmp_path: Path, amqp_servers: Callable[[str], AmqpServer]
 ) -> Iterator[str]:
-    """The URL of a broker that nobody else uses, or of a RabbitMQ."""
+    """The URL of a private broker or backend, or of a RabbitMQ server."""
     if request.param == "rabbitmq":
         yield amqp_servers("rabbitmq").url
     elif request.param in KINDS:
@@ -47,7 +47,7 @@ def url(
             yield server.url if request.param == "amqp" else server.native_url
 
 
-def test_the_page_has_the_patterns_that_people_copy() -> None:
+def test_the_page_has_eight_patterns_with_a_replaceable_url() -> None:
     assert len(PROGRAMS) == 8
     assert all(program.count(OURS) == 1 for program in PROGRAMS.values())
 
@@ -57,8 +57,8 @@ def test_a_pattern_runs_on_every_transport(
     request: pytest.FixtureRequest, url: str, name: str
 ) -> None:
     if request.node.callspec.params["url"] in KINDS and name in NEEDS_A_BROKER:
-        return  # refused there, which tests/client/remote/test_refusals.py has
+        return  # Backends reject these; see tests/client/remote/test_refusals.py.
     program = PROGRAMS[name].replace(OURS, f"URL = {url!r}")
-    if name == "A pool of workers with arrays":
+    if name == "Worker pool with NumPy arrays":
         pytest.importorskip("numpy")
     exec(compile(program, name, "exec"), {"__name__": "__main__"})
