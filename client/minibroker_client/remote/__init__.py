@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         Put,
         QueueInfo,
         Refused,
+        TopologyStore,
     )
     from .transport import RemoteTransport
 
@@ -37,6 +38,7 @@ __all__ = [
     "QueueInfo",
     "Refused",
     "RemoteTransport",
+    "TopologyStore",
 ]
 
 __getattr__ = lazy_getattr(

@@ -13,6 +13,8 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from minibroker.model.message import Message
 
+from ..transport.renamed import DRIVER_NAMES, with_old_names
+
 MIB = 1 << 20
 
 
@@ -157,7 +159,7 @@ class Put:
     """The rejected messages. All other messages of the batch are stored."""
 
 
-class Facts(Protocol):
+class TopologyStore(Protocol):
     """Storage for exchanges, queues and bindings, shared by all clients of a backend.
 
     Each declaration is one topology entry: a string key with a string value.
@@ -201,8 +203,12 @@ class Facts(Protocol):
         ...
 
 
+Facts = TopologyStore
+"""The former name of `TopologyStore`."""
+
+
 @runtime_checkable
-class Counted(Facts, Protocol):
+class Counted(TopologyStore, Protocol):
     """A topology store whose version advances by one step with each new entry or `remove` call."""
 
     def next_version(self, version: object) -> object:
@@ -210,8 +216,13 @@ class Counted(Facts, Protocol):
         ...
 
 
+@with_old_names(DRIVER_NAMES)
 class Driver(Protocol):
-    """One connection to a backend. Its methods raise `DriverError` when the connection is lost."""
+    """One connection to a backend. Its methods raise `DriverError` when the connection is lost.
+
+    `register_queue` and `topology` were formerly named `know` and `facts`. A driver may implement
+    either name.
+    """
 
     features: Features
 
@@ -221,13 +232,13 @@ class Driver(Protocol):
         ...
 
     @property
-    def facts(self) -> Facts:
+    def topology(self) -> TopologyStore:
         """The store for this backend's exchanges, queues and bindings."""
         ...
 
     # -- Queues
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Record a queue's arguments locally, without calling the backend.
 
         The client calls this before it uses or declares a queue, including queues that other

@@ -20,7 +20,15 @@ from minibroker.wire.properties import PLAIN, Properties
 from ..serialization import typed_json
 from .driver import Outgoing
 
-__all__ = ["NUMBERS", "TEXTS", "foreign", "message_of", "texts_of"]
+__all__ = [
+    "NUMBERS",
+    "TEXTS",
+    "foreign",
+    "message_from_fields",
+    "message_of",
+    "message_to_fields",
+    "texts_of",
+]
 
 logger = logging.getLogger(__name__)
 TEXTS = (
@@ -34,7 +42,7 @@ UNREADABLE = (ValueError, TypeError, ArithmeticError, LookupError, RecursionErro
 """The exceptions that parsing a value from another program, such as typed JSON, can raise."""
 
 
-def texts_of(message: Message) -> dict[str, str]:
+def message_to_fields(message: Message) -> dict[str, str]:
     """Convert a message's exchange, routing key and properties to string fields.
 
     Args:
@@ -61,7 +69,7 @@ def texts_of(message: Message) -> dict[str, str]:
 
 def fields_of(outgoing: Outgoing, due: int | None = None) -> dict[str, str]:
     """Return the message's string fields, with its expiry time and the optional `due` time."""
-    fields = texts_of(outgoing.message)
+    fields = message_to_fields(outgoing.message)
     if outgoing.expires is not None:
         fields["expires"] = str(outgoing.expires)
     if due is not None:
@@ -74,7 +82,7 @@ def seconds_of(timestamp: Any) -> int:
     return int(timestamp.timestamp() if isinstance(timestamp, datetime) else timestamp)
 
 
-def message_of(fields: Mapping[str, str], body: bytes, queue: str) -> Message:
+def message_from_fields(fields: Mapping[str, str], body: bytes, queue: str) -> Message:
     """Build a message from string fields and a body.
 
     A field that cannot be parsed, for example one written by another program, is skipped and a
@@ -98,6 +106,11 @@ def message_of(fields: Mapping[str, str], body: bytes, queue: str) -> Message:
                 logger.warning(text, queue, name, fields[name], error)
     properties = Properties(**values) if values else PLAIN
     return Message(fields.get("exchange", ""), fields.get("routing_key", queue), properties, body)
+
+
+# The former names.
+message_of = message_from_fields
+texts_of = message_to_fields
 
 
 def _number(value: Any) -> int:

@@ -69,9 +69,9 @@ class RemoteChannel(MemoryChannel):
         journal: Any = NoJournal()
         inner.journal = self._journal = journal
 
-    def go_on_from(self, lost: TransportChannel) -> None:
+    def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue the delivery tags of a lost channel, and requeue its connection's leases."""
-        super().go_on_from(lost)
+        super().continue_delivery_tags(lost)
         if isinstance(lost, RemoteChannel) and lost.remote.driver is not self.remote.driver:
             self.attempt("channel.open", self.remote.take_over, lost.remote)
 
@@ -237,10 +237,10 @@ class RemoteChannel(MemoryChannel):
         self.flush("basic.cancel")
         return came
 
-    def give_back(self, tags: Sequence[int]) -> None:
+    def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue the given deliveries in one backend call."""
         if not self.remote.closed:
-            super().give_back(tags)
+            super().requeue_unseen(tags)
             self.flush("basic.nack")
 
     def ack(self, tag: int, multiple: bool = False) -> None:

@@ -29,6 +29,7 @@ from minibroker.model.guard import Guard, ParentsGuard
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 
+from ..transport.renamed import implemented_name
 from .batched_gets import BatchedGets
 from .driver import (
     Abandoning,
@@ -42,6 +43,7 @@ from .driver import (
     Placing,
     Put,
     Refused,
+    TopologyStore,
 )
 from .expiry import sweep
 from .levels import lease_by_levels
@@ -102,6 +104,7 @@ class RemoteConnection(Connection):
 
     def __init__(self, driver: Driver, vhost: str) -> None:
         self.driver = driver
+        self._topology_name = implemented_name(driver, "topology")
         lock = threading.RLock()
         self.lock: Guard = lock
         # Not the broker's `SystemClock`, which skips time spent suspended: other clients read these
@@ -152,6 +155,12 @@ class RemoteConnection(Connection):
 
     # -- Driver calls and topology
 
+    @property
+    def topology(self) -> TopologyStore:
+        """The driver's topology store."""
+        store: TopologyStore = getattr(self.driver, self._topology_name)
+        return store
+
     def ask(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a driver method. On `DriverError`, close the connection and raise `AMQPError`."""
         thread = threading.get_ident()
@@ -195,7 +204,7 @@ class RemoteConnection(Connection):
         if not at_once and age < (self.driver.features.refresh or READ_AGAIN):
             return
         with self.lock:
-            version = self.ask(self.driver.facts.version)
+            version = self.ask(self.topology.version)
             if self.going and version != self.version:
                 self.flush()  # routed with the old topology; `_flush_puts` adds the missing queues
             if version is None or version != self.version:
@@ -204,14 +213,14 @@ class RemoteConnection(Connection):
 
     def read(self, version: object) -> None:
         """Load the topology from the backend. `version` must have been read before this call."""
-        self.vhost.read(self.ask(self.driver.facts.load))
+        self.vhost.read(self.ask(self.topology.load))
         self.version = version
 
     def count_change(self) -> None:
         """Advance the cached version after this connection's own change, to avoid a reload."""
-        facts = self.driver.facts
-        if self.version is not None and isinstance(facts, Counted):
-            self.version = facts.next_version(self.version)
+        store = self.topology
+        if self.version is not None and isinstance(store, Counted):
+            self.version = store.next_version(self.version)
 
     def routes(self, message: Message) -> tuple[Any, ...]:
         """Return the queues that a message routes to in the cached topology, without side effects.

@@ -30,6 +30,7 @@ from minibroker.model.queues import BaseQueue
 from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 
+from ..transport.renamed import implemented_name
 from .driver import Forgetting, QueueInfo
 from .facts import (
     BindingFact,
@@ -77,6 +78,7 @@ class RemoteVHost(VHost):
     def __init__(self, name: str, model: BrokerModel, connection: RemoteConnection) -> None:
         self.connection = connection
         self.driver = connection.driver
+        self._register_queue = getattr(self.driver, implemented_name(self.driver, "register_queue"))
         self.owner = secrets.token_hex(8)
         """The ID that marks this connection's exclusive queues."""
         self.facts: dict[str, str] = {}
@@ -166,7 +168,7 @@ class RemoteVHost(VHost):
         names = levels_of(declaration.name, declaration.arguments, self.driver.features)
         levels = [QueueInfo(name, declaration.arguments) for name in names]
         for level in levels:
-            self.driver.know(level)
+            self._register_queue(level)
         return levels
 
     def _ends(self, what: BindingFact) -> tuple[Exchange, Destination] | None:
@@ -179,7 +181,7 @@ class RemoteVHost(VHost):
 
     def _write(self, key: str, value: str) -> str:
         """Add a topology entry, and return the stored value, which may be another client's."""
-        there = self.connection.ask(self.driver.facts.add, key, value)
+        there = self.connection.ask(self.connection.topology.add, key, value)
         if key not in self.facts:
             self._list(key)
             self.connection.count_change()
@@ -192,7 +194,7 @@ class RemoteVHost(VHost):
             return
         gone = [key for key in sorted(self._keys_about([name])) if not self._stands(key)]
         if gone:
-            self.connection.ask(self.driver.facts.remove, gone)
+            self.connection.ask(self.connection.topology.remove, gone)
             self.connection.count_change()
             for key in gone:
                 del self.facts[key]

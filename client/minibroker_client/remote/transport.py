@@ -75,7 +75,7 @@ class RemoteTransport:
         try:
             connection = RemoteConnection(driver, address.virtual_host)
             try:
-                connection.read(connection.ask(driver.facts.version))
+                connection.read(connection.ask(connection.topology.version))
             except AMQPError as error:
                 raise translated(error, "connection.open") from error
         except BaseException:

@@ -24,6 +24,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import QueueDeclareOk as Declared
 from minibroker.wire.properties import Properties as PropertyValues
 
+from .renamed import CHANNEL_NAMES, with_old_names
+
 __all__ = [
     "Address",
     "Arguments",
@@ -36,6 +38,7 @@ __all__ = [
     "Fetched",
     "Listener",
     "PropertyValues",
+    "PublishedMessage",
     "Returned",
     "Subscription",
     "Transport",
@@ -49,7 +52,7 @@ Arguments: TypeAlias = "Mapping[str, Any] | None"
 """An AMQP field table: the `arguments` of a declaration, a binding or a consumer."""
 
 
-class Carried(Protocol):
+class PublishedMessage(Protocol):
     """A message as it was published. All of its deliveries share it, so it must not be modified."""
 
     @property
@@ -71,6 +74,10 @@ class Carried(Protocol):
     def body(self) -> bytes:
         """The body as it was sent, which may be compressed."""
         ...
+
+
+Carried = PublishedMessage
+"""The former name of `PublishedMessage`."""
 
 
 class Subscription(Protocol):
@@ -100,7 +107,7 @@ class Delivery(Protocol):
         ...
 
     @property
-    def message(self) -> Carried:
+    def message(self) -> PublishedMessage:
         """The published message."""
         ...
 
@@ -131,7 +138,7 @@ class Returned(NamedTuple):
         reply_text: The broker's explanation, such as `NO_ROUTE`.
     """
 
-    message: Carried
+    message: PublishedMessage
     reply_code: int
     reply_text: str
 
@@ -290,11 +297,15 @@ OF_MINIBROKER = replace(
 """The capabilities of a MiniBroker server."""
 
 
+@with_old_names(CHANNEL_NAMES)
 class TransportChannel(Protocol):
     """One channel of a transport. Its methods raise exceptions from `minibroker_client.exceptions`.
 
     As in AMQP, the channel is already closed when a soft error is raised, and so is the connection
     for a hard error. Later calls raise `RecoverableConnectionError`.
+
+    `continue_delivery_tags` and `requeue_unseen` were formerly named `go_on_from` and `give_back`.
+    A channel may implement either name, and callers may use either name.
     """
 
     @property
@@ -322,7 +333,7 @@ class TransportChannel(Protocol):
         """The highest delivery tag issued so far."""
         ...
 
-    def go_on_from(self, lost: TransportChannel) -> None:
+    def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue the delivery tags of a channel whose connection was lost.
 
         The client calls this first on the replacement channel. New tags start above the lost
@@ -489,7 +500,7 @@ class TransportChannel(Protocol):
         """
         ...
 
-    def give_back(self, tags: Sequence[int]) -> None:
+    def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue deliveries that the application has not seen.
 
         When this returns, other consumers can receive the messages. In transaction mode, that may

@@ -292,7 +292,7 @@ class MemoryChannel(ReleasedMethods):
         """The highest delivery tag issued so far."""
         return self.inner.last_tag
 
-    def go_on_from(self, lost: TransportChannel) -> None:
+    def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Make the broker's channel continue from the lost channel's highest delivery tag."""
         self.base = self.inner.last_tag = lost.highest_tag
 
@@ -416,7 +416,7 @@ class MemoryChannel(ReleasedMethods):
                 inner.cancel(tag)
             return inner.connection.take_back(inner, tag)
 
-    def give_back(self, tags: Sequence[int]) -> None:
+    def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue the given deliveries immediately, even in transaction mode."""
         base = self.base
         mine = [tag for tag in tags if tag > base]

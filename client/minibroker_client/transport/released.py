@@ -15,6 +15,7 @@ from minibroker.wire.amqp import spec
 
 from .base import Address, Delivery, Listener, answer_to
 from .property_records import table_of
+from .renamed import CHANNEL_NAMES, Proxy, with_both_names, with_old_names
 
 _BINDS = "destination source routing_key arguments"
 _QUEUE_BINDS = "queue exchange routing_key arguments"
@@ -42,17 +43,7 @@ _METHODS: dict[type, tuple[str, str, str]] = {
 """For each method record: the old method name, its positional fields and its keyword fields."""
 
 
-class _Wrapper:
-    """A proxy that forwards unknown attributes to the wrapped object."""
-
-    def __init__(self, inner: Any) -> None:
-        self._inner = inner
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
-
-
-class ReleasedTransport(_Wrapper):
+class ReleasedTransport(Proxy):
     """A wrapper for a third-party transport that adapts its channels to the current interface."""
 
     def connect(self, address: Address) -> _Connection:
@@ -60,16 +51,19 @@ class ReleasedTransport(_Wrapper):
         return _Connection(self._inner.connect(address))
 
 
-class _Connection(_Wrapper):
+class _Connection(Proxy):
     def channel(self, listener: Listener) -> Any:
         """Open a channel, and adapt it if it implements an older interface."""
         raw = self._inner.channel(listener)
         # Check the class: a proxy may reach a built-in `call` through `__getattr__` while it
         # overrides `declare_queue`.
-        return raw if hasattr(type(raw), "call") else _Channel(raw)
+        has_call = hasattr(type(raw), "call")
+        channel = with_both_names(raw)
+        return channel if has_call else _Channel(channel)
 
 
-class _Channel(_Wrapper):
+@with_old_names(CHANNEL_NAMES)
+class _Channel(Proxy):
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
         """Execute an AMQP method by calling the channel's method of the old interface."""
         name, places, names = _METHODS[type(method)]
@@ -81,10 +75,10 @@ class _Channel(_Wrapper):
         """Cancel a consumer. In the old interface, `cancel` returned no deliveries."""
         return self._inner.cancel(tag) or ()
 
-    def give_back(self, tags: Sequence[int]) -> None:
+    def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue deliveries, using `nack` if the channel has no method for this."""
-        if hasattr(self._inner, "give_back"):
-            self._inner.give_back(tags)
+        if hasattr(self._inner, "requeue_unseen"):
+            self._inner.requeue_unseen(tags)
             return
         for tag in tags:
             self._inner.nack(tag, False, True)
@@ -104,6 +98,7 @@ def _call_by_name(channel: Any, record: Any, places: list[str], *args: Any, **na
     return answer.message_count if record in {spec.QueueDelete, spec.QueuePurge} else None
 
 
+@with_old_names(CHANNEL_NAMES)
 class ReleasedMethods:
     """A mixin that adds the old interface's methods to a channel that implements `call`."""
 

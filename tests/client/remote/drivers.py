@@ -29,7 +29,7 @@ def drivers_at(address: Address, make: Callable[[Address], Any]) -> Iterator[Cal
 
 def declare(driver: Driver, queue: str = "q", arguments: dict[str, Any] | None = None) -> None:
     info = QueueInfo(queue, arguments or {})
-    driver.know(info)
+    driver.register_queue(info)
     driver.declare(info)
 
 

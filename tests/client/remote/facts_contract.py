@@ -18,13 +18,13 @@ class FactsContract:
     """For a class `Test...` beside a fixture `opened`."""
 
     def test_of_two_facts_of_one_key_the_first_stays(self, opened: Opened) -> None:
-        one, other = opened().facts, opened().facts
+        one, other = opened().topology, opened().topology
         assert one.add("k", "first é") == "first é"
         assert other.add("k", "second") == "first é"
         assert one.load() == other.load() == {"k": "first é"}
 
     def test_of_many_who_add_one_fact_at_once_all_are_told_the_same(self, opened: Opened) -> None:
-        facts = [opened().facts for _ in range(4)]
+        facts = [opened().topology for _ in range(4)]
         told: list[str] = []
         start = threading.Barrier(4)
 
@@ -42,7 +42,7 @@ class FactsContract:
     def test_the_version_changes_with_each_change_of_another_and_not_without(
         self, opened: Opened
     ) -> None:
-        one, other = opened().facts, opened().facts
+        one, other = opened().topology, opened().topology
         versions = [other.version()]
         one.add("k", "v")
         versions.append(other.version())
@@ -54,7 +54,7 @@ class FactsContract:
         assert other.load() == {}
 
     def test_facts_that_count_know_the_version_after_a_change(self, opened: Opened) -> None:
-        facts = opened().facts
+        facts = opened().topology
         facts.add("first", "")  # with which a count may begin anywhere
         for change in (lambda: facts.add("k", "v"), lambda: facts.remove(["k"])):
             before = facts.version()

@@ -78,7 +78,7 @@ class FakeDriver:
     def __init__(self, system: FakeSystem, features: Features = FEATURES) -> None:
         self.system = system
         self.features = features
-        self.facts = self
+        self.topology = self
         self.calls: list[tuple[Any, ...]] = []
         self.fails: set[str] = set()
         """Methods that find the system lost."""
@@ -129,8 +129,8 @@ class FakeDriver:
 
     # -- queues
 
-    def know(self, queue: QueueInfo) -> None:
-        self._called("know", queue.name)
+    def register_queue(self, queue: QueueInfo) -> None:
+        self._called("register_queue", queue.name)
 
     def declare(self, queue: QueueInfo) -> None:
         self._called("declare", queue.name)

@@ -97,7 +97,7 @@ def test_a_consumer_without_acks_settles_with_each_delivery(
 def test_going_on_from_a_channel_of_the_same_connection_gives_back_nothing(side: FakeSide) -> None:
     side.hold(1)
     other = side.another()
-    other.go_on_from(side.channel)
+    other.continue_delivery_tags(side.channel)
     assert side.driver.taken("nack") == []
     assert other.highest_tag == 1
 
@@ -113,7 +113,7 @@ def test_all_that_a_consumer_leaves_goes_back_at_once(side: FakeSide) -> None:
     gets_at_the_last_moment(side, 3)
     came = side.channel.cancel(tag)
     assert side.driver.taken("nack") == []
-    side.channel.give_back([each.tag for each in [*side.deliveries[1:], *came]])
+    side.channel.requeue_unseen([each.tag for each in [*side.deliveries[1:], *came]])
     [(_, *bodies)] = side.driver.taken("nack")
     assert sorted(bodies) == [b"1", b"2", b"3", b"4"]
 

@@ -280,9 +280,12 @@ def test_an_exchange_that_is_refused_leaves_no_fact(side: FakeSide) -> None:
 def test_a_queue_is_known_to_the_driver_before_it_is_used(opened: Opened) -> None:
     other = opened()
     other.channel.call(QueueDeclare("q", arguments={"x-max-priority": 3}))
-    assert other.driver.taken("know", "declare") == [("know", "q"), ("declare", "q")]
+    assert other.driver.taken("register_queue", "declare") == [
+        ("register_queue", "q"),
+        ("declare", "q"),
+    ]
     side = opened()
-    assert side.driver.taken("know", "declare") == [("know", "q")]
+    assert side.driver.taken("register_queue", "declare") == [("register_queue", "q")]
     queue: Any = side.remote.vhost.queues["q"]
     assert queue.declaration.arguments == {"x-max-priority": 3}
 

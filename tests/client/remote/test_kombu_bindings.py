@@ -20,27 +20,27 @@ class Kept:
     """Facts in a dict, and a table in a list."""
 
     def __init__(self) -> None:
-        self.facts: dict[str, str] = {}
+        self.entries: dict[str, str] = {}
         self.rows: list[Row] = []
 
     def change(self, row: Row, stands: bool) -> None:
         (self.rows.append if stands else self.rows.remove)(row)
 
     def version(self) -> object:
-        return len(self.facts)
+        return len(self.entries)
 
     def next_version(self, version: Any) -> object:
         return version + 1
 
     def load(self) -> dict[str, str]:
-        return dict(self.facts)
+        return dict(self.entries)
 
     def add(self, key: str, value: str) -> str:
-        return self.facts.setdefault(key, value)
+        return self.entries.setdefault(key, value)
 
     def remove(self, keys: Any) -> None:
         for key in keys:
-            self.facts.pop(key, None)
+            self.entries.pop(key, None)
 
 
 def bound(source: str, key: str = "k", *, to_exchange: bool = False) -> str:
@@ -63,7 +63,7 @@ def test_a_binding_is_a_row_until_it_is_removed(kind: str) -> None:
     assert kept.rows == [Row("x", "k", "^k$" if kind == "topic" else "", "q")]
     assert len(facts.load()) == facts.version() == facts.next_version(1) == 2
     facts.remove([bound("x"), key_of("e", "x")])
-    assert (kept.rows, kept.facts) == ([], {})
+    assert (kept.rows, kept.entries) == ([], {})
 
 
 def test_the_type_of_an_exchange_is_known_from_what_others_declared() -> None:
@@ -88,4 +88,4 @@ def test_what_kombu_does_not_have_is_no_row() -> None:
     facts.add(bound("x"), "")
     facts.add(bound("amq.direct", to_exchange=True), "")
     assert kept.rows == []
-    assert len(kept.facts) == 3
+    assert len(kept.entries) == 3

@@ -278,7 +278,7 @@ def test_a_connection_that_was_lost_gives_back_what_it_had(opened: Opened) -> No
     delivery = next_of(first)
     lost: Any = first.connection
     lost.remote.lost(RuntimeError("the cable was cut"))
-    second.channel.go_on_from(first.channel)
+    second.channel.continue_delivery_tags(first.channel)
     with pytest.raises(exceptions.LeaseLost):
         second.channel.ack(delivery.tag)
     second.channel.consume("q", second.deliveries.append)

@@ -123,9 +123,9 @@ def test_what_a_lost_connection_held_is_given_back_by_the_next_one(opened: Opene
     first.connection.drain(0)
     first.remote.lost(RuntimeError("the cable was cut"))
     assert first.driver.system.bodies("q") == []
-    second.channel.go_on_from(first.channel)
+    second.channel.continue_delivery_tags(first.channel)
     assert second.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
-    second.channel.go_on_from(first.channel)
+    second.channel.continue_delivery_tags(first.channel)
     assert second.driver.taken("nack") == []
     with pytest.raises(exceptions.LeaseLost):
         second.channel.ack(1)
@@ -140,4 +140,4 @@ def test_a_system_that_is_lost_again_while_a_channel_comes_back_is_tried_again(
     second = opened()
     second.driver.fails.add(method)
     with pytest.raises(exceptions.RecoverableConnectionError):
-        second.channel.go_on_from(side.channel)
+        second.channel.continue_delivery_tags(side.channel)

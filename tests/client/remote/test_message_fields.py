@@ -11,7 +11,12 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import FIELDS, PLAIN, Properties
-from minibroker_client.remote.fields import foreign, message_of, number_in, texts_of
+from minibroker_client.remote.fields import (
+    foreign,
+    message_from_fields,
+    message_to_fields,
+    number_in,
+)
 
 MOMENTS = st.datetimes(datetime(1970, 1, 2), datetime(9999, 12, 30), timezones=st.just(UTC)).map(  # noqa: DTZ001 -- the zone is added
     lambda moment: moment.replace(microsecond=0)
@@ -52,29 +57,29 @@ PROPERTIES = st.builds(
 def test_any_message_comes_back_from_its_texts(
     properties: Properties, exchange: str, routing_key: str, body: bytes
 ) -> None:
-    texts = texts_of(Message(exchange, routing_key, properties, body))
+    texts = message_to_fields(Message(exchange, routing_key, properties, body))
     assert all(isinstance(value, str) for value in texts.values())
-    found = message_of(texts, body, "q")
+    found = message_from_fields(texts, body, "q")
     assert (found.exchange, found.routing_key, found.body) == (exchange, routing_key, body)
     assert found.properties == properties
 
 
 def test_what_is_absent_has_no_field_and_shares_the_plain_properties() -> None:
-    texts = texts_of(Message("", "q", PLAIN, b""))
+    texts = message_to_fields(Message("", "q", PLAIN, b""))
     assert texts == {"routing_key": "q"}
-    assert message_of(texts, b"", "q").properties is PLAIN
+    assert message_from_fields(texts, b"", "q").properties is PLAIN
 
 
 def test_a_timestamp_beyond_the_calendar_stays_a_number_of_seconds() -> None:
     far = FarTimestamp(1_700_000_000_000)
-    texts = texts_of(Message("", "q", Properties(timestamp=far), b""))
+    texts = message_to_fields(Message("", "q", Properties(timestamp=far), b""))
     assert texts["timestamp"] == "1700000000000"
-    found = message_of(texts, b"", "q").properties.timestamp
+    found = message_from_fields(texts, b"", "q").properties.timestamp
     assert (type(found), found) == (FarTimestamp, far)
 
 
 def test_a_message_without_fields_is_of_the_queue_it_was_found_in() -> None:
-    found = message_of({}, b"body", "q")
+    found = message_from_fields({}, b"body", "q")
     assert (found.exchange, found.routing_key, found.body) == ("", "q", b"body")
 
 
@@ -97,7 +102,7 @@ def test_what_another_program_wrote_and_is_not_readable_is_left_out_with_a_warni
     name: str, value: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.WARNING):
-        found = message_of({name: value, "type": "kept"}, b"body", "q")
+        found = message_from_fields({name: value, "type": "kept"}, b"body", "q")
     assert found.properties == Properties(type="kept")
     [record] = caplog.records
     assert f"queue 'q': ignoring a message's unreadable {name} {value!r}" in record.getMessage()

@@ -78,7 +78,7 @@ def test_what_a_left_consumer_has_not_handed_out_is_in_its_queue(
     tag = filled.channel.consume("q", take)
     filled.drain_until(lambda: len(got) == count)
     came = filled.channel.cancel(tag)
-    filled.channel.give_back([each.tag for each in came])
+    filled.channel.requeue_unseen([each.tag for each in came])
     assert left(opened, 5 - count) == sorted({b"0", b"1", b"2", b"3", b"4"} - set(got))
 
 
@@ -91,7 +91,7 @@ def test_what_a_left_consumer_has_not_handed_out_keeps_its_place(
     filled.drain_until(lambda: len(filled.deliveries) == 2)
     came = [each.tag for each in filled.channel.cancel(tag)]
     assert came == [3]
-    filled.channel.give_back(came)
+    filled.channel.requeue_unseen(came)
     order = []
     while got := filled.channel.get("q", no_ack=True):
         order.append(got.delivery.message.body)

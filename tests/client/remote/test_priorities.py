@@ -132,7 +132,7 @@ def test_a_queue_and_a_level_of_another_cannot_have_one_name(
 
 
 def test_such_queues_that_are_there_already_can_be_declared_and_read(side: FakeSide) -> None:
-    side.driver.facts.add(key_of("q", "jobs.p1"), "{}")
+    side.driver.topology.add(key_of("q", "jobs.p1"), "{}")
     publish(side, 1)
     assert side.channel.call(QueueDeclare("jobs.p1")).message_count == 1
     assert side.channel.call(JOBS).message_count == 1

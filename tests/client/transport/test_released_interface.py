@@ -55,7 +55,7 @@ def test_what_the_first_ones_did_not_have_is_made_of_what_they_had(
 
     class First(released.Channel):
         def __getattr__(self, name: str) -> object:
-            if name == "give_back":
+            if name in {"give_back", "requeue_unseen"}:
                 raise AttributeError(name)
             return super().__getattr__(name)
 

@@ -21,7 +21,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from ..driver import Leased, Outgoing, QueueInfo
-from ..fields import TEXTS, foreign, message_of, texts_of
+from ..fields import TEXTS, foreign, message_from_fields, message_to_fields
 from ..kombu import envelope_of, leased_of_envelope
 from ..shared import needed
 
@@ -52,7 +52,7 @@ def document_of(outgoing: Outgoing, seq: int, highest: int, now: int) -> dict[st
         "token": "",
         "count": 0,
         "body": outgoing.message.body,
-        **texts_of(outgoing.message),
+        **message_to_fields(outgoing.message),
     }
     if outgoing.expires is not None:
         document["expires"] = outgoing.expires
@@ -73,7 +73,7 @@ def leased_of(document: dict[str, Any]) -> Leased:
     expires: Any = document.get("expires")
     is_time = isinstance(expires, int | float) and math.isfinite(expires)
     if isinstance(body, bytes):
-        message = message_of(texts, body, queue)
+        message = message_from_fields(texts, body, queue)
     else:  # written by another program, possibly as a string
         text = body if isinstance(body, str) else str(body)
         values = {name: texts[name] for name in TEXTS if name in texts and name != "content_type"}

@@ -18,7 +18,18 @@ from dataclasses import replace
 from typing import Any
 
 from ...transport.base import Address
-from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, Refused
+from ...transport.renamed import DRIVER_NAMES, with_old_names
+from ..driver import (
+    MIB,
+    DriverError,
+    Features,
+    Leased,
+    Outgoing,
+    Put,
+    QueueInfo,
+    Refused,
+    TopologyStore,
+)
 from ..facts import key_of
 from ..kombu import KombuFacts, Row, is_asked_for
 from ..shared import grouped, lease_of, needed
@@ -47,6 +58,7 @@ LAST_LOOK = 3.0
 """Seconds allowed for deleting messages that were published to deleted queues."""
 
 
+@with_old_names(DRIVER_NAMES)
 class MongoDriver:
     """A driver for one MongoDB server or cluster."""
 
@@ -78,7 +90,7 @@ class MongoDriver:
             prefix = address.options.get("prefix", "minibroker")
             name = f"{prefix}_kombu_facts" if is_shared else f"{prefix}_facts"
             self._facts = MongoFacts(self.database, name, self._looking)
-            self.facts: Facts = self._facts
+            self.topology: TopologyStore = self._facts
             if is_shared:
                 self._share(address.options)
             else:
@@ -100,7 +112,7 @@ class MongoDriver:
             else:
                 self._ask(routing.delete_many, document)
 
-        self.facts = KombuFacts(self._facts, change)
+        self.topology = KombuFacts(self._facts, change)
 
     def _look_at_clock(self) -> None:
         if self.clock.is_doubtful:
@@ -108,7 +120,7 @@ class MongoDriver:
 
     # -- Queues
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Record the queue arguments that affect its documents."""
         self.form.know(queue)
 

@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from ..driver import Leased, Outgoing
-from ..fields import fields_of, foreign, message_of, number_in
+from ..fields import fields_of, foreign, message_from_fields, number_in
 
 PLAIN = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"
@@ -64,7 +64,7 @@ def leased_of(queue: str, found: Any, until: float) -> Leased:
         message = _foreign(queue, found.data, headers)
         return Leased(queue, token, message, delivered - 1, left=left)
     expires, due = number_in(fields.get("expires")), number_in(fields.get("due"))
-    message = message_of(fields, found.data, queue)
+    message = message_from_fields(fields, found.data, queue)
     return Leased(queue, token, message, delivered - 1, expires, due, left)
 
 

@@ -16,6 +16,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from ...transport.base import Address
+from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..deduplication import note_leased
 from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo
 from ..shared import lease_of, needed, purge_by_leasing
@@ -44,6 +45,7 @@ AT_ONCE = 500
 T = TypeVar("T")
 
 
+@with_old_names(DRIVER_NAMES)
 class NatsDriver:
     """A driver for one NATS connection. Thread-safe."""
 
@@ -69,7 +71,7 @@ class NatsDriver:
         self._puller = Puller(self._wire, self.lease_seconds)
         self._streams = Streams(self._wire, self.prefix, self.lease_seconds, options)
         try:
-            self.facts = self._call(self._open(address))
+            self.topology = self._call(self._open(address))
         except BaseException:
             self.close()
             raise
@@ -91,7 +93,7 @@ class NatsDriver:
 
     # -- Queues
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Compute and cache the queue's stream and subject names."""
         self._streams.of(queue.name)
 
@@ -123,7 +125,7 @@ class NatsDriver:
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """Publish all messages, then wait for JetStream's reply to each."""
         refused = self._call(self._streams.put(batch))
-        return Put(self.facts.changes, refused)
+        return Put(self.topology.changes, refused)
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Pull from all the given queues concurrently."""
@@ -156,7 +158,7 @@ class NatsDriver:
         if left > 0 and not taken and len(odd) == len(pulls):
             # Either the queue was deleted, which a topology update will report, or its leader is
             # changing.
-            await self.facts.change(min(left, PAUSE))
+            await self.topology.change(min(left, PAUSE))
 
     def _wanted(self, queue: str, most: int) -> PullRequest:
         names = self._streams.of(queue).names

@@ -16,7 +16,7 @@ import msgpack
 from minibroker.model.message import Message
 
 from ..driver import Leased, Outgoing, QueueInfo
-from ..fields import fields_of, foreign, message_of, number_in
+from ..fields import fields_of, foreign, message_from_fields, number_in
 from .scripts import SORTED_FUNCTIONS, SORTED_STEPS, STREAM_FUNCTIONS, STREAM_STEPS, scripts_of
 
 
@@ -132,7 +132,7 @@ def _read(fields: dict[bytes, bytes], queue: str) -> tuple[Message, int | None]:
     texts = {_text(name): _text(value) for name, value in fields.items()}
     if body is None:  # written by another program
         return foreign(json.dumps(texts).encode(), queue, "application/json"), None
-    return message_of(texts, body, queue), number_in(texts.get("expires"))
+    return message_from_fields(texts, body, queue), number_in(texts.get("expires"))
 
 
 def _text(value: Any) -> str:

@@ -11,7 +11,18 @@ from functools import cache
 from typing import Any
 
 from ...transport.base import Address
-from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, Refused
+from ...transport.renamed import DRIVER_NAMES, with_old_names
+from ..driver import (
+    MIB,
+    DriverError,
+    Features,
+    Leased,
+    Outgoing,
+    Put,
+    QueueInfo,
+    Refused,
+    TopologyStore,
+)
 from ..facts import key_of
 from ..kombu import KombuFacts, Row
 from ..shared import by_queue, in_batches, lease_of, needed
@@ -40,6 +51,7 @@ LOOK = 100
 """Milliseconds between polls of Kombu's lists. Only one list at a time can be waited on."""
 
 
+@with_old_names(DRIVER_NAMES)
 class RedisDriver:
     """A driver for one Redis server. Thread-safe."""
 
@@ -69,9 +81,9 @@ class RedisDriver:
         self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
         self._hash = FactHash(self._ask, self.client, self.prefix, self.redis.ResponseError)
-        self.facts: Facts = self._hash
+        self.topology: TopologyStore = self._hash
         if self.names is not None:
-            self.facts = KombuFacts(self._hash, self._change_binding)
+            self.topology = KombuFacts(self._hash, self._change_binding)
 
     def _connected(self, address: Address) -> Any:
         client = client_for(self.redis, address)
@@ -121,7 +133,7 @@ class RedisDriver:
 
     # -- Queues
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Choose the queue's layout."""
         if self.names is None:
             self.layouts[queue.name] = layout_of(queue, self.prefix)

@@ -24,7 +24,7 @@ from typing import Any
 
 from ...serialization import typed_json
 from ..driver import Leased, Outgoing
-from ..fields import UNREADABLE, fields_of, foreign, message_of, number_in
+from ..fields import UNREADABLE, fields_of, foreign, message_from_fields, number_in
 from ..kombu import envelope_in, envelope_of
 
 OWN = "x-minibroker-"
@@ -126,7 +126,7 @@ def leased_of(received: Any, queue: str, token: Any = None) -> Leased:
     count += number_in(fields.pop("count", None)) or 0
     expires = number_in(fields.pop("expires", None)) or _end_of(raw)
     _read_native(raw, fields)
-    message = message_of(fields, _body_of(raw), queue)
+    message = message_from_fields(fields, _body_of(raw), queue)
     if headers:
         message.properties = message.properties.replace(headers=headers)
     return Leased(queue, token, message, count, expires)

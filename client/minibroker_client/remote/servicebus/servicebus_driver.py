@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ...transport.base import Address
+from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo, Refused
 from ..facts import LocalFacts
 from ..kombu import is_asked_for
@@ -48,6 +49,7 @@ PURGED = 250
 FACTS = "minibroker-facts"
 
 
+@with_old_names(DRIVER_NAMES)
 class ServiceBusDriver:
     """A driver for one Service Bus namespace. Thread-safe, except for its topology store."""
 
@@ -81,14 +83,14 @@ class ServiceBusDriver:
         self._interrupted = False
         self._held: dict[str, int] = {}
         """The number of messages that this driver has leased from each queue."""
-        self.facts: Any = LocalFacts.of((address.hostname, address.port, prefix))
+        self.topology: Any = LocalFacts.of((address.hostname, address.port, prefix))
         if creates:
             self.namespace.create(FACTS, keeps_expired=True)
-            self.facts = FactLog(self.namespace, FACTS)
+            self.topology = FactLog(self.namespace, FACTS)
 
     # -- Queues
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Reserve the queue's name, and record whether the service may expire its messages."""
         self._claim(queue.name)
         if "x-dead-letter-exchange" in queue.arguments:

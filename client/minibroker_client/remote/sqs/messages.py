@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ..driver import Leased, Outgoing
-from ..fields import UNREADABLE, fields_of, foreign, message_of, number_in
+from ..fields import UNREADABLE, fields_of, foreign, message_from_fields, number_in
 from ..kombu import envelope_in, envelope_of, is_asked_for
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -143,7 +143,7 @@ def leased_of(queue: str, found: dict[str, Any]) -> Leased:
             body = base64.b64decode(body, validate=True)
     expires, due = number_in(fields.pop("expires", None)), number_in(fields.pop("due", None))
     count = max(count - looks_before(due, first), 0)
-    return Leased(queue, token, message_of(fields, body, queue), count, expires, due)
+    return Leased(queue, token, message_from_fields(fields, body, queue), count, expires, due)
 
 
 def _fields(text: str) -> dict[str, str] | None:

@@ -11,8 +11,9 @@ from functools import cached_property, partial
 from typing import Any
 
 from ...transport.base import Address
+from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..deduplication import name_of, note_leased
-from ..driver import MIB, Facts, Features, Leased, Outgoing, Put, QueueInfo, Refused
+from ..driver import MIB, Features, Leased, Outgoing, Put, QueueInfo, Refused, TopologyStore
 from ..facts import LocalFacts
 from ..shared import (
     by_queue,
@@ -60,6 +61,7 @@ FEATURES = Features(
 SYSTEM = ["ApproximateReceiveCount", "ApproximateFirstReceiveTimestamp"]
 
 
+@with_old_names(DRIVER_NAMES)
 class SQSDriver:
     """A driver for one SQS endpoint."""
 
@@ -124,9 +126,9 @@ class SQSDriver:
         except errors.BotoCoreError as error:
             raise ValueError(f"sqs:// {error}") from error
         prefix = self.prefix if self.kombu is None else self.kombu.queue_name("", self.prefix)
-        self.facts: Facts = Tags(self._requests, self.client, prefix)
+        self.topology: TopologyStore = Tags(self._requests, self.client, prefix)
         if not self.creates:
-            self.facts = LocalFacts.of((endpoint, address.userid, self.prefix))
+            self.topology = LocalFacts.of((endpoint, address.userid, self.prefix))
 
     @cached_property
     def _polling(self) -> Any:
@@ -149,7 +151,7 @@ class SQSDriver:
             return self.kombu.queue_name(queue, self.prefix)
         return queue_name(queue, self.prefix)
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Mark the queue as possibly new, because SQS needs a moment to make it available."""
         self._requests.expect(self._name(queue.name))
 

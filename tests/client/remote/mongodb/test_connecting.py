@@ -106,9 +106,9 @@ def test_what_is_promised_needs_most_servers_and_the_primary_whatever_the_url_sa
     options = {**address.options, **options}
     driver = MongoDriver(replace(address, query=query, options=options))
     declare(driver)
-    driver.facts.add(key_of("q", "q"), "{}")
-    driver.facts.load()
-    driver.facts.remove([key_of("q", "q")])
+    driver.topology.add(key_of("q", "q"), "{}")
+    driver.topology.load()
+    driver.topology.remove([key_of("q", "q")])
     put(driver, b"1", b"2", b"3")
     held = lease(driver, 1) + lease(driver, 2)
     driver.renew(held)

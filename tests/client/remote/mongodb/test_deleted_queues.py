@@ -114,7 +114,7 @@ def test_deleting_a_long_queue_leaves_what_comes_when_it_is_declared_again(
 
     def declared_meanwhile(*arguments: Any) -> Any:
         if coming:
-            other.facts.add(key_of("q", "q"), "{}")
+            other.topology.add(key_of("q", "q"), "{}")
             other.messages.insert_one(coming.pop())
         return delete(*arguments)
 

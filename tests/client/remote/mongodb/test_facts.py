@@ -18,8 +18,8 @@ class TestFactsInMongoDB(FactsContract):
 
 def test_a_key_may_be_longer_than_an_index_takes(opened: Opened) -> None:
     key = "é" * 3000
-    opened().facts.add(key, "v")
-    facts = opened().facts
+    opened().topology.add(key, "v")
+    facts = opened().topology
     assert facts.load() == {key: "v"}
     facts.remove([key])
     assert facts.load() == {}
@@ -28,7 +28,7 @@ def test_a_key_may_be_longer_than_an_index_takes(opened: Opened) -> None:
 def test_a_fact_that_was_removed_while_it_was_added_again_is_added(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, other = opened().facts, opened().facts
+    one, other = opened().topology, opened().topology
     one.add("k", "old")
     collection: Any = other._collection  # type: ignore[attr-defined]  # MongoDB's own
     find = collection.find
@@ -46,7 +46,7 @@ def test_a_fact_that_was_removed_while_it_was_added_again_is_added(
 def test_a_client_that_is_closed_is_a_driver_error(opened: Opened) -> None:
     driver = opened()
     driver.close()
-    for attempt in (driver.facts.load, lambda: driver.facts.add("k", "v")):
+    for attempt in (driver.topology.load, lambda: driver.topology.add("k", "v")):
         with pytest.raises(DriverError, match="^MongoDB: "):
             attempt()
 
@@ -54,7 +54,7 @@ def test_a_client_that_is_closed_is_a_driver_error(opened: Opened) -> None:
 def test_the_version_changes_also_where_a_client_was_cut_off_before_it_counted(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, other = opened().facts, opened().facts
+    one, other = opened().topology, opened().topology
     monkeypatch.setattr(one, "_changed", lambda *_: None)
     for change in (lambda: one.add("k", "v"), lambda: one.remove(["k"])):
         before = other.version()

@@ -114,7 +114,7 @@ def test_what_nobody_wants_any_more_goes_back_with_the_connection(
     driver.put([outgoing(b"2")])
     while driver.size("q"):
         pass  # until it has come late
-    driver.facts.version()  # and all that was sent with it
+    driver.topology.version()  # and all that was sent with it
     driver.close()
     assert bodies(opened().lease([("q", 9)], 4)) == [b"2"]
 

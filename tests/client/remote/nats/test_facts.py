@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def test_of_two_facts_of_one_key_the_first_stays(opened: Opened) -> None:
-    one, other = opened().facts, opened().facts
+    one, other = opened().topology, opened().topology
     assert one.add("k", "first") == "first"
     assert other.add("k", "second") == "first"
     assert one.load() == other.load() == {"k": "first"}
@@ -20,8 +20,8 @@ def test_of_two_facts_of_one_key_the_first_stays(opened: Opened) -> None:
 
 def test_what_was_declared_before_is_there_in_a_new_connection(opened: Opened) -> None:
     long = "é" * 3000
-    opened().facts.add(long, "x" * 100_000)
-    assert opened().facts.load() == {long: "x" * 100_000}
+    opened().topology.add(long, "x" * 100_000)
+    assert opened().topology.load() == {long: "x" * 100_000}
 
 
 def test_a_new_connection_waits_for_facts_that_the_servers_count_has_overtaken(
@@ -41,14 +41,14 @@ def test_a_new_connection_waits_for_facts_that_the_servers_count_has_overtaken(
             pass
         return entry
 
-    first = opened().facts
+    first = opened().topology
     facts = {key: first.add(key, "v") for key in "abc"}
     monkeypatch.setattr(watcher, "updates", overtaken)
-    assert opened().facts.load() == facts
+    assert opened().topology.load() == facts
 
 
 def test_the_version_changes_with_each_change_of_another_and_not_without(opened: Opened) -> None:
-    one, other = opened().facts, opened().facts
+    one, other = opened().topology, opened().topology
     versions = [other.version()]
     one.add("k", "v")
     versions.append(other.version())
@@ -62,12 +62,12 @@ def test_the_version_changes_with_each_change_of_another_and_not_without(opened:
 
 def test_put_tells_the_version(opened: Opened) -> None:
     driver = opened()
-    driver.facts.add("k", "v")
-    assert driver.put([]).version == driver.facts.version()
+    driver.topology.add("k", "v")
+    assert driver.put([]).version == driver.topology.version()
 
 
 def test_a_removed_fact_can_be_added_again(opened: Opened) -> None:
-    one, other = opened().facts, opened().facts
+    one, other = opened().topology, opened().topology
     one.add("k", "v")
     other.version()
     other.remove(["k"])
@@ -79,9 +79,9 @@ def test_a_removed_fact_can_be_added_again(opened: Opened) -> None:
 
 def test_what_is_no_fact_is_passed_over(opened: Opened, stranger: Stranger, address: Any) -> None:
     driver = opened()
-    before = driver.facts.version()
+    before = driver.topology.version()
     bucket = bucket_name(address.options["prefix"])
     stranger.publish(f"$KV.{bucket}.strange", b"text")
     stranger.publish(f"$KV.{bucket}.stranger", json.dumps(["k", "v"]).encode())
-    assert driver.facts.version() != before
-    assert driver.facts.load() == {"k": "v"}
+    assert driver.topology.version() != before
+    assert driver.topology.load() == {"k": "v"}

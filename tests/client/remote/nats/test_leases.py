@@ -100,7 +100,7 @@ def test_a_kill_of_the_server_is_an_error_and_a_new_connection_goes_on(
     address = replace(address, port=server.port, options={**address.options, "lease": 1})
     driver = NatsDriver(address)
     declare(driver, "q")
-    driver.facts.add("k", "v")
+    driver.topology.add("k", "v")
     kept: list[bytes] = []
 
     def go_on_until_it_is_lost() -> None:
@@ -115,14 +115,14 @@ def test_a_kill_of_the_server_is_an_error_and_a_new_connection_goes_on(
 
     with pytest.raises(DriverError, match="NATS: "):
         go_on_until_it_is_lost()
-    calls = (driver.facts.version, lambda: driver.lease([("q", 1)], 1), lambda: driver.size("q"))
+    calls = (driver.topology.version, lambda: driver.lease([("q", 1)], 1), lambda: driver.size("q"))
     for call in calls:
         with pytest.raises(DriverError):
             call()
     driver.close()
     server.start()
     again = NatsDriver(address)
-    assert again.facts.load() == {"k": "v"}
+    assert again.topology.load() == {"k": "v"}
     there: set[bytes] = set()
     while not there >= {*kept, b"later"}:
         leased = again.lease([("q", 100)], 2)

@@ -32,8 +32,8 @@ def test_the_answer_says_up_to_where_the_declarations_of_others_are_known(
     driver: NatsDriver,
 ) -> None:
     before = driver.put([outgoing()]).version
-    driver.facts.add("key", "value")
-    assert driver.put([outgoing()]).version == driver.facts.version() != before
+    driver.topology.add("key", "value")
+    assert driver.put([outgoing()]).version == driver.topology.version() != before
 
 
 def test_a_stream_without_room_refuses_for_now(driver: NatsDriver, stranger: Stranger) -> None:

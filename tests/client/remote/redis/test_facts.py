@@ -30,28 +30,28 @@ class TestFactsInRedis(FactsContract):
 def test_put_tells_the_same_version(opened: Opened) -> None:
     one, other = opened(), opened()
     declare(one)
-    assert one.put([outgoing()]).version == one.facts.version()
-    other.facts.add("k", "v")
-    assert one.put([outgoing(), outgoing()]).version == one.facts.version() != b""
+    assert one.put([outgoing()]).version == one.topology.version()
+    other.topology.add("k", "v")
+    assert one.put([outgoing(), outgoing()]).version == one.topology.version() != b""
 
 
 def test_places_with_different_prefixes_do_not_see_each_other(opened: Opened) -> None:
     one = opened()
     other = opened(prefix=f"{one.prefix}:more")
-    one.facts.add("k", "v")
-    assert other.facts.load() == {}
+    one.topology.add("k", "v")
+    assert other.topology.load() == {}
 
 
 def test_only_the_facts_that_have_changed_are_read_again(opened: Opened) -> None:
     one, other = opened(), opened()
     for key in "abc":
-        one.facts.add(key, "old")
-    other.facts.load()
+        one.topology.add(key, "old")
+    other.topology.load()
     one.client.hset(f"{one.prefix}:facts", "a", "not read")
-    one.facts.remove(["b", "c"])
-    one.facts.add("c", "new é")
-    other.facts.add("d", "")
-    assert other.facts.load() == other.facts.load() == {"a": "old", "c": "new é", "d": ""}
+    one.topology.remove(["b", "c"])
+    one.topology.add("c", "new é")
+    other.topology.add("d", "")
+    assert other.topology.load() == other.topology.load() == {"a": "old", "c": "new é", "d": ""}
 
 
 @pytest.mark.parametrize("later", [0, 1])
@@ -59,42 +59,42 @@ def test_a_change_by_an_earlier_version_which_lists_none_is_read(
     opened: Opened, later: int
 ) -> None:
     one, other = opened(), opened()
-    one.facts.add("a", "")
-    other.facts.load()
+    one.topology.add("a", "")
+    other.topology.load()
     one.client.hset(f"{one.prefix}:facts", "b", "")
     one.client.incr(f"{one.prefix}:version")
     for _ in range(later):
-        one.facts.add("c", "")
-    assert sorted(other.facts.load()) == ["a", "b", "c"][: 2 + later]
+        one.topology.add("c", "")
+    assert sorted(other.topology.load()) == ["a", "b", "c"][: 2 + later]
 
 
 def test_more_changes_than_are_listed_are_read(opened: Opened) -> None:
     one, other = opened(), opened()
-    one.facts.add("first", "")
-    other.facts.load()
+    one.topology.add("first", "")
+    other.topology.load()
     for number in range(150):
-        one.facts.add(str(number), "")
-    assert len(other.facts.load()) == 151
+        one.topology.add(str(number), "")
+    assert len(other.topology.load()) == 151
     assert one.client.xlen(f"{one.prefix}:changes") == 100
 
 
 def test_all_is_read_again_of_a_server_that_was_emptied(opened: Opened) -> None:
     one, other = opened(), opened()
-    one.facts.add("old", "")
-    other.facts.load()
+    one.topology.add("old", "")
+    other.topology.load()
     empty(one)
     for key in "ab":
-        one.facts.add(key, "")
-    assert other.facts.load() == {"a": "", "b": ""}
+        one.topology.add(key, "")
+    assert other.topology.load() == {"a": "", "b": ""}
 
 
 def test_a_server_that_was_emptied_does_not_tell_an_old_version_again(opened: Opened) -> None:
     one = opened()
-    one.facts.add("old", "")
-    before = one.facts.version()
+    one.topology.add("old", "")
+    before = one.topology.version()
     empty(one)
-    one.facts.add("new", "")
-    assert one.facts.version() != before
+    one.topology.add("new", "")
+    assert one.topology.version() != before
 
 
 @pytest.mark.parametrize("counted", [0, 1])
@@ -102,12 +102,12 @@ def test_changes_that_have_outlived_their_counter_are_not_believed(
     opened: Opened, counted: int
 ) -> None:
     one, other = opened(), opened()
-    one.facts.add("old", "")
-    other.facts.load()
+    one.topology.add("old", "")
+    other.topology.load()
     one.client.delete(f"{one.prefix}:facts", f"{one.prefix}:version")
     one.client.hset(f"{one.prefix}:facts", "new", "")
     one.client.incrby(f"{one.prefix}:version", counted)
-    assert other.facts.load() == {"new": ""}
+    assert other.topology.load() == {"new": ""}
 
 
 @pytest.mark.parametrize("rules", ["~{0}:facts ~{0}:version", "~* -xrange -xadd", "~* -hmget"])
@@ -118,13 +118,13 @@ def test_a_user_who_may_not_use_the_list_of_changes_does_without(
     name = one.prefix
     one.client.execute_command(f"ACL SETUSER {name} on", ">x", "+@all", *rules.format(name).split())
     with drivers_at(replace(address, userid=name, password="x"), RedisDriver) as limited:
-        facts = limited().facts
+        facts = limited().topology
         for key in "ab":
-            one.facts.add(key, "")
-            assert facts.load() == one.facts.load()
+            one.topology.add(key, "")
+            assert facts.load() == one.topology.load()
         facts.add("c", "")
         facts.remove(["a"])
-        assert facts.load() == one.facts.load() == {"b": "", "c": ""}
+        assert facts.load() == one.topology.load() == {"b": "", "c": ""}
     one.client.acl_deluser(name)
 
 
@@ -155,7 +155,7 @@ def test_a_publisher_declares_again_on_a_server_that_was_emptied(
         if declares == "itself":
             queue(producer.channel).declare()
         elif declares == "another":
-            one.facts.add(key_of("q", "other"), "{}")
+            one.topology.add(key_of("q", "other"), "{}")
             one.client.incrby(f"{one.prefix}:version", 60_000_000)  # as a minute later
         for body in "ab":
             producer.publish(body, routing_key="q", declare=[queue], retry=declares != "itself")
@@ -179,10 +179,10 @@ def test_messages_stay_when_all_declarations_are_removed_by_hand(opened: Opened)
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)
-    other.facts.add(key_of("q", "q"), "{}")
+    other.topology.add(key_of("q", "q"), "{}")
     one.put([outgoing()])
     one.client.delete(f"{one.prefix}:facts", f"{one.prefix}:version")
-    assert one.facts.load() == {}
+    assert one.topology.load() == {}
     one.forget("q")
     assert other.size("q") == 1
 
@@ -191,7 +191,7 @@ def test_a_queue_that_is_forgotten_leaves_nothing_here_and_all_there(opened: Ope
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)
-    other.facts.add(key_of("q", "q"), "{}")  # it is declared again
+    other.topology.add(key_of("q", "q"), "{}")  # it is declared again
     one.put([outgoing(), outgoing()])
     held = one.lease([("q", 1)], 0)
     one.forget("q")

@@ -45,7 +45,7 @@ def driver(server: RedisServer, request: pytest.FixtureRequest) -> Iterator[Redi
     address = Parameters().with_url(server.url).address({"prefix": secrets.token_hex(4), **options})
     driver = RedisDriver(address)
     for queue in ("q", "empty", "later"):
-        driver.know(QueueInfo(queue, arguments))
+        driver.register_queue(QueueInfo(queue, arguments))
         driver.declare(QueueInfo(queue, arguments))
     yield driver
     driver.client.flushdb()
@@ -84,12 +84,12 @@ def test_all_that_is_there_can_be_taken_given_back_and_removed(driver: RedisDriv
 
 def test_what_is_declared_can_be_removed(driver: RedisDriver) -> None:
     key = key_of("q", "q")
-    driver.facts.add(key, "{}")
-    before = driver.facts.version()
+    driver.topology.add(key, "{}")
+    before = driver.topology.version()
     with full(driver.client):
-        driver.facts.remove([key])
-    assert driver.facts.load() == {}
-    assert driver.facts.version() != before
+        driver.topology.remove([key])
+    assert driver.topology.load() == {}
+    assert driver.topology.version() != before
 
 
 def test_what_is_put_is_refused_and_nothing_else_is_lost(driver: RedisDriver) -> None:

@@ -35,7 +35,7 @@ def opened(other_programs: None) -> Iterator[Opened]:
     def opened(lease: float = 30) -> RedisDriver:
         options = {"envelope": "kombu", "global_keyprefix": prefix, "lease": lease}
         driver = RedisDriver(Parameters().with_url(url).address(options))
-        driver.know(QueueInfo(Q, {"x-redis-layout": "sorted"}))
+        driver.register_queue(QueueInfo(Q, {"x-redis-layout": "sorted"}))
         driver.declare(QueueInfo(Q, {}))
         made.append(driver)
         return driver

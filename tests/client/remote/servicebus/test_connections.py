@@ -77,7 +77,7 @@ def test_a_server_that_is_killed_in_mid_traffic_ends_the_connection(
         lambda: driver.lease([("q", 1)], 1),
         lambda: driver.put([Outgoing("q", message())]),
         lambda: driver.size("q"),
-        driver.facts.version,
+        driver.topology.version,
     ]
     for call in calls:
         with pytest.raises(DriverError, match="Service Bus"):
@@ -110,7 +110,7 @@ def test_without_a_server_there_is_no_connection(own_place: Callable[..., Place]
     place = own_place()
     place.server.kill()
     with pytest.raises(DriverError):
-        place.driver().facts.version()
+        place.driver().topology.version()
 
 
 def test_an_older_library_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

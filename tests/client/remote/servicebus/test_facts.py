@@ -40,43 +40,43 @@ def test_any_records_with_those_that_are_needed_make_the_same_facts(
 
 def test_facts_are_seen_by_all_and_the_first_one_of_a_key_wins(place: Place) -> None:
     first, second = place.driver(), place.driver()
-    assert first.facts.add("k", "1") == "1"
-    assert second.facts.add("k", "2") == "1"
-    assert first.facts.load() == second.facts.load() == {"k": "1"}
-    before = first.facts.version()
-    assert first.facts.version() == before
-    second.facts.remove(["k", "nothing"])
-    second.facts.remove(["nothing"])
-    assert first.facts.version() != before
-    assert first.facts.load() == second.facts.load() == {}
-    assert second.facts.add("k", "2") == "2"
-    assert first.facts.add("k", "3") == "2"
+    assert first.topology.add("k", "1") == "1"
+    assert second.topology.add("k", "2") == "1"
+    assert first.topology.load() == second.topology.load() == {"k": "1"}
+    before = first.topology.version()
+    assert first.topology.version() == before
+    second.topology.remove(["k", "nothing"])
+    second.topology.remove(["nothing"])
+    assert first.topology.version() != before
+    assert first.topology.load() == second.topology.load() == {}
+    assert second.topology.add("k", "2") == "2"
+    assert first.topology.add("k", "3") == "2"
 
 
 def test_of_two_that_add_at_once_the_first_in_the_log_wins(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = place.driver(), place.driver()
-    read = second.facts._read
+    read = second.topology._read
     reads: list[None] = []
 
     def late_read() -> None:
         reads.append(None)
         read()
         if len(reads) == 1:
-            first.facts.add("k", "1")
+            first.topology.add("k", "1")
 
-    monkeypatch.setattr(second.facts, "_read", late_read)
-    assert second.facts.add("k", "2") == "1"
+    monkeypatch.setattr(second.topology, "_read", late_read)
+    assert second.topology.add("k", "2") == "1"
 
 
 def test_a_fact_that_is_not_seen_is_an_error(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(driver.facts, "_read", lambda: None)
+    monkeypatch.setattr(driver.topology, "_read", lambda: None)
     monkeypatch.setattr(fact_log, "PATIENCE", 0.01)
     with pytest.raises(DriverError, match="did not appear"):
-        driver.facts.add("k", "1")
+        driver.topology.add("k", "1")
 
 
 def log_of(place: Place) -> list[Any]:
@@ -90,19 +90,22 @@ def test_the_log_is_made_shorter_and_says_the_same(
 ) -> None:
     monkeypatch.setattr(fact_log, "SPARE", 5)
     driver, other = place.driver(), place.driver()
-    driver.facts.add("stays", "1")
+    driver.topology.add("stays", "1")
     for number in range(8):
-        driver.facts.add(f"k{number}", "1")
-    driver.facts.remove([f"k{number}" for number in range(8)])
-    other.facts.version()
+        driver.topology.add(f"k{number}", "1")
+    driver.topology.remove([f"k{number}" for number in range(8)])
+    other.topology.version()
     assert len(log_of(place)) == 10
-    assert driver.facts.load() == {"stays": "1"}
+    assert driver.topology.load() == {"stays": "1"}
     assert len(log_of(place)) == 2  # a removal stays as long as what it removed is there
     assert (
-        driver.facts.load() == {"stays": "1"} == other.facts.load() == place.driver().facts.load()
+        driver.topology.load()
+        == {"stays": "1"}
+        == other.topology.load()
+        == place.driver().topology.load()
     )
-    driver.facts.remove(["stays"])
-    assert other.facts.load() == place.driver().facts.load() == {}
+    driver.topology.remove(["stays"])
+    assert other.topology.load() == place.driver().topology.load() == {}
 
 
 def test_compaction_by_two_at_once_loses_nothing(
@@ -111,14 +114,19 @@ def test_compaction_by_two_at_once_loses_nothing(
     monkeypatch.setattr(fact_log, "AT_MOST", 4)
     first, second = place.driver(), place.driver()
     for number in range(6):
-        first.facts.add(f"k{number}", str(number))
-    first.facts.remove(["k0", "k5"])
-    second.facts.add("k0", "again")
+        first.topology.add(f"k{number}", str(number))
+    first.topology.remove(["k0", "k5"])
+    second.topology.add("k0", "again")
     expected = {**{f"k{number}": str(number) for number in range(1, 5)}, "k0": "again"}
     for _ in range(4):
-        first.facts.compact()
-        second.facts.compact()
-        assert first.facts.load() == second.facts.load() == place.driver().facts.load() == expected
+        first.topology.compact()
+        second.topology.compact()
+        assert (
+            first.topology.load()
+            == second.topology.load()
+            == place.driver().topology.load()
+            == expected
+        )
     assert len(log_of(place)) <= 6
 
 
@@ -136,41 +144,41 @@ def test_what_is_declared_outlives_its_messages_while_somebody_looks(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = place.driver()
-    driver.facts.add("k", "1")
-    driver.facts.add("gone", "1")
-    driver.facts.remove(["gone"])
+    driver.topology.add("k", "1")
+    driver.topology.add("gone", "1")
+    driver.topology.remove(["gone"])
     assert len(log_of(place)) == 3
-    driver.facts.version()
+    driver.topology.version()
     assert len(log_of(place)) == 3  # they are new
     monkeypatch.setattr(fact_log, "RENEWED", -1)
-    driver.facts.version()
+    driver.topology.version()
     monkeypatch.undo()
     end_all(place, 3)
-    assert driver.facts.load() == place.driver().facts.load() == {"k": "1"}
+    assert driver.topology.load() == place.driver().topology.load() == {"k": "1"}
 
 
 def test_what_is_declared_comes_back_when_nobody_looked_for_too_long(place: Place) -> None:
     driver = place.driver()
     for key in "abc":
-        driver.facts.add(key, key)
-    driver.facts.remove(["b"])
+        driver.topology.add(key, key)
+    driver.topology.remove(["b"])
     end_all(place)
     assert log_of(place) == []
-    assert place.driver().facts.load() == {"a": "a", "c": "c"}
+    assert place.driver().topology.load() == {"a": "a", "c": "c"}
     dead = place.foreign("minibroker-facts", sub_queue="deadletter")
     assert dead.peek_messages(9) == []
-    assert place.driver().facts.load() == {"a": "a", "c": "c"}
+    assert place.driver().topology.load() == {"a": "a", "c": "c"}
 
 
 def test_who_may_only_look_uses_what_is_declared(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place.driver().facts.add("k", "1")
+    place.driver().topology.add("k", "1")
     drivers = [place.driver() for _ in range(2)]
     monkeypatch.setattr(fact_log, "RENEWED", -1)
     for driver in drivers:
-        monkeypatch.setattr(driver.facts, "_send", raiser(DriverError("Send claim is required")))
-        assert driver.facts.load() == {"k": "1"}
+        monkeypatch.setattr(driver.topology, "_send", raiser(DriverError("Send claim is required")))
+        assert driver.topology.load() == {"k": "1"}
         end_all(place)
 
 
@@ -186,20 +194,20 @@ def test_what_another_program_puts_among_the_facts_is_passed_over(place: Place) 
     texts = ["{", "[]", "{}", '{"remove": 1}']
     place.send(*map(bus.ServiceBusMessage, texts), queue="minibroker-facts")
     driver = place.driver()
-    assert driver.facts.load() == {}
-    driver.facts.add("k", "1")
-    assert place.driver().facts.load() == {"k": "1"}
+    assert driver.topology.load() == {}
+    driver.topology.add("k", "1")
+    assert place.driver().topology.load() == {"k": "1"}
 
 
 def test_a_fact_that_is_too_large_is_an_error(driver: ServiceBusDriver) -> None:
     with pytest.raises(DriverError, match="was rejected"):
-        driver.facts.add("k", "x" * 300_000)
+        driver.topology.add("k", "x" * 300_000)
 
 
 def test_without_the_queue_for_facts_it_is_said_what_to_do(
     own_place: Callable[..., Place],
 ) -> None:
     driver = own_place(queues=["other"]).driver()
-    for call in (driver.facts.version, lambda: driver.facts.add("k", "1")):
+    for call in (driver.topology.version, lambda: driver.topology.add("k", "1")):
         with pytest.raises(DriverError, match=r"minibroker-facts.*create=False"):
             call()

@@ -215,7 +215,7 @@ def test_an_expired_message_is_among_the_dead_letters_of_the_service(
 def test_a_message_that_is_to_be_dead_lettered_here_does_not_expire_there(
     driver: ServiceBusDriver,
 ) -> None:
-    driver.know(QueueInfo("q", {"x-dead-letter-exchange": ""}))
+    driver.register_queue(QueueInfo("q", {"x-dead-letter-exchange": ""}))
     expires = int(time.time() * 1000) + 1
     driver.put([Outgoing("q", message(), expires)])
     [leased] = driver.lease([("q", 1)], WAIT)

@@ -111,12 +111,12 @@ def test_a_queue_that_is_not_there_is_empty_and_takes_nothing(
 
 def test_who_may_not_create_knows_what_this_process_declared(place: Place) -> None:
     first, second = place.driver(create=False), place.driver(create=False)
-    assert first.facts.add("k", "1") == "1"
-    assert second.facts.add("k", "2") == "1"
-    assert second.facts.load() == {"k": "1"}
-    assert second.facts.version() == first.facts.version()
-    second.facts.remove(["k"])
-    assert first.facts.load() == {}
+    assert first.topology.add("k", "1") == "1"
+    assert second.topology.add("k", "2") == "1"
+    assert second.topology.load() == {"k": "1"}
+    assert second.topology.version() == first.topology.version()
+    second.topology.remove(["k"])
+    assert first.topology.load() == {}
     assert place.foreign("minibroker-facts").peek_messages(1) == []
 
 

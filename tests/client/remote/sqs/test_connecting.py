@@ -87,7 +87,7 @@ def test_the_prefix_of_names_is_the_virtual_host_or_the_option(
 
 def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
     driver = SQSDriver(replace(address, port=free_ports(1)[0], connect_timeout=1))
-    for attempt in (driver.facts.load, lambda: driver.size("q"), lambda: lease(driver)):
+    for attempt in (driver.topology.load, lambda: driver.size("q"), lambda: lease(driver)):
         with pytest.raises(DriverError, match="^SQS: "):
             attempt()
     driver.close()

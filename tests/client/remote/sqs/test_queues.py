@@ -112,9 +112,9 @@ def test_queues_may_be_given_by_their_urls(opened: Opened) -> None:
 
 def test_without_create_what_is_declared_is_known_to_the_process_alone(opened: Opened) -> None:
     one, other, creating = opened(create=False), opened(create=False), opened()
-    one.facts.add("k", "v")
-    assert other.facts.load() == {"k": "v"}
-    assert creating.facts.load() == {}
+    one.topology.add("k", "v")
+    assert other.topology.load() == {"k": "v"}
+    assert creating.topology.load() == {}
 
 
 def test_messages_of_boto3_are_read(driver: SQSDriver) -> None:
