@@ -1,7 +1,7 @@
-"""The programs of `test_kills`, each to be killed at any time: `chain.py ROLE URL LEDGER OPTIONS`.
+"""The programs that `test_kills` kills at random times: `chain.py ROLE URL LEDGER OPTIONS`.
 
-The producer publishes numbers, and writes each into its ledger once it is confirmed; the consumer
-writes each into its ledger, and then acks it. Both go on through the loss of their connections.
+The producer publishes numbers and writes each one to its ledger once it is confirmed. The consumer
+writes each number to its ledger and then acks it. Both reconnect when their connection is lost.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Connections to a system in memory, and a clock that the test moves."""
+"""Fixtures for connections to an in-memory backend, and a manual clock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tests of all drivers do with one: the queue is `q` unless they say otherwise."""
+"""Helpers shared by the driver tests. The default queue is `q`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What facts are in every system that adds one in a step of its own: a base of test classes."""
+"""Base test class for topology stores that add entries atomically."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ Opened: TypeAlias = "Callable[..., Any]"
 class FactsContract:
     """For a class `Test...` beside a fixture `opened`."""
 
-    def test_of_two_facts_of_one_key_the_first_stays(self, opened: Opened) -> None:
+    def test_the_first_entry_for_a_key_wins(self, opened: Opened) -> None:
         one, other = opened().topology, opened().topology
         assert one.add("k", "first é") == "first é"
         assert other.add("k", "second") == "first é"
         assert one.load() == other.load() == {"k": "first é"}
 
-    def test_of_many_who_add_one_fact_at_once_all_are_told_the_same(self, opened: Opened) -> None:
+    def test_concurrent_adds_of_one_key_all_return_the_same_value(self, opened: Opened) -> None:
         facts = [opened().topology for _ in range(4)]
         told: list[str] = []
         start = threading.Barrier(4)
@@ -39,7 +39,7 @@ class FactsContract:
             thread.join(30)
         assert told == [facts[0].load()["k"]] * 4
 
-    def test_the_version_changes_with_each_change_of_another_and_not_without(
+    def test_the_version_changes_only_when_another_client_changes_entries(
         self, opened: Opened
     ) -> None:
         one, other = opened().topology, opened().topology
@@ -53,7 +53,7 @@ class FactsContract:
         assert len(set(versions)) == 3
         assert other.load() == {}
 
-    def test_facts_that_count_know_the_version_after_a_change(self, opened: Opened) -> None:
+    def test_a_counting_store_predicts_its_next_version(self, opened: Opened) -> None:
         facts = opened().topology
         facts.add("first", "")  # with which a count may begin anywhere
         for change in (lambda: facts.add("k", "v"), lambda: facts.remove(["k"])):

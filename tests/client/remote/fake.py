@@ -1,4 +1,4 @@
-"""A system in memory, and a driver for it that records its calls and fails when it is told to."""
+"""An in-memory backend, and a driver for it that records its calls and can inject failures."""
 
 from __future__ import annotations
 

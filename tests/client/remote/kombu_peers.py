@@ -1,4 +1,4 @@
-"""Programs that use Kombu, and ones of ours, on the same queues of a system."""
+"""Base test class for Kombu and MiniBroker clients that share the queues of a backend."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def is_quiet(side: Side, seconds: float = 0.0) -> bool:
 class Contract:
     """What holds on each system, by the fixture `peers` of the module that has it."""
 
-    def test_what_kombu_sends_is_received_with_its_properties(self, peers: Peers) -> None:
+    def test_a_kombu_message_is_received_with_its_properties(self, peers: Peers) -> None:
         side = peers.side()
         values = {"correlation_id": "c", "reply_to": "r", "expiration": 60, "priority": 3}
         peers.kombu_sends({"a": [1, "grün"]}, headers={"h": 1}, **values)
@@ -130,13 +130,13 @@ class Contract:
         assert is_quiet(side)
         assert side.channel.declare_queue(peers.queue, passive=True).message_count == 0
 
-    def test_bytes_of_kombu_are_received_as_they_are(self, peers: Peers) -> None:
+    def test_a_binary_kombu_body_is_received_unchanged(self, peers: Peers) -> None:
         side = peers.side()
         body = bytes(range(256))
         peers.kombu_sends(body, content_type="application/data", content_encoding="binary")
         assert next_of(side, peers.queue).message.body == body
 
-    def test_what_is_sent_is_received_by_kombu(self, peers: Peers) -> None:
+    def test_kombu_receives_a_published_message(self, peers: Peers) -> None:
         side = peers.side()
         values = {"correlation_id": "c", "reply_to": "r", "priority": 3, "headers": {"h": [1]}}
         json_text = {"content_type": "application/json", "content_encoding": "utf-8"}
@@ -149,7 +149,7 @@ class Contract:
         assert message.properties["priority"] == 3
         assert side.channel.declare_queue(peers.queue, passive=True).message_count == 0
 
-    def test_what_was_given_back_is_received_by_kombu(self, peers: Peers) -> None:
+    def test_kombu_receives_a_requeued_message(self, peers: Peers) -> None:
         side = peers.side()
         side.publish(peers.queue, b"work", content_type="text/plain")
         delivery = next_of(side, peers.queue)
@@ -158,7 +158,7 @@ class Contract:
         assert not delivery.redelivered
         assert peers.kombu_gets().payload == "work"
 
-    def test_what_kombu_gives_back_is_redelivered(self, peers: Peers) -> None:
+    def test_a_message_requeued_by_kombu_is_marked_redelivered(self, peers: Peers) -> None:
         side = peers.side()
         peers.kombu_sends("work")
         peers.kombu_gets("requeue")
@@ -179,7 +179,7 @@ class Contract:
         other.channel.ack(again.tag)
         assert is_quiet(other)
 
-    def test_a_delayed_message_comes_when_it_is_due(self, peers: Peers) -> None:
+    def test_a_delayed_message_is_delivered_when_due(self, peers: Peers) -> None:
         side = peers.side()
         name = f"later-{peers.queue}"
         arguments = {"x-delayed-type": "fanout"}

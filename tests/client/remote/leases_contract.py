@@ -1,4 +1,4 @@
-"""What leases are in every system that fences them and keeps the order: a base of test classes."""
+"""Base test class for the leases of backends that have fenced acks and strict ordering."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class LeasesContract:
         assert bodies(self.lease(other)) == [b"3"]
         assert self.lease(one) == self.lease(other) == []
 
-    def test_what_is_given_back_comes_again_before_all_that_is_behind_it(self, pair: Any) -> None:
+    def test_a_requeued_message_keeps_its_position(self, pair: Any) -> None:
         one, other = pair
         put(one, *(b"%d" % number for number in range(14)))
         first, second = self.lease(one, 11), self.lease(other, 1)
@@ -43,7 +43,7 @@ class LeasesContract:
         assert bodies(again) == [b"2", b"9", b"10", b"11", b"12", b"13"]
         assert [each.deliveries for each in again] == [1, 1, 1, 1, 0, 0]
 
-    def test_what_is_abandoned_is_ready_in_order_and_others_keep_theirs(self, pair: Any) -> None:
+    def test_abandon_requeues_only_its_own_leases_in_order(self, pair: Any) -> None:
         one, other = pair
         put(one, b"0", b"1", b"2", b"3")
         kept = self.lease(other, 1)
@@ -52,7 +52,7 @@ class LeasesContract:
         assert bodies(self.lease(other)) == [b"1", b"2", b"3"]
         assert other.ack(kept) == []
 
-    def test_a_lease_ends_by_the_servers_clock(self, pair: Any) -> None:
+    def test_a_lease_expires_by_the_servers_clock(self, pair: Any) -> None:
         one, other = pair
         put(one, b"0", b"1")
         self.lease(one)
@@ -61,7 +61,7 @@ class LeasesContract:
         again = self.lease(other)
         assert (bodies(again), [each.deliveries for each in again]) == ([b"0", b"1"], [1, 1])
 
-    def test_a_renewed_lease_has_not_ended(self, pair: Any) -> None:
+    def test_a_renewed_lease_does_not_expire(self, pair: Any) -> None:
         one, other = pair
         put(one, b"0", b"1")
         first, _ = self.lease(one)
@@ -69,7 +69,7 @@ class LeasesContract:
         assert one.renew([first]) == []
         assert bodies(self.lease(other)) == [b"1"]
 
-    def test_a_late_ack_leaves_the_message_to_who_has_it(self, pair: Any) -> None:
+    def test_a_late_ack_does_not_settle_another_clients_lease(self, pair: Any) -> None:
         one, other = pair
         put(one, b"work")
         late = self.lease(one)
@@ -95,7 +95,7 @@ class LeasesContract:
         assert one.renew(current) == []
         assert one.ack(current) == []
 
-    def test_purge_leaves_what_is_leased_and_counts_the_rest(self, pair: Any) -> None:
+    def test_purge_keeps_leased_messages_and_counts_the_rest(self, pair: Any) -> None:
         one, other = pair
         put(one, *(b"%d" % number for number in range(5)))
         held, back = self.lease(one, 2)

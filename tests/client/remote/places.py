@@ -1,7 +1,7 @@
-"""Where the tests of transports to other systems run: a server of each kind, a place on it each.
+"""The test servers for the backends, and an isolated namespace on them for each test.
 
-A server is started once for all tests, and ended with the process. Each place is a name that no
-other test uses, so that real services can be tested, too.
+Each server is started once for all tests and stopped when the process exits. A namespace is a name
+that no other test uses, so the tests can also run against real services.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Acks, requeueing and what a consumer leaves: when the system is told."""
+"""When acks, requeues and a cancelled consumer's messages are sent to the backend."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def gets_at_the_last_moment(side: FakeSide, count: int) -> None:
     driver.interrupt = lambda: side.remote._deal(side.remote.lease({queue: count}, 0))
 
 
-def test_an_ack_that_returned_is_in_the_system(side: FakeSide) -> None:
+def test_an_ack_has_reached_the_backend_when_it_returns(side: FakeSide) -> None:
     side.hold(3)
     side.channel.ack(1)
     assert side.driver.taken("ack") == [("ack", b"0")]
@@ -32,7 +32,7 @@ def test_an_ack_that_returned_is_in_the_system(side: FakeSide) -> None:
     assert side.driver.taken("ack") == [("ack", b"1", b"2")]
 
 
-def test_within_a_window_acks_are_sent_together_soon(opened: Opened) -> None:
+def test_acks_within_the_ack_window_are_batched_and_sent_soon(opened: Opened) -> None:
     side = opened(ack_window=3)
     side.channel.call(QueueDeclare("q"))
     side.hold(7)
@@ -50,20 +50,20 @@ def test_within_a_window_acks_are_sent_together_soon(opened: Opened) -> None:
 
 
 @pytest.mark.parametrize("method", ["nack", "reject"])
-def test_what_is_requeued_goes_back_at_once(side: FakeSide, method: str) -> None:
+def test_a_requeue_is_sent_immediately(side: FakeSide, method: str) -> None:
     side.hold(3)
     getattr(side.channel, method)(2, requeue=True)
     assert side.driver.taken("nack", "ack") == [("nack", b"1")]
 
 
-def test_recover_gives_back_all_that_is_unacked_in_order(side: FakeSide) -> None:
+def test_recover_requeues_all_unacked_messages_in_order(side: FakeSide) -> None:
     side.hold(3)
     side.channel.call(BasicRecover(requeue=True))
     assert side.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
     assert side.drain_all() == [b"0", b"1", b"2"]
 
 
-def test_of_many_deliveries_those_in_time_are_settled_and_the_late_one_is_told(
+def test_a_multiple_ack_settles_valid_leases_and_reports_the_expired_one(
     side: FakeSide, clock: Clock, system: FakeSystem
 ) -> None:
     side.hold(3)
@@ -77,14 +77,14 @@ def test_of_many_deliveries_those_in_time_are_settled_and_the_late_one_is_told(
     side.channel.ack(4)
 
 
-def test_get_sends_what_it_settled_itself(side: FakeSide) -> None:
+def test_an_auto_ack_get_sends_its_ack_immediately(side: FakeSide) -> None:
     side.publish("q")
     side.driver.calls.clear()
     assert side.channel.get("q", no_ack=True) is not None
     assert side.driver.taken("ack") == [("ack", b"hello")]
 
 
-def test_a_consumer_without_acks_settles_with_each_delivery(
+def test_an_auto_ack_consumer_settles_with_each_delivery(
     side: FakeSide, system: FakeSystem
 ) -> None:
     for _ in range(3):
@@ -94,7 +94,9 @@ def test_a_consumer_without_acks_settles_with_each_delivery(
     assert system.queues["q"] == []
 
 
-def test_going_on_from_a_channel_of_the_same_connection_gives_back_nothing(side: FakeSide) -> None:
+def test_continuing_tags_from_a_channel_of_the_same_connection_requeues_nothing(
+    side: FakeSide,
+) -> None:
     side.hold(1)
     other = side.another()
     other.continue_delivery_tags(side.channel)
@@ -102,7 +104,7 @@ def test_going_on_from_a_channel_of_the_same_connection_gives_back_nothing(side:
     assert other.highest_tag == 1
 
 
-def test_all_that_a_consumer_leaves_goes_back_at_once(side: FakeSide) -> None:
+def test_a_cancelled_consumers_messages_are_requeued_in_one_call(side: FakeSide) -> None:
     for number in range(5):
         side.publish("q", b"%d" % number)
     side.channel.qos(2)
@@ -118,7 +120,7 @@ def test_all_that_a_consumer_leaves_goes_back_at_once(side: FakeSide) -> None:
     assert sorted(bodies) == [b"1", b"2", b"3", b"4"]
 
 
-def test_what_a_consumer_leaves_waits_for_nothing_when_it_has_settled_all(side: FakeSide) -> None:
+def test_cancel_requeues_immediately_if_nothing_is_unacked(side: FakeSide) -> None:
     side.hold(1)
     side.publish("q", b"next")
     side.channel.ack(1)
@@ -128,9 +130,7 @@ def test_what_a_consumer_leaves_waits_for_nothing_when_it_has_settled_all(side: 
     assert side.driver.taken("nack") == [("nack", b"next")]
 
 
-def test_acks_that_turn_out_late_are_told_with_the_next_settling(
-    side: FakeSide, system: FakeSystem
-) -> None:
+def test_late_acks_are_reported_by_the_next_settlement(side: FakeSide, system: FakeSystem) -> None:
     for number in range(3):
         side.publish("q", b"%d" % number)
     side.consume()
@@ -142,9 +142,7 @@ def test_acks_that_turn_out_late_are_told_with_the_next_settling(
         side.channel.ack(2)
 
 
-def test_an_interruption_leaves_nothing_leased_that_was_given_back(
-    side: FakeSide, system: FakeSystem
-) -> None:
+def test_an_interrupted_requeue_leaves_nothing_leased(side: FakeSide, system: FakeSystem) -> None:
     def interrupt() -> None:
         raise KeyboardInterrupt
 

@@ -1,4 +1,4 @@
-"""Certificates reach the libraries of other systems: a server that asks for one sees it."""
+"""TLS certificate options are passed on to the backend libraries."""
 
 from __future__ import annotations
 
@@ -64,7 +64,9 @@ def address(url: str, ssl: Any) -> Address:
     return Parameters(ssl=ssl).with_url(url).address({})
 
 
-def test_sqs_shows_its_own_and_trusts_the_authority(files: dict[str, str], server: Any) -> None:
+def test_sqs_presents_the_client_certificate_and_trusts_the_ca(
+    files: dict[str, str], server: Any
+) -> None:
     url = f"sqs://key:secret@127.0.0.1:{server.server_port}/"
     driver = SQSDriver(address(url, {"ca_certs": files["ca"], "certfile": files["client"]}))
     driver.client.list_queues()
@@ -72,7 +74,7 @@ def test_sqs_shows_its_own_and_trusts_the_authority(files: dict[str, str], serve
     assert "edge-7" in str(server.seen[0])
 
 
-def test_mongodb_gets_them_by_its_own_names(files: dict[str, str]) -> None:
+def test_mongodb_gets_the_options_under_pymongos_names(files: dict[str, str]) -> None:
     own = {"ca_certs": files["ca"], "certfile": files["client"], "check_hostname": False}
     assert for_pymongo(address("mongodb://h/", own)) == {
         "tlsCAFile": files["ca"], "tlsCertificateKeyFile": files["client"],
@@ -82,7 +84,7 @@ def test_mongodb_gets_them_by_its_own_names(files: dict[str, str]) -> None:
         MongoDriver(address("mongodb://h/", {**own, "keyfile": files["server"]}))
 
 
-def test_service_bus_gets_the_authority_and_knows_no_clients(files: dict[str, str]) -> None:
+def test_service_bus_gets_the_ca_and_rejects_client_certificates(files: dict[str, str]) -> None:
     url = "azureservicebus://name:key@h/"
     assert for_azure(address(url, {"ca_certs": files["ca"]})) == {"connection_verify": files["ca"]}
     assert for_azure(address(url, True)) == {}

@@ -1,4 +1,4 @@
-"""Closing channels and connections: what is sent, what goes back, and what is raised afterwards."""
+"""Closing channels and connections: flushing, requeueing, and the errors raised afterwards."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     Opened = Callable[..., FakeSide]
 
 
-def test_closing_gives_back_what_was_prefetched_and_what_is_unacked(
+def test_closing_requeues_prefetched_and_unacked_messages(
     side: FakeSide, system: FakeSystem
 ) -> None:
     for number in range(3):
@@ -45,7 +45,7 @@ def test_closing_gives_back_what_was_prefetched_and_what_is_unacked(
     assert side.renewer.told[-1] == "stop"
 
 
-def test_closing_sends_what_waits_for_its_confirm(side: FakeSide, system: FakeSystem) -> None:
+def test_closing_sends_publishes_that_await_a_confirm(side: FakeSide, system: FakeSystem) -> None:
     side.confirm()
     side.publish("q", b"unconfirmed")
     side.connection.close()
@@ -53,7 +53,7 @@ def test_closing_sends_what_waits_for_its_confirm(side: FakeSide, system: FakeSy
 
 
 @pytest.mark.parametrize("has_priorities", [True, False])
-def test_closing_lets_a_driver_abandon_what_a_lease_took_that_was_broken_off(
+def test_closing_lets_the_driver_abandon_an_interrupted_lease(
     opened: Opened, has_priorities: bool
 ) -> None:
     def interrupt() -> None:
@@ -78,7 +78,7 @@ def test_closing_twice_does_nothing_more(side: FakeSide) -> None:
 
 
 @pytest.mark.parametrize("method", ["put", "ack", "nack", "remove"])
-def test_closing_when_the_system_is_lost_raises_nothing(side: FakeSide, method: str) -> None:
+def test_closing_does_not_raise_when_the_backend_is_lost(side: FakeSide, method: str) -> None:
     side.channel.call(QueueDeclare("mine", exclusive=True))
     side.hold(3)
     side.confirm()
@@ -91,7 +91,7 @@ def test_closing_when_the_system_is_lost_raises_nothing(side: FakeSide, method: 
     assert side.renewer.told[-1] == "stop"
 
 
-def test_a_connection_that_is_closed_says_so(side: FakeSide) -> None:
+def test_a_closed_connection_reports_that_it_is_closed(side: FakeSide) -> None:
     side.connection.close()
     for attempt in (
         lambda: side.connection.drain(0),
@@ -103,7 +103,7 @@ def test_a_connection_that_is_closed_says_so(side: FakeSide) -> None:
             attempt()
 
 
-def test_a_channel_that_closes_gives_back_what_is_unacked(
+def test_closing_a_channel_requeues_its_unacked_messages(
     side: FakeSide, system: FakeSystem
 ) -> None:
     side.hold(2)
@@ -125,7 +125,7 @@ def test_a_closed_connection_opens_no_channel(side: FakeSide) -> None:
         side.another()
 
 
-def test_an_error_of_a_channel_leaves_the_connection_and_other_channels(side: FakeSide) -> None:
+def test_a_channel_error_leaves_the_connection_and_other_channels_open(side: FakeSide) -> None:
     other = side.another()
     with pytest.raises(exceptions.NotFound):
         side.channel.call(QueueDeclare("not there", passive=True))
@@ -134,7 +134,7 @@ def test_an_error_of_a_channel_leaves_the_connection_and_other_channels(side: Fa
     assert other.call(QueueDeclare("q", passive=True)).queue == "q"
 
 
-def test_what_a_library_says_to_being_closed_meanwhile_is_that_it_is_closed(
+def test_a_library_error_during_a_concurrent_close_is_reported_as_closed(
     side: FakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def closed_meanwhile(*_: object) -> None:
@@ -150,7 +150,7 @@ def test_what_a_library_says_to_being_closed_meanwhile_is_that_it_is_closed(
         side.connection.drain(0)
 
 
-def test_a_signal_handler_closes_when_the_answer_that_it_interrupts_is_there(
+def test_a_signal_handlers_close_runs_after_the_interrupted_call(
     side: FakeSide, system: FakeSystem
 ) -> None:
     side.publish("q", b"1")
@@ -165,7 +165,7 @@ def test_a_signal_handler_closes_when_the_answer_that_it_interrupts_is_there(
     assert system.bodies("q") == [b"2"]
 
 
-def test_a_program_that_does_not_close_gives_back_what_it_had_when_it_ends(tmp_path: Path) -> None:
+def test_a_process_that_exits_without_closing_requeues_its_messages(tmp_path: Path) -> None:
     program = """
 import sys
 from minibroker.wire.amqp.spec import QueueDeclare
@@ -188,7 +188,7 @@ assert channel.raw.get("q") is not None
     assert fetched.delivery.redelivered
 
 
-def test_a_program_that_ends_without_closing_gives_back_what_it_has() -> None:
+def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
     system = FakeSystem()
     drivers = [FakeDriver(system) for _ in range(3)]
     left = iter(drivers)
@@ -206,7 +206,7 @@ def test_a_program_that_ends_without_closing_gives_back_what_it_has() -> None:
 
 
 @pytest.mark.parametrize("step", ["_hold", "_deal"])
-def test_what_is_just_being_leased_goes_back_when_another_thread_closes(
+def test_messages_being_leased_are_requeued_when_another_thread_closes(
     side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The system has answered, and no consumer has the message yet."""
@@ -243,7 +243,7 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
 
 
 @pytest.mark.parametrize("step", ["_wanted", "_hold", "_deal", "flush"])
-def test_a_signal_handler_closes_when_draining_has_finished_its_step(
+def test_a_signal_handlers_close_runs_after_the_current_drain_step(
     side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The lock is this thread's, and does not keep it out of a model that is half changed."""

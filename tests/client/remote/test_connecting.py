@@ -1,4 +1,4 @@
-"""Connecting by a driver, and what the transport says that it can do."""
+"""Connecting through a driver, and the capabilities that the transport reports."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from minibroker_client.remote import Driver
 
 
-def test_what_is_not_installed_says_how_to_install_it() -> None:
+def test_a_missing_package_gives_installation_advice() -> None:
     with pytest.raises(ImportError) as caught:
         needed("minibroker_not_there.errors", "extra")
     assert str(caught.value) == (
@@ -28,11 +28,11 @@ def test_what_is_not_installed_says_how_to_install_it() -> None:
     )
 
 
-def test_what_is_installed_is_imported() -> None:
+def test_an_installed_package_is_imported() -> None:
     assert needed("json.decoder", "extra").JSONDecodeError is not None
 
 
-def test_a_system_that_cannot_be_reached_is_a_connection_error() -> None:
+def test_an_unreachable_backend_is_a_connection_error() -> None:
     def make(address: Address) -> Driver:
         raise DriverError(f"nobody listens at {address.hostname}")
 
@@ -41,7 +41,7 @@ def test_a_system_that_cannot_be_reached_is_a_connection_error() -> None:
 
 
 @pytest.mark.parametrize("method", ["version", "load"])
-def test_a_system_that_is_lost_while_it_is_read_is_a_connection_error_and_closed(
+def test_losing_the_backend_while_loading_the_topology_raises_and_closes(
     method: str,
 ) -> None:
     driver = FakeDriver(FakeSystem())
@@ -51,7 +51,7 @@ def test_a_system_that_is_lost_while_it_is_read_is_a_connection_error_and_closed
     assert driver.calls[-1] == ("close",)
 
 
-def test_an_invalid_option_is_the_callers_error() -> None:
+def test_an_invalid_option_raises_value_error() -> None:
     def make(_: Address) -> Driver:
         raise ValueError("lease must be 1 to 43200 seconds")
 
@@ -61,7 +61,7 @@ def test_an_invalid_option_is_the_callers_error() -> None:
 
 @pytest.mark.parametrize("scheme", ["redis", "mongodb", "nats"])
 @pytest.mark.parametrize("seconds", [0, -1, float("inf")])
-def test_a_lease_that_is_no_time_is_refused_before_connecting(scheme: str, seconds: float) -> None:
+def test_an_invalid_lease_is_rejected_before_connecting(scheme: str, seconds: float) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         address = Address(scheme, *unused.getsockname(), options={"lease": seconds})
@@ -71,14 +71,14 @@ def test_a_lease_that_is_no_time_is_refused_before_connecting(scheme: str, secon
             get_transport(scheme).connect(replace(address, connect_timeout=0.1))
 
 
-def test_facts_that_cannot_be_read_close_the_driver() -> None:
+def test_an_unreadable_topology_closes_the_driver() -> None:
     driver = FakeDriver(FakeSystem(facts={'["x","of a later version"]': ""}))
     with pytest.raises(ValueError, match="is not a topology key that this version supports"):
         RemoteTransport(lambda _: driver, FEATURES).connect(Address("fake"))
     assert driver.calls[-1] == ("close",)
 
 
-def test_a_connection_knows_what_was_declared_before() -> None:
+def test_a_new_connection_loads_existing_declarations() -> None:
     system = FakeSystem(facts={'["q","q"]': '{"durable": true}', '["e","e"]': '{"type": "topic"}'})
     link = RemoteTransport(lambda _: FakeDriver(system), FEATURES).connect(Address("fake"))
     assert link.remote.vhost.queues["q"].declaration.durable
@@ -86,7 +86,7 @@ def test_a_connection_knows_what_was_declared_before() -> None:
     link.close()
 
 
-def test_the_capabilities_are_those_of_the_features() -> None:
+def test_the_capabilities_follow_the_features() -> None:
     poor = Features(delivery_count=False, fenced=False)
     capabilities = RemoteTransport(FakeDriver, poor).capabilities  # type: ignore[arg-type]  # not made
     assert capabilities.priority  # by levels

@@ -1,4 +1,4 @@
-"""Waiting for messages, getting them, and counting them."""
+"""Consuming, getting and counting messages on a backend."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 SLEEPLESS = replace(FEATURES, wake_up=False)
 
 
-def test_messages_come_in_their_order(side: FakeSide) -> None:
+def test_messages_are_delivered_in_order(side: FakeSide) -> None:
     for number in range(5):
         side.publish("q", b"%d" % number)
     side.consume()
     assert side.drain_all() == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_queues_of_all_consumers_are_asked_at_once(side: FakeSide) -> None:
+def test_the_queues_of_all_consumers_are_leased_in_one_call(side: FakeSide) -> None:
     side.channel.call(QueueDeclare("r"))
     side.channel.call(BasicQos(prefetch_count=2))
     side.consume("q")
@@ -44,7 +44,7 @@ def test_queues_of_all_consumers_are_asked_at_once(side: FakeSide) -> None:
     assert side.driver.taken("lease") == [("lease", ("q", 2), ("r", 2))]
 
 
-def test_draining_sends_what_was_published_and_settled_first(side: FakeSide) -> None:
+def test_draining_first_sends_pending_publishes_and_acks(side: FakeSide) -> None:
     side.hold(1)
     side.confirm()
     side.publish("q", b"new")
@@ -54,9 +54,7 @@ def test_draining_sends_what_was_published_and_settled_first(side: FakeSide) -> 
     assert names[:3] == ["put", "ack", "lease"]
 
 
-def test_a_system_that_wakes_nobody_up_is_asked_less_and_less_often(
-    opened: Opened, clock: Clock
-) -> None:
+def test_polling_backs_off_while_no_message_arrives(opened: Opened, clock: Clock) -> None:
     side = opened(SLEEPLESS)
     side.channel.call(QueueDeclare("q"))
     side.consume()
@@ -68,7 +66,7 @@ def test_a_system_that_wakes_nobody_up_is_asked_less_and_less_often(
     assert sum(clock.slept) == pytest.approx(2)
 
 
-def test_what_comes_makes_the_next_look_soon_again(opened: Opened, clock: Clock) -> None:
+def test_a_message_resets_the_polling_interval(opened: Opened, clock: Clock) -> None:
     side = opened(SLEEPLESS)
     side.channel.call(QueueDeclare("q"))
     side.consume()
@@ -82,7 +80,7 @@ def test_what_comes_makes_the_next_look_soon_again(opened: Opened, clock: Clock)
     assert clock.slept[0] == POLL_FIRST
 
 
-def test_a_system_that_wakes_up_is_not_slept_for(side: FakeSide, clock: Clock) -> None:
+def test_a_blocking_backend_is_not_polled_with_sleeps(side: FakeSide, clock: Clock) -> None:
     def time_passes() -> None:
         clock.seconds += 1
 
@@ -93,7 +91,7 @@ def test_a_system_that_wakes_up_is_not_slept_for(side: FakeSide, clock: Clock) -
     assert clock.slept == []
 
 
-def test_a_look_waits_no_longer_than_the_features_say(
+def test_a_lease_call_waits_at_most_longest_wait(
     opened: Opened, monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
     side = opened(replace(FEATURES, longest_wait=3.0))
@@ -112,7 +110,7 @@ def test_a_look_waits_no_longer_than_the_features_say(
     assert waits == pytest.approx([3, 3, 1])
 
 
-def test_without_consumers_draining_waits_for_what_other_threads_do(
+def test_without_consumers_draining_waits_for_events_from_other_threads(
     side: FakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun = threading.Event()
@@ -138,7 +136,7 @@ def test_without_consumers_draining_waits_for_what_other_threads_do(
     assert side.cancelled == tags
 
 
-def test_what_is_not_due_yet_is_given_back_until_then(
+def test_a_message_that_is_not_due_is_requeued_until_then(
     side: FakeSide, system: FakeSystem, clock: Clock
 ) -> None:
     side.publish("q", b"later")
@@ -152,7 +150,7 @@ def test_what_is_not_due_yet_is_given_back_until_then(
     assert side.deliveries == []
 
 
-def test_what_is_leased_of_a_queue_that_is_gone_meanwhile_is_given_back(
+def test_a_message_leased_from_a_just_deleted_queue_is_requeued(
     side: FakeSide, opened: Opened
 ) -> None:
     other = opened()
@@ -187,7 +185,7 @@ def test_taking_events_keeps_deliveries_and_their_order(side: FakeSide) -> None:
     assert side.drain_all() == [b"1", b"2", b"3"]
 
 
-def test_what_is_fetched_lies_here_until_it_is_dispatched(side: FakeSide) -> None:
+def test_fetched_messages_stay_queued_until_dispatched(side: FakeSide) -> None:
     link: Any = side.connection
     side.publish("q")
     assert not link.consumes
@@ -200,7 +198,7 @@ def test_what_is_fetched_lies_here_until_it_is_dispatched(side: FakeSide) -> Non
     assert not link.dispatch_one()
 
 
-def test_fetching_sends_what_was_settled(side: FakeSide, system: FakeSystem) -> None:
+def test_fetching_sends_pending_acks(side: FakeSide, system: FakeSystem) -> None:
     link: Any = side.connection
     side.publish("q", b"1")
     side.publish("q", b"2")
@@ -217,7 +215,7 @@ def test_there_is_no_heartbeat_to_miss(side: FakeSide) -> None:
     assert side.driver.calls == []
 
 
-def test_get_asks_what_is_left_only_where_the_message_does_not_say_it(
+def test_get_requests_the_size_only_if_the_lease_does_not_report_it(
     side: FakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     side.channel.call(QueueDeclare("q"))
@@ -249,7 +247,7 @@ def test_get_counts_a_long_queue_once_a_second_and_a_short_one_each_time(
     assert left(4) == ([3, 2, 1, 0], 4)
 
 
-def test_what_was_handed_out_before_is_redelivered(side: FakeSide) -> None:
+def test_a_previously_delivered_message_is_marked_redelivered(side: FakeSide) -> None:
     side.publish("q", b"one")
     side.consume()
     side.drain_all()
@@ -258,7 +256,7 @@ def test_what_was_handed_out_before_is_redelivered(side: FakeSide) -> None:
     assert [each.redelivered for each in side.deliveries] == [False, True]
 
 
-def test_what_is_leased_for_a_consumer_that_left_meanwhile_goes_back(
+def test_a_message_leased_for_a_just_cancelled_consumer_is_requeued(
     side: FakeSide, system: FakeSystem
 ) -> None:
     for number in range(3):
@@ -271,7 +269,7 @@ def test_what_is_leased_for_a_consumer_that_left_meanwhile_goes_back(
     assert side.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
 
 
-def test_size_and_purge_are_the_systems(side: FakeSide, system: FakeSystem) -> None:
+def test_size_and_purge_come_from_the_backend(side: FakeSide, system: FakeSystem) -> None:
     for _ in range(3):
         side.publish("q")
     assert side.channel.get("q") is not None
@@ -280,7 +278,7 @@ def test_size_and_purge_are_the_systems(side: FakeSide, system: FakeSystem) -> N
     assert len(system.queues["q"]) == 1
 
 
-def test_a_queue_that_is_gone_is_asked_for_nothing(side: FakeSide) -> None:
+def test_a_deleted_queue_causes_no_backend_calls(side: FakeSide) -> None:
     queue: Any = side.remote.vhost.queues["q"]
     side.channel.call(QueueDelete("q"))
     side.driver.calls.clear()
@@ -290,7 +288,7 @@ def test_a_queue_that_is_gone_is_asked_for_nothing(side: FakeSide) -> None:
         side.channel.get("q")
 
 
-def test_a_connection_without_consumers_asks_nothing_while_it_waits(
+def test_a_connection_without_consumers_makes_no_backend_calls_while_waiting(
     side: FakeSide, clock: Clock
 ) -> None:
     side.driver.calls.clear()

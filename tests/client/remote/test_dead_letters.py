@@ -1,4 +1,4 @@
-"""Expiry, delivery limits and dead letters, also in queues that nobody consumes from."""
+"""Expiry, delivery limits and dead-lettering, including in queues without consumers."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_an_expired_message_is_dead_lettered_and_not_delivered(
     assert deaths(side, "graves") == [("dying", "expired")]
 
 
-def test_the_shorter_time_to_live_counts(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
+def test_the_shorter_ttl_applies(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
     declare_dying(side, **{"x-message-ttl": 5000})
     begun = clock.time_ns() // 1_000_000
     side.publish("dying", expiration="2000")
@@ -76,7 +76,9 @@ def test_the_shorter_time_to_live_counts(side: FakeSide, clock: Clock, system: F
     assert expires == [begun + 2000, begun + 5000]
 
 
-def test_what_came_back_too_often_is_dead_lettered(side: FakeSide, system: FakeSystem) -> None:
+def test_a_message_over_the_delivery_limit_is_dead_lettered(
+    side: FakeSide, system: FakeSystem
+) -> None:
     declare_dying(side, **{"x-queue-type": "quorum", "x-delivery-limit": 1})
     side.publish("dying", b"bad")
     side.consume("dying")
@@ -91,7 +93,7 @@ def test_what_came_back_too_often_is_dead_lettered(side: FakeSide, system: FakeS
     assert "x-delivery-count" not in message.headers
 
 
-def test_get_passes_over_what_is_too_late(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
+def test_get_skips_overdue_messages(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
     declare_dying(side)
     side.publish("dying", b"old", expiration="1")
     side.publish("dying", b"new")
@@ -104,7 +106,7 @@ def test_get_passes_over_what_is_too_late(side: FakeSide, clock: Clock, system: 
     assert side.channel.get("dying") is None
 
 
-def test_a_dead_letter_is_in_its_new_place_before_it_leaves_the_old_one(side: FakeSide) -> None:
+def test_a_dead_letter_is_stored_in_its_target_before_it_leaves_its_source(side: FakeSide) -> None:
     side.channel.call(QueueDeclare("graves"))
     side.channel.call(QueueDeclare("dying", arguments=DEAD))
     side.publish("dying", b"bad")
@@ -116,7 +118,7 @@ def test_a_dead_letter_is_in_its_new_place_before_it_leaves_the_old_one(side: Fa
     assert (put, ack) == (("put", ("graves", b"bad")), ("ack", b"bad"))
 
 
-def test_a_dead_letter_that_cannot_be_put_stays_in_its_old_place(side: FakeSide) -> None:
+def test_a_dead_letter_that_cannot_be_put_stays_in_its_source_queue(side: FakeSide) -> None:
     side.channel.call(QueueDeclare("graves"))
     side.channel.call(QueueDeclare("dying", arguments=DEAD))
     side.publish("dying", b"bad")
@@ -131,7 +133,7 @@ def test_a_dead_letter_that_cannot_be_put_stays_in_its_old_place(side: FakeSide)
     assert system.bodies("dying") == [b"bad"]
 
 
-def test_a_dead_letter_that_finds_no_room_stays_in_its_old_place(side: FakeSide) -> None:
+def test_a_dead_letter_stays_in_its_source_queue_if_the_backend_is_full(side: FakeSide) -> None:
     side.channel.declare_queue("graves")
     side.channel.declare_queue("dying", arguments=DEAD)
     side.publish("dying", b"bad")
@@ -143,7 +145,7 @@ def test_a_dead_letter_that_finds_no_room_stays_in_its_old_place(side: FakeSide)
     assert side.driver.taken("ack") == []
 
 
-def test_a_dead_letter_that_is_refused_is_logged_and_harms_no_consumer(
+def test_a_rejected_dead_letter_is_logged_and_does_not_fail_the_consumer(
     side: FakeSide, clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     side.channel.call(QueueDeclare("graves"))
@@ -171,7 +173,7 @@ def test_a_late_dead_letter_is_not_acked_in_its_queue(
     assert len(system.queues["q"]) == 1
 
 
-def test_what_expires_in_a_queue_without_consumers_comes_to_who_consumes_elsewhere(
+def test_a_connection_that_consumes_elsewhere_sweeps_queues_without_consumers(
     on_sqlite: Side,
 ) -> None:
     side = on_sqlite
@@ -184,7 +186,7 @@ def test_what_expires_in_a_queue_without_consumers_comes_to_who_consumes_elsewhe
     assert (death["queue"], death["reason"]) == ("step", "expired")
 
 
-def test_what_has_not_expired_stays_in_its_place_and_is_looked_at_when_it_does(
+def test_an_unexpired_message_keeps_its_position_and_is_swept_when_it_expires(
     on_sqlite: Side,
 ) -> None:
     side = on_sqlite
@@ -202,7 +204,7 @@ def test_what_has_not_expired_stays_in_its_place_and_is_looked_at_when_it_does(
     assert got.delivery.message.body == b"1"
 
 
-def test_only_queues_that_dead_letter_by_time_are_looked_at(side: FakeSide) -> None:
+def test_only_queues_with_a_ttl_and_a_dead_letter_exchange_are_swept(side: FakeSide) -> None:
     declare_dying(side)
     side.channel.call(QueueDeclare("step", arguments=STEP))
     assert [queue.name for queue in side.remote.vhost.expiring] == ["step"]
@@ -210,7 +212,7 @@ def test_only_queues_that_dead_letter_by_time_are_looked_at(side: FakeSide) -> N
     assert not side.remote.vhost.expiring
 
 
-def test_a_queue_that_is_consumed_from_is_left_to_its_consumer(on_sqlite: Side) -> None:
+def test_a_queue_with_a_consumer_is_not_swept(on_sqlite: Side) -> None:
     side = on_sqlite
     side.channel.consume("step", side.deliveries.append)
     remote: Any = side.connection
@@ -219,7 +221,7 @@ def test_a_queue_that_is_consumed_from_is_left_to_its_consumer(on_sqlite: Side) 
     assert queues["step"].next_sweep == 0
 
 
-def test_what_has_expired_is_dead_lettered_under_the_lock(
+def test_expired_messages_are_dead_lettered_under_the_lock(
     on_sqlite: Side, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The thread that renews leases sends what waits at any moment."""
@@ -237,7 +239,7 @@ def test_what_has_expired_is_dead_lettered_under_the_lock(
 
 
 @pytest.mark.parametrize("consumes", [False, True])
-def test_a_dead_letter_finds_a_queue_that_another_has_just_declared(
+def test_a_dead_letter_reaches_a_queue_just_declared_by_another_client(
     opened: Opened, consumes: bool
 ) -> None:
     side, other = opened(), opened()
@@ -253,7 +255,7 @@ def test_a_dead_letter_finds_a_queue_that_another_has_just_declared(
     assert side.driver.system.bodies("graves") == [b"dead"]
 
 
-def test_who_only_gets_learns_where_what_has_expired_is_to_go(opened: Opened, clock: Clock) -> None:
+def test_get_refreshes_the_topology_before_dead_lettering(opened: Opened, clock: Clock) -> None:
     side, other = opened(), opened()
     side.channel.call(QueueDeclare("q", arguments=DEAD))
     side.publish("q", b"dead", expiration="500")
@@ -263,7 +265,7 @@ def test_who_only_gets_learns_where_what_has_expired_is_to_go(opened: Opened, cl
     assert side.driver.system.bodies("graves") == [b"dead"]
 
 
-def test_nobody_binds_while_the_way_of_a_dead_letter_is_looked_for(
+def test_a_dead_letters_route_is_checked_under_the_lock(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     side = opened()

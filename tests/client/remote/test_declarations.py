@@ -1,4 +1,4 @@
-"""What one client declares, the others read from the facts of the system."""
+"""Declarations made by one client reach other clients through the backend's topology store."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def read(side: FakeSide) -> None:
     side.remote.refresh(at_once=True)
 
 
-def test_what_another_declared_is_there(opened: Opened) -> None:
+def test_another_clients_declarations_are_visible(opened: Opened) -> None:
     other, side = opened(), opened()
     bound(other)
     read(side)
@@ -61,7 +61,7 @@ def test_what_another_declared_is_there(opened: Opened) -> None:
     assert side.driver.system.bodies("q") == [b"hello"]
 
 
-def test_what_another_deleted_is_not_there(opened: Opened) -> None:
+def test_another_clients_deletions_are_visible(opened: Opened) -> None:
     other, side = opened(), opened()
     bound(other)
     read(side)
@@ -76,7 +76,7 @@ def test_what_another_deleted_is_not_there(opened: Opened) -> None:
     assert "e" not in side.remote.vhost.exchanges
 
 
-def test_reading_what_others_declared_writes_nothing(opened: Opened) -> None:
+def test_loading_the_topology_writes_nothing(opened: Opened) -> None:
     other, side = opened(), opened()
     bound(other)
     read(side)
@@ -85,7 +85,7 @@ def test_reading_what_others_declared_writes_nothing(opened: Opened) -> None:
     assert side.driver.taken("add", "remove", "declare", "delete") == []
 
 
-def test_a_queue_that_another_deletes_cancels_its_consumers(opened: Opened) -> None:
+def test_a_queue_deleted_by_another_client_cancels_its_consumers(opened: Opened) -> None:
     other, side = opened(), opened()
     other.channel.call(QueueDeclare("q"))
     tag = side.consume()
@@ -95,7 +95,7 @@ def test_a_queue_that_another_deletes_cancels_its_consumers(opened: Opened) -> N
     assert side.cancelled == [tag]
 
 
-def test_of_two_that_declare_a_queue_differently_at_once_the_second_is_refused(
+def test_the_second_of_two_conflicting_concurrent_queue_declarations_fails(
     opened: Opened,
 ) -> None:
     first, second = opened(), opened()
@@ -105,7 +105,7 @@ def test_of_two_that_declare_a_queue_differently_at_once_the_second_is_refused(
     assert second.remote.vhost.queues["q"].declaration.durable
 
 
-def test_of_two_that_declare_a_queue_alike_at_once_both_have_it(opened: Opened) -> None:
+def test_two_equivalent_concurrent_queue_declarations_both_succeed(opened: Opened) -> None:
     first, second = opened(), opened()
     second.driver.before["add"] = lambda: first.channel.call(QueueDeclare("q", durable=True))
     second.channel.call(QueueDeclare("q", durable=True))
@@ -114,7 +114,7 @@ def test_of_two_that_declare_a_queue_alike_at_once_both_have_it(opened: Opened) 
     assert first.drain_all() == [b"hello"]
 
 
-def test_of_two_that_declare_an_exchange_differently_at_once_the_second_is_refused(
+def test_the_second_of_two_conflicting_concurrent_exchange_declarations_fails(
     opened: Opened,
 ) -> None:
     first, second = opened(), opened()
@@ -124,7 +124,7 @@ def test_of_two_that_declare_an_exchange_differently_at_once_the_second_is_refus
     assert second.remote.vhost.exchanges["e"].type == "topic"
 
 
-def test_a_delayed_exchange_that_another_was_faster_to_declare_holds_nothing_here(
+def test_a_delayed_exchange_declared_first_by_another_client_delays_in_the_backend(
     opened: Opened,
 ) -> None:
     first, second = opened(), opened()
@@ -143,7 +143,7 @@ def test_a_delayed_exchange_that_another_was_faster_to_declare_holds_nothing_her
     assert kept.outgoing.delay == 5000
 
 
-def test_a_delayed_message_goes_to_the_system_with_its_delay(
+def test_a_delayed_message_goes_to_the_backend_with_its_delay(
     side: FakeSide, system: FakeSystem
 ) -> None:
     side.channel.call(
@@ -156,7 +156,7 @@ def test_a_delayed_message_goes_to_the_system_with_its_delay(
     assert system.queues["q"][0].outgoing.message.headers["x-delay"] == -700
 
 
-def test_an_exclusive_queue_of_another_is_locked(opened: Opened) -> None:
+def test_another_clients_exclusive_queue_is_locked(opened: Opened) -> None:
     owner, side = opened(), opened()
     owner.channel.call(QueueDeclare("mine", exclusive=True))
     attempts: list[Callable[[Any], object]] = [
@@ -172,7 +172,7 @@ def test_an_exclusive_queue_of_another_is_locked(opened: Opened) -> None:
     assert owner.drain_all() == [b"hello"]
 
 
-def test_of_two_that_declare_an_exclusive_queue_at_once_the_second_is_refused(
+def test_the_second_of_two_concurrent_exclusive_declarations_fails(
     opened: Opened,
 ) -> None:
     first, second = opened(), opened()
@@ -183,7 +183,7 @@ def test_of_two_that_declare_an_exclusive_queue_at_once_the_second_is_refused(
     assert key_of("q", "q") in first.driver.system.facts
 
 
-def test_exclusive_queues_go_with_their_connection(opened: Opened) -> None:
+def test_exclusive_queues_are_deleted_with_their_connection(opened: Opened) -> None:
     owner, side = opened(), opened()
     owner.channel.call(QueueDeclare("mine", exclusive=True))
     read(side)
@@ -195,7 +195,9 @@ def test_exclusive_queues_go_with_their_connection(opened: Opened) -> None:
 
 
 @pytest.mark.parametrize("what", ["exchange", "queue"])
-def test_what_holds_no_more_goes_with_its_exchange_or_queue(side: FakeSide, what: str) -> None:
+def test_binding_entries_are_removed_with_their_exchange_or_queue(
+    side: FakeSide, what: str
+) -> None:
     facts = side.driver.system.facts
     bound(side)
     assert len(facts) == 3
@@ -207,7 +209,7 @@ def test_what_holds_no_more_goes_with_its_exchange_or_queue(side: FakeSide, what
         assert list(facts) == [key_of("e", "e")]
 
 
-def test_an_auto_delete_exchange_goes_with_its_last_binding_also_in_the_system(
+def test_an_auto_delete_exchange_is_removed_from_the_backend_with_its_last_binding(
     side: FakeSide,
 ) -> None:
     side.channel.call(ExchangeDeclare("e", "fanout", auto_delete=True))
@@ -217,7 +219,9 @@ def test_an_auto_delete_exchange_goes_with_its_last_binding_also_in_the_system(
     assert "e" not in side.remote.vhost.exchanges
 
 
-def test_an_auto_delete_exchange_whose_binding_another_replaced_stays(opened: Opened) -> None:
+def test_an_auto_delete_exchange_stays_if_another_client_replaced_its_binding(
+    opened: Opened,
+) -> None:
     other, side = opened(), opened()
     other.channel.call(ExchangeDeclare("e", "direct", auto_delete=True))
     other.channel.call(QueueDeclare("q"))
@@ -230,7 +234,7 @@ def test_an_auto_delete_exchange_whose_binding_another_replaced_stays(opened: Op
     assert side.driver.system.bodies("q") == [b"hello"]
 
 
-def test_a_queue_that_another_made_anew_is_bound_as_before(opened: Opened) -> None:
+def test_a_queue_recreated_by_another_client_is_bound_as_before(opened: Opened) -> None:
     other, side = opened(), opened()
     bound(other)
     read(side)
@@ -243,7 +247,7 @@ def test_a_queue_that_another_made_anew_is_bound_as_before(opened: Opened) -> No
     assert side.driver.system.bodies("q") == [b"hello"]
 
 
-def test_bindings_between_exchanges_are_facts_as_well(opened: Opened) -> None:
+def test_exchange_bindings_are_topology_entries_too(opened: Opened) -> None:
     other, side = opened(), opened()
     bound(other)
     other.channel.call(ExchangeDeclare("first", "topic"))
@@ -260,7 +264,7 @@ def test_bindings_between_exchanges_are_facts_as_well(opened: Opened) -> None:
     ("kind", "key", "arguments"),
     [("x-consistent-hash", "no number", {}), ("headers", "", {"x-match": "some"})],
 )
-def test_a_binding_that_is_refused_leaves_no_fact(
+def test_a_rejected_binding_leaves_no_entry(
     side: FakeSide, kind: str, key: str, arguments: dict[str, Any]
 ) -> None:
     side.channel.call(ExchangeDeclare("e", kind))
@@ -270,14 +274,14 @@ def test_a_binding_that_is_refused_leaves_no_fact(
     assert side.driver.system.facts == before
 
 
-def test_an_exchange_that_is_refused_leaves_no_fact(side: FakeSide) -> None:
+def test_a_rejected_exchange_leaves_no_entry(side: FakeSide) -> None:
     before = dict(side.driver.system.facts)
     with pytest.raises(exceptions.PreconditionFailed, match="x-delayed-type"):
         side.channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={}))
     assert side.driver.system.facts == before
 
 
-def test_a_queue_is_known_to_the_driver_before_it_is_used(opened: Opened) -> None:
+def test_a_queue_is_registered_with_the_driver_before_it_is_used(opened: Opened) -> None:
     other = opened()
     other.channel.call(QueueDeclare("q", arguments={"x-max-priority": 3}))
     assert other.driver.taken("register_queue", "declare") == [
@@ -290,7 +294,7 @@ def test_a_queue_is_known_to_the_driver_before_it_is_used(opened: Opened) -> Non
     assert queue.declaration.arguments == {"x-max-priority": 3}
 
 
-def test_a_driver_may_forget_the_queues_that_another_has_deleted(opened: Opened) -> None:
+def test_forget_is_called_for_queues_deleted_by_another_client(opened: Opened) -> None:
     other, side = (opened(replace(FEATURES, priority=False)) for _ in range(2))
     driver: Any = side.driver
     driver.forget = lambda queue: driver.calls.append(("forget", queue))
@@ -311,9 +315,7 @@ def test_a_queue_that_turns_out_to_be_deleted_while_it_is_counted_is_empty(
     assert confirming.driver.taken("size") == []
 
 
-def test_a_consumer_reads_what_others_declared_once_in_a_while(
-    side: FakeSide, clock: Clock
-) -> None:
+def test_a_consumer_refreshes_the_topology_periodically(side: FakeSide, clock: Clock) -> None:
     side.consume()
     side.drain_all()
     side.driver.calls.clear()
@@ -327,7 +329,9 @@ def test_a_consumer_reads_what_others_declared_once_in_a_while(
     assert side.driver.taken("version") == [("version",)]
 
 
-def test_facts_are_loaded_only_when_their_version_changed(side: FakeSide, opened: Opened) -> None:
+def test_the_topology_is_loaded_only_when_its_version_changed(
+    side: FakeSide, opened: Opened
+) -> None:
     side.remote.refresh(at_once=True)
     side.driver.calls.clear()
     side.remote.refresh(at_once=True)
@@ -337,7 +341,7 @@ def test_facts_are_loaded_only_when_their_version_changed(side: FakeSide, opened
     assert side.driver.taken("version", "load") == [("version",), ("load",)]
 
 
-def test_facts_without_a_version_are_loaded_each_time(
+def test_a_topology_without_a_version_is_loaded_each_time(
     side: FakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(side.driver, "version", lambda: None)
@@ -346,7 +350,7 @@ def test_facts_without_a_version_are_loaded_each_time(
     assert side.driver.taken("load") == [("load",), ("load",)]
 
 
-def test_where_put_does_not_tell_a_publisher_reads_once_in_a_while(
+def test_a_publisher_refreshes_periodically_if_put_reports_no_version(
     opened: Opened, clock: Clock
 ) -> None:
     other, side = opened(AGEING), opened(AGEING)
@@ -365,7 +369,7 @@ def test_where_put_does_not_tell_a_publisher_reads_once_in_a_while(
     assert side.driver.system.bodies("late") == [b"3"]
 
 
-def test_asking_for_the_routes_of_a_message_moves_nothing(side: FakeSide) -> None:
+def test_looking_up_routes_has_no_side_effects(side: FakeSide) -> None:
     side.channel.call(
         ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     )
@@ -378,7 +382,7 @@ def test_asking_for_the_routes_of_a_message_moves_nothing(side: FakeSide) -> Non
     assert side.remote.going == []
 
 
-def test_a_queue_that_another_has_just_declared_is_found(opened: Opened) -> None:
+def test_a_queue_just_declared_by_another_client_is_found(opened: Opened) -> None:
     other, side = opened(), opened()
     other.channel.call(QueueDeclare("q"))
     other.publish("q", b"1")
@@ -391,7 +395,7 @@ def test_a_queue_that_another_has_just_declared_is_found(opened: Opened) -> None
     assert third.drain_all() == [b"2"]
 
 
-def test_declaring_reads_what_others_declared_first(
+def test_declaring_refreshes_the_topology_first(
     opened: Opened,
 ) -> None:
     other, side = opened(), opened()
@@ -401,7 +405,7 @@ def test_declaring_reads_what_others_declared_first(
     assert side.driver.taken("add") == []
 
 
-def test_a_client_does_not_read_again_what_it_has_declared_or_deleted(side: FakeSide) -> None:
+def test_a_client_does_not_reload_after_its_own_changes(side: FakeSide) -> None:
     bound(side, "e", "mine")
     side.channel.call(QueueBind("mine", "e"))
     side.channel.call(QueueDelete("mine"))
@@ -412,7 +416,7 @@ def test_a_client_does_not_read_again_what_it_has_declared_or_deleted(side: Fake
 @pytest.mark.parametrize(
     "own", [QueueBind("q", "e"), QueueBind("q", "e", "new"), QueueUnbind("q", "e")]
 )
-def test_a_change_of_its_own_hides_none_of_another(
+def test_a_clients_own_change_does_not_hide_a_concurrent_change(
     opened: Opened, monkeypatch: pytest.MonkeyPatch, own: Any
 ) -> None:
     other, side = opened(), opened()
@@ -458,7 +462,7 @@ def test_reading_a_deletion_costs_the_same_however_much_else_is_declared(
     assert beside(50) >= beside(100)
 
 
-def test_a_binding_that_was_read_before_its_queue_holds_once_that_is_read(opened: Opened) -> None:
+def test_a_binding_read_before_its_queue_applies_once_the_queue_is_read(opened: Opened) -> None:
     other, side = opened(), opened()
     bound(other)
     facts = other.driver.system.facts
@@ -468,7 +472,7 @@ def test_a_binding_that_was_read_before_its_queue_holds_once_that_is_read(opened
     assert side.driver.system.bodies("q") == [b"hello"]
 
 
-def test_exchanges_that_end_with_a_queue_leave_no_fact(side: FakeSide) -> None:
+def test_exchanges_auto_deleted_with_a_queue_leave_no_entry(side: FakeSide) -> None:
     for name in "ab":
         side.channel.call(ExchangeDeclare(name, "fanout", auto_delete=True))
     side.channel.call(ExchangeBind("b", "a"))

@@ -16,14 +16,14 @@ def message(**values: Any) -> Message:
     return Message("", "q", Properties(**values), b"")
 
 
-def test_what_a_publisher_sends_again_has_the_same_name() -> None:
+def test_a_resent_message_has_the_same_deduplication_id() -> None:
     name = secrets.token_hex(8)
     assert name_of(message(message_id=name)) == name
     assert name_of(message(message_id=name)) == name
     assert name_of(message()) != name_of(message())
 
 
-def test_what_has_been_in_a_queue_has_another_name_each_time() -> None:
+def test_a_message_that_was_in_a_queue_gets_a_new_id_each_time() -> None:
     name = secrets.token_hex(8)
     dead = message(message_id=name, headers={"x-death": []})
     names = {name, name_of(dead), name_of(dead)}
@@ -32,7 +32,7 @@ def test_what_has_been_in_a_queue_has_another_name_each_time() -> None:
     assert len(names) == 5
 
 
-def test_the_messages_that_were_leased_last_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_most_recently_leased_ids_are_cached(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deduplication, "MOST", 2)
     names = [secrets.token_hex(8) for _ in range(3)]
     leases = [Leased("q", None, message(message_id=name)) for name in names]

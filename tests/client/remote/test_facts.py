@@ -1,4 +1,4 @@
-"""The keys and values of what is declared, and facts that only this process keeps."""
+"""The keys and values of topology entries, and the process-local topology store."""
 
 from __future__ import annotations
 
@@ -34,19 +34,19 @@ def new() -> LocalFacts:
 
 
 @given(st.sampled_from("eq"), NAMES)
-def test_any_name_is_read_from_its_key(kind: str, name: str) -> None:
+def test_any_name_round_trips_through_its_key(kind: str, name: str) -> None:
     assert read_key(key_of(kind, name)) == (kind, name)
 
 
 @given(NAMES, st.booleans(), NAMES, NAMES, ARGUMENTS)
-def test_any_binding_is_read_from_its_key(
+def test_any_binding_round_trips_through_its_key(
     source: str, to_exchange: bool, destination: str, key: str, arguments: dict[str, Any]
 ) -> None:
     fact = BindingFact(source, to_exchange, destination, key, arguments)
     assert read_key(binding_key(fact)) == fact
 
 
-def test_a_binding_has_the_same_key_in_whatever_order_its_arguments_are() -> None:
+def test_a_bindings_key_does_not_depend_on_argument_order() -> None:
     one = {"x-match": "all", "a": 1, "table": {"x": 1, "y": [{"p": 1, "q": 2}]}}
     other = {"table": {"y": [{"q": 2, "p": 1}], "x": 1}, "a": 1, "x-match": "all"}
     keys = {binding_key(BindingFact("e", False, "q", "k", each)) for each in (one, other)}
@@ -68,12 +68,12 @@ def test_no_two_bindings_have_the_same_key() -> None:
 @pytest.mark.parametrize(
     "key", ['["x","name"]', '["e"]', '["b","e",false,"q","k"]', "{}", "[]", "1", "no json"]
 )
-def test_what_is_no_key_of_this_version_is_refused(key: str) -> None:
+def test_an_unknown_key_is_rejected(key: str) -> None:
     with pytest.raises(ValueError, match="."):
         read_key(key)
 
 
-def test_a_queue_is_described_by_what_differs_from_a_plain_one() -> None:
+def test_a_queues_value_contains_only_non_default_settings() -> None:
     plain = QueueDeclaration("q")
     assert typed_json.decode(describe_queue(plain, "me")) == {}
     full = QueueDeclaration("q", True, True, True, {"b": 1, "a": 2})
@@ -84,7 +84,7 @@ def test_a_queue_is_described_by_what_differs_from_a_plain_one() -> None:
     }
 
 
-def test_an_exchange_is_described_by_its_type_and_what_differs_from_a_plain_one() -> None:
+def test_an_exchanges_value_contains_its_type_and_non_default_settings() -> None:
     plain = ExchangeDeclaration("e", "topic")
     assert typed_json.decode(describe_exchange(plain)) == {"type": "topic"}
     full = ExchangeDeclaration("e", "fanout", True, True, True, {"alternate-exchange": "a"})
@@ -97,27 +97,27 @@ def test_an_exchange_is_described_by_its_type_and_what_differs_from_a_plain_one(
     }
 
 
-def test_the_same_declaration_has_the_same_text_in_whatever_order_its_arguments_are() -> None:
+def test_a_declarations_value_does_not_depend_on_argument_order() -> None:
     one = QueueDeclaration("q", arguments={"x-message-ttl": 1, "x-max-priority": 2})
     other = QueueDeclaration("q", arguments={"x-max-priority": 2, "x-message-ttl": 1})
     assert describe_queue(one, "me") == describe_queue(other, "me")
 
 
-def test_all_who_name_a_place_have_the_same_facts_and_others_do_not() -> None:
+def test_a_local_store_is_shared_per_endpoint() -> None:
     place = secrets.token_hex(8)
     LocalFacts.of(place).add("k", "v")
     assert LocalFacts.of(place).load() == {"k": "v"}
     assert new().load() == {}
 
 
-def test_a_fact_is_not_replaced() -> None:
+def test_an_entry_is_not_replaced() -> None:
     facts = new()
     assert facts.add("k", "first") == "first"
     assert facts.add("k", "second") == "first"
     assert facts.load() == {"k": "first"}
 
 
-def test_the_version_changes_with_the_facts_and_only_with_them() -> None:
+def test_the_version_changes_only_with_the_entries() -> None:
     facts = new()
     versions = [facts.version()]
     facts.add("k", "v")
@@ -131,7 +131,7 @@ def test_the_version_changes_with_the_facts_and_only_with_them() -> None:
     assert facts.load() == {}
 
 
-def test_the_version_after_a_change_is_known() -> None:
+def test_next_version_predicts_the_version_after_a_change() -> None:
     facts = new()
     before = facts.version()
     facts.add("k", "v")

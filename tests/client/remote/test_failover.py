@@ -1,4 +1,4 @@
-"""A server that goes and comes back, and another one instead of it, as a program sees it."""
+"""Backend restarts and failover to another server, as seen by an application."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def drain_until(connection: Connection, is_done: Callable[[], object]) -> None:
 
 
 @pytest.mark.parametrize("kind", DURABLE)
-def test_a_consumer_goes_on_after_its_server_was_killed_in_mid_traffic(
+def test_a_consumer_resumes_after_its_server_was_killed_in_mid_traffic(
     kind: str, started: Started
 ) -> None:
     server = started(kind)
@@ -94,7 +94,7 @@ def test_a_consumer_goes_on_after_its_server_was_killed_in_mid_traffic(
 
 
 @pytest.mark.skipif("redis" not in KINDS, reason="not one of the systems to test")
-def test_a_program_goes_on_at_the_next_url_when_its_server_is_gone(started: Started) -> None:
+def test_a_program_fails_over_to_the_next_url(started: Started) -> None:
     first, second = started("redis"), started("redis")
     urls = f"{url_of(first)};{url_of(second)}"
     got: list[str] = []
@@ -117,7 +117,7 @@ def test_a_program_goes_on_at_the_next_url_when_its_server_is_gone(started: Star
 
 
 @pytest.mark.parametrize("kind", DURABLE)
-def test_what_is_published_while_the_server_is_away_is_kept_and_sent_when_it_is_back(
+def test_publishes_during_an_outage_are_buffered_and_sent_after_reconnecting(
     kind: str, started: Started
 ) -> None:
     server = started(kind)

@@ -1,4 +1,4 @@
-"""The page about a transport of one's own does what it says; the contract suite runs its driver."""
+"""The examples in `docs/howto-transport.md` work. The contract suite also runs its driver."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ def test_the_driver_is_short() -> None:
     assert len(BLOCKS[0].splitlines()) < 150
 
 
-def test_what_is_said_of_using_it_works(module: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_usage_example_works(module: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(module)
     code = BLOCKS[2].replace("/tmp/queues.db", f"{module}/queues.db")
     exec(compile(code, str(HOWTO), "exec"), {"__name__": "__main__"})
 
 
-def test_a_transport_that_passes_on_tells_what_is_declared(
+def test_the_wrapping_transport_logs_declarations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "howto_told.py").write_text(BLOCKS[1])

@@ -1,8 +1,8 @@
-"""kill -9 of the producer, the consumer, a bridge and the server, a dozen times on each system.
+"""kill -9 of the producer, the consumer, a bridge and the server, a dozen times on each backend.
 
-A chain: a producer, a queue, a bridge process, another queue, a consumer. Nothing that was
-confirmed may be missing at the end, and what came twice is counted and written to the log of the
-test (`pytest -o log_cli=true --log-level INFO` shows it).
+Messages pass through a producer, a queue, a bridge process, a second queue and a consumer. No
+confirmed message may be missing at the end. Duplicates are counted and written to the test's log
+(`pytest -o log_cli=true --log-level INFO` shows it).
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ def chain(server: ExternalServer, tmp_path: Path) -> Iterator[Chain]:
     chain.close()
 
 
-def test_nothing_is_lost_when_anybody_is_killed_at_any_time(
+def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
     server: ExternalServer, chain: Chain
 ) -> None:
     may_take_long()  # each wait has its own end, and says more

@@ -1,4 +1,4 @@
-"""Bindings in Kombu's tables."""
+"""Mirroring bindings into Kombu's binding tables."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def bound(source: str, key: str = "k", *, to_exchange: bool = False) -> str:
 
 
 @given(st.lists(st.sampled_from([*"*#.+[a\0é- "])).map("".join) | st.text())
-def test_a_pattern_is_kombus_own(routing_key: str) -> None:
+def test_a_topic_pattern_matches_kombus(routing_key: str) -> None:
     with kombu.Connection("memory://") as connection:
         topic = connection.default_channel.exchange_types["topic"]
         assert pattern_of(routing_key) == topic.key_to_pattern(routing_key)
@@ -66,7 +66,7 @@ def test_a_binding_is_a_row_until_it_is_removed(kind: str) -> None:
     assert (kept.rows, kept.entries) == ([], {})
 
 
-def test_the_type_of_an_exchange_is_known_from_what_others_declared() -> None:
+def test_exchange_types_are_learned_from_other_clients_declarations() -> None:
     kept = Kept()
     kept.add(key_of("e", "x"), '{"type": "topic"}')
     facts = KombuFacts(kept, kept.change)
@@ -75,13 +75,13 @@ def test_the_type_of_an_exchange_is_known_from_what_others_declared() -> None:
     assert kept.rows == [Row("x", "a.*", r"^a\.[^\.]+$", "q")]
 
 
-def test_the_exchanges_that_are_always_there_are_mirrored() -> None:
+def test_bindings_of_predeclared_exchanges_are_mirrored() -> None:
     kept = Kept()
     KombuFacts(kept, kept.change).add(bound("amq.direct"), "")
     assert kept.rows == [Row("amq.direct", "k", "", "q")]
 
 
-def test_what_kombu_does_not_have_is_no_row() -> None:
+def test_bindings_that_kombu_does_not_support_are_not_mirrored() -> None:
     kept = Kept()
     facts = KombuFacts(kept, kept.change)
     facts.add(key_of("e", "x"), '{"type": "headers"}')

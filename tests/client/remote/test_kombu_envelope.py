@@ -1,4 +1,4 @@
-"""Kombu's envelope, against Kombu itself."""
+"""Kombu's envelope format, tested against Kombu itself."""
 
 from __future__ import annotations
 
@@ -71,14 +71,14 @@ def parts(message: Message) -> tuple[Any, ...]:
 
 
 @given(messages)
-def test_a_message_is_the_same_after_its_envelope(message: Message) -> None:
+def test_a_message_round_trips_through_its_envelope(message: Message) -> None:
     found = message_of_envelope(envelope_of(message), "q")
     assert found is not None
     assert parts(found) == parts(message)
 
 
 @given(messages)
-def test_kombu_reads_what_is_written(channel: Any, message: Message) -> None:
+def test_kombu_decodes_our_envelope(channel: Any, message: Message) -> None:
     found = channel.message_to_python(kombu_json.loads(envelope_of(message)))
     assert (found.body or b"") == message.body
     assert found.headers == message.headers
@@ -99,7 +99,7 @@ def test_kombu_reads_what_is_written(channel: Any, message: Message) -> None:
         {}, optional=dict.fromkeys(("correlation_id", "reply_to", "message_id", "type"), texts)
     ),
 )
-def test_what_kombu_writes_is_read(
+def test_kombus_envelope_is_decoded(
     channel: Any,
     body: bytes | str,
     exchange: str,
@@ -128,7 +128,7 @@ def test_what_kombu_writes_is_read(
 
 
 @given(st.text() | st.binary())
-def test_any_other_text_is_no_envelope(text: str | bytes) -> None:
+def test_other_data_is_not_an_envelope(text: str | bytes) -> None:
     assert message_of_envelope(text, "q") is None
 
 
@@ -136,17 +136,17 @@ keys = st.sampled_from(["body", "properties", "headers", "delivery_tag", "delive
 
 
 @given(st.recursive(scalars, lambda inner: st.dictionaries(keys, inner)))
-def test_no_json_is_a_surprise(value: Any) -> None:
+def test_decoding_arbitrary_json_does_not_raise(value: Any) -> None:
     envelope_in(json.dumps(value), "q")
 
 
-def test_each_envelope_of_a_message_has_a_tag_of_its_own() -> None:
+def test_each_envelope_has_a_unique_delivery_tag() -> None:
     message = Message("", "q", Properties(), b"")
     tags = {json.loads(envelope_of(message))["properties"]["delivery_tag"] for _ in range(3)}
     assert len(tags) == 3
 
 
-def test_the_times_of_a_message_travel_along() -> None:
+def test_expiry_and_due_times_are_preserved() -> None:
     text = envelope_of(Message("", "q", Properties(), b""), expires=5, due=3)
     found = envelope_in(text, "q")
     assert found is not None
@@ -154,7 +154,7 @@ def test_the_times_of_a_message_travel_along() -> None:
 
 
 @pytest.mark.parametrize("where", ["delivery_info", "top"])
-def test_an_envelope_says_whether_it_was_given_back(where: str) -> None:
+def test_an_envelopes_redelivered_flag_is_read(where: str) -> None:
     raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
     (raw["properties"]["delivery_info"] if where == "delivery_info" else raw)["redelivered"] = True
     found = envelope_in(json.dumps(raw), "q")
@@ -163,7 +163,7 @@ def test_an_envelope_says_whether_it_was_given_back(where: str) -> None:
 
 
 @pytest.mark.parametrize("encoding", [None, "utf-8", "UTF-8"])
-def test_a_body_of_text_is_read_as_such(encoding: str | None) -> None:
+def test_a_plain_text_body_is_decoded(encoding: str | None) -> None:
     raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
     raw["body"], raw["properties"]["body_encoding"] = "grün", encoding
     found = message_of_envelope(json.dumps(raw), "q")
@@ -174,13 +174,13 @@ def test_a_body_of_text_is_read_as_such(encoding: str | None) -> None:
 @pytest.mark.parametrize(
     ("body", "encoding"), [("a", "base64"), ("a", "rot13"), (5, None), ({"a": 1}, "base64")]
 )
-def test_an_unreadable_body_makes_it_no_envelope(body: Any, encoding: str | None) -> None:
+def test_an_unreadable_body_is_not_an_envelope(body: Any, encoding: str | None) -> None:
     raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
     raw["body"], raw["properties"]["body_encoding"] = body, encoding
     assert message_of_envelope(json.dumps(raw), "q") is None
 
 
-def test_a_header_of_an_unknown_type_stays_as_it_is_written() -> None:
+def test_a_header_of_an_unknown_type_is_left_undecoded() -> None:
     raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
     raw["headers"] = odd = {"h": {"__type__": "complex", "__value__": "1j"}}
     found = message_of_envelope(json.dumps(raw), "q")
@@ -188,7 +188,7 @@ def test_a_header_of_an_unknown_type_stays_as_it_is_written() -> None:
     assert found.headers == odd
 
 
-def test_an_unreadable_property_is_left_out_with_a_warning(
+def test_an_unreadable_property_is_skipped_with_a_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     raw = json.loads(envelope_of(Message("", "q", Properties(type="t"), b"")))
@@ -216,7 +216,7 @@ def test_a_timestamp_may_be_a_number_or_a_time(written: Any, read: Any) -> None:
     assert found.properties.timestamp == read
 
 
-def test_the_option_is_kombu_or_left_out() -> None:
+def test_the_envelope_option_must_be_kombu_or_omitted() -> None:
     assert is_asked_for({"envelope": "kombu"})
     assert not is_asked_for({})
     with pytest.raises(ValueError, match="'celery'"):

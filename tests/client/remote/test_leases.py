@@ -1,4 +1,4 @@
-"""What every system must do with a message that somebody has: leases, and what follows."""
+"""The lease behaviour that every backend must provide."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def deaths(delivery: Any) -> list[tuple[str, str]]:
     return [(death["queue"], death["reason"]) for death in headers["x-death"]]
 
 
-def test_what_a_dead_consumer_had_comes_back_when_its_lease_ends(opened: Opened) -> None:
+def test_a_dead_consumers_messages_are_redelivered_when_their_leases_expire(opened: Opened) -> None:
     dead, other = opened(), opened()
     dead.channel.call(QueueDeclare("q"))
     dead.publish("q", b"work")
@@ -77,7 +77,7 @@ def test_what_a_dead_consumer_had_comes_back_when_its_lease_ends(opened: Opened)
     assert opened().channel.call(QueueDeclare("q", passive=True)).message_count == 0
 
 
-def test_a_late_ack_does_not_settle_what_another_has(opened: Opened) -> None:
+def test_a_late_ack_does_not_settle_another_consumers_delivery(opened: Opened) -> None:
     late, other = opened(), opened()
     late.channel.call(QueueDeclare("q"))
     late.publish("q", b"work")
@@ -105,7 +105,7 @@ def test_a_lease_is_renewed_as_long_as_the_work_takes(opened: Opened) -> None:
     assert is_quiet(other, 0)
 
 
-def test_what_is_requeued_comes_at_once(opened: Opened) -> None:
+def test_a_requeued_message_is_redelivered_immediately(opened: Opened) -> None:
     first, other = opened(60), opened(60)
     first.channel.call(QueueDeclare("q"))
     first.publish("q")
@@ -118,7 +118,7 @@ def test_what_is_requeued_comes_at_once(opened: Opened) -> None:
     assert next_of(other).redelivered
 
 
-def test_what_was_prefetched_goes_back_when_its_connection_closes(opened: Opened) -> None:
+def test_prefetched_messages_are_requeued_when_the_connection_closes(opened: Opened) -> None:
     first, other = opened(60), opened(60)
     first.channel.call(QueueDeclare("q"))
     for number in range(3):
@@ -162,7 +162,7 @@ def test_a_message_that_expired_is_dead_lettered_and_not_delivered(opened: Opene
     assert deaths(grave) == [("q", "expired")]
 
 
-def test_a_delayed_message_comes_when_it_is_due(opened: Opened) -> None:
+def test_a_delayed_message_is_delivered_when_due(opened: Opened) -> None:
     side = opened()
     arguments = {"x-delayed-type": "fanout"}
     side.channel.call(ExchangeDeclare("later", "x-delayed-message", arguments=arguments))
@@ -192,7 +192,7 @@ def test_higher_priorities_come_first(opened: Opened) -> None:
     assert found == [b"9", b"200", b"5", b"0"]
 
 
-def test_what_comes_back_too_often_is_dead_lettered(opened: Opened) -> None:
+def test_a_message_over_the_delivery_limit_is_dead_lettered(opened: Opened) -> None:
     side = opened()
     assert side.transport.capabilities.delivery_count
     side.channel.call(QueueDeclare("graves"))
@@ -215,7 +215,7 @@ def test_what_comes_back_too_often_is_dead_lettered(opened: Opened) -> None:
     assert deaths(next_of(side)) == [("q", "delivery_limit")]
 
 
-def test_all_queues_of_a_fanout_get_a_copy_whoever_bound_them(opened: Opened) -> None:
+def test_a_fanout_reaches_queues_bound_by_any_client(opened: Opened) -> None:
     producer, consumer = opened(), opened()
     producer.channel.call(ExchangeDeclare("news", "fanout"))
     for queue in ("one", "two"):
@@ -246,7 +246,7 @@ def test_headers_and_topics_route_as_in_the_broker(opened: Opened) -> None:
     assert is_quiet(side, 0)
 
 
-def test_every_property_and_any_body_travels(opened: Opened) -> None:
+def test_all_properties_and_any_body_round_trip(opened: Opened) -> None:
     side = opened()
     side.channel.call(QueueDeclare("q"))
     values = {
@@ -270,7 +270,7 @@ def test_every_property_and_any_body_travels(opened: Opened) -> None:
             assert (sent.timestamp() if name == "timestamp" else sent) == value
 
 
-def test_a_connection_that_was_lost_gives_back_what_it_had(opened: Opened) -> None:
+def test_a_lost_connections_messages_are_requeued_by_its_replacement(opened: Opened) -> None:
     first, second = opened(60), opened(60)
     first.channel.call(QueueDeclare("q"))
     first.publish("q")

@@ -1,4 +1,4 @@
-"""A system that is lost: the connection ends, says why, and asks nothing more."""
+"""When the backend is lost, the connection closes, reports the reason, and makes no more calls."""
 
 from __future__ import annotations
 
@@ -34,14 +34,16 @@ def do_all(side: FakeSide) -> None:
     side.channel.call(QueueDeclare("q", passive=True))
 
 
-def test_all_methods_are_asked_when_nothing_fails(side: FakeSide, opened: Opened) -> None:
+def test_the_scenario_calls_all_driver_methods_when_nothing_fails(
+    side: FakeSide, opened: Opened
+) -> None:
     opened().channel.call(QueueDeclare("of another"))
     do_all(side)
     assert {call[0] for call in side.driver.calls} >= set(METHODS)
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_system_that_is_lost_anywhere_ends_the_connection(
+def test_a_failure_in_any_driver_method_ends_the_connection(
     side: FakeSide, opened: Opened, method: str
 ) -> None:
     opened().channel.call(QueueDeclare("of another"))
@@ -54,7 +56,7 @@ def test_a_system_that_is_lost_anywhere_ends_the_connection(
     assert side.renewer.told[-1] == "stop"
 
 
-def test_nothing_more_is_asked_of_a_system_that_is_lost(side: FakeSide) -> None:
+def test_a_lost_backend_receives_no_more_calls(side: FakeSide) -> None:
     side.channel.call(QueueDeclare("mine", exclusive=True))
     side.channel.call(ExchangeDeclare("e", "fanout", auto_delete=True))
     side.channel.call(QueueBind("mine", "e"))
@@ -70,13 +72,13 @@ def test_nothing_more_is_asked_of_a_system_that_is_lost(side: FakeSide) -> None:
     assert side.driver.calls == [("close",)]
 
 
-def test_the_first_reason_of_the_end_stays(side: FakeSide) -> None:
+def test_the_first_close_reason_is_kept(side: FakeSide) -> None:
     first = side.remote.lost(RuntimeError("first"))
     assert isinstance(first, ConnectionForced)
     assert side.remote.lost(RuntimeError("second")) is first is side.remote.error
 
 
-def test_a_mistake_of_a_driver_is_not_taken_for_a_lost_system(
+def test_a_driver_bug_is_not_treated_as_a_lost_backend(
     side: FakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def mistaken(*_: object) -> None:
@@ -89,14 +91,14 @@ def test_a_mistake_of_a_driver_is_not_taken_for_a_lost_system(
     assert not side.connection.closed
 
 
-def test_every_call_says_why_the_connection_was_lost(side: FakeSide) -> None:
+def test_every_call_reports_why_the_connection_was_lost(side: FakeSide) -> None:
     side.driver.fails.add("put")
     for _ in range(2):
         with pytest.raises(exceptions.ConnectionForced, match="put failed"):
             side.publish("q")
 
 
-def test_who_drains_is_told_why_the_system_was_lost_in_the_background(side: FakeSide) -> None:
+def test_drain_reports_a_loss_detected_in_the_background(side: FakeSide) -> None:
     side.consume()
     side.remote.lost(RuntimeError("the cable was cut"))
     with pytest.raises(exceptions.ConnectionForced, match="the cable was cut"):
@@ -104,7 +106,7 @@ def test_who_drains_is_told_why_the_system_was_lost_in_the_background(side: Fake
     assert side.channel.lost
 
 
-def test_whoever_fetches_is_told_why_the_system_was_lost(side: FakeSide) -> None:
+def test_fetch_reports_why_the_backend_was_lost(side: FakeSide) -> None:
     link: Any = side.connection
     side.consume()
     side.driver.fails.add("lease")
@@ -113,7 +115,7 @@ def test_whoever_fetches_is_told_why_the_system_was_lost(side: FakeSide) -> None
     assert link.closed
 
 
-def test_what_a_lost_connection_held_is_given_back_by_the_next_one(opened: Opened) -> None:
+def test_a_lost_connections_leases_are_requeued_by_the_next_connection(opened: Opened) -> None:
     first, second = opened(), opened()
     first.channel.call(QueueDeclare("q"))
     for number in range(3):
@@ -132,7 +134,7 @@ def test_what_a_lost_connection_held_is_given_back_by_the_next_one(opened: Opene
 
 
 @pytest.mark.parametrize("method", ["version", "nack"])
-def test_a_system_that_is_lost_again_while_a_channel_comes_back_is_tried_again(
+def test_losing_the_backend_again_during_channel_recovery_is_retried(
     side: FakeSide, opened: Opened, method: str
 ) -> None:
     side.hold(1)

@@ -54,7 +54,7 @@ PROPERTIES = st.builds(
 
 
 @given(PROPERTIES, st.text(max_size=8), st.text(max_size=8), st.binary(max_size=8))
-def test_any_message_comes_back_from_its_texts(
+def test_any_message_round_trips_through_its_fields(
     properties: Properties, exchange: str, routing_key: str, body: bytes
 ) -> None:
     texts = message_to_fields(Message(exchange, routing_key, properties, body))
@@ -64,7 +64,7 @@ def test_any_message_comes_back_from_its_texts(
     assert found.properties == properties
 
 
-def test_what_is_absent_has_no_field_and_shares_the_plain_properties() -> None:
+def test_unset_properties_have_no_field_and_share_the_plain_record() -> None:
     texts = message_to_fields(Message("", "q", PLAIN, b""))
     assert texts == {"routing_key": "q"}
     assert message_from_fields(texts, b"", "q").properties is PLAIN
@@ -78,7 +78,7 @@ def test_a_timestamp_beyond_the_calendar_stays_a_number_of_seconds() -> None:
     assert (type(found), found) == (FarTimestamp, far)
 
 
-def test_a_message_without_fields_is_of_the_queue_it_was_found_in() -> None:
+def test_a_message_without_fields_has_its_queue_as_routing_key() -> None:
     found = message_from_fields({}, b"body", "q")
     assert (found.exchange, found.routing_key, found.body) == ("", "q", b"body")
 
@@ -98,7 +98,7 @@ def test_a_message_without_fields_is_of_the_queue_it_was_found_in() -> None:
         pytest.param("headers", "[" * 100_000, id="deep"),
     ],
 )
-def test_what_another_program_wrote_and_is_not_readable_is_left_out_with_a_warning(
+def test_an_unreadable_foreign_field_is_skipped_with_a_warning(
     name: str, value: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.WARNING):
@@ -117,5 +117,5 @@ def test_a_foreign_message_has_the_queue_as_its_routing_key() -> None:
 @pytest.mark.parametrize(
     "text", [None, "", "soon", "-1", "9" * 5000], ids=lambda text: str(text)[:4]
 )
-def test_what_is_no_time_or_count_is_none(text: str | None) -> None:
+def test_an_invalid_time_or_count_parses_as_none(text: str | None) -> None:
     assert number_in(text) is None

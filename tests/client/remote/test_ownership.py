@@ -1,4 +1,4 @@
-"""Each message has one owner, on every system: however a process goes on or ends."""
+"""On every backend, each message has one owner, however a process continues or exits."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def left(opened: Opened, count: int, lease: float = LONG) -> list[bytes]:
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_what_a_left_consumer_has_not_handed_out_is_in_its_queue(
+def test_a_cancelled_consumers_undelivered_messages_are_requeued(
     opened: Opened, filled: Side, count: int
 ) -> None:
     got: list[bytes] = []
@@ -82,7 +82,7 @@ def test_what_a_left_consumer_has_not_handed_out_is_in_its_queue(
     assert left(opened, 5 - count) == sorted({b"0", b"1", b"2", b"3", b"4"} - set(got))
 
 
-def test_what_a_left_consumer_has_not_handed_out_keeps_its_place(
+def test_a_cancelled_consumers_undelivered_messages_keep_their_position(
     each_kind: str, opened: Opened, filled: Side
 ) -> None:
     if each_kind in UNORDERED:
@@ -101,7 +101,7 @@ def test_what_a_left_consumer_has_not_handed_out_keeps_its_place(
 # -- a process that ends at once
 
 
-def test_what_publish_returned_for_outlives_the_process(opened: Opened, filled: Side) -> None:
+def test_a_completed_publish_survives_the_process(opened: Opened, filled: Side) -> None:
     def publish() -> None:
         side = opened()
         side.publish("q", b"5")
@@ -111,7 +111,7 @@ def test_what_publish_returned_for_outlives_the_process(opened: Opened, filled: 
     assert left(opened, 6) == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
 
-def test_what_ack_returned_for_is_done_once(opened: Opened) -> None:
+def test_a_completed_ack_survives_the_process(opened: Opened) -> None:
     fill(opened(SHORT))
 
     def ack() -> None:
@@ -147,7 +147,7 @@ def test_an_idle_producer_notices_that_its_server_was_restarted(
 # -- a fork
 
 
-def test_a_forked_child_has_nothing_of_its_parent(opened: Opened, filled: Side) -> None:
+def test_a_forked_child_cannot_use_its_parents_connection(opened: Opened, filled: Side) -> None:
     filled.channel.consume("q", filled.deliveries.append)
     filled.drain_until(lambda: len(filled.deliveries) == 2)
     calls: list[Callable[[], object]] = [
@@ -174,7 +174,7 @@ def test_a_forked_child_has_nothing_of_its_parent(opened: Opened, filled: Side) 
     assert [each.redelivered for each in filled.deliveries] == [False] * 5
 
 
-def test_a_fork_waits_for_nobody(opened: Opened, filled: Side) -> None:
+def test_a_forked_child_does_not_block_on_its_parents_locks(opened: Opened, filled: Side) -> None:
     """Another thread uses the connection all the time, and has its locks at any moment."""
     done = threading.Event()
 
@@ -230,9 +230,7 @@ def test_a_signal_handler_closes_a_consumer_that_waits(opened: Opened, waiting: 
 
 
 @pytest.mark.parametrize("each_kind", [kind for kind in KINDS if kind in KNOW_THEIR_LEASES])
-def test_what_ctrl_c_kept_from_arriving_goes_back_when_the_connection_closes(
-    opened: Opened, filled: Side
-) -> None:
+def test_messages_interrupted_by_ctrl_c_are_requeued_on_close(opened: Opened, filled: Side) -> None:
     driver = filled.connection.remote.driver
     lease = driver.lease
 

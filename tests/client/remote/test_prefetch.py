@@ -1,4 +1,4 @@
-"""How many messages consumers lease at once."""
+"""The number of messages that consumers lease at once."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def asked(side: FakeSide) -> list[Any]:
     return list(side.driver.taken("lease")[-1][1:])
 
 
-def test_a_consumer_asks_for_what_its_prefetch_leaves(side: FakeSide, system: FakeSystem) -> None:
+def test_a_consumer_leases_its_remaining_prefetch(side: FakeSide, system: FakeSystem) -> None:
     for _ in range(3):
         side.publish("q")
     side.channel.call(BasicQos(prefetch_count=5))
@@ -28,7 +28,7 @@ def test_a_consumer_asks_for_what_its_prefetch_leaves(side: FakeSide, system: Fa
     assert asked(side) == [("q", 3)]
 
 
-def test_a_consumer_that_has_all_it_may_asks_for_nothing(side: FakeSide) -> None:
+def test_a_consumer_at_its_prefetch_limit_leases_nothing(side: FakeSide) -> None:
     side.publish("q")
     side.channel.call(BasicQos(prefetch_count=1))
     side.consume()
@@ -39,7 +39,7 @@ def test_a_consumer_that_has_all_it_may_asks_for_nothing(side: FakeSide) -> None
     assert side.driver.taken("lease") == []
 
 
-def test_a_consumer_without_a_limit_asks_for_some(side: FakeSide) -> None:
+def test_a_consumer_without_a_limit_leases_a_bounded_batch(side: FakeSide) -> None:
     side.consume()
     side.hurry()
     assert asked(side) == [("q", UNLIMITED_AT_ONCE)]
@@ -47,7 +47,7 @@ def test_a_consumer_without_a_limit_asks_for_some(side: FakeSide) -> None:
     assert asked(side) == [("q", UNLIMITED_AT_ONCE)]
 
 
-def test_a_consumer_asks_for_more_as_long_as_it_takes_all(side: FakeSide) -> None:
+def test_the_batch_size_grows_while_the_consumer_keeps_up(side: FakeSide) -> None:
     for _ in range(10):
         side.publish("q")
     tag = side.consume()
@@ -58,7 +58,7 @@ def test_a_consumer_asks_for_more_as_long_as_it_takes_all(side: FakeSide) -> Non
     assert asked(side) == [("q", 1)]
 
 
-def test_a_consumer_asks_for_as_many_bytes_as_fit(side: FakeSide, system: FakeSystem) -> None:
+def test_the_batch_size_is_limited_by_bytes(side: FakeSide, system: FakeSystem) -> None:
     for size in [BYTES_AT_ONCE // 3] * 8 + [2 * BYTES_AT_ONCE]:
         side.channel.publish("", "q", bytes(size), side.channel.properties({}))
     side.consume()
@@ -67,7 +67,7 @@ def test_a_consumer_asks_for_as_many_bytes_as_fit(side: FakeSide, system: FakeSy
     assert asked == [("q", 1), ("q", 2), ("q", 3), ("q", 3), ("q", 1)]
 
 
-def test_consumers_with_their_own_prefetch_ask_for_the_sum(side: FakeSide) -> None:
+def test_consumers_with_their_own_prefetch_lease_the_sum(side: FakeSide) -> None:
     side.channel.call(BasicQos(prefetch_count=2))
     side.consume()
     side.channel.call(BasicQos(prefetch_count=3))
@@ -76,7 +76,7 @@ def test_consumers_with_their_own_prefetch_ask_for_the_sum(side: FakeSide) -> No
     assert asked(side) == [("q", 5)]
 
 
-def test_consumers_that_share_a_prefetch_do_not_ask_for_it_twice(side: FakeSide) -> None:
+def test_a_shared_prefetch_is_counted_once(side: FakeSide) -> None:
     side.channel.call(BasicQos(prefetch_count=3, global_=True))
     side.consume()
     side.consume()

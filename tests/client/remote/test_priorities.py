@@ -1,4 +1,4 @@
-"""Priorities where a system has none."""
+"""Priority emulation on backends without native priorities."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ def publish(side: FakeSide, *priorities: int | None, queue: str = "jobs") -> Non
         side.channel.publish("", queue, str(priority).encode(), properties)
 
 
-def test_a_system_with_priorities_is_left_alone(opened: Opened) -> None:
+def test_a_backend_with_native_priorities_gets_no_levels(opened: Opened) -> None:
     side = opened()
     side.channel.call(JOBS)
     publish(side, 2)
     assert side.driver.taken("declare", "put") == [("declare", "jobs"), ("put", ("jobs", b"2"))]
 
 
-def test_the_highest_level_comes_first_and_what_is_too_high_counts_as_the_highest(
+def test_the_highest_level_comes_first_and_higher_priorities_are_capped(
     side: FakeSide, system: FakeSystem
 ) -> None:
     publish(side, 0, 1, 2, 200, None)
@@ -57,7 +57,7 @@ def test_the_highest_level_comes_first_and_what_is_too_high_counts_as_the_highes
     assert side.drain_all() == [b"2", b"200", b"1", b"0", b"None"]
 
 
-def test_what_others_put_into_the_plain_queue_has_the_lowest_level(side: FakeSide) -> None:
+def test_foreign_messages_in_the_base_queue_have_the_lowest_level(side: FakeSide) -> None:
     side.driver.put([outgoing(b"foreign", "jobs")])
     publish(side, 1)
     side.consume("jobs")
@@ -81,7 +81,7 @@ def test_leases_are_settled_in_their_levels(
     assert system.bodies("jobs.p1") == [b"1"]
 
 
-def test_a_lost_lease_is_told_as_the_one_that_was_handed_out(
+def test_a_lost_lease_is_reported_with_the_right_delivery_tag(
     side: FakeSide, system: FakeSystem, clock: Clock
 ) -> None:
     publish(side, 0, 1)
@@ -95,7 +95,7 @@ def test_a_lost_lease_is_told_as_the_one_that_was_handed_out(
         side.channel.ack(1)
 
 
-def test_size_purge_and_delete_are_of_all_levels(side: FakeSide) -> None:
+def test_size_purge_and_delete_cover_all_levels(side: FakeSide) -> None:
     publish(side, 0, 1, 2)
     assert side.channel.call(JOBS).message_count == 3
     assert side.channel.call(QueuePurge("jobs")).message_count == 3
@@ -105,7 +105,7 @@ def test_size_purge_and_delete_are_of_all_levels(side: FakeSide) -> None:
     assert side.driver.taken("declare") == [("declare", "jobs")]
 
 
-def test_a_queue_that_another_has_made_anew_with_levels_gets_a_message_once(
+def test_a_queue_recreated_with_levels_by_another_client_gets_a_message_once(
     side: FakeSide, opened: Opened
 ) -> None:
     other = opened(side.driver.features)
@@ -120,7 +120,7 @@ def test_a_queue_that_another_has_made_anew_with_levels_gets_a_message_once(
     ("there", "wanted"),
     [(JOBS, QueueDeclare("jobs.p2")), (QueueDeclare("jobs.p2"), JOBS)],
 )
-def test_a_queue_and_a_level_of_another_cannot_have_one_name(
+def test_a_queue_cannot_have_the_name_of_another_queues_level(
     opened: Opened, there: QueueDeclare, wanted: QueueDeclare
 ) -> None:
     one, other = (opened(replace(FEATURES, priority=False)) for _ in range(2))
@@ -131,7 +131,7 @@ def test_a_queue_and_a_level_of_another_cannot_have_one_name(
     assert other.driver.taken("declare") == []
 
 
-def test_such_queues_that_are_there_already_can_be_declared_and_read(side: FakeSide) -> None:
+def test_existing_queues_with_colliding_names_can_be_declared_and_read(side: FakeSide) -> None:
     side.driver.topology.add(key_of("q", "jobs.p1"), "{}")
     publish(side, 1)
     assert side.channel.call(QueueDeclare("jobs.p1")).message_count == 1

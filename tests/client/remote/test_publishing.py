@@ -1,4 +1,4 @@
-"""When messages are sent, and what their publishers are told."""
+"""When publishes are sent to the backend, and which confirms and errors publishers receive."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     Opened = Callable[..., FakeSide]
 
 
-def test_without_confirms_each_message_is_sent_at_once(side: FakeSide) -> None:
+def test_without_confirms_each_message_is_sent_immediately(side: FakeSide) -> None:
     side.publish("q", b"1")
     side.publish("q", b"2")
     assert side.driver.taken("put") == [("put", ("q", b"1")), ("put", ("q", b"2"))]
@@ -37,7 +37,7 @@ def test_with_confirms_messages_are_sent_together(confirming: FakeSide) -> None:
     assert confirming.channel.unconfirmed == 0
 
 
-def test_what_the_system_refuses_is_confirmed_negatively_and_the_rest_is_not(
+def test_only_messages_rejected_by_the_backend_are_nacked(
     confirming: FakeSide, system: FakeSystem
 ) -> None:
     confirming.driver.refuses = {b"1"}
@@ -47,7 +47,7 @@ def test_what_the_system_refuses_is_confirmed_negatively_and_the_rest_is_not(
     assert system.bodies("q") == [b"0", b"2"]
 
 
-def test_a_message_of_two_queues_is_confirmed_when_it_is_in_both(
+def test_a_message_for_two_queues_is_confirmed_when_it_is_in_both(
     confirming: FakeSide, system: FakeSystem
 ) -> None:
     confirming.channel.call(ExchangeDeclare("e", "fanout"))
@@ -63,7 +63,7 @@ def test_a_message_of_two_queues_is_confirmed_when_it_is_in_both(
     assert system.bodies("r") == [b"yes"]
 
 
-def test_without_confirms_a_refused_message_is_an_error_of_its_channel(
+def test_without_confirms_a_rejected_message_is_a_channel_error(
     side: FakeSide, system: FakeSystem
 ) -> None:
     side.driver.refuses = {b"bad"}
@@ -76,7 +76,7 @@ def test_without_confirms_a_refused_message_is_an_error_of_its_channel(
     assert system.bodies("q") == [b"good"]
 
 
-def test_a_message_also_goes_to_a_queue_that_another_has_bound_meanwhile(opened: Opened) -> None:
+def test_a_message_also_reaches_a_queue_just_bound_by_another_client(opened: Opened) -> None:
     other, side = opened(), opened()
     for queue in ("q", "late", "later"):
         other.channel.call(QueueDeclare(queue))
@@ -90,7 +90,7 @@ def test_a_message_also_goes_to_a_queue_that_another_has_bound_meanwhile(opened:
     assert found == {"q": [b"1", b"2"], "late": [b"2"], "later": [b"2"]}
 
 
-def test_what_is_refused_by_a_queue_bound_meanwhile_is_not_confirmed(opened: Opened) -> None:
+def test_a_rejection_by_a_just_bound_queue_is_nacked(opened: Opened) -> None:
     other, side = opened(), opened()
     for queue in ("q", "late"):
         other.channel.call(QueueDeclare(queue))
@@ -103,9 +103,7 @@ def test_what_is_refused_by_a_queue_bound_meanwhile_is_not_confirmed(opened: Ope
     assert side.channel.wait_for_confirms() == [1]
 
 
-def test_in_a_queue_bound_meanwhile_a_message_lives_as_long_as_that_queue_says(
-    opened: Opened, clock: Clock
-) -> None:
+def test_a_just_bound_queue_applies_its_own_ttl(opened: Opened, clock: Clock) -> None:
     other = opened()
     other.channel.call(QueueDeclare("short", arguments={"x-message-ttl": 10}))
     other.channel.call(QueueBind("short", "amq.fanout"))
@@ -118,9 +116,7 @@ def test_in_a_queue_bound_meanwhile_a_message_lives_as_long_as_that_queue_says(
     assert other.channel.get("late") is not None
 
 
-def test_the_time_to_live_of_a_delayed_message_begins_when_it_is_due(
-    side: FakeSide, clock: Clock
-) -> None:
+def test_the_ttl_of_a_delayed_message_starts_when_it_is_due(side: FakeSide, clock: Clock) -> None:
     channel = side.channel
     channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"}))
     channel.call(QueueDeclare("short", arguments={"x-message-ttl": 1000}))
@@ -133,7 +129,7 @@ def test_the_time_to_live_of_a_delayed_message_begins_when_it_is_due(
     assert channel.get("short") is None
 
 
-def test_what_a_window_keeps_reaches_a_queue_that_was_bound_before_and_is_read_of_later(
+def test_a_batched_publish_reaches_a_queue_whose_binding_is_loaded_later(
     side: FakeSide, opened: Opened, system: FakeSystem
 ) -> None:
     side.channel.call(QueueBind("q", "amq.fanout"))
@@ -159,7 +155,7 @@ def test_an_exchange_that_picks_at_random_serves_each_of_its_queues(
     assert (system.bodies("q"), system.bodies("r")) == ([b"1"], [b"2"])
 
 
-def test_what_a_window_of_confirms_keeps_is_sent_soon(confirming: FakeSide) -> None:
+def test_publishes_within_the_confirm_window_are_sent_soon(confirming: FakeSide) -> None:
     confirming.publish("q", b"1")
     assert confirming.renewer.told == ["send soon"]
     confirming.publish("q", b"2")
@@ -168,7 +164,7 @@ def test_what_a_window_of_confirms_keeps_is_sent_soon(confirming: FakeSide) -> N
     assert confirming.driver.taken("put") == [("put", ("q", b"1"), ("q", b"2"))]
 
 
-def test_after_a_pause_a_publish_finds_out_whether_the_system_is_there(
+def test_after_a_pause_a_publish_is_sent_immediately_to_detect_an_outage(
     confirming: FakeSide, clock: Clock
 ) -> None:
     clock.seconds += 1
@@ -178,7 +174,7 @@ def test_after_a_pause_a_publish_finds_out_whether_the_system_is_there(
 
 
 @pytest.mark.parametrize("end", ["close", "renewer"])
-def test_what_was_published_and_cannot_be_sent_is_logged_where_nobody_is_told(
+def test_unsent_publishes_are_logged_if_no_caller_can_get_the_error(
     confirming: FakeSide, caplog: pytest.LogCaptureFixture, end: str
 ) -> None:
     for _ in range(2):
@@ -195,9 +191,7 @@ def test_what_was_published_and_cannot_be_sent_is_logged_where_nobody_is_told(
     assert "put failed" in caplog.text
 
 
-def test_an_interruption_loses_nothing_that_a_window_keeps(
-    confirming: FakeSide, system: FakeSystem
-) -> None:
+def test_an_interruption_loses_no_batched_publish(confirming: FakeSide, system: FakeSystem) -> None:
     def interrupt() -> None:
         confirming.publish("q", b"3")
         raise KeyboardInterrupt
@@ -211,7 +205,7 @@ def test_an_interruption_loses_nothing_that_a_window_keeps(
     assert system.bodies("q") == [b"1", b"2", b"3"]
 
 
-def test_a_batch_that_is_full_is_sent_without_being_asked_for(opened: Opened) -> None:
+def test_a_full_batch_is_sent_automatically(opened: Opened) -> None:
     side = opened(replace(FEATURES, batch=2))
     side.channel.call(QueueDeclare("q"))
     side.confirm()
@@ -223,7 +217,7 @@ def test_a_batch_that_is_full_is_sent_without_being_asked_for(opened: Opened) ->
     assert side.driver.taken("put") == [("put", ("q", b"2"))]
 
 
-def test_waiting_for_one_confirm_sends_what_lies_here(confirming: FakeSide) -> None:
+def test_waiting_for_one_confirm_sends_pending_publishes(confirming: FakeSide) -> None:
     number = confirming.publish("q")
     assert confirming.channel.unconfirmed == 1
     assert confirming.channel.confirmed(number)
@@ -232,13 +226,13 @@ def test_waiting_for_one_confirm_sends_what_lies_here(confirming: FakeSide) -> N
     assert confirming.driver.taken("put") == []
 
 
-def test_asking_for_an_answer_sends_and_does_not_wait(confirming: FakeSide) -> None:
+def test_answer_sends_pending_publishes_without_waiting(confirming: FakeSide) -> None:
     number = confirming.publish("q")
     assert confirming.channel.answer(number) is True
     assert len(confirming.driver.taken("put")) == 1
 
 
-def test_an_answer_does_not_take_the_deliveries_that_came_before(confirming: FakeSide) -> None:
+def test_answer_does_not_consume_earlier_deliveries(confirming: FakeSide) -> None:
     confirming.consume()
     confirming.channel.confirmed(confirming.publish("q", b"1"))
     confirming.channel.confirmed(confirming.publish("q", b"2"))
@@ -248,7 +242,7 @@ def test_an_answer_does_not_take_the_deliveries_that_came_before(confirming: Fak
     assert confirming.drain_all() == [b"2", b"3"]
 
 
-def test_some_answers_may_stay_outstanding(confirming: FakeSide) -> None:
+def test_some_confirms_may_stay_outstanding(confirming: FakeSide) -> None:
     for _ in range(3):
         confirming.publish("q")
     confirming.channel.wait_for_answers(3)
@@ -257,7 +251,7 @@ def test_some_answers_may_stay_outstanding(confirming: FakeSide) -> None:
     assert confirming.channel.unconfirmed <= 2
 
 
-def test_a_mandatory_message_that_no_queue_takes_comes_back_and_is_confirmed(
+def test_an_unroutable_mandatory_message_is_returned_and_confirmed(
     confirming: FakeSide,
 ) -> None:
     number = confirming.publish("nowhere", b"lost")
@@ -266,7 +260,7 @@ def test_a_mandatory_message_that_no_queue_takes_comes_back_and_is_confirmed(
     assert confirming.driver.taken("put") == []
 
 
-def test_what_others_declared_is_read_before_a_message_counts_as_unroutable(
+def test_the_topology_is_refreshed_before_a_message_counts_as_unroutable(
     opened: Opened,
 ) -> None:
     other, side = opened(), opened()
@@ -280,14 +274,14 @@ def test_what_others_declared_is_read_before_a_message_counts_as_unroutable(
     assert side.driver.system.bodies("q") == [b"hello", b"2"]
 
 
-def test_a_message_with_a_known_way_reads_nothing(side: FakeSide) -> None:
+def test_a_routable_message_does_not_refresh_the_topology(side: FakeSide) -> None:
     side.publish("q")
     side.driver.calls.clear()
     side.publish("q")
     assert side.driver.calls == [("put", ("q", b"hello"))]
 
 
-def test_a_message_to_an_exchange_that_is_not_there_leaves_nothing_behind(
+def test_a_message_to_a_missing_exchange_leaves_nothing_behind(
     confirming: FakeSide,
 ) -> None:
     confirming.publish("q", b"1")
@@ -296,14 +290,14 @@ def test_a_message_to_an_exchange_that_is_not_there_leaves_nothing_behind(
     assert [each.message.body for each in confirming.remote.going] == [b"1"]
 
 
-def test_a_copy_that_cannot_be_made_takes_back_the_whole_message(confirming: FakeSide) -> None:
+def test_an_invalid_cc_header_leaves_no_pending_put(confirming: FakeSide) -> None:
     record = confirming.channel.properties({"headers": {"CC": "no list"}})
     with pytest.raises(exceptions.PreconditionFailed):
         confirming.channel.publish("", "q", b"1", record)
     assert confirming.remote.going == []
 
 
-def test_a_message_that_one_of_its_queues_does_not_take_is_in_none(
+def test_a_message_that_one_of_its_queues_rejects_is_in_none(
     confirming: FakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(_: object) -> bool:
@@ -321,7 +315,7 @@ def test_a_message_that_one_of_its_queues_does_not_take_is_in_none(
     assert [each.message.body for each in confirming.remote.going] == [b"before"]
 
 
-def test_a_delayed_message_is_confirmed_when_the_system_has_it(
+def test_a_delayed_message_is_confirmed_when_the_backend_has_it(
     confirming: FakeSide, system: FakeSystem
 ) -> None:
     channel = confirming.channel
@@ -335,7 +329,7 @@ def test_a_delayed_message_is_confirmed_when_the_system_has_it(
     assert [each.outgoing.delay for each in system.queues["q"]] == [500]
 
 
-def test_a_body_that_is_larger_than_the_system_takes_is_refused_before_it_is_sent(
+def test_a_body_over_the_backends_limit_is_rejected_before_it_is_sent(
     opened: Opened,
 ) -> None:
     side = opened(replace(FEATURES, max_message_size=10))

@@ -1,4 +1,4 @@
-"""What no system can do, or not this one, is refused by name."""
+"""Unsupported features are rejected with an error that names them."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ NONE = Features(priority=False, delivery_count=False)
     "argument",
     ["x-max-length", "x-max-length-bytes", "x-overflow", "x-single-active-consumer", "x-expires"],
 )
-def test_what_needs_one_place_that_sees_all_is_refused_by_every_system(argument: str) -> None:
+def test_features_that_need_a_central_broker_are_rejected_on_every_backend(argument: str) -> None:
     text = check_queue(QueueDeclare("jobs", arguments={argument: 1}), ALL)
     assert text is not None
     assert text.startswith(f"queue 'jobs': {argument} is not supported on this backend")
 
 
-def test_a_stream_is_refused_and_a_quorum_queue_is_not() -> None:
+def test_a_stream_is_rejected_and_a_quorum_queue_is_not() -> None:
     text = check_queue(QueueDeclare("q", arguments={"x-queue-type": "stream"}), ALL)
     assert text is not None
     assert "streams are not supported on this backend" in text
     assert check_queue(QueueDeclare("q", arguments={"x-queue-type": "quorum"}), ALL) is None
 
 
-def test_what_some_systems_can_do_is_refused_by_the_others_alone() -> None:
+def test_an_optional_feature_is_rejected_only_where_it_is_missing() -> None:
     assert check_queue(QueueDeclare("q", arguments={"x-delivery-limit": 5}), ALL) is None
     text = check_queue(QueueDeclare("q", arguments={"x-delivery-limit": 5}), NONE)
     assert text is not None
     assert "x-delivery-limit is not supported on this backend" in text
 
 
-def test_more_levels_than_a_system_can_have_are_refused() -> None:
+def test_a_max_priority_over_the_backends_limit_is_rejected() -> None:
     assert check_queue(QueueDeclare("q", arguments={"x-max-priority": 255}), ALL) is None
     few = Features(highest_priority=9)
     assert check_queue(QueueDeclare("q", arguments={"x-max-priority": 9}), few) is None
@@ -57,7 +57,7 @@ def test_more_levels_than_a_system_can_have_are_refused() -> None:
     assert text == "queue 'q': x-max-priority 10 is not supported on this backend: the maximum is 9"
 
 
-def test_a_queue_goes_with_its_consumers_only_where_one_connection_has_them_all() -> None:
+def test_auto_delete_requires_an_exclusive_queue() -> None:
     text = check_queue(QueueDeclare("q", auto_delete=True), ALL)
     assert text is not None
     assert "auto_delete is not supported on this backend unless the queue is exclusive" in text
@@ -65,12 +65,12 @@ def test_a_queue_goes_with_its_consumers_only_where_one_connection_has_them_all(
     assert check_queue(QueueDeclare("q", exclusive=True), ALL) is None
 
 
-def test_what_every_system_does_is_not_refused() -> None:
+def test_universally_supported_arguments_are_accepted() -> None:
     arguments = {"x-message-ttl": 1, "x-dead-letter-exchange": "e", "x-redis-layout": "sorted"}
     assert check_queue(QueueDeclare("q", arguments=arguments), NONE) is None
 
 
-def test_consumers_of_direct_replies_and_exclusive_ones_are_refused() -> None:
+def test_direct_reply_to_and_exclusive_consumers_are_rejected() -> None:
     method = "basic.consume"
     text = check_consumer("amq.rabbitmq.reply-to", False)
     advice = "declare an exclusive reply queue"
@@ -91,7 +91,7 @@ def test_consumers_of_direct_replies_and_exclusive_ones_are_refused() -> None:
         (lambda channel: channel.call(QueueDeclare("x", arguments={"x-expires": 1})), "x-expires"),
     ],
 )
-def test_what_no_system_can_do_closes_the_channel(
+def test_an_unsupported_feature_closes_the_channel(
     side: FakeSide, attempt: Callable[[Any], None], text: str
 ) -> None:
     with pytest.raises(exceptions.NotSupported, match=text):
@@ -102,13 +102,13 @@ def test_what_no_system_can_do_closes_the_channel(
         attempt(side.channel)
 
 
-def test_what_the_system_at_hand_cannot_do_is_refused(opened: Opened) -> None:
+def test_a_feature_that_this_backend_lacks_is_rejected(opened: Opened) -> None:
     side = opened(replace(FEATURES, delivery_count=False))
     with pytest.raises(exceptions.NotSupported, match="x-delivery-limit"):
         side.channel.call(QueueDeclare("q", arguments={"x-delivery-limit": 1}))
     assert side.driver.taken("declare") == []
 
 
-def test_a_passive_declaration_asks_for_nothing_and_so_is_not_refused(side: FakeSide) -> None:
+def test_a_passive_declaration_ignores_unsupported_arguments(side: FakeSide) -> None:
     found = side.channel.call(QueueDeclare("q", passive=True, arguments={"x-expires": 1}))
     assert found.queue == "q"

@@ -1,4 +1,4 @@
-"""Leases are renewed in time, by a thread. What that does is waited for, with a generous limit."""
+"""Lease renewal by the background thread. The tests wait for the thread with a generous timeout."""
 
 from __future__ import annotations
 
@@ -93,9 +93,7 @@ def test_a_lease_is_renewed_when_a_third_of_it_is_over(side: FakeSide, clock: Cl
     assert side.driver.taken("renew") == []
 
 
-def test_what_is_prefetched_and_not_looked_at_is_renewed_as_well(
-    side: FakeSide, clock: Clock
-) -> None:
+def test_prefetched_messages_are_renewed_too(side: FakeSide, clock: Clock) -> None:
     for number in range(3):
         side.publish("q", b"%d" % number)
     side.consume()
@@ -121,7 +119,7 @@ def test_a_lease_that_was_not_renewed_in_time_cannot_be_settled(
     assert side.driver.taken("ack") == []
 
 
-def test_what_a_renewal_finds_lost_is_lost_and_the_rest_is_not(
+def test_a_renewal_marks_only_the_lost_leases(
     side: FakeSide, system: FakeSystem, clock: Clock
 ) -> None:
     side.hold(2)
@@ -135,7 +133,7 @@ def test_what_a_renewal_finds_lost_is_lost_and_the_rest_is_not(
     assert system.bodies("q") == [b"0"]
 
 
-def test_what_was_settled_while_it_was_renewed_is_no_loss(side: FakeSide, clock: Clock) -> None:
+def test_a_lease_settled_during_its_renewal_is_not_lost(side: FakeSide, clock: Clock) -> None:
     side.hold(2)
     clock.seconds += LEASE / 2
 
@@ -149,7 +147,7 @@ def test_what_was_settled_while_it_was_renewed_is_no_loss(side: FakeSide, clock:
     assert side.driver.system.queues["q"] == []
 
 
-def test_what_a_renewal_found_lost_cannot_be_settled_and_nobody_else_is_harmed(
+def test_a_lease_found_lost_by_a_renewal_cannot_be_settled_and_affects_no_other(
     side: FakeSide, system: FakeSystem
 ) -> None:
     side.publish("q", b"work")
@@ -166,7 +164,7 @@ def test_what_a_renewal_found_lost_cannot_be_settled_and_nobody_else_is_harmed(
     assert side.remote.take_losses() == 0
 
 
-def test_there_is_no_thread_before_something_is_held() -> None:
+def test_the_thread_does_not_start_before_the_first_lease() -> None:
     renewer = renewer_of(FakeConnection(), LONG)
     assert threads() == []
     renewer.hold()
@@ -198,7 +196,7 @@ def test_leases_that_turn_out_to_be_shorter_are_renewed_more_often() -> None:
     stopped(renewer)
 
 
-def test_what_was_settled_is_sent_a_moment_later_when_nothing_else_sends_it() -> None:
+def test_pending_acks_are_flushed_after_the_batch_delay() -> None:
     connection = FakeConnection()
     renewer = renewer_of(connection, LONG)
     renewer.hold()
@@ -208,7 +206,7 @@ def test_what_was_settled_is_sent_a_moment_later_when_nothing_else_sends_it() ->
     stopped(renewer)
 
 
-def test_the_moment_is_long_enough_for_others_to_come(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acks_added_during_the_batch_delay_join_the_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
     connection = FakeConnection()
     connection.settled.append("ack")
@@ -232,7 +230,7 @@ def test_the_moment_is_long_enough_for_others_to_come(monkeypatch: pytest.Monkey
     assert connection.done[0] == "flush"
 
 
-def test_a_failure_is_logged_and_the_thread_goes_on(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failure_is_logged_and_the_thread_continues(caplog: pytest.LogCaptureFixture) -> None:
     connection = FakeConnection()
     connection.error = ConnectionForced("the cable was cut")
     renewer = renewer_of(connection, SHORT)
@@ -246,7 +244,7 @@ def test_a_failure_is_logged_and_the_thread_goes_on(caplog: pytest.LogCaptureFix
     assert "the cable was cut" in caplog.messages[0]
 
 
-def test_the_thread_ends_when_nothing_has_been_held_for_long_and_begins_again() -> None:
+def test_the_thread_exits_when_idle_and_restarts_on_demand() -> None:
     connection = FakeConnection()
     renewer = renewer_of(connection, SHORT)
     connection.held.clear()
@@ -272,14 +270,14 @@ def test_the_thread_ends_with_its_connection(end: str) -> None:
     del connection
 
 
-def test_a_renewer_that_was_stopped_does_not_begin_again() -> None:
+def test_a_stopped_renewer_does_not_restart() -> None:
     renewer = renewer_of(FakeConnection(), LONG)
     renewer.stop()
     renewer.hold()
     assert threads() == []
 
 
-def test_an_ack_reaches_the_system_though_the_program_does_nothing_more(
+def test_an_ack_reaches_the_backend_without_a_further_call(
     opened: Callable[..., FakeSide],
 ) -> None:
     side = opened(ack_window=10)
@@ -296,7 +294,7 @@ def test_an_ack_reaches_the_system_though_the_program_does_nothing_more(
     stopped(renewer)
 
 
-def test_what_is_leased_while_the_thread_is_ending_is_kept() -> None:
+def test_a_lease_taken_while_the_thread_is_exiting_is_renewed() -> None:
     connection = FakeConnection()
     connection.held = {}
     renewer = renewer_of(connection, SHORT)

@@ -1,6 +1,7 @@
-"""A transport that somebody wrote for the released interface: `released://NAME` is `memory://NAME`.
+"""A third-party transport written for the first released interface.
 
-It has a method for each of AMQP's, with the signatures of that time, and passes on to another one.
+`released://NAME` delegates to `memory://NAME`. It has one method per AMQP method, with the
+signatures of that release.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How the contract suite connects to each transport: a place of its own for each test."""
+"""How the contract suite connects to each transport, with an isolated namespace for each test."""
 
 from __future__ import annotations
 

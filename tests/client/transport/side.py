@@ -1,4 +1,4 @@
-"""One side of a conversation in the tests of transports: a connection with one channel."""
+"""`Side`, a helper for transport tests: one connection with one channel."""
 
 from __future__ import annotations
 

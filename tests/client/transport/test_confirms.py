@@ -1,11 +1,11 @@
-"""Which publishes of a channel were confirmed."""
+"""Tracking of a channel's publisher confirms."""
 
 from __future__ import annotations
 
 from minibroker_client.transport.confirms import Confirms
 
 
-def test_a_publish_waits_until_it_is_answered() -> None:
+def test_a_publish_is_pending_until_it_is_confirmed() -> None:
     confirms = Confirms()
     confirms.published(1)
     assert confirms.waits(1)
@@ -14,7 +14,7 @@ def test_a_publish_waits_until_it_is_answered() -> None:
     assert confirms.take(1)
 
 
-def test_multiple_answers_all_up_to_a_number() -> None:
+def test_multiple_confirms_all_publishes_up_to_a_number() -> None:
     confirms = Confirms()
     for number in (1, 2, 3):
         confirms.published(number)
@@ -24,7 +24,7 @@ def test_multiple_answers_all_up_to_a_number() -> None:
     assert not confirms.take(2)
 
 
-def test_an_answer_is_taken_once() -> None:
+def test_a_nack_is_reported_once() -> None:
     confirms = Confirms()
     confirms.published(1)
     confirms.answered(1, multiple=False, ok=False)

@@ -1,4 +1,4 @@
-"""From an address to a socket, with TLS or without."""
+"""Opening a socket to an address, with and without TLS."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_an_unknown_login_method_leaves_no_socket_behind() -> None:
             listener.accept()
 
 
-def test_errors_keep_their_kind_and_say_more() -> None:
+def test_errors_keep_their_type_and_gain_context() -> None:
     error = explained(ConnectionRefusedError(111, "Connection refused"), "to x")
     assert isinstance(error, ConnectionRefusedError)
     assert str(error) == "[Errno 111] to x: Connection refused"
@@ -63,7 +63,7 @@ def test_errors_keep_their_kind_and_say_more() -> None:
     assert "to x" in str(explained(ssl.SSLError(1, "bad"), "to x"))
 
 
-def test_the_context_is_as_strict_as_python_makes_it_unless_told_otherwise() -> None:
+def test_the_tls_context_has_pythons_strict_defaults_unless_overridden() -> None:
     context = tls_context(True)
     assert (context.verify_mode, context.check_hostname) == (ssl.CERT_REQUIRED, True)
     loose = tls_context({"cert_reqs": ssl.CERT_NONE})
@@ -73,7 +73,7 @@ def test_the_context_is_as_strict_as_python_makes_it_unless_told_otherwise() -> 
         tls_context({"colour": 1})
 
 
-def test_the_name_that_a_certificate_has_to_have() -> None:
+def test_the_server_name_used_to_verify_the_certificate() -> None:
     assert server_name(Address("amqps", "host")) == "host"
     assert server_name(Address("amqps", "host", ssl={"server_hostname": "other"})) == "other"
     assert server_name(Address("amqps", "/tmp/s.sock")) == "localhost"
@@ -84,7 +84,7 @@ def test_the_name_that_a_certificate_has_to_have() -> None:
 @pytest.mark.parametrize(
     "url", ["amqps://localhost:1", "minibrokers://localhost:1", "rediss://localhost:1"]
 )
-def test_a_file_of_tls_that_is_not_there_is_named_with_its_option(url: str, option: str) -> None:
+def test_a_missing_tls_file_is_named_with_its_option(url: str, option: str) -> None:
     ssl = {option: "nowhere.pem"}
     said = f"TLS option {option}: 'nowhere.pem' cannot be read: No such file or directory"
     with pytest.raises(OSError, match=said), Connection(url, ssl=ssl) as connection:
@@ -98,7 +98,7 @@ def test_a_file_of_tls_that_is_not_there_is_named_with_its_option(url: str, opti
         asyncio.run(connect())
 
 
-def test_a_file_that_is_no_certificate_is_named_with_its_option(tmp_path: Path) -> None:
+def test_an_invalid_certificate_file_is_named_with_its_option(tmp_path: Path) -> None:
     file = tmp_path / "notes.txt"
     file.write_text("no certificate")
     problems = {"ca_certs": "no PEM certificates", "certfile": "cannot load the certificate"}
@@ -107,7 +107,9 @@ def test_a_file_that_is_no_certificate_is_named_with_its_option(tmp_path: Path) 
             tls_context({option: file})
 
 
-def test_files_of_tls_may_be_at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_file_paths_may_start_with_a_tilde(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "ca.pem").write_text("")
     assert tls_files({"ca_certs": "~/ca.pem"}) == {"ca_certs": f"{tmp_path}/ca.pem"}

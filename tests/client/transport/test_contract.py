@@ -1,6 +1,6 @@
-"""The contract: what every transport must do, or refuse loudly as its capabilities say.
+"""The transport contract: each feature must work or be rejected, as the capabilities state.
 
-A new transport adds a row to `TRANSPORTS` in `rows.py`: how to connect to it.
+To test a new transport, add a row to `TRANSPORTS` in `rows.py` that says how to connect to it.
 """
 
 from __future__ import annotations
@@ -88,19 +88,19 @@ def test_a_message_arrives_as_it_was_published_and_is_gone_once_acked(side: Side
     assert side.connection.channel(Listener(print, print)).get("q") is None
 
 
-def test_a_property_that_amqp_does_not_have_is_refused(side: Side) -> None:
+def test_an_unknown_property_is_rejected(side: Side) -> None:
     with pytest.raises(TypeError, match="colour"):
         side.channel.properties({"colour": "red"})
 
 
-def test_drain_gives_up_with_timeout_error(side: Side) -> None:
+def test_drain_raises_timeout_error(side: Side) -> None:
     with pytest.raises(TimeoutError):
         side.connection.drain(0)
     with pytest.raises(TimeoutError):
         side.connection.drain(0.001)
 
 
-def test_a_rejected_message_is_requeued_or_gone(side: Side) -> None:
+def test_a_rejected_message_is_requeued_or_discarded(side: Side) -> None:
     side.channel.call(QueueDeclare("q"))
     side.publish("q")
     first = side.channel.get("q")
@@ -114,7 +114,7 @@ def test_a_rejected_message_is_requeued_or_gone(side: Side) -> None:
     assert side.channel.get("q") is None
 
 
-def test_nack_can_mean_all_up_to_a_tag(side: Side) -> None:
+def test_nack_with_multiple_covers_all_deliveries_up_to_a_tag(side: Side) -> None:
     side.channel.call(QueueDeclare("q"))
     for body in (b"1", b"2", b"3"):
         side.publish("q", body)
@@ -126,7 +126,7 @@ def test_nack_can_mean_all_up_to_a_tag(side: Side) -> None:
     assert side.connection.channel(Listener(print, print)).call(QueueDeclare("q")) == ("q", 0, 0)
 
 
-def test_what_is_unacked_goes_back_when_its_channel_closes(side: Side, other: Side) -> None:
+def test_unacked_messages_are_requeued_when_their_channel_closes(side: Side, other: Side) -> None:
     side.channel.call(QueueDeclare("q"))
     side.publish("q")
     assert side.channel.get("q") is not None
@@ -139,7 +139,7 @@ def test_what_is_unacked_goes_back_when_its_channel_closes(side: Side, other: Si
     assert other.deliveries[0].redelivered
 
 
-def test_what_is_unacked_goes_back_with_recover(side: Side) -> None:
+def test_recover_requeues_unacked_messages(side: Side) -> None:
     side.channel.call(QueueDeclare("q"))
     side.publish("q")
     assert side.channel.get("q") is not None
@@ -147,7 +147,7 @@ def test_what_is_unacked_goes_back_with_recover(side: Side) -> None:
     assert side.channel.get("q", no_ack=True) is not None
 
 
-def test_prefetch_limits_what_is_unacked(side: Side) -> None:
+def test_prefetch_limits_unacked_messages(side: Side) -> None:
     side.channel.call(QueueDeclare("q"))
     side.channel.call(BasicQos(prefetch_count=1))
     side.channel.consume("q", side.deliveries.append)
@@ -197,14 +197,14 @@ def test_exchanges_route_to_queues_and_to_exchanges(side: Side) -> None:
         channel.call(ExchangeDeclare("source", passive=True))
 
 
-def test_arguments_are_those_of_the_time_of_the_call(side: Side) -> None:
+def test_arguments_are_copied_at_the_time_of_the_call(side: Side) -> None:
     arguments = {"x-message-ttl": 60_000}
     side.channel.call(QueueDeclare("q", arguments=arguments))
     arguments["x-message-ttl"] = 2
     side.channel.call(QueueDeclare("q", arguments={"x-message-ttl": 60_000}))
 
 
-def test_a_queue_declared_otherwise_is_refused(side: Side, other: Side) -> None:
+def test_an_inequivalent_queue_declaration_is_rejected(side: Side, other: Side) -> None:
     side.channel.call(QueueDeclare("q", arguments={"x-message-ttl": 60_000}))
     with pytest.raises(exceptions.PreconditionFailed, match="inequivalent arg 'x-message-ttl'"):
         other.channel.call(QueueDeclare("q"))
@@ -258,7 +258,7 @@ def test_an_unknown_tag_is_a_soft_error(side: Side) -> None:
     assert side.channel.closed
 
 
-def test_a_mandatory_message_comes_back(side: Side, transport: Transport) -> None:
+def test_an_unroutable_mandatory_message_is_returned(side: Side, transport: Transport) -> None:
     assert transport.capabilities.returns
     side.publish("nowhere", b"back")
     side.drain_until(lambda: side.returned)
@@ -279,7 +279,7 @@ def test_a_publish_is_confirmed(side: Side, transport: Transport) -> None:
     assert side.channel.confirmed(first, timeout=SECONDS)
 
 
-def test_a_publish_to_a_full_queue_is_refused(side: Side, transport: Transport) -> None:
+def test_a_publish_to_a_full_queue_is_nacked(side: Side, transport: Transport) -> None:
     full = {"x-max-length": 1, "x-overflow": "reject-publish"}
     if not transport.capabilities.length_limit:
         with pytest.raises(exceptions.NotSupported, match="x-max-length"):
@@ -292,7 +292,7 @@ def test_a_publish_to_a_full_queue_is_refused(side: Side, transport: Transport) 
     assert not side.channel.confirmed(second, timeout=SECONDS)
 
 
-def test_deliveries_that_come_while_a_confirm_is_waited_for_are_kept_in_order(side: Side) -> None:
+def test_deliveries_that_arrive_while_waiting_for_a_confirm_are_kept_in_order(side: Side) -> None:
     side.channel.call(QueueDeclare("q"))
     side.channel.consume("q", side.deliveries.append)
     side.publish("q", b"1")
@@ -335,7 +335,7 @@ def test_heartbeats_may_be_checked_at_any_time(side: Side) -> None:
     side.connection.heartbeat_check()
 
 
-def test_an_unknown_virtual_host_is_refused(transport: Transport, address: Address) -> None:
+def test_an_unknown_virtual_host_is_rejected(transport: Transport, address: Address) -> None:
     if not transport.capabilities.virtual_hosts:
         return  # any name is a place of its own
     unknown = replace(address, virtual_host="x")

@@ -1,4 +1,4 @@
-"""`file://`: brokers on their logs, shared by directory. The rest is the contract's."""
+"""`file://`: brokers shared by data directory. The contract suite covers the rest."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 mail = Queue("mail", Exchange("letters", type="topic"), routing_key="letter.#")
 
 
-def test_what_was_published_is_there_when_the_directory_is_opened_again(tmp_path: Path) -> None:
+def test_published_messages_survive_reopening_the_directory(tmp_path: Path) -> None:
     url = f"file://{tmp_path}"
     with Connection(url) as connection:
         Producer(connection).publish(
@@ -72,7 +72,7 @@ def test_connections_of_one_process_share_the_broker_of_a_directory(tmp_path: Pa
     assert directories.names() == []
 
 
-def test_a_directory_that_is_open_elsewhere_is_refused_with_the_process(tmp_path: Path) -> None:
+def test_a_directory_that_is_open_elsewhere_is_rejected_with_the_process_id(tmp_path: Path) -> None:
     with (
         Broker(data=tmp_path),
         Connection(f"file://{tmp_path}") as connection,
@@ -81,7 +81,7 @@ def test_a_directory_that_is_open_elsewhere_is_refused_with_the_process(tmp_path
         connection.connect()
 
 
-def test_options_say_how_the_log_is_written(tmp_path: Path) -> None:
+def test_transport_options_configure_the_storage(tmp_path: Path) -> None:
     options = {"fsync": "sometimes"}
     with (
         Connection(f"file://{tmp_path}", transport_options=options) as connection,
@@ -91,7 +91,7 @@ def test_options_say_how_the_log_is_written(tmp_path: Path) -> None:
     assert directories.names() == []
 
 
-def test_a_url_without_a_directory_or_with_a_host_is_refused() -> None:
+def test_a_url_without_a_directory_or_with_a_host_is_rejected() -> None:
     with (
         Connection("file://") as connection,
         pytest.raises(ValueError, match="requires a directory"),
@@ -101,5 +101,5 @@ def test_a_url_without_a_directory_or_with_a_host_is_refused() -> None:
         Connection("file://var/lib")
 
 
-def test_a_url_comes_back_with_its_directory() -> None:
+def test_a_file_url_round_trips() -> None:
     assert Connection("file:///a%20b/c").as_uri() == "file:///a%20b/c"

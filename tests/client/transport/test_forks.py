@@ -1,4 +1,4 @@
-"""`memory://` and `file://` in a forked child: it works, or the first error says what to do."""
+"""`memory://` and `file://` in a forked child either work or raise an error with advice."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def refused(error: Exception) -> str:
 
 
 @pytest.mark.parametrize("call", ["publish", "retry", "get", "drain", "declare", "channel"])
-def test_an_inherited_connection_says_that_its_broker_is_elsewhere(
+def test_an_inherited_connection_reports_that_its_broker_is_in_the_parent(
     connection: Connection, call: str
 ) -> None:
     producer, simple = connection.Producer(), connection.SimpleQueue("jobs")
@@ -74,7 +74,7 @@ def test_closing_an_inherited_connection_is_harmless(connection: Connection) -> 
     assert connection.SimpleQueue("jobs").get(timeout=5).payload == "parent"
 
 
-def test_a_directory_that_the_parent_has_open_is_refused_with_what_to_do(tmp_path: Path) -> None:
+def test_a_directory_open_in_the_parent_is_rejected_with_advice(tmp_path: Path) -> None:
     url = f"file://{tmp_path}"
 
     def use() -> str:
@@ -91,7 +91,7 @@ def test_a_directory_that_the_parent_has_open_is_refused_with_what_to_do(tmp_pat
         assert connection.SimpleQueue("jobs").get(timeout=5).payload == "parent"
 
 
-def test_a_name_that_the_parent_uses_is_another_broker_in_a_child_which_is_told_once() -> None:
+def test_a_name_used_by_the_parent_is_a_separate_broker_in_the_child_and_warns_once() -> None:
     def use() -> str:
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
@@ -111,7 +111,7 @@ def test_a_name_that_the_parent_uses_is_another_broker_in_a_child_which_is_told_
     assert "separate broker" in told
 
 
-def test_an_asyncio_connection_says_so_too(url: str) -> None:
+def test_an_inherited_asyncio_connection_reports_the_same_error(url: str) -> None:
     async def publish(channel: aio.Channel) -> None:
         await channel.publish("", "jobs", b"child")
 
@@ -176,9 +176,7 @@ print([queue.get(timeout=5).payload for _ in range(2)])
 
 
 @pytest.mark.parametrize("which", ["new", "inherited"])
-def test_a_program_that_makes_itself_a_daemon_goes_on_with_its_directory(
-    tmp_path: Path, which: str
-) -> None:
+def test_a_program_that_daemonizes_keeps_using_its_directory(tmp_path: Path, which: str) -> None:
     command = [sys.executable, "-W", "ignore", "-c", DAEMON, f"file://{tmp_path}", which]
     done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=100)
     assert (done.stdout, done.stderr) == ("['before', 'after']\n", "")

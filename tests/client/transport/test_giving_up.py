@@ -1,4 +1,4 @@
-"""A connection that is given up from another thread: whoever waits for it goes on at once."""
+"""Aborting a connection from another thread immediately wakes the threads that wait on it."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def through(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[St
     ],
     ids=["sending", "an answer", "a message"],
 )
-def test_who_waits_for_a_connection_that_is_given_up_is_told_at_once(
+def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
     through: tuple[Stopping, Connection], wait: Callable[[Any, Any], object]
 ) -> None:
     proxy, connection = through
@@ -99,7 +99,7 @@ def test_who_waits_for_a_connection_that_is_given_up_is_told_at_once(
     assert link.closed
 
 
-def test_what_was_not_confirmed_when_it_was_given_up_is_told(
+def test_aborting_logs_the_publishes_that_may_be_lost(
     through: tuple[Stopping, Connection], caplog: pytest.LogCaptureFixture
 ) -> None:
     proxy, connection = through

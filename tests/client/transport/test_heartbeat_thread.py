@@ -1,4 +1,4 @@
-"""The thread that looks after connections on sockets."""
+"""The background thread that polls socket connections."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def looked(attended: Attended, times: int) -> bool:
     return all(attended.looked.acquire(timeout=20) for _ in range(times))
 
 
-def test_what_has_something_to_send_is_looked_at_again_and_again() -> None:
+def test_a_connection_with_pending_data_is_polled_repeatedly() -> None:
     background = Background()
     attended = Attended(busy=5)
     background.add(attended)
@@ -51,7 +51,7 @@ def test_what_has_something_to_send_is_looked_at_again_and_again() -> None:
     background.remove(attended)
 
 
-def test_who_sleeps_is_woken() -> None:
+def test_wake_makes_the_sleeping_thread_poll() -> None:
     background = Background()
     attended = Attended()
     background.add(attended)
@@ -63,7 +63,7 @@ def test_who_sleeps_is_woken() -> None:
     background.remove(attended)
 
 
-def test_one_that_fails_does_not_keep_the_others_from_being_looked_at(
+def test_a_failing_connection_does_not_stop_polling_of_the_rest(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     background = Background()
@@ -77,7 +77,7 @@ def test_one_that_fails_does_not_keep_the_others_from_being_looked_at(
     background.remove(whole)
 
 
-def test_the_thread_ends_with_the_last_connection_and_comes_again() -> None:
+def test_the_thread_exits_with_the_last_connection_and_restarts() -> None:
     background = Background()
     first = Attended()
     background.add(first)
@@ -92,7 +92,7 @@ def test_the_thread_ends_with_the_last_connection_and_comes_again() -> None:
     background.remove(second)
 
 
-def test_the_end_of_the_process_and_a_fork_reach_all() -> None:
+def test_process_exit_and_fork_notify_all_connections() -> None:
     background = Background()
     broken, whole = Attended(fails=True), Attended()
     background._attended.update((broken, whole))

@@ -1,4 +1,4 @@
-"""Large bodies are read into the place where they stay, on both sides of a socket."""
+"""Large bodies are read directly into their final buffer, on both ends of a socket."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from minibroker_client import Connection
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
 @pytest.mark.parametrize("size", [65_535, 65_536, 300_000, 3 << 20])
-def test_a_large_body_arrives_as_it_was(scheme: str, size: int) -> None:
+def test_a_large_body_arrives_unchanged(scheme: str, size: int) -> None:
     body = (bytes(range(251)) * (size // 251 + 1))[:size]
     with Broker() as broker, HostedServer(broker, Address("127.0.0.1", 0, None, None)) as server:
         url = server.url.replace("amqp", scheme, 1)

@@ -1,4 +1,4 @@
-"""`memory://`: brokers in this process, shared by name."""
+"""`memory://`: in-process brokers shared by name."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_a_closed_broker_cannot_be_connected_to() -> None:
         connect(broker)
 
 
-def test_a_broker_that_closes_takes_its_connections_along() -> None:
+def test_closing_a_broker_closes_its_connections() -> None:
     broker = Broker(clock=ManualClock())
     connection = connect(broker)
     channel = open_channel(connection)
@@ -80,7 +80,7 @@ def test_a_broker_that_closes_takes_its_connections_along() -> None:
     connection.close()
 
 
-def test_the_virtual_host_and_the_user_are_the_brokers(broker: Broker) -> None:
+def test_the_virtual_host_and_the_user_are_passed_to_the_broker(broker: Broker) -> None:
     broker.add_vhost("other")
     broker.add_user("me")
     broker.set_permissions("me", "other")
@@ -93,7 +93,7 @@ def test_the_virtual_host_and_the_user_are_the_brokers(broker: Broker) -> None:
 
 
 @pytest.mark.semantics(87)
-def test_a_channel_that_the_broker_closes_raises_why_from_drain(
+def test_drain_raises_the_reason_when_the_broker_closes_a_channel(
     broker: Broker, clock: ManualClock
 ) -> None:
     connection = connect(broker)
@@ -129,7 +129,7 @@ def test_a_publisher_that_has_to_wait_too_long_gets_publisher_blocked() -> None:
         connection.close()
 
 
-def test_nobody_has_to_listen_to_blocked() -> None:
+def test_blocked_callbacks_are_optional() -> None:
     with Broker(clock=ManualClock(), memory_limit=100) as broker:
         connection = connect(broker)
         channel = open_channel(connection)
@@ -141,7 +141,7 @@ def test_nobody_has_to_listen_to_blocked() -> None:
         connection.close()
 
 
-def test_what_comes_for_a_closed_channel_is_dropped(broker: Broker) -> None:
+def test_events_for_a_closed_channel_are_dropped(broker: Broker) -> None:
     connection = connect(broker)
     returned: list[Returned] = []
     channel = connection.channel(Listener(returned.append, ignore))
@@ -170,7 +170,7 @@ def test_a_timestamp_may_be_seconds(broker: Broker) -> None:
     connection.close()
 
 
-def test_who_waits_for_a_confirm_hears_of_it_though_another_thread_has_read_it(
+def test_a_confirm_read_by_another_thread_wakes_its_waiter(
     broker: Broker,
 ) -> None:
     connection = connect(broker)
@@ -199,7 +199,7 @@ def confirming(broker: Broker, listener: Listener) -> tuple[MemoryConnection, Me
     return connection, channel
 
 
-def test_a_confirm_counts_that_another_thread_reads_before_publish_has_returned(
+def test_a_confirm_read_by_another_thread_before_publish_returns_is_kept(
     broker: Broker,
 ) -> None:
     connection, channel = confirming(broker, Listener())
@@ -217,7 +217,7 @@ def test_a_confirm_counts_that_another_thread_reads_before_publish_has_returned(
     assert channel.answer(number) is True
 
 
-def test_a_confirm_does_not_overtake_what_another_thread_has_read_before(broker: Broker) -> None:
+def test_a_confirm_does_not_overtake_a_return_read_by_another_thread(broker: Broker) -> None:
     heard: list[str] = []
 
     def wait() -> None:
@@ -300,7 +300,7 @@ def test_a_name_is_shared_and_gone_with_its_last_user() -> None:
     assert named.acquire("a", Thing)[0] is not one
 
 
-def test_one_may_be_given_back_by_the_garbage_collector_while_another_is_made() -> None:
+def test_the_garbage_collector_may_release_a_broker_while_another_is_created() -> None:
     named = NamedBrokers[Thing]()
     forgotten, release = named.acquire("a", Thing)
 
@@ -314,7 +314,7 @@ def test_one_may_be_given_back_by_the_garbage_collector_while_another_is_made() 
     assert forgotten.closed == 1
 
 
-def test_users_of_many_threads_are_counted_rightly() -> None:
+def test_references_from_many_threads_are_counted_correctly() -> None:
     made: list[Thing] = []
 
     def make() -> Thing:
@@ -338,7 +338,9 @@ def test_users_of_many_threads_are_counted_rightly() -> None:
     assert all(thing.closed == 1 for thing in made)
 
 
-def test_the_end_of_a_consumer_is_not_that_of_the_next_one_with_its_tag(broker: Broker) -> None:
+def test_a_consumers_cancellation_does_not_affect_a_new_consumer_with_its_tag(
+    broker: Broker,
+) -> None:
     connection = connect(broker)
     cancelled: list[str] = []
     channel = connection.channel(Listener(cancelled=cancelled.append))

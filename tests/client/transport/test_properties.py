@@ -1,4 +1,4 @@
-"""What a program gives as properties, and what of it is published."""
+"""Conversion and validation of the message properties that an application passes."""
 
 from __future__ import annotations
 
@@ -36,24 +36,24 @@ def test_a_timestamp_may_be_seconds() -> None:
 
 
 @pytest.mark.parametrize("seconds", [10**17, 1e17, 10**18, 2**64 - 1])
-def test_a_timestamp_that_no_clock_of_the_machine_can_say_is_carried(seconds: float) -> None:
+def test_a_timestamp_beyond_the_datetime_range_is_preserved(seconds: float) -> None:
     assert checked_record({"timestamp": seconds}).timestamp == FarTimestamp(seconds)
 
 
 @pytest.mark.parametrize("seconds", [2**64, 1e30, -1, -(10**17), math.nan, math.inf])
-def test_a_number_that_is_no_timestamp_is_refused_by_name(seconds: float) -> None:
+def test_an_invalid_numeric_timestamp_is_rejected_by_name(seconds: float) -> None:
     record = record_of({"timestamp": seconds})
     assert record.timestamp is not None
     with pytest.raises((TypeError, ValueError), match="^property 'timestamp': .* is "):
         checked_record({"timestamp": seconds})
 
 
-def test_an_unknown_name_is_refused() -> None:
+def test_an_unknown_name_is_rejected() -> None:
     with pytest.raises(TypeError, match="colour"):
         record_of({"colour": 1})
 
 
-def test_what_amqp_cannot_carry_is_refused_by_name() -> None:
+def test_a_value_that_amqp_cannot_encode_is_rejected_by_name() -> None:
     assert checked_record({"priority": 5}).encoded == b"\x08\x00\x05"
     with pytest.raises(ValueError, match="'priority'"):
         checked_record({"priority": 256})
@@ -82,7 +82,7 @@ def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
         ]
 
 
-def test_what_has_an_obvious_form_arrives_so_on_every_url(urls: list[str]) -> None:
+def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[str]) -> None:
     headers = {
         "id": IDENTIFIER, "in": {"list": [Colour.RED, (Path("a/b"),)]}, "n": np.int64(3),
         "f": np.float64(0.5), "d": Decimal("1.5"),
@@ -120,7 +120,7 @@ def test_what_has_an_obvious_form_arrives_so_on_every_url(urls: list[str]) -> No
         ({"headers": {1: 2}}, "field name 1 in a table is not a string"),
     ],
 )
-def test_what_no_server_takes_is_a_warning_in_memory_and_refused_everywhere_else(
+def test_an_unencodable_value_warns_in_memory_and_is_rejected_elsewhere(
     urls: list[str], values: dict[str, Any], said: str
 ) -> None:
     memory, *others = urls
@@ -171,9 +171,7 @@ TIMES = st.none() | st.integers(-10, 1 << 40) | st.datetimes(timezones=st.sample
 
 @given(VALUES, TIMES)
 @example({"a": [None, {"b": 1}], "c": {}}, 1_700_000_000)
-def test_a_look_at_what_one_message_has_gives_what_checking_all_of_it_gives(
-    value: Any, timestamp: Any
-) -> None:
+def test_the_per_message_fast_path_matches_full_validation(value: Any, timestamp: Any) -> None:
     headers = {"value": value}
     made = with_own(local_record({"type": "t"}), (headers, "c", None, timestamp, "5"))
     if made is not None:
@@ -181,7 +179,7 @@ def test_a_look_at_what_one_message_has_gives_what_checking_all_of_it_gives(
         assert made == checked_record({"type": "t", "expiration": "5", **values})
 
 
-def test_nested_headers_are_a_copy_all_the_way_down() -> None:
+def test_nested_headers_are_deep_copied() -> None:
     headers = {"limits": [None, {"soft": 1}], "stamps": {}}
     made = with_own(local_record({}), (headers, None, None, 0, None))
     headers["limits"][1]["soft"] = 2

@@ -1,4 +1,4 @@
-"""Transports for the released interface; the contract suite has a row with such a one."""
+"""Transports written for the first released interface. The contract suite also runs one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def scheme() -> None:
     register("released", released.__name__)
 
 
-def test_a_client_uses_such_a_transport_as_any_other() -> None:
+def test_the_client_works_with_a_first_release_transport() -> None:
     with Connection("released://mine", transport_options={"confirm_publish": True}) as connection:
         queue = Queue("jobs", max_length=3)(connection)
         queue.declare()
@@ -33,7 +33,7 @@ def test_a_client_uses_such_a_transport_as_any_other() -> None:
         assert queue.delete() == 0
 
 
-def test_what_such_a_transport_does_itself_is_not_passed_by(
+def test_a_first_release_transports_own_methods_are_not_bypassed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     declared: list[str] = []
@@ -48,7 +48,7 @@ def test_what_such_a_transport_does_itself_is_not_passed_by(
     assert declared == ["jobs"]
 
 
-def test_what_the_first_ones_did_not_have_is_made_of_what_they_had(
+def test_methods_missing_from_the_first_release_are_emulated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     refused: list[int] = []

@@ -1,4 +1,4 @@
-"""Which transport a URL scheme names."""
+"""Looking up transports by URL scheme."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_a_scheme_names_a_transport() -> None:
     assert transport.known() == sorted(transport.known())
 
 
-def test_an_unknown_scheme_is_refused_with_the_known_ones() -> None:
+def test_an_unknown_scheme_is_rejected_with_a_list_of_known_schemes() -> None:
     with pytest.raises(ValueError, match=r"'gopher'; available: amqp://, .*memory://"):
         transport.get_transport("gopher")
 
@@ -29,7 +29,7 @@ def test_a_package_adds_a_scheme_by_an_entry_point(monkeypatch: pytest.MonkeyPat
     assert "theirs" in transport.known()
 
 
-def test_a_dotted_name_is_no_scheme() -> None:
+def test_a_dotted_name_is_not_a_scheme() -> None:
     with pytest.raises(ValueError, match="cannot be a module name"):
         transport.get_transport("minibroker_client.transport.memory")
 

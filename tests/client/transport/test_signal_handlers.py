@@ -1,4 +1,4 @@
-"""Bytes into a socket, with signal handlers that come between at every moment there is."""
+"""Writing to a socket while signal handlers interrupt at every possible point."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def made(sink: Sink) -> tuple[ProtocolConnection, Sender]:
     return output, Sender(output, sink.write)
 
 
-def test_all_goes_in_order_in_as_many_pieces_as_it_takes() -> None:
+def test_all_data_is_sent_in_order_across_partial_writes() -> None:
     sink = Sink(most=3)
     output, sending = made(sink)
     for data in (b"one", b"twotwo", bytes(100_000), b"three"):
@@ -57,7 +57,7 @@ def test_all_goes_in_order_in_as_many_pieces_as_it_takes() -> None:
     assert sink.taken == b"onetwotwo" + bytes(100_000) + b"three"
 
 
-def test_what_does_not_go_now_goes_later_and_before_what_comes_behind() -> None:
+def test_blocked_data_is_sent_later_before_newer_data() -> None:
     sink = Sink()
     output, sending = made(sink)
     sink.room = 4
@@ -70,7 +70,7 @@ def test_what_does_not_go_now_goes_later_and_before_what_comes_behind() -> None:
     assert sink.taken == b"firstsecond"
 
 
-def test_what_is_forgotten_is_not_sent() -> None:
+def test_discarded_data_is_not_sent() -> None:
     sink = Sink()
     output, sending = made(sink)
     sink.room = 1
@@ -131,7 +131,7 @@ MOMENTS = "call", "return", "c_return", "c_exception"
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows cannot send itself such a signal")
 @pytest.mark.parametrize("raises", [False, True])
 @pytest.mark.parametrize("size", [1, 50_000], ids=["whole", "partly"])
-def test_a_handler_may_send_or_raise_wherever_it_comes(
+def test_a_handler_may_send_or_raise_at_any_point(
     interrupting: Callable[[Callable[[], Any]], None], raises: bool, size: int
 ) -> None:
     first, second, third = (letter * size for letter in (b"1", b"2", b"h"))

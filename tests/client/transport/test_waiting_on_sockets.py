@@ -1,4 +1,4 @@
-"""A socket that is read and written without blocking, and waited for."""
+"""Reading, writing and waiting on a non-blocking socket."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_reading_never_waits(both: tuple[Wire, socket.socket]) -> None:
     assert read(wire) == [b""]
 
 
-def test_writing_sends_what_goes(both: tuple[Wire, socket.socket]) -> None:
+def test_writing_sends_as_much_as_fits(both: tuple[Wire, socket.socket]) -> None:
     wire, other = both
     data = memoryview(bytes(1 << 20))
     sent = 0
@@ -58,7 +58,7 @@ def test_writing_sends_what_goes(both: tuple[Wire, socket.socket]) -> None:
     assert wire.wait(10, writing=True)
 
 
-def test_interrupting_ends_it_for_who_reads(both: tuple[Wire, socket.socket]) -> None:
+def test_interrupt_gives_readers_end_of_file(both: tuple[Wire, socket.socket]) -> None:
     wire, _ = both
     wire.interrupt()
     assert wire.wait(10)
@@ -68,7 +68,7 @@ def test_interrupting_ends_it_for_who_reads(both: tuple[Wire, socket.socket]) ->
 
 
 @pytest.mark.parametrize("waits", [_Poll, _Select])
-def test_either_way_to_wait_finds_the_same(waits: type[_Poll | _Select]) -> None:
+def test_poll_and_select_give_the_same_results(waits: type[_Poll | _Select]) -> None:
     mine, other = socket.socketpair()
     with mine, other:
         reading, both = waits(mine), waits(mine, writing=True)
@@ -79,7 +79,7 @@ def test_either_way_to_wait_finds_the_same(waits: type[_Poll | _Select]) -> None
         assert reading.wait(None)
 
 
-def test_a_wait_for_ever_looks_up_now_and_then_for_a_ctrl_c_that_came_just_before(
+def test_an_unlimited_wait_returns_periodically_to_notice_a_pending_ctrl_c(
     both: tuple[Wire, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.transport.nonblocking.LOOK", 0.001)
@@ -88,7 +88,7 @@ def test_a_wait_for_ever_looks_up_now_and_then_for_a_ctrl_c_that_came_just_befor
     assert not wire.wait(3600)
 
 
-def test_who_waits_when_it_is_closed_finds_the_end(both: tuple[Wire, socket.socket]) -> None:
+def test_closing_gives_a_waiting_thread_end_of_file(both: tuple[Wire, socket.socket]) -> None:
     wire, other = both
     found: list[bool] = []
     thread = threading.Thread(target=lambda: found.append(wire.wait(10)))
@@ -102,7 +102,7 @@ def test_who_waits_when_it_is_closed_finds_the_end(both: tuple[Wire, socket.sock
     assert wire.wait(10)
 
 
-def test_the_other_side_gets_everything_and_the_end(both: tuple[Wire, socket.socket]) -> None:
+def test_the_peer_receives_all_data_and_then_end_of_file(both: tuple[Wire, socket.socket]) -> None:
     wire, other = both
     wire.write(b"last")
     assert not wire.finish(0)
@@ -115,7 +115,7 @@ def test_the_other_side_gets_everything_and_the_end(both: tuple[Wire, socket.soc
     assert wire.finish(10)
 
 
-def test_a_look_finds_the_end_when_one_thread_looks_and_another_has_closed(
+def test_peek_sees_end_of_file_when_another_thread_has_closed(
     both: tuple[Wire, socket.socket],
 ) -> None:
     class InUse:

@@ -1,4 +1,4 @@
-"""What a call on `file://` returned for outlives the process, however that ends."""
+"""A completed call on `file://` survives the process, however the process ends."""
 
 import shutil
 
@@ -32,13 +32,13 @@ def test_a_published_message_is_written_when_publish_returns(shop, tmp_path):
         assert left_by_a_crash(tmp_path / "shop", tmp_path / "copy") == number
 
 
-def test_what_was_put_is_written_when_put_returns(shop, tmp_path):
+def test_a_simple_queue_message_is_written_when_put_returns(shop, tmp_path):
     shop.SimpleQueue("jobs").put("sweep")
     assert left_by_a_crash(tmp_path / "shop", tmp_path / "copy") == 1
 
 
 @pytest.mark.parametrize("settle", ["ack", "reject"])
-def test_a_settled_message_does_not_come_again_when_the_call_has_returned(shop, tmp_path, settle):
+def test_a_settled_message_is_not_redelivered_once_the_call_has_returned(shop, tmp_path, settle):
     queue = shop.SimpleQueue("jobs")
     for number in range(3):
         queue.put(number)
@@ -48,7 +48,7 @@ def test_a_settled_message_does_not_come_again_when_the_call_has_returned(shop, 
     assert left_by_a_crash(tmp_path / "shop", tmp_path / "copy") == 1
 
 
-def test_the_disk_gets_what_was_written_out_with_the_next_commit(tmp_path):
+def test_written_data_is_synced_to_disk_by_the_next_commit(tmp_path):
     with Broker(data=tmp_path / "shop") as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("jobs", durable=True)

@@ -1,4 +1,4 @@
-"""Drivers on the shared MongoDB, in places of their own, and pymongo beside them."""
+"""Fixtures for drivers in isolated namespaces on the shared MongoDB, and a pymongo client."""
 
 from __future__ import annotations
 

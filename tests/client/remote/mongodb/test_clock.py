@@ -44,7 +44,7 @@ def time(monkeypatch: pytest.MonkeyPatch) -> Time:
 
 
 @pytest.mark.parametrize("ahead", [5000, 0, -86_400_000])
-def test_the_server_said_its_time_halfway_through_the_question(ahead: int) -> None:
+def test_the_server_time_is_taken_as_the_midpoint_of_the_request(ahead: int) -> None:
     there = datetime.fromtimestamp((HERE + 100 + ahead) / 1000, UTC)
     clock = ServerClock()
     clock.ask(client_saying({"localTime": there}))
@@ -52,13 +52,13 @@ def test_the_server_said_its_time_halfway_through_the_question(ahead: int) -> No
     assert clock.now() == HERE + 200 + ahead
 
 
-def test_a_server_that_does_not_tell_counts_as_equal() -> None:
+def test_the_offset_is_zero_if_the_server_reports_no_time() -> None:
     clock = ServerClock()
     clock.ask(client_saying({}))
     assert clock.now() == HERE + 200
 
 
-def test_before_it_was_asked_it_counts_as_equal(time: Time) -> None:
+def test_the_offset_is_zero_before_the_first_sync(time: Time) -> None:
     time.asked.clear()
     assert ServerClock().now() == HERE + 200
 
@@ -67,7 +67,7 @@ def test_before_it_was_asked_it_counts_as_equal(time: Time) -> None:
     ("step", "seconds", "is_doubtful"),
     [(0, 0, False), (100, 299, False), (0, 301, True), (3_600_000, 1, True), (-5000, 1, True)],
 )
-def test_the_server_is_asked_again_later_and_when_this_clock_was_set_or_slept(
+def test_the_clock_resyncs_periodically_and_after_a_local_clock_jump(
     time: Time, step: int, seconds: float, is_doubtful: bool
 ) -> None:
     clock = ServerClock()

@@ -1,4 +1,4 @@
-"""Reaching MongoDB: URLs and options."""
+"""Connecting to MongoDB: URLs and options."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Listener(CommandListener):
         """Nothing to note."""
 
 
-def test_both_schemes_are_this_transport() -> None:
+def test_both_schemes_select_this_transport() -> None:
     assert get_transport("mongodb") is transport
     assert get_transport("mongodb+srv") is transport
     assert transport.default_port == 27017
@@ -89,14 +89,14 @@ def test_pymongo_gets_the_url_with_all_hosts_and_its_own_parameters(
 
 
 @pytest.mark.parametrize(("query", "expected"), [("", "?tls=true"), ("?w=1", "?w=1&tls=true")])
-def test_tls_is_asked_for_by_the_option(said: list[Any], query: str, expected: str) -> None:
+def test_the_ssl_option_enables_tls(said: list[Any], query: str, expected: str) -> None:
     address = replace(Parameters().with_url(f"mongodb://host/{query}"), ssl=True).address({})
     MongoDriver(address).close()
     assert said[0] == f"mongodb://host/{expected}"
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}])
-def test_what_is_promised_needs_most_servers_and_the_primary_whatever_the_url_says(
+def test_majority_writes_and_primary_reads_override_the_url(
     address: Address, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
 ) -> None:
     listener = Listener()
@@ -127,7 +127,7 @@ def test_what_is_promised_needs_most_servers_and_the_primary_whatever_the_url_sa
             assert command["writeConcern"]["w"] == "majority"
 
 
-def test_pymongo_itself_tries_nothing_again_and_connects_in_time(
+def test_pymongo_retries_are_disabled_and_the_connect_timeout_is_set(
     said: list[Any], address: Address
 ) -> None:
     MongoDriver(replace(address, connect_timeout=7)).close()
@@ -135,13 +135,13 @@ def test_pymongo_itself_tries_nothing_again_and_connects_in_time(
     assert said[1]["serverSelectionTimeoutMS"] == said[1]["connectTimeoutMS"] == 7000
 
 
-def test_what_pymongo_does_not_take_is_refused(address: Address) -> None:
+def test_a_url_that_pymongo_rejects_raises_value_error(address: Address) -> None:
     two = replace(address, hostname="a:1,b:2", port=None, query="directConnection=true")
     with pytest.raises(ValueError, match="^mongodb:// .*multiple hosts"):
         MongoDriver(two)
 
 
-def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
+def test_an_unreachable_server_raises_driver_error(address: Address) -> None:
     nowhere = replace(address, port=free_ports(1)[0], connect_timeout=0.1)
     with pytest.raises(DriverError, match="^MongoDB: "):
         MongoDriver(nowhere)
@@ -149,14 +149,14 @@ def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
         transport.connect(nowhere)
 
 
-def test_a_prefix_is_of_the_collections_and_a_lease_is_an_option(opened: Opened) -> None:
+def test_the_prefix_and_lease_options_are_applied(opened: Opened) -> None:
     driver = opened(prefix="p", lease="2.5")
     assert driver.messages.name == "p_messages"
     assert driver.lease_seconds == 2.5
 
 
 @pytest.mark.parametrize(("database", "prefix"), [("a.b", "p"), ("a b", "p"), ("db", "a$b")])
-def test_a_name_that_mongodb_does_not_take_is_refused(
+def test_an_invalid_database_or_collection_name_is_rejected(
     address: Address, database: str, prefix: str
 ) -> None:
     with pytest.raises(ValueError, match="^mongodb:// .* names .*contain"):

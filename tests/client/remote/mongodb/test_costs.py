@@ -1,4 +1,4 @@
-"""What the server has to look at does not grow with what lies in a queue."""
+"""The work that MongoDB does per operation does not grow with the queue length."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def address(address: Address) -> Address:
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
 @pytest.mark.parametrize("is_older", [False, True], ids=["declared", "by an older version"])
-def test_nothing_passes_over_what_is_delayed_leased_or_waiting(
+def test_leasing_does_not_scan_delayed_leased_or_waiting_messages(
     opened: Opened, options: dict[str, Any], is_older: bool
 ) -> None:
     driver = opened(**options)
@@ -54,7 +54,7 @@ def test_nothing_passes_over_what_is_delayed_leased_or_waiting(
     assert [each for each in asked if each["keysExamined"] + each["docsExamined"] > 30] == []
 
 
-def test_no_call_changes_more_than_the_server_does_in_its_time_for_an_answer(
+def test_bulk_changes_are_split_into_bounded_batches(
     driver: MongoDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mongodb_driver, "AT_ONCE", 2)
@@ -75,7 +75,7 @@ def test_no_call_changes_more_than_the_server_does_in_its_time_for_an_answer(
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
-def test_nor_does_a_batch_that_is_longer_than_the_servers_trial_of_its_indexes(
+def test_a_batch_longer_than_the_query_planners_trial_does_not_scan_the_backlog(
     opened: Opened, options: dict[str, Any]
 ) -> None:
     driver = opened(**options)
@@ -89,7 +89,7 @@ def test_nor_does_a_batch_that_is_longer_than_the_servers_trial_of_its_indexes(
     assert list(database.system.profile.find({"keysExamined": {"$gt": 3 * 110}})) == []
 
 
-def test_counting_is_one_call_and_has_what_is_ready_again(driver: MongoDriver) -> None:
+def test_counting_takes_one_call_and_includes_expired_leases(driver: MongoDriver) -> None:
     put(driver, b"1", b"2", b"3")
     ended, _ = lease(driver, 2)
     driver.messages.update_one({"_id": ended.token[0]}, {"$set": {"until": 1}})

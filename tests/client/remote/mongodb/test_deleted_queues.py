@@ -1,4 +1,4 @@
-"""What is published while a queue is deleted, or by a client that does not know yet that it is."""
+"""Messages published during a queue's deletion, or by a client that has not seen the deletion."""
 
 from __future__ import annotations
 
@@ -51,7 +51,9 @@ def sides(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, Any]
 
 
 @pytest.mark.parametrize("closes", [False, True])
-def test_it_goes_when_the_client_learns_of_that_or_closes(sides: Any, closes: bool) -> None:
+def test_late_messages_are_removed_when_the_client_sees_the_deletion_or_closes(
+    sides: Any, closes: bool
+) -> None:
     late, other = sides
     if closes:
         late.connection.close()
@@ -61,7 +63,7 @@ def test_it_goes_when_the_client_learns_of_that_or_closes(sides: Any, closes: bo
     assert other.channel.declare_queue("kept").message_count == 1
 
 
-def test_nothing_is_taken_out_of_a_queue_that_was_made_anew(sides: Any) -> None:
+def test_nothing_is_removed_from_a_redeclared_queue(sides: Any) -> None:
     late, other = sides
     other.channel.declare_queue("q", arguments={"x-max-priority": 1})
     late.channel.publish("", "q", b"in time", late.channel.properties({}))
@@ -71,7 +73,7 @@ def test_nothing_is_taken_out_of_a_queue_that_was_made_anew(sides: Any) -> None:
 
 
 @pytest.mark.parametrize("options", [{"envelope": "kombu"}])
-def test_it_stays_where_a_program_of_kombus_may_have_declared_the_queue_again(sides: Any) -> None:
+def test_late_messages_stay_if_kombu_may_have_redeclared_the_queue(sides: Any) -> None:
     """That leaves nothing behind to tell it by."""
     late, other = sides
     late.channel.declare_queue("kept")
@@ -79,7 +81,7 @@ def test_it_stays_where_a_program_of_kombus_may_have_declared_the_queue_again(si
     assert other.channel.declare_queue("q").message_count == 1
 
 
-def test_a_server_that_is_gone_is_not_asked_again(
+def test_cleanup_is_skipped_if_the_server_is_unreachable(
     sides: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     late, _ = sides
@@ -99,7 +101,7 @@ def test_a_server_that_is_gone_is_not_asked_again(
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
-def test_deleting_a_long_queue_leaves_what_comes_when_it_is_declared_again(
+def test_deleting_a_long_queue_keeps_messages_published_after_a_redeclare(
     opened: Opened, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     collection = f"t{secrets.token_hex(6)}"

@@ -21,7 +21,7 @@ def taken(document: dict[str, Any], count: int = 1) -> dict[str, Any]:
     return {**document, "token": "mine", "count": count}
 
 
-def test_a_message_comes_back_as_it_was() -> None:
+def test_a_message_round_trips() -> None:
     document = document_of(Outgoing("q", MESSAGE, 1234), 7, 5, NOW)
     leased = leased_of(taken(document, 3))
     assert leased.message.properties == FULL
@@ -32,7 +32,7 @@ def test_a_message_comes_back_as_it_was() -> None:
     assert leased.token == (document["_id"], "mine")
 
 
-def test_nobody_has_what_was_just_put() -> None:
+def test_a_new_document_is_ready_and_not_leased() -> None:
     document = document_of(Outgoing("q", MESSAGE), 7, 5, NOW)
     said = {name: document[name] for name in ("queue", "seq", "until", "token", "count")}
     assert said == {"queue": "q", "seq": 7, "until": 0, "token": "", "count": 0}
@@ -40,7 +40,7 @@ def test_nobody_has_what_was_just_put() -> None:
     assert leased_of(taken(document)).expires is None
 
 
-def test_what_is_delayed_is_not_ready_until_then() -> None:
+def test_a_delayed_document_is_not_ready_until_due() -> None:
     assert document_of(Outgoing("q", MESSAGE, None, 500), 7, 5, NOW)["until"] == NOW + 500
 
 
@@ -52,7 +52,7 @@ def test_a_higher_priority_up_to_the_queues_highest_has_a_lower_order(
     assert document_of(Outgoing("q", message), 7, 5, NOW)["order"] == order
 
 
-def test_properties_are_fields_for_others_to_read() -> None:
+def test_properties_are_stored_as_readable_fields() -> None:
     document = document_of(Outgoing("q", MESSAGE), 7, 5, NOW)
     assert document["body"] == b"\x00\xff"
     assert (document["type"], document["content_type"]) == ("t", "text/plain")
@@ -66,7 +66,7 @@ def test_two_documents_of_one_message_have_different_ids() -> None:
 @pytest.mark.parametrize(
     ("body", "expected"), [("text é", "text é"), (7, "7"), (None, "None"), ({"a": 1}, "{'a': 1}")]
 )
-def test_a_body_of_another_program_is_text(body: object, expected: str) -> None:
+def test_a_foreign_body_is_read_as_text(body: object, expected: str) -> None:
     document = {"_id": 1, "queue": "q", "body": body, "token": "mine", "type": "t", "n": 5}
     leased = leased_of(document)
     assert leased.message.body == expected.encode()
@@ -74,12 +74,12 @@ def test_a_body_of_another_program_is_text(body: object, expected: str) -> None:
     assert (leased.message.routing_key, leased.deliveries) == ("q", 0)
 
 
-def test_a_body_of_another_program_may_say_what_it_is() -> None:
+def test_a_foreign_document_may_set_its_content_type() -> None:
     document = {"_id": 1, "queue": "q", "body": "{}", "token": "t", "content_type": "x/y"}
     assert leased_of(document).message.properties.content_type == "x/y"
 
 
 @pytest.mark.parametrize("expires", ["soon", {}, float("nan")])
-def test_a_time_of_expiry_that_is_none_is_passed_over(expires: object) -> None:
+def test_an_invalid_expiry_time_is_ignored(expires: object) -> None:
     document = {"_id": 1, "queue": "q", "body": "x", "token": "t", "expires": expires}
     assert leased_of(document).expires is None

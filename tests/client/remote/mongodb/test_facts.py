@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from .conftest import Opened
 
 
-class TestFactsInMongoDB(FactsContract):
+class TestTopologyInMongoDB(FactsContract):
     """Those of the contract."""
 
 
-def test_a_key_may_be_longer_than_an_index_takes(opened: Opened) -> None:
+def test_a_key_may_exceed_the_index_key_limit(opened: Opened) -> None:
     key = "é" * 3000
     opened().topology.add(key, "v")
     facts = opened().topology
@@ -25,7 +25,7 @@ def test_a_key_may_be_longer_than_an_index_takes(opened: Opened) -> None:
     assert facts.load() == {}
 
 
-def test_a_fact_that_was_removed_while_it_was_added_again_is_added(
+def test_add_retries_if_the_existing_entry_was_just_removed(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = opened().topology, opened().topology
@@ -43,7 +43,7 @@ def test_a_fact_that_was_removed_while_it_was_added_again_is_added(
     assert one.load() == {"k": "new"}
 
 
-def test_a_client_that_is_closed_is_a_driver_error(opened: Opened) -> None:
+def test_a_closed_client_raises_driver_error(opened: Opened) -> None:
     driver = opened()
     driver.close()
     for attempt in (driver.topology.load, lambda: driver.topology.add("k", "v")):
@@ -51,7 +51,7 @@ def test_a_client_that_is_closed_is_a_driver_error(opened: Opened) -> None:
             attempt()
 
 
-def test_the_version_changes_also_where_a_client_was_cut_off_before_it_counted(
+def test_the_version_changes_even_if_a_client_failed_before_counting_its_change(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = opened().topology, opened().topology

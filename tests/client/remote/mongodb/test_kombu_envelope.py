@@ -1,4 +1,4 @@
-"""MongoDB shared with programs that use Kombu."""
+"""Sharing MongoDB queues with Kombu programs."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class TestOnMongoDB(Contract):
         assert [peers.kombu_gets().payload for _ in range(2)] == ["9", "200"]
         assert [next_of(side, peers.queue).message.body for _ in range(2)] == [b"4", b"0"]
 
-    def test_a_document_is_one_of_kombus(self, peers: Peers, database: Any) -> None:
+    def test_documents_use_kombus_format(self, peers: Peers, database: Any) -> None:
         side = peers.side()
         side.publish(peers.queue, priority=2)
         assert is_quiet(side)
@@ -71,7 +71,7 @@ class TestOnMongoDB(Contract):
         assert set(found) == {"_id", "payload", "queue", "priority"}
         assert (found["queue"], found["priority"]) == (peers.queue, 7)
 
-    def test_a_leased_document_has_another_queue(self, peers: Peers, database: Any) -> None:
+    def test_a_leased_document_has_a_hidden_queue_name(self, peers: Peers, database: Any) -> None:
         side = peers.side()
         peers.kombu_sends("work")
         delivery = next_of(side, peers.queue)
@@ -82,7 +82,7 @@ class TestOnMongoDB(Contract):
         assert database.messages.count_documents({}) == 0
 
     @pytest.mark.parametrize("kind", ["direct", "topic"])
-    def test_kombu_routes_by_the_bindings_that_are_declared_here(
+    def test_kombu_routes_by_bindings_declared_by_this_client(
         self, peers: Peers, database: Any, kind: str
     ) -> None:
         side = peers.side()
@@ -102,7 +102,7 @@ class TestOnMongoDB(Contract):
         side.channel.delete_exchange(name)
         assert database.messages.routing.count_documents({"exchange": name}) == 0
 
-    def test_what_is_ready_is_purged_and_what_is_leased_stays(
+    def test_purge_deletes_ready_messages_and_keeps_leased_ones(
         self, peers: Peers, database: Any
     ) -> None:
         side = peers.side()
@@ -115,7 +115,7 @@ class TestOnMongoDB(Contract):
         assert is_quiet(side)
         assert database.messages.count_documents({}) == 0
 
-    def test_a_payload_that_is_no_envelope_is_another_programs(
+    def test_a_payload_without_an_envelope_is_read_as_a_foreign_message(
         self, peers: Peers, database: Any
     ) -> None:
         side = peers.side()

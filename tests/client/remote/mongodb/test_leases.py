@@ -1,4 +1,4 @@
-"""Queues and leases in a collection."""
+"""Queues and leases in a MongoDB collection."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ class TestLeasesInMongoDB(LeasesContract):
     end_leases = staticmethod(end_leases)
 
 
-def test_what_is_put_one_after_the_other_comes_in_that_order(driver: MongoDriver) -> None:
+def test_messages_are_leased_in_publish_order(driver: MongoDriver) -> None:
     expected = [b"%d" % number for number in range(20)]
     for body in expected:
         put(driver, body)
     assert bodies(lease(driver)) == expected
 
 
-def test_what_is_given_back_for_later_or_delayed_is_not_leased_before(pair: Pair) -> None:
+def test_delayed_and_delay_requeued_messages_are_not_leased_early(pair: Pair) -> None:
     one, other = pair
     put(one, b"back")
     one.nack(lease(one), 3_600_000)
@@ -48,7 +48,7 @@ def test_what_is_given_back_for_later_or_delayed_is_not_leased_before(pair: Pair
     assert bodies(lease(other)) == [b"back", b"later"]
 
 
-def test_higher_priorities_come_first_also_when_they_are_given_back(opened: Opened) -> None:
+def test_higher_priorities_come_first_also_after_a_requeue(opened: Opened) -> None:
     driver = opened()
     declare(driver, arguments={"x-max-priority": 9})
     driver.put([outgoing(b"%d" % priority, priority=priority) for priority in (1, 9, 5, 200)])
@@ -58,7 +58,7 @@ def test_higher_priorities_come_first_also_when_they_are_given_back(opened: Open
     assert bodies(lease(driver)) == [b"200", b"5", b"1"]
 
 
-def test_of_many_acks_only_the_late_ones_are_told(pair: Pair) -> None:
+def test_a_batch_ack_reports_only_the_lost_leases(pair: Pair) -> None:
     one, other = pair
     put(one, b"0", b"1", b"2")
     leased = lease(one)
@@ -69,7 +69,7 @@ def test_of_many_acks_only_the_late_ones_are_told(pair: Pair) -> None:
     assert other.ack([current]) == []
 
 
-def test_a_deleted_queue_is_gone_with_all_its_messages_and_others_are_not(
+def test_deleting_a_queue_removes_only_its_own_messages(
     driver: MongoDriver,
 ) -> None:
     declare(driver, "r")
@@ -96,7 +96,7 @@ def test_a_document_of_another_program_is_leased(driver: MongoDriver) -> None:
     assert driver.ack([leased]) == []
 
 
-def test_a_body_that_is_too_large_for_a_document_is_refused_and_harms_nobody(
+def test_a_body_over_the_document_limit_is_rejected_without_side_effects(
     address: Address,
 ) -> None:
     url = f"mongodb://{address.hostname}:{address.port}/?{address.query}"
@@ -113,7 +113,7 @@ def test_a_body_that_is_too_large_for_a_document_is_refused_and_harms_nobody(
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}])
-def test_the_largest_message_that_is_taken_can_be_leased_and_a_larger_one_is_refused_alone(
+def test_the_largest_accepted_message_can_be_leased_and_only_a_larger_one_is_rejected(
     opened: Opened, options: dict[str, Any]
 ) -> None:
     driver = opened(messages_collection=f"t{secrets.token_hex(6)}", **options)
@@ -130,7 +130,7 @@ def test_the_largest_message_that_is_taken_can_be_leased_and_a_larger_one_is_ref
     assert [len(each) for each in bodies(lease(driver))] == [5, len(body)]
 
 
-def test_who_finds_the_first_ones_taken_leases_those_behind_them(
+def test_a_client_that_loses_the_race_for_the_head_leases_the_next_messages(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = pair

@@ -1,4 +1,6 @@
-"""Servers of their own: a replica set that wants a login, and one that is none."""
+"""Tests with dedicated MongoDB servers: a replica set with authentication, and a
+standalone server.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +71,7 @@ def options() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("user", ["boss", "worker"])
-def test_a_user_is_one_of_admin_or_of_the_database_in_the_url(
+def test_a_user_may_be_in_admin_or_in_the_urls_database(
     server: MongoServer, options: dict[str, Any], user: str
 ) -> None:
     with Connection(url_of(server, user), transport_options=options) as connection:
@@ -80,13 +82,13 @@ def test_a_user_is_one_of_admin_or_of_the_database_in_the_url(
 
 
 @pytest.mark.parametrize(("password", "more"), [("wrong", ""), ("p%40ss", "&authSource=admin")])
-def test_a_login_that_fails_says_so(server: MongoServer, password: str, more: str) -> None:
+def test_a_failed_login_is_reported(server: MongoServer, password: str, more: str) -> None:
     connection = Connection(url_of(server, "worker", password=password) + more)
     with pytest.raises(exceptions.ConnectionForced, match=r"MongoDB: Authentication failed\.$"):
         connection.connect()
 
 
-def test_a_message_that_most_servers_may_not_have_is_not_confirmed(
+def test_a_write_without_a_majority_is_not_confirmed(
     server: MongoServer, options: dict[str, Any], admin: Any
 ) -> None:
     with Connection(url_of(server, "boss"), transport_options=options) as connection:
@@ -123,7 +125,7 @@ def test_nothing_is_lost_when_the_primary_steps_down(
             connection.drain_events(timeout=PATIENCE)
 
 
-def test_a_server_without_a_replica_set_will_do(tmp_path: Path) -> None:
+def test_a_standalone_server_works(tmp_path: Path) -> None:
     with closing(MongoServer(tmp_path, alone=True)) as server:
         server.start()
         with Connection(server.url) as connection:

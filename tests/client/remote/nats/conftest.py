@@ -1,4 +1,6 @@
-"""Drivers on the shared NATS server, in places of their own, and a foreign program beside them."""
+"""Fixtures for drivers in isolated namespaces on the shared NATS server, and a plain
+NATS client.
+"""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ def address_at(port: int, user: str = "") -> Address:
     return Parameters().with_url(f"nats://{user}127.0.0.1:{port}/").address({})
 
 
-def test_where_nobody_listens_there_is_a_driver_error_at_once() -> None:
+def test_a_closed_port_raises_driver_error_immediately() -> None:
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         port = bound.getsockname()[1]
@@ -59,7 +59,7 @@ def test_where_nobody_listens_there_is_a_driver_error_at_once() -> None:
             NatsDriver(address_at(port))
 
 
-def test_a_server_that_is_silent_is_waited_for_as_long_as_is_allowed() -> None:
+def test_a_silent_server_hits_the_connect_timeout() -> None:
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         bound.listen()
@@ -68,7 +68,7 @@ def test_a_server_that_is_silent_is_waited_for_as_long_as_is_allowed() -> None:
             NatsDriver(address)
 
 
-def test_user_and_password_are_those_of_the_url(server: ConfiguredServer) -> None:
+def test_user_and_password_come_from_the_url(server: ConfiguredServer) -> None:
     server.configure(authorization={"user": "me", "password": "secret"})
     server.start()
     for user in ("", "me:wrong@", "token@"):
@@ -83,7 +83,7 @@ def test_a_user_without_password_is_a_token(server: ConfiguredServer) -> None:
     NatsDriver(address_at(server.port, "secret@")).close()
 
 
-def test_what_is_not_permitted_is_told_at_once(server: ConfiguredServer) -> None:
+def test_a_permissions_violation_is_raised_immediately(server: ConfiguredServer) -> None:
     allowed = ["$JS.API.>", "$KV.>", "$JS.ACK.>"]
     user = {"user": "me", "password": "secret", "permissions": {"publish": allowed}}
     server.configure(authorization={"users": [user]})
@@ -110,7 +110,7 @@ def test_tls_checks_the_certificate(server: ConfiguredServer, tmp_path: Path) ->
 
 
 @pytest.mark.integration
-def test_without_jetstream_it_says_so(tmp_path: Path) -> None:
+def test_a_server_without_jetstream_gives_a_clear_error(tmp_path: Path) -> None:
     class PlainServer(NatsServer):
         def _command(self) -> list[Any]:
             return list(super()._command())[:5]
@@ -126,7 +126,7 @@ def test_without_jetstream_it_says_so(tmp_path: Path) -> None:
         server.close()
 
 
-def test_a_message_over_the_servers_limit_is_refused_and_the_others_are_not(
+def test_only_a_message_over_the_servers_limit_is_rejected(
     server: ConfiguredServer,
 ) -> None:
     server.configure(max_payload=1000)
@@ -142,7 +142,7 @@ def test_a_message_over_the_servers_limit_is_refused_and_the_others_are_not(
     driver.close()
 
 
-def test_a_connection_that_is_reset_with_something_still_to_be_sent_is_lost_at_once(
+def test_a_reset_with_unsent_data_is_detected_immediately(
     driver: NatsDriver,
 ) -> None:
     """The library fails in the middle of closing then, and calls nobody."""

@@ -49,7 +49,7 @@ def until_waiting(stranger: Stranger, driver: NatsDriver, queue: str = "q") -> N
         pass
 
 
-def test_what_is_there_comes_at_once_and_no_more_than_was_wanted(driver: NatsDriver) -> None:
+def test_ready_messages_are_leased_immediately_up_to_the_limit(driver: NatsDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(5)])
     assert bodies(driver.lease([("q", 2)], 60)) == [b"0", b"1"]
     assert bodies(driver.lease([("q", 9)], 60)) == [b"2", b"3", b"4"]
@@ -57,7 +57,7 @@ def test_what_is_there_comes_at_once_and_no_more_than_was_wanted(driver: NatsDri
     assert driver.lease([("q", 9)], 0.01) == []
 
 
-def test_a_lease_that_waits_is_woken_up(driver: NatsDriver, stranger: Stranger) -> None:
+def test_a_waiting_lease_wakes_up_for_a_new_message(driver: NatsDriver, stranger: Stranger) -> None:
     thread, got = begin(driver, [("q", 9)], 60)
     until_waiting(stranger, driver)
     driver.put([outgoing(b"1")])
@@ -65,7 +65,7 @@ def test_a_lease_that_waits_is_woken_up(driver: NatsDriver, stranger: Stranger) 
     assert bodies(got) == [b"1"]
 
 
-def test_a_lease_ends_here_before_the_server_gives_the_message_to_another(
+def test_a_lease_expires_locally_before_the_server_redelivers(
     driver: NatsDriver,
 ) -> None:
     driver.put([outgoing(b"1")])
@@ -85,7 +85,7 @@ def wake_up_by_one_of_two(driver: NatsDriver, stranger: Stranger) -> None:
     assert driver.ack(got) == []
 
 
-def test_what_comes_after_another_queue_has_woken_up_goes_to_the_next_lease(
+def test_a_late_message_from_another_queue_goes_to_the_next_lease(
     driver: NatsDriver, stranger: Stranger
 ) -> None:
     wake_up_by_one_of_two(driver, stranger)
@@ -97,7 +97,7 @@ def test_what_comes_after_another_queue_has_woken_up_goes_to_the_next_lease(
     assert driver.ack(leased) == []
 
 
-def test_what_nobody_wants_any_more_goes_back_well_before_its_lease_ends(
+def test_an_unclaimed_late_message_is_requeued_before_its_lease_expires(
     driver: NatsDriver, stranger: Stranger, opened: Opened
 ) -> None:
     wake_up_by_one_of_two(driver, stranger)
@@ -107,7 +107,7 @@ def test_what_nobody_wants_any_more_goes_back_well_before_its_lease_ends(
     assert bodies(driver.lease([("q", 9)], 4)) == [b"3"]
 
 
-def test_what_nobody_wants_any_more_goes_back_with_the_connection(
+def test_an_unclaimed_late_message_is_requeued_on_close(
     driver: NatsDriver, stranger: Stranger, opened: Opened
 ) -> None:
     wake_up_by_one_of_two(driver, stranger)
@@ -119,7 +119,7 @@ def test_what_nobody_wants_any_more_goes_back_with_the_connection(
     assert bodies(opened().lease([("q", 9)], 4)) == [b"2"]
 
 
-def test_a_pull_that_waits_is_not_opened_again(driver: NatsDriver, stranger: Stranger) -> None:
+def test_an_open_pull_is_reused(driver: NatsDriver, stranger: Stranger) -> None:
     wake_up_by_one_of_two(driver, stranger)
     for _ in range(20):
         driver.put([outgoing(b"1", "other")])
@@ -138,7 +138,7 @@ def test_several_threads_may_wait_at_once(driver: NatsDriver, stranger: Stranger
     assert bodies(got) == [b"1"]
 
 
-def test_a_lease_that_is_broken_off_leaves_nothing_leased(
+def test_an_interrupted_lease_call_leaves_nothing_leased(
     driver: NatsDriver, opened: Opened, stranger: Stranger
 ) -> None:
     class Interruption(BaseException):
@@ -167,7 +167,7 @@ def test_a_lease_that_is_broken_off_leaves_nothing_leased(
     assert driver.lease([("q", 9)], 0) == []
 
 
-def test_closing_ends_a_lease_that_waits(driver: NatsDriver, stranger: Stranger) -> None:
+def test_closing_ends_a_waiting_lease_call(driver: NatsDriver, stranger: Stranger) -> None:
     thread, got = begin(driver, [("q", 9)], 60)
     until_waiting(stranger, driver)
     driver.close()
@@ -175,7 +175,7 @@ def test_closing_ends_a_lease_that_waits(driver: NatsDriver, stranger: Stranger)
     assert [type(each) for each in got] == [DriverError]
 
 
-def test_a_queue_that_another_deletes_ends_the_lease_and_comes_back_when_it_is_made_again(
+def test_deleting_a_queue_ends_the_lease_call_and_redeclaring_restores_it(
     driver: NatsDriver, opened: Opened, stranger: Stranger
 ) -> None:
     other = opened()
@@ -190,7 +190,7 @@ def test_a_queue_that_another_deletes_ends_the_lease_and_comes_back_when_it_is_m
     assert bodies(driver.lease([("q", 9)], 10)) == [b"1"]
 
 
-def test_a_consumer_that_is_gone_is_made_again(driver: NatsDriver, stranger: Stranger) -> None:
+def test_a_deleted_jetstream_consumer_is_recreated(driver: NatsDriver, stranger: Stranger) -> None:
     assert driver.lease([("q", 9)], 0) == []
     stranger.call(stranger.stream.delete_consumer(f"{driver.prefix}+q", CONSUMER))
     driver.put([outgoing(b"1")])
@@ -198,7 +198,7 @@ def test_a_consumer_that_is_gone_is_made_again(driver: NatsDriver, stranger: Str
     assert bodies(driver.lease([("q", 9)], 10)) == [b"1"]
 
 
-def test_what_came_for_nobody_goes_back_in_its_place(driver: NatsDriver) -> None:
+def test_late_messages_are_requeued_in_their_original_position(driver: NatsDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(4)])
     first = driver.lease([("q", 1)], 0)
 
@@ -213,7 +213,7 @@ def test_what_came_for_nobody_goes_back_in_its_place(driver: NatsDriver) -> None
     assert bodies(driver.lease([("q", 4)], 1)) == [b"0", b"1", b"2", b"3"]
 
 
-def test_what_goes_back_when_a_pull_was_ended_keeps_its_order(
+def test_messages_requeued_after_a_cancelled_pull_keep_their_order(
     driver: NatsDriver, stranger: Stranger
 ) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(4)])
@@ -249,7 +249,7 @@ def stays_on_its_way(driver: NatsDriver, body: bytes) -> threading.Event:
 
 
 @pytest.mark.parametrize("queues", [["q"], ["q", "other"]])
-def test_a_message_on_its_way_when_a_pull_is_ended_is_not_left_lying(
+def test_a_message_in_transit_during_a_cancelled_pull_is_not_stranded(
     driver: NatsDriver, opened: Opened, stranger: Stranger, queues: list[str]
 ) -> None:
     declare(driver, "other")
@@ -263,7 +263,7 @@ def test_a_message_on_its_way_when_a_pull_is_ended_is_not_left_lying(
     assert bodies([*got, *late]) == [b"1"]
 
 
-def test_a_message_on_its_way_when_its_connection_closes_goes_back_at_once(
+def test_a_message_in_transit_during_close_is_requeued_immediately(
     driver: NatsDriver, opened: Opened, stranger: Stranger
 ) -> None:
     declare(driver, "other")
@@ -279,7 +279,7 @@ def test_a_message_on_its_way_when_its_connection_closes_goes_back_at_once(
     assert bodies(publisher.lease([("q", 1)], 0)) == [b"1"]
 
 
-def test_what_a_closed_channel_gives_back_is_not_taken_by_its_own_pull(
+def test_a_closed_channels_pull_does_not_take_its_requeued_messages(
     driver: NatsDriver, address: Address, stranger: Stranger
 ) -> None:
     declare(driver, "other")

@@ -11,20 +11,20 @@ if TYPE_CHECKING:
     from .conftest import Opened, Stranger
 
 
-def test_of_two_facts_of_one_key_the_first_stays(opened: Opened) -> None:
+def test_the_first_entry_for_a_key_wins(opened: Opened) -> None:
     one, other = opened().topology, opened().topology
     assert one.add("k", "first") == "first"
     assert other.add("k", "second") == "first"
     assert one.load() == other.load() == {"k": "first"}
 
 
-def test_what_was_declared_before_is_there_in_a_new_connection(opened: Opened) -> None:
+def test_a_new_connection_loads_existing_entries(opened: Opened) -> None:
     long = "é" * 3000
     opened().topology.add(long, "x" * 100_000)
     assert opened().topology.load() == {long: "x" * 100_000}
 
 
-def test_a_new_connection_waits_for_facts_that_the_servers_count_has_overtaken(
+def test_a_new_connection_waits_for_entries_that_follow_the_end_marker(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """nats-py then says "that is all" before the first of them."""
@@ -47,7 +47,7 @@ def test_a_new_connection_waits_for_facts_that_the_servers_count_has_overtaken(
     assert opened().topology.load() == facts
 
 
-def test_the_version_changes_with_each_change_of_another_and_not_without(opened: Opened) -> None:
+def test_the_version_changes_only_when_another_client_changes_entries(opened: Opened) -> None:
     one, other = opened().topology, opened().topology
     versions = [other.version()]
     one.add("k", "v")
@@ -60,13 +60,13 @@ def test_the_version_changes_with_each_change_of_another_and_not_without(opened:
     assert other.version() == versions[-1]
 
 
-def test_put_tells_the_version(opened: Opened) -> None:
+def test_put_returns_the_version(opened: Opened) -> None:
     driver = opened()
     driver.topology.add("k", "v")
     assert driver.put([]).version == driver.topology.version()
 
 
-def test_a_removed_fact_can_be_added_again(opened: Opened) -> None:
+def test_a_removed_entry_can_be_added_again(opened: Opened) -> None:
     one, other = opened().topology, opened().topology
     one.add("k", "v")
     other.version()
@@ -77,7 +77,9 @@ def test_a_removed_fact_can_be_added_again(opened: Opened) -> None:
     assert other.load() == {"k": "w"}
 
 
-def test_what_is_no_fact_is_passed_over(opened: Opened, stranger: Stranger, address: Any) -> None:
+def test_a_value_that_is_not_a_topology_entry_is_ignored(
+    opened: Opened, stranger: Stranger, address: Any
+) -> None:
     driver = opened()
     before = driver.topology.version()
     bucket = bucket_name(address.options["prefix"])

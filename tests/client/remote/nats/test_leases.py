@@ -37,7 +37,7 @@ def leased_within(driver: NatsDriver, seconds: float) -> list[Any]:
     return []
 
 
-def test_foreign_messages_come_in(driver: NatsDriver, stranger: Stranger) -> None:
+def test_foreign_messages_are_delivered(driver: NatsDriver, stranger: Stranger) -> None:
     headers = {"Content-Type": "application/json", "colour": "red"}
     stranger.publish(f"{driver.prefix}.q", b"{}", headers)
     [leased] = driver.lease([("q", 9)], 1)
@@ -47,7 +47,9 @@ def test_foreign_messages_come_in(driver: NatsDriver, stranger: Stranger) -> Non
     assert driver.ack([leased]) == []
 
 
-def test_others_read_a_message_in_the_stream(driver: NatsDriver, stranger: Stranger) -> None:
+def test_other_programs_can_read_a_message_in_the_stream(
+    driver: NatsDriver, stranger: Stranger
+) -> None:
     driver.put([outgoing(b"\0\r\n", content_type="text/plain", headers={"a": "b\r\nc"})])
     found = stranger.get(f"{driver.prefix}+q", 1)
     assert (found.subject, found.data) == (f"{driver.prefix}.q", b"\0\r\n")
@@ -56,14 +58,14 @@ def test_others_read_a_message_in_the_stream(driver: NatsDriver, stranger: Stran
 
 
 @pytest.mark.parametrize("text", ["a\r\nb: c", " blank ", "", "é", "\0", "UTF-8''x"])
-def test_properties_of_any_text_arrive(driver: NatsDriver, text: str) -> None:
+def test_properties_may_contain_any_string(driver: NatsDriver, text: str) -> None:
     sent = outgoing(b"", type=text, correlation_id=text, headers={text: text})
     driver.put([sent])
     [leased] = driver.lease([("q", 9)], 1)
     assert leased.message.properties == sent.message.properties
 
 
-def test_odd_names_are_queues_of_their_own(opened: Opened) -> None:
+def test_unusual_names_are_separate_queues(opened: Opened) -> None:
     driver = opened(prefix=f"{opened().prefix} .*é")
     for name in ODD:
         declare(driver, name)
@@ -80,7 +82,7 @@ def test_odd_names_are_queues_of_their_own(opened: Opened) -> None:
         driver.delete(name)
 
 
-def test_virtual_hosts_are_places_of_their_own(address: Address) -> None:
+def test_virtual_hosts_are_isolated(address: Address) -> None:
     one, other = NatsDriver(address), NatsDriver(replace(address, virtual_host="other"))
     for driver in (one, other):
         declare(driver, "q")
@@ -90,7 +92,7 @@ def test_virtual_hosts_are_places_of_their_own(address: Address) -> None:
     other.close()
 
 
-def test_a_kill_of_the_server_is_an_error_and_a_new_connection_goes_on(
+def test_killing_the_server_raises_and_a_new_connection_resumes(
     tmp_path: Path, address: Address
 ) -> None:
     server = NatsServer(tmp_path)
@@ -132,7 +134,7 @@ def test_a_kill_of_the_server_is_an_error_and_a_new_connection_goes_on(
     server.close()
 
 
-def test_a_lease_that_has_ended_by_the_clock_is_not_settled(opened: Opened) -> None:
+def test_a_locally_expired_lease_is_not_settled(opened: Opened) -> None:
     one, other = opened(lease=0.2), opened(lease=2)
     declare(one, "q")
     declare(other, "q")  # so NATS gives it away only when it has surely ended by the clock
@@ -147,7 +149,7 @@ def test_a_lease_that_has_ended_by_the_clock_is_not_settled(opened: Opened) -> N
     assert other.ack([again]) == []
 
 
-def test_a_renewed_lease_goes_on(opened: Opened) -> None:
+def test_a_renewed_lease_does_not_expire(opened: Opened) -> None:
     driver = opened(lease=3)  # a busy machine may stand still for most of it
     declare(driver, "q")
     driver.put([outgoing()])
@@ -158,7 +160,7 @@ def test_a_renewed_lease_goes_on(opened: Opened) -> None:
     assert driver.ack(leased) == []
 
 
-def test_what_is_given_back_comes_in_the_order_of_the_queue(driver: NatsDriver) -> None:
+def test_requeued_messages_are_redelivered_in_queue_order(driver: NatsDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(4)])
     leased = driver.lease([("q", 3)], 1)
     driver.nack(list(reversed(leased)))
@@ -168,7 +170,7 @@ def test_what_is_given_back_comes_in_the_order_of_the_queue(driver: NatsDriver) 
     ]  # fmt: skip
 
 
-def test_what_is_given_back_with_a_delay_comes_later(driver: NatsDriver) -> None:
+def test_a_message_requeued_with_a_delay_is_redelivered_later(driver: NatsDriver) -> None:
     driver.put([outgoing()])
     begun = time.monotonic()
     driver.nack(driver.lease([("q", 9)], 1), 300)
@@ -178,7 +180,7 @@ def test_what_is_given_back_with_a_delay_comes_later(driver: NatsDriver) -> None
 
 
 @pytest.mark.parametrize("holds", [True, False])
-def test_a_delayed_message_comes_when_it_is_due(
+def test_a_delayed_message_is_delivered_when_due(
     opened: Opened, stranger: Stranger, holds: bool
 ) -> None:
     driver = opened()
@@ -202,7 +204,7 @@ def test_a_delayed_message_comes_when_it_is_due(
     assert driver.ack([leased]) == []
 
 
-def test_purge_takes_what_is_ready_and_leaves_what_is_leased(driver: NatsDriver) -> None:
+def test_purge_deletes_ready_messages_and_keeps_leased_ones(driver: NatsDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(3)])
     leased = driver.lease([("q", 1)], 1)
     assert driver.size("q") == 2
@@ -212,14 +214,14 @@ def test_purge_takes_what_is_ready_and_leaves_what_is_leased(driver: NatsDriver)
     assert bodies(driver.lease([("q", 9)], 1)) == [b"0"]
 
 
-def test_a_queue_that_is_not_there_refuses_and_is_empty(driver: NatsDriver) -> None:
+def test_a_missing_queue_rejects_messages_and_is_empty(driver: NatsDriver) -> None:
     [refused] = driver.put([outgoing(), outgoing(queue="nowhere")]).refused
     assert refused[0] == 1
     assert refused.reason == "queue 'nowhere' does not exist in NATS"
     assert (driver.size("nowhere"), driver.purge("nowhere")) == (0, 0)
 
 
-def test_what_is_settled_of_a_deleted_queue_is_not_lost(driver: NatsDriver) -> None:
+def test_an_ack_for_a_deleted_queue_is_not_a_lost_lease(driver: NatsDriver) -> None:
     driver.put([outgoing()])
     leased = driver.lease([("q", 1)], 1)
     driver.delete("q")
@@ -227,7 +229,7 @@ def test_what_is_settled_of_a_deleted_queue_is_not_lost(driver: NatsDriver) -> N
 
 
 @pytest.mark.parametrize(("deduplicate", "count"), [(False, 2), (True, 1)])
-def test_message_ids_drop_duplicates_only_where_that_is_asked_for(
+def test_duplicates_are_dropped_only_with_the_deduplicate_option(
     opened: Opened, deduplicate: bool, count: int
 ) -> None:
     driver = opened(deduplicate=deduplicate)
@@ -237,7 +239,7 @@ def test_message_ids_drop_duplicates_only_where_that_is_asked_for(
     assert driver.size("q") == count
 
 
-def test_what_comes_back_to_its_queue_is_no_duplicate(opened: Opened) -> None:
+def test_a_message_that_reenters_its_queue_is_not_a_duplicate(opened: Opened) -> None:
     driver = opened(deduplicate=True)
     declare(driver, "q")
     name = secrets.token_hex(8)
@@ -250,7 +252,7 @@ def test_what_comes_back_to_its_queue_is_no_duplicate(opened: Opened) -> None:
     assert driver.size("q") == 1
 
 
-def test_what_was_put_a_moment_ago_is_there_without_a_wait(driver: NatsDriver) -> None:
+def test_a_just_published_message_is_leased_without_waiting(driver: NatsDriver) -> None:
     for number in range(200):
         driver.put([outgoing(b"%d" % number)])
         assert driver.ack(driver.lease([("q", 1)], 0)) == []
@@ -259,6 +261,6 @@ def test_what_was_put_a_moment_ago_is_there_without_a_wait(driver: NatsDriver) -
         assert driver.purge("q") == 1
 
 
-def test_a_message_says_how_many_are_left(driver: NatsDriver) -> None:
+def test_a_lease_reports_the_remaining_count(driver: NatsDriver) -> None:
     driver.put([outgoing(b"1"), outgoing(b"2"), outgoing(b"3")])
     assert [each.left for _ in range(3) for each in driver.lease([("q", 1)], 0)] == [2, 1, 0]

@@ -20,7 +20,7 @@ def test_a_coroutine_runs_in_the_loops_thread() -> None:
     looping.close()
 
 
-def test_the_error_of_a_coroutine_is_the_callers() -> None:
+def test_a_coroutines_error_is_raised_in_the_caller() -> None:
     async def fail() -> None:
         raise ValueError("no")
 
@@ -30,7 +30,7 @@ def test_the_error_of_a_coroutine_is_the_callers() -> None:
     looping.close()
 
 
-def test_a_closed_loop_takes_nothing_and_may_be_closed_again() -> None:
+def test_a_closed_loop_rejects_calls_and_may_be_closed_again() -> None:
     looping = LoopThread()
     looping.close()
     looping.close()
@@ -38,7 +38,7 @@ def test_a_closed_loop_takes_nothing_and_may_be_closed_again() -> None:
         looping.call(ident())
 
 
-def test_what_waits_while_the_loop_is_closed_is_told() -> None:
+def test_a_pending_call_raises_when_the_loop_is_closed() -> None:
     looping = LoopThread()
     begun = threading.Event()
     errors: list[Exception] = []
@@ -61,7 +61,7 @@ def test_what_waits_while_the_loop_is_closed_is_told() -> None:
     assert [str(error) for error in errors] == ["the connection was closed during the call"]
 
 
-def test_a_wait_that_is_broken_off_cancels_its_coroutine() -> None:
+def test_an_interrupted_wait_cancels_its_coroutine() -> None:
     looping = LoopThread()
     ended = threading.Event()
     main = threading.get_ident()
@@ -89,7 +89,7 @@ def test_a_wait_that_is_broken_off_cancels_its_coroutine() -> None:
     looping.close()
 
 
-def test_a_forgotten_loop_ends_its_thread() -> None:
+def test_a_garbage_collected_loop_ends_its_thread() -> None:
     looping = LoopThread()
     thread = next(each for each in threading.enumerate() if each.ident == looping.call(ident()))
     del looping

@@ -29,21 +29,21 @@ def test_plain_properties_are_plain_headers() -> None:
     }
 
 
-def test_times_are_headers_of_their_own() -> None:
+def test_expiry_and_due_times_have_their_own_headers() -> None:
     headers = headers_of(Outgoing("q", message(), expires=5), 7)
     assert (headers["expires"], headers["due"]) == ("5", "7")
     leased = leased_of("q", found(headers), 1.0)
     assert (leased.expires, leased.due) == (5, 7)
 
 
-def test_a_value_that_is_no_line_of_ascii_is_encoded_under_a_name_with_an_asterisk() -> None:
+def test_a_non_ascii_or_multiline_value_is_encoded_under_a_name_with_an_asterisk() -> None:
     headers = headers_of(Outgoing("q", message(type="caf\u00e9\r\nx: y")), None)
     assert headers["type*"] == "UTF-8''caf%C3%A9%0D%0Ax%3A%20y"
     assert "type" not in headers
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"]), max_size=20))
-def test_any_text_comes_back(text: str) -> None:
+def test_any_string_round_trips(text: str) -> None:
     sent = message(type=text, headers={text: text}, queue=text)
     headers = headers_of(Outgoing("q", sent), None)
     assert all(value == value.strip() and value.isprintable() for value in headers.values())
@@ -52,7 +52,7 @@ def test_any_text_comes_back(text: str) -> None:
     assert leased.message.routing_key == text
 
 
-def test_the_place_and_the_count_are_those_of_the_reply_subject() -> None:
+def test_sequence_and_delivery_count_come_from_the_reply_subject() -> None:
     leased = leased_of("q", found({"routing_key": "q"}), 1.5)
     token = leased.token
     assert (leased.deliveries, token.number, token.reply, token.until) == (2, 17, REPLY, 1.5)
@@ -66,7 +66,7 @@ def test_a_reply_subject_of_another_version_is_read_by_the_library() -> None:
     assert (leased.deliveries, leased.token.number, leased.left) == (1, 9, 4)
 
 
-def test_a_foreign_message_has_its_headers_and_no_properties_but_the_known_ones() -> None:
+def test_a_foreign_message_keeps_its_headers_and_gets_only_known_properties() -> None:
     headers = {"Content-Type": "text/csv", "Nats-Msg-Id": "7", "Nats-Other": "x", "colour": "red"}
     read = leased_of("q", found(headers), 1.0).message
     assert (read.exchange, read.routing_key, read.body) == ("", "q", b"hello")
@@ -75,15 +75,15 @@ def test_a_foreign_message_has_its_headers_and_no_properties_but_the_known_ones(
     assert properties.headers == {"colour": "red"}
 
 
-def test_a_foreign_message_without_headers_is_a_body() -> None:
+def test_a_foreign_message_without_headers_has_only_a_body() -> None:
     read = leased_of("q", found(None), 1.0).message
     assert (read.body, read.properties.headers) == (b"hello", None)
 
 
-def test_times_that_are_not_readable_are_none() -> None:
+def test_unreadable_times_become_none() -> None:
     leased = leased_of("q", found({"routing_key": "q", "expires": "soon"}), 1.0)
     assert leased.expires is None
 
 
-def test_the_size_is_that_of_the_lines_and_the_body() -> None:
+def test_the_size_includes_the_header_lines_and_the_body() -> None:
     assert size_of({"a": "bc"}, b"body") == len(b"NATS/1.0\r\na: bc\r\n\r\nbody")

@@ -20,14 +20,14 @@ def test_a_plain_name_stays_readable() -> None:
     )
 
 
-def test_what_nats_does_not_take_is_encoded_as_in_urls() -> None:
+def test_invalid_characters_are_percent_encoded() -> None:
     assert names_of("a b.c", "x").subject == "x.a%20b%2Ec"
     assert names_of("a.*>\\/é", "x").stream == "x+a%2E%2A%3E%5C%2F%C3%A9"
     assert names_of("", "x").subject == "x.%"
 
 
 @given(TEXTS, TEXTS)
-def test_every_text_makes_valid_names(queue: str, prefix: str) -> None:
+def test_every_string_gives_valid_names(queue: str, prefix: str) -> None:
     names = names_of(queue, prefix)
     assert re.fullmatch(r"[^\s.*>/\\\0]{1,255}", names.stream)
     assert re.fullmatch(r"[!-~]+", names.subject)
@@ -37,14 +37,16 @@ def test_every_text_makes_valid_names(queue: str, prefix: str) -> None:
 
 
 @given(st.tuples(ODD, ODD), st.tuples(ODD, ODD))
-def test_no_two_texts_make_the_same_name(one: tuple[str, str], other: tuple[str, str]) -> None:
+def test_different_strings_give_different_names(
+    one: tuple[str, str], other: tuple[str, str]
+) -> None:
     same = one == other
     assert (names_of(*one).stream == names_of(*other).stream) == same
     assert (names_of(*one).subject == names_of(*other).subject) == same
     assert (bucket_name(one[1]) == bucket_name(other[1])) == (one[1] == other[1])
 
 
-def test_long_names_that_begin_alike_differ() -> None:
+def test_long_names_with_a_common_prefix_differ() -> None:
     one, other = names_of("q" * 254 + "1", "x"), names_of("q" * 254 + "2", "x")
     assert one.stream != other.stream
     assert len(one.stream) == 200

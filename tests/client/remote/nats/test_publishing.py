@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from .conftest import Stranger
 
 
-def test_what_nats_does_not_take_is_refused_and_the_others_of_the_batch_are_there(
+def test_rejected_messages_do_not_affect_the_rest_of_the_batch(
     driver: NatsDriver,
 ) -> None:
     large = b"x" * (driver.features.max_message_size + 1)
@@ -28,7 +28,7 @@ def test_what_nats_does_not_take_is_refused_and_the_others_of_the_batch_are_ther
     assert [each.message.body for each in driver.lease([("q", 9)], 1)] == [b"1", b"2"]
 
 
-def test_the_answer_says_up_to_where_the_declarations_of_others_are_known(
+def test_put_returns_the_current_topology_version(
     driver: NatsDriver,
 ) -> None:
     before = driver.put([outgoing()]).version
@@ -36,7 +36,7 @@ def test_the_answer_says_up_to_where_the_declarations_of_others_are_known(
     assert driver.put([outgoing()]).version == driver.topology.version() != before
 
 
-def test_a_stream_without_room_refuses_for_now(driver: NatsDriver, stranger: Stranger) -> None:
+def test_a_full_stream_rejects_messages_temporarily(driver: NatsDriver, stranger: Stranger) -> None:
     names = names_of("small", driver.prefix)
     settings = {"subjects": [names.subject], "retention": "workqueue", "max_msgs": 1}
     stranger.call(stranger.stream.add_stream(name=names.stream, discard="new", **settings))
@@ -46,7 +46,7 @@ def test_a_stream_without_room_refuses_for_now(driver: NatsDriver, stranger: Str
     assert "maximum messages exceeded" in refused.reason
 
 
-def test_a_delay_that_a_message_would_not_outlive_is_refused(
+def test_a_delay_longer_than_the_retention_is_rejected(
     driver: NatsDriver, stranger: Stranger
 ) -> None:
     names = names_of("short", driver.prefix)
@@ -60,7 +60,7 @@ def test_a_delay_that_a_message_would_not_outlive_is_refused(
 
 
 @pytest.mark.parametrize(("silent", "reasons"), [(2, []), (9, ["queue 'q' has no leader in NATS"])])
-def test_a_stream_that_changes_its_leader_is_asked_again(
+def test_a_publish_is_retried_during_a_leader_change(
     driver: NatsDriver, monkeypatch: pytest.MonkeyPatch, silent: int, reasons: list[str]
 ) -> None:
     monkeypatch.setattr(streams, "PAUSES", (0.0, 0.0, 0.0))

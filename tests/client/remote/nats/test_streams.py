@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from .conftest import Opened, Stranger
 
 
-def test_the_consumers_lease_is_the_longest_that_was_asked_for(
+def test_the_consumers_ack_wait_is_the_longest_requested_lease(
     opened: Opened, stranger: Stranger
 ) -> None:
     seconds = []
@@ -31,7 +31,7 @@ def test_the_consumers_lease_is_the_longest_that_was_asked_for(
     assert seconds == [2, 5, 5]
 
 
-def test_a_stream_that_refuses_says_why(opened: Opened, stranger: Stranger) -> None:
+def test_a_streams_rejection_includes_the_reason(opened: Opened, stranger: Stranger) -> None:
     driver = opened()
     names = {"name": f"{driver.prefix}+q", "subjects": [f"{driver.prefix}.q"]}
     limited = {"max_msgs": 1, "discard": "new", "retention": "workqueue"}
@@ -41,7 +41,7 @@ def test_a_stream_that_refuses_says_why(opened: Opened, stranger: Stranger) -> N
     assert "maximum messages exceeded" in refused.reason
 
 
-def test_the_size_is_exact_while_nothing_is_given_back(opened: Opened) -> None:
+def test_the_size_is_exact_while_nothing_is_requeued(opened: Opened) -> None:
     driver = opened()
     declare(driver, "q")
     for _ in range(50):
@@ -53,7 +53,7 @@ def test_the_size_is_exact_while_nothing_is_given_back(opened: Opened) -> None:
         assert driver.size("q") == 0
 
 
-def test_what_is_declared_twice_and_deleted_twice_is_gone(opened: Opened) -> None:
+def test_declare_and_delete_are_idempotent(opened: Opened) -> None:
     driver = opened()
     declare(driver, "q")
     driver.put([outgoing()])
@@ -85,7 +85,7 @@ def limited(other_programs: None, tmp_path: Path) -> Iterator[LimitedServer]:
     server.close()
 
 
-def test_an_account_may_want_a_limit_for_each_queue(limited: LimitedServer) -> None:
+def test_an_account_may_require_a_size_limit_for_each_queue(limited: LimitedServer) -> None:
     url = Parameters().with_url(f"nats://me:pw@{limited.host}:{limited.port}")
     with pytest.raises(DriverError, match="requires a size limit for each stream: .*'max_bytes'"):
         NatsDriver(url.address({}))

@@ -1,4 +1,4 @@
-"""Drivers on the shared Redis, in places of their own, and redis-py beside them."""
+"""Fixtures for drivers in isolated namespaces on the shared Redis, and a redis-py client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Acks that are written, and answered later."""
+"""Pipelined acks, whose replies are read later."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Pair = tuple["RedisDriver", "RedisDriver"]
 pytestmark = FORKS
 
 
-def test_a_written_ack_is_done_before_anything_else_is_asked(pair: Pair) -> None:
+def test_a_pipelined_ack_completes_before_the_next_command(pair: Pair) -> None:
     driver, _ = pair
     put(driver, b"1", b"2", b"3")
     first, second, third = lease(driver)
@@ -36,7 +36,7 @@ def test_a_written_ack_is_done_before_anything_else_is_asked(pair: Pair) -> None
     assert bodies(lease(driver)) == [b"3"]
 
 
-def test_an_ack_is_written_with_a_pool_of_redis_py_before_5_3() -> None:
+def test_pipelined_acks_work_with_redis_py_before_5_3() -> None:
     sent = []
     connection = SimpleNamespace(can_read=lambda _: False, send_command=lambda *a: sent.append(a))
     pool = SimpleNamespace(get_connection=lambda command_name: connection)  # noqa: ARG005 -- it is required there
@@ -45,7 +45,7 @@ def test_an_ack_is_written_with_a_pool_of_redis_py_before_5_3() -> None:
     assert [command[:4] for command in sent] == [("EVALSHA", "sha", 1, "k")]
 
 
-def test_an_ack_that_comes_too_late_is_told_by_a_later_one_and_harms_nobody(pair: Pair) -> None:
+def test_a_late_ack_is_reported_by_the_next_ack_and_settles_nothing(pair: Pair) -> None:
     late, other = pair
     put(late, b"1", b"2")
     first, second = lease(late)
@@ -56,7 +56,7 @@ def test_an_ack_that_comes_too_late_is_told_by_a_later_one_and_harms_nobody(pair
     assert other.ack(again) == []
 
 
-def test_a_server_that_forgot_the_scripts_has_the_ack_all_the_same(pair: Pair) -> None:
+def test_an_ack_is_applied_after_the_script_cache_was_flushed(pair: Pair) -> None:
     driver, _ = pair
     put(driver, b"1", b"2", b"3")
     first, second, _ = lease(driver)
@@ -68,7 +68,7 @@ def test_a_server_that_forgot_the_scripts_has_the_ack_all_the_same(pair: Pair) -
     assert bodies(lease(driver)) == [b"3"]
 
 
-def test_an_ack_after_the_server_was_emptied_is_a_lost_lease_and_no_lost_connection(
+def test_an_ack_after_a_flush_is_a_lost_lease_not_a_lost_connection(
     pair: Pair,
 ) -> None:
     driver, _ = pair
@@ -113,7 +113,7 @@ class Gone:
         raise ConnectionResetError
 
 
-def test_an_answer_that_a_lost_connection_owes_is_waited_for_once() -> None:
+def test_an_outstanding_reply_on_a_lost_connection_is_awaited_only_once() -> None:
     acks = AckConnection(Gone(), LookupError)
     acks.write(SimpleNamespace(sha="", script=""), [], [SimpleNamespace(token=())])
     with pytest.raises(ConnectionResetError):
@@ -121,7 +121,7 @@ def test_an_answer_that_a_lost_connection_owes_is_waited_for_once() -> None:
     acks.finish()
 
 
-def test_many_written_acks_outlive_the_process(opened: Opened) -> None:
+def test_pipelined_acks_survive_the_process_exit(opened: Opened) -> None:
     driver = opened()
     declare(driver)
     put(driver, *(b"%d" % number for number in range(300)))

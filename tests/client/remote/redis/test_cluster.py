@@ -1,4 +1,4 @@
-"""A cluster of two Redis servers, each with a part of the slots."""
+"""A Redis Cluster of two servers that split the slots between them."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_a_cluster_is_reached_by_any_of_its_servers(
         channel.queue_delete("a")
 
 
-def test_kombus_keys_need_a_tag_in_their_prefix(cluster: list[Node]) -> None:
+def test_kombu_keys_require_a_hash_tag_in_their_prefix(cluster: list[Node]) -> None:
     options = {"envelope": "kombu", "global_keyprefix": "celery:"}
     with pytest.raises(ValueError, match=r"Cluster.*global_keyprefix.*'\{celery\}:'"):
         Connection(cluster[0].url, transport_options=options).connect()
@@ -99,11 +99,11 @@ def test_kombus_keys_need_a_tag_in_their_prefix(cluster: list[Node]) -> None:
     ("prefix", "tagged"),
     [("minibroker", "{minibroker}"), ("{a}:b", "{a}:b"), ("{}a", "{{}a}"), ("", "{minibroker}")],
 )
-def test_a_prefix_is_a_hash_tag_unless_it_has_one(prefix: str, tagged: str) -> None:
+def test_a_prefix_becomes_a_hash_tag_unless_it_has_one(prefix: str, tagged: str) -> None:
     assert in_one_slot(prefix) == tagged
 
 
-def test_the_owner_of_a_key_is_found_where_redis_py_has_no_class_for_the_answer() -> None:
+def test_the_slot_owner_is_found_when_redis_py_raises_a_plain_moved_error() -> None:
     def get(_: str) -> None:
         raise redis.exceptions.ResponseError("MOVED 15945 127.0.0.1:22104")
 

@@ -1,4 +1,4 @@
-"""Reaching Redis: URLs and options, socket files and Sentinel."""
+"""Connecting to Redis: URLs, options, Unix sockets and Sentinel."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def there_and_back(url: str, **options: Any) -> Any:
         return message.payload
 
 
-def test_both_schemes_are_this_transport() -> None:
+def test_both_schemes_select_this_transport() -> None:
     assert get_transport("redis") is transport
     assert get_transport("rediss") is transport
     assert transport.default_port == 6379
@@ -115,12 +115,12 @@ def test_the_virtual_host_is_the_number_of_the_database(
 
 
 @pytest.mark.parametrize("name", ["orders", "-1", "1.5"])
-def test_a_virtual_host_that_is_no_number_is_refused_by_name(address: Address, name: str) -> None:
+def test_a_non_numeric_virtual_host_is_rejected_by_name(address: Address, name: str) -> None:
     with pytest.raises(ValueError, match=f"database number, .* not '{name}'"):
         RedisDriver(replace(address, virtual_host=name))
 
 
-def test_databases_are_apart(address: Address, opened: Opened) -> None:
+def test_databases_are_isolated(address: Address, opened: Opened) -> None:
     first = opened()
     declare(first)
     other = RedisDriver(replace(address, virtual_host="1"))
@@ -132,7 +132,7 @@ def test_databases_are_apart(address: Address, opened: Opened) -> None:
     other.close()
 
 
-def test_who_logs_in_and_how_long_connecting_takes_are_passed_on(
+def test_credentials_and_connect_timeout_are_passed_to_redis_py(
     address: Address, said: dict[str, Any]
 ) -> None:
     RedisDriver(replace(address, userid="me", password="secret", connect_timeout=7)).close()
@@ -155,14 +155,14 @@ def test_who_logs_in_and_how_long_connecting_takes_are_passed_on(
         ),
     ],
 )
-def test_tls_is_asked_for_by_the_scheme_or_the_option_and_may_have_settings(
+def test_tls_is_enabled_by_the_scheme_or_the_option_and_accepts_settings(
     address: Address, said: dict[str, Any], scheme: str, ssl: Any, expected: dict[str, Any]
 ) -> None:
     RedisDriver(replace(address, transport=scheme, ssl=ssl)).close()
     assert {name: value for name, value in said.items() if name.startswith("ssl")} == expected
 
 
-def test_a_lease_and_a_prefix_are_options(opened: Opened) -> None:
+def test_the_lease_and_prefix_options_are_applied(opened: Opened) -> None:
     driver = opened(lease="2.5")
     assert driver.lease_seconds == 2.5
     assert opened().lease_seconds == 30
@@ -170,7 +170,7 @@ def test_a_lease_and_a_prefix_are_options(opened: Opened) -> None:
     assert driver.client.exists(f"{driver.prefix}:{{q}}")
 
 
-def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
+def test_an_unreachable_server_raises_driver_error(address: Address) -> None:
     nowhere = replace(address, port=free_ports(1)[0])
     with pytest.raises(DriverError, match="^Redis: "):
         RedisDriver(nowhere)
@@ -179,7 +179,7 @@ def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
         connection.connect()
 
 
-def test_the_file_of_a_socket_is_named_as_in_celery_or_in_redis_py(server: SocketRedis) -> None:
+def test_a_unix_socket_url_may_use_celerys_or_redis_pys_form(server: SocketRedis) -> None:
     path = os.path.relpath(server.directory / "r.sock", "/")
     for form in ("redis+socket:///{}?virtual_host=3", "unix:///{}?db=3", "redis+unix:///{}?db=3"):
         assert there_and_back(form.format(path)) == "hello"
@@ -188,7 +188,7 @@ def test_the_file_of_a_socket_is_named_as_in_celery_or_in_redis_py(server: Socke
         assert client.dbsize() > 0
 
 
-def test_sentinel_says_which_server_is_written_to(server: SocketRedis, tmp_path: Path) -> None:
+def test_sentinel_selects_the_master(server: SocketRedis, tmp_path: Path) -> None:
     with sentinel_of(tmp_path / "one", main=server.port) as one:
         url = f"sentinel://{one.host}:{one.port}"
         assert there_and_back(f"{url}/3") == "hello"

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from .conftest import Opened
 
 
-class TestFactsInRedis(FactsContract):
+class TestTopologyInRedis(FactsContract):
     """Those of the contract."""
 
 
-def test_put_tells_the_same_version(opened: Opened) -> None:
+def test_put_returns_the_same_version(opened: Opened) -> None:
     one, other = opened(), opened()
     declare(one)
     assert one.put([outgoing()]).version == one.topology.version()
@@ -35,14 +35,14 @@ def test_put_tells_the_same_version(opened: Opened) -> None:
     assert one.put([outgoing(), outgoing()]).version == one.topology.version() != b""
 
 
-def test_places_with_different_prefixes_do_not_see_each_other(opened: Opened) -> None:
+def test_different_prefixes_are_isolated(opened: Opened) -> None:
     one = opened()
     other = opened(prefix=f"{one.prefix}:more")
     one.topology.add("k", "v")
     assert other.topology.load() == {}
 
 
-def test_only_the_facts_that_have_changed_are_read_again(opened: Opened) -> None:
+def test_only_changed_entries_are_reloaded(opened: Opened) -> None:
     one, other = opened(), opened()
     for key in "abc":
         one.topology.add(key, "old")
@@ -55,7 +55,7 @@ def test_only_the_facts_that_have_changed_are_read_again(opened: Opened) -> None
 
 
 @pytest.mark.parametrize("later", [0, 1])
-def test_a_change_by_an_earlier_version_which_lists_none_is_read(
+def test_a_change_by_an_older_client_without_a_change_record_is_loaded(
     opened: Opened, later: int
 ) -> None:
     one, other = opened(), opened()
@@ -68,7 +68,7 @@ def test_a_change_by_an_earlier_version_which_lists_none_is_read(
     assert sorted(other.topology.load()) == ["a", "b", "c"][: 2 + later]
 
 
-def test_more_changes_than_are_listed_are_read(opened: Opened) -> None:
+def test_more_changes_than_the_stream_retains_are_loaded(opened: Opened) -> None:
     one, other = opened(), opened()
     one.topology.add("first", "")
     other.topology.load()
@@ -78,7 +78,7 @@ def test_more_changes_than_are_listed_are_read(opened: Opened) -> None:
     assert one.client.xlen(f"{one.prefix}:changes") == 100
 
 
-def test_all_is_read_again_of_a_server_that_was_emptied(opened: Opened) -> None:
+def test_all_entries_are_reloaded_after_a_flush(opened: Opened) -> None:
     one, other = opened(), opened()
     one.topology.add("old", "")
     other.topology.load()
@@ -88,7 +88,7 @@ def test_all_is_read_again_of_a_server_that_was_emptied(opened: Opened) -> None:
     assert other.topology.load() == {"a": "", "b": ""}
 
 
-def test_a_server_that_was_emptied_does_not_tell_an_old_version_again(opened: Opened) -> None:
+def test_a_flushed_server_does_not_reuse_an_old_version(opened: Opened) -> None:
     one = opened()
     one.topology.add("old", "")
     before = one.topology.version()
@@ -98,9 +98,7 @@ def test_a_server_that_was_emptied_does_not_tell_an_old_version_again(opened: Op
 
 
 @pytest.mark.parametrize("counted", [0, 1])
-def test_changes_that_have_outlived_their_counter_are_not_believed(
-    opened: Opened, counted: int
-) -> None:
+def test_change_records_from_an_earlier_counter_are_ignored(opened: Opened, counted: int) -> None:
     one, other = opened(), opened()
     one.topology.add("old", "")
     other.topology.load()
@@ -111,7 +109,7 @@ def test_changes_that_have_outlived_their_counter_are_not_believed(
 
 
 @pytest.mark.parametrize("rules", ["~{0}:facts ~{0}:version", "~* -xrange -xadd", "~* -hmget"])
-def test_a_user_who_may_not_use_the_list_of_changes_does_without(
+def test_a_user_without_access_to_the_change_stream_still_works(
     opened: Opened, address: Address, rules: str
 ) -> None:
     one = opened()
@@ -131,7 +129,7 @@ def test_a_user_who_may_not_use_the_list_of_changes_does_without(
 @pytest.mark.usefixtures("other_programs")
 @pytest.mark.parametrize("before", [{}, {"x-max-priority": 2}])
 @pytest.mark.parametrize("after", [{"x-message-ttl": 600_000}, {"x-max-priority": 5}])
-def test_a_queue_that_another_has_made_anew_gets_a_message_once_in_any_layout(
+def test_a_queue_recreated_by_another_client_gets_a_message_once_in_any_layout(
     tmp_path: Path, before: dict[str, Any], after: dict[str, Any]
 ) -> None:
     with one_place("redis", tmp_path) as opened:
@@ -144,9 +142,7 @@ def test_a_queue_that_another_has_made_anew_gets_a_message_once_in_any_layout(
 
 
 @pytest.mark.parametrize("declares", ["nobody", "itself", "another"])
-def test_a_publisher_declares_again_on_a_server_that_was_emptied(
-    opened: Opened, declares: str
-) -> None:
+def test_a_publisher_redeclares_after_a_flush(opened: Opened, declares: str) -> None:
     one, queue = opened(), Queue("q")
     with Connection(server_of("redis").url, transport_options={"prefix": one.prefix}) as connection:
         producer = connection.Producer()
@@ -163,7 +159,7 @@ def test_a_publisher_declares_again_on_a_server_that_was_emptied(
         assert set(bodies(one.lease([("q", 9)], 0))) == {b"a", b"b"}
 
 
-def test_what_is_put_into_a_queue_that_another_has_deleted_does_not_stay(
+def test_messages_put_into_a_queue_deleted_by_another_client_are_removed(
     tmp_path: Path, layout: str, other_programs: None
 ) -> None:
     method = QueueDeclare("q", arguments={"x-redis-layout": layout})
@@ -187,7 +183,7 @@ def test_messages_stay_when_all_declarations_are_removed_by_hand(opened: Opened)
     assert other.size("q") == 1
 
 
-def test_a_queue_that_is_forgotten_leaves_nothing_here_and_all_there(opened: Opened) -> None:
+def test_forget_drops_local_state_and_keeps_the_stored_messages(opened: Opened) -> None:
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)

@@ -1,4 +1,4 @@
-"""A Redis that is full and evicts nothing: it takes no message, and gives away all that it has."""
+"""A Redis server at `maxmemory` without eviction rejects new messages but can still be drained."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def full(client: Any) -> Iterator[None]:
         client.config_set("maxmemory", 0)
 
 
-def test_all_that_is_there_can_be_taken_given_back_and_removed(driver: RedisDriver) -> None:
+def test_stored_messages_can_be_leased_requeued_and_deleted(driver: RedisDriver) -> None:
     put(driver, b"1", b"2", b"3", b"4")
     driver.put([outgoing(b"later", delay=1)._replace(queue="later")])
     with full(driver.client):
@@ -82,7 +82,7 @@ def test_all_that_is_there_can_be_taken_given_back_and_removed(driver: RedisDriv
         driver.delete("q")
 
 
-def test_what_is_declared_can_be_removed(driver: RedisDriver) -> None:
+def test_declarations_can_be_removed(driver: RedisDriver) -> None:
     key = key_of("q", "q")
     driver.topology.add(key, "{}")
     before = driver.topology.version()
@@ -92,7 +92,7 @@ def test_what_is_declared_can_be_removed(driver: RedisDriver) -> None:
     assert driver.topology.version() != before
 
 
-def test_what_is_put_is_refused_and_nothing_else_is_lost(driver: RedisDriver) -> None:
+def test_a_put_is_rejected_and_nothing_else_is_lost(driver: RedisDriver) -> None:
     put(driver, b"1")
     with full(driver.client):
         for count in (1, 2):
@@ -102,7 +102,7 @@ def test_what_is_put_is_refused_and_nothing_else_is_lost(driver: RedisDriver) ->
     assert bodies(lease(driver)) == [b"1"]
 
 
-def test_a_publisher_is_told_and_its_consumer_goes_on(server: RedisServer) -> None:
+def test_the_publisher_gets_an_error_and_its_consumer_continues(server: RedisServer) -> None:
     with Connection(server.url) as connection:
         queue = connection.SimpleQueue("q")
         queue.put("first")
@@ -113,7 +113,7 @@ def test_a_publisher_is_told_and_its_consumer_goes_on(server: RedisServer) -> No
             message.ack()
 
 
-def test_a_dead_letter_that_finds_no_room_stays_where_it_is(server: RedisServer) -> None:
+def test_a_dead_letter_that_does_not_fit_stays_in_its_queue(server: RedisServer) -> None:
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     with Connection(server.url, transport_options={"lease": 1}) as connection:
         connection.SimpleQueue("dead")

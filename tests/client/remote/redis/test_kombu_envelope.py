@@ -1,4 +1,4 @@
-"""Redis shared with programs that use Kombu, and with Celery."""
+"""Sharing Redis queues with Kombu and Celery programs."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class TestOnRedis(Contract):
             found = [peers.kombu_gets().payload for _ in range(5)]
         assert found == ["0", "4", "3", "9", "200"]
 
-    def test_kombus_options_on_priorities_are_understood(self, peers: Peers) -> None:
+    def test_kombus_priority_options_are_supported(self, peers: Peers) -> None:
         options = {"priority_steps": list(range(10)), "sep": ":"}
         peers.ours |= options
         peers.theirs |= options
@@ -77,7 +77,7 @@ class TestOnRedis(Contract):
         assert [next_of(side, peers.queue).message.body for _ in range(3)] == [b"3", b"4", b"9"]
 
     @pytest.mark.parametrize("kind", ["direct", "topic"])
-    def test_kombu_routes_by_the_bindings_that_are_declared_here(
+    def test_kombu_routes_by_bindings_declared_by_this_client(
         self, peers: Peers, client: Any, kind: str
     ) -> None:
         side = peers.side()
@@ -107,7 +107,7 @@ class TestOnRedis(Contract):
         left = [key for key in keys(client, peers) if peers.queue in key and ":count:" not in key]
         assert left == []
 
-    def test_a_worker_of_kombus_and_ours_share_the_work(self, peers: Peers) -> None:
+    def test_a_kombu_consumer_and_this_client_share_a_queue(self, peers: Peers) -> None:
         side = peers.side()
         side.channel.qos(1)
         for number in range(20):
@@ -120,7 +120,7 @@ class TestOnRedis(Contract):
             side.channel.ack(delivery.tag)
         assert sorted(done, key=int) == [str(number) for number in range(20)]
 
-    def test_what_kombu_sends_wakes_a_consumer_up(self, peers: Peers) -> None:
+    def test_a_kombu_message_wakes_a_waiting_consumer(self, peers: Peers) -> None:
         side = peers.side()
         side.channel.consume(peers.queue, side.deliveries.append)
         assert is_quiet(side, 0.3)
@@ -150,7 +150,7 @@ def application(peers: Peers) -> Iterator[Any]:
     needed_module("kombu.pools").reset()
 
 
-def test_a_task_of_celery_is_received(peers: Peers, application: Any) -> None:
+def test_a_celery_task_is_received(peers: Peers, application: Any) -> None:
     side = peers.side()
     sent = application.send_task("add", [1, 2], {"word": "grün"}, countdown=0)
     delivery = next_of(side, peers.queue)
@@ -163,7 +163,7 @@ def test_a_task_of_celery_is_received(peers: Peers, application: Any) -> None:
     assert side.channel.declare_queue(peers.queue, passive=True).message_count == 0
 
 
-def test_a_task_that_is_published_here_is_run_by_celery(peers: Peers, application: Any) -> None:
+def test_celery_runs_a_task_published_by_this_client(peers: Peers, application: Any) -> None:
     done = threading.Event()
     calls: list[Any] = []
 
@@ -187,7 +187,7 @@ def test_a_task_that_is_published_here_is_run_by_celery(peers: Peers, applicatio
     assert calls == [(1, 2)]
 
 
-def test_names_are_those_of_kombus_options() -> None:
+def test_key_names_follow_kombus_options() -> None:
     assert KombuNames.of({}) is None
     names = KombuNames.of({"envelope": "kombu"})
     assert names is not None

@@ -1,4 +1,4 @@
-"""Kombu's lists as queues, by the driver itself."""
+"""Driver-level tests of queues stored in Kombu's lists."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def ended(driver: RedisDriver) -> None:
         layout.looked = 0.0
 
 
-def test_messages_come_in_their_order(opened: Opened) -> None:
+def test_messages_are_leased_in_order(opened: Opened) -> None:
     driver = opened()
     put(driver, b"1", b"2", b"3")
     assert driver.size(Q) == 3
@@ -74,7 +74,7 @@ def test_messages_come_in_their_order(opened: Opened) -> None:
     assert driver.size(Q) == 0
 
 
-def test_what_is_leased_is_nobody_elses(opened: Opened) -> None:
+def test_a_leased_message_is_hidden_from_other_clients(opened: Opened) -> None:
     one, other = opened(), opened()
     put(one, b"1")
     [mine] = lease(one)
@@ -83,7 +83,7 @@ def test_what_is_leased_is_nobody_elses(opened: Opened) -> None:
     assert one.ack([mine]) == [mine]
 
 
-def test_what_is_given_back_comes_in_its_order_before_what_is_there(opened: Opened) -> None:
+def test_requeued_messages_keep_their_order_ahead_of_ready_ones(opened: Opened) -> None:
     driver = opened()
     put(driver, b"1", b"2", b"3", b"4")
     first = lease(driver, 3)
@@ -94,7 +94,7 @@ def test_what_is_given_back_comes_in_its_order_before_what_is_there(opened: Open
 
 
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0), (1, 2, 0), (0, 2, 1)])
-def test_what_is_given_back_one_by_one_takes_its_place(opened: Opened, order: list[int]) -> None:
+def test_messages_requeued_one_by_one_keep_their_position(opened: Opened, order: list[int]) -> None:
     driver = opened()
     put(driver, b"1", b"2", b"3", b"4")
     first = lease(driver, 3)
@@ -109,7 +109,7 @@ def test_what_is_given_back_one_by_one_takes_its_place(opened: Opened, order: li
     assert not driver.client.keys(f"{driver.layouts[Q].keys[-2]}:*")
 
 
-def test_a_lease_that_ended_is_lost_to_its_owner(opened: Opened) -> None:
+def test_an_expired_lease_is_lost_to_its_owner(opened: Opened) -> None:
     late, other = opened(), opened()
     put(late, b"1", b"2")
     mine = lease(late)
@@ -125,7 +125,7 @@ def test_a_lease_that_ended_is_lost_to_its_owner(opened: Opened) -> None:
     assert lease(late) == []
 
 
-def test_a_renewed_lease_goes_on(opened: Opened) -> None:
+def test_a_renewed_lease_does_not_expire(opened: Opened) -> None:
     driver = opened()
     put(driver, b"1")
     mine = lease(driver)
@@ -135,7 +135,7 @@ def test_a_renewed_lease_goes_on(opened: Opened) -> None:
     assert driver.ack(mine) == []
 
 
-def test_a_message_that_comes_back_later_is_lost_until_then(opened: Opened) -> None:
+def test_a_delayed_requeue_ends_the_lease_and_hides_the_message_until_due(opened: Opened) -> None:
     driver = opened()
     put(driver, b"1")
     mine = lease(driver)
@@ -147,7 +147,7 @@ def test_a_message_that_comes_back_later_is_lost_until_then(opened: Opened) -> N
     assert bodies(lease(driver)) == [b"1", b"2"]
 
 
-def test_a_delayed_message_goes_behind_what_is_there(opened: Opened) -> None:
+def test_a_delayed_message_joins_the_back_of_the_queue(opened: Opened) -> None:
     driver = opened()
     put(driver, b"late", delay=1)
     put(driver, b"early")
@@ -157,7 +157,7 @@ def test_a_delayed_message_goes_behind_what_is_there(opened: Opened) -> None:
     assert found == [b"early", b"late"]
 
 
-def test_a_priority_is_kept_over_a_delay_and_a_lease(opened: Opened) -> None:
+def test_a_priority_is_preserved_across_a_delay_and_a_lease(opened: Opened) -> None:
     driver = opened()
     put(driver, b"nine", priority=9, delay=1)
     found: list[Leased] = []
@@ -168,7 +168,7 @@ def test_a_priority_is_kept_over_a_delay_and_a_lease(opened: Opened) -> None:
     assert bodies(lease(driver)) == [b"zero", b"nine"]
 
 
-def test_what_is_ready_is_purged_and_what_is_leased_stays(opened: Opened) -> None:
+def test_purge_deletes_ready_messages_and_keeps_leased_ones(opened: Opened) -> None:
     driver = opened()
     put(driver, b"1")
     put(driver, b"2", priority=9)
@@ -178,7 +178,7 @@ def test_what_is_ready_is_purged_and_what_is_leased_stays(opened: Opened) -> Non
     assert driver.ack([mine]) == []
 
 
-def test_a_text_that_is_no_envelope_is_another_programs(opened: Opened) -> None:
+def test_data_without_an_envelope_is_read_as_a_foreign_message(opened: Opened) -> None:
     driver = opened()
     key = driver.layouts[Q].keys[0]
     driver.client.lpush(key, b'{"a": 1}', b"\xff")
@@ -189,7 +189,7 @@ def test_a_text_that_is_no_envelope_is_another_programs(opened: Opened) -> None:
     assert driver.ack(found) == []
 
 
-def test_the_time_to_live_travels_along() -> None:
+def test_the_expiry_time_is_preserved() -> None:
     layout = ListLayout(Q, "mine", KombuNames())
     outgoing = Outgoing(Q, Message("", Q, Properties(), b""), expires=5)
     _, [command, key, text] = layout.put(outgoing)
@@ -197,7 +197,7 @@ def test_the_time_to_live_travels_along() -> None:
     assert layout.leased([[b"1:1:c", text.encode(), 0]], "c")[0].expires == 5
 
 
-def test_a_count_of_kombus_is_a_redelivery() -> None:
+def test_kombus_redelivered_flag_counts_as_a_delivery() -> None:
     layout = ListLayout(Q, "mine", KombuNames())
     text = envelope_of(Message("", Q, Properties(), b""))
     given: Any = text.replace('"delivery_info": {', '"delivery_info": {"redelivered": true, ')
@@ -205,7 +205,7 @@ def test_a_count_of_kombus_is_a_redelivery() -> None:
     assert layout.leased([[b"1:1:c", text.encode(), 3]], "c")[0].deliveries == 3
 
 
-def test_what_is_abandoned_is_ready_in_order_and_others_keep_theirs(opened: Opened) -> None:
+def test_abandon_requeues_only_its_own_leases_in_order(opened: Opened) -> None:
     one, other = opened(), opened()
     put(one, b"0", b"1", b"2", b"3")
     kept = lease(other, 1)

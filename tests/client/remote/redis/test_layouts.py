@@ -29,13 +29,13 @@ def layout(**arguments: Any) -> Any:
         ({"x-max-priority": 0}, SortedLayout),
     ],
 )
-def test_priorities_or_the_argument_ask_for_sorted_sets(
+def test_priorities_or_the_layout_argument_select_sorted_sets(
     arguments: dict[str, Any], kind: type
 ) -> None:
     assert type(layout(**arguments)) is kind
 
 
-def test_another_layout_is_refused_by_name() -> None:
+def test_an_unknown_layout_is_rejected_by_name() -> None:
     with pytest.raises(ValueError, match="queue 'q': x-redis-layout must be 'stream' or 'sorted'"):
         layout(**{"x-redis-layout": "list"})
 
@@ -55,7 +55,7 @@ def test_an_entry_of_a_stream_has_a_field_for_each_property() -> None:
     assert fields == {**PLAIN, "expires": "1234"}
 
 
-def test_what_is_put_for_later_is_held_with_its_delay() -> None:
+def test_a_delayed_message_is_held_with_its_delay() -> None:
     step, (delay, packed) = layout().put(Outgoing("q", MESSAGE, None, 500))
     assert (step, delay) == ("hold", 500)
     pairs = msgpack.unpackb(packed, raw=True)
@@ -63,12 +63,12 @@ def test_what_is_put_for_later_is_held_with_its_delay() -> None:
 
 
 @pytest.mark.parametrize(("highest", "priority"), [(5, 5), (255, 9), (0, 0)])
-def test_a_priority_is_cut_to_the_highest_of_the_queue(highest: int, priority: int) -> None:
+def test_a_priority_is_capped_at_the_queues_maximum(highest: int, priority: int) -> None:
     step, arguments = layout(**{"x-max-priority": highest}).put(Outgoing("q", MESSAGE))
     assert (step, arguments[:2]) == ("put", [0, priority])
 
 
-def test_what_was_put_is_leased_as_it_was() -> None:
+def test_a_message_round_trips() -> None:
     stream, in_sets = layout(), layout(**{"x-redis-layout": "sorted"})
     _, command = stream.put(Outgoing("q", MESSAGE, 1234))
     fields = [each.encode() if isinstance(each, str) else each for each in command[3:]]
@@ -82,13 +82,13 @@ def test_what_was_put_is_leased_as_it_was() -> None:
         assert (leased.deliveries, leased.expires) == (2, 1234)
 
 
-def test_an_entry_of_another_program_is_json_of_its_fields() -> None:
+def test_a_foreign_entry_is_delivered_as_json_of_its_fields() -> None:
     [leased] = layout().leased([b"1-0", [b"user", b"7", b"name", b"\xff"], 0], "me")
     assert json.loads(leased.message.body) == {"user": "7", "name": "\\xff"}
     assert leased.message.properties.content_type == "application/json"
     assert leased.message.routing_key == "q"
 
 
-def test_a_time_of_expiry_that_is_none_is_passed_over() -> None:
+def test_an_invalid_expiry_time_is_ignored() -> None:
     [leased] = layout().leased([b"1-0", [b"body", b"x", b"expires", b"soon"], 0], "me")
     assert (leased.message.body, leased.expires) == (b"x", None)

@@ -1,4 +1,4 @@
-"""Queues and leases on a real server: on both layouts where nothing else is said."""
+"""Queues and leases on a real Redis server. Tests run on both layouts unless they specify one."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class TestLeasesInRedis(LeasesContract):
     end_leases = staticmethod(end_leases)
 
 
-def test_one_answer_has_few_large_bodies(pair: Pair) -> None:
+def test_one_reply_contains_a_limited_number_of_large_bodies(pair: Pair) -> None:
     one, other = pair
     put(one, *[bytes(1 << 20)] * 40)
     first = lease(one, 40)
@@ -54,7 +54,7 @@ def test_one_answer_has_few_large_bodies(pair: Pair) -> None:
     assert 8 <= len(lease(one, 40)) <= 20
 
 
-def test_what_is_given_back_for_later_is_not_leased_before(pair: Pair) -> None:
+def test_a_message_requeued_with_a_delay_is_not_leased_early(pair: Pair) -> None:
     one, other = pair
     put(one, b"0", b"1")
     one.nack(lease(one, 1), 3_600_000)
@@ -66,7 +66,7 @@ def test_what_is_given_back_for_later_is_not_leased_before(pair: Pair) -> None:
     assert (bodies(again), again[0].deliveries) == ([b"0"], 1)
 
 
-def test_a_delayed_message_is_leased_when_the_server_says_that_it_is_due(pair: Pair) -> None:
+def test_a_delayed_message_is_leased_when_due_by_the_servers_clock(pair: Pair) -> None:
     one, other = pair
     one.put([outgoing(b"later", delay=3_600_000), outgoing(b"now")])
     assert bodies(lease(other)) == [b"now"]
@@ -76,14 +76,14 @@ def test_a_delayed_message_is_leased_when_the_server_says_that_it_is_due(pair: P
     assert one.client.zcard(key(one, ":delayed")) == 0
 
 
-def test_waiting_ends_when_something_is_due(pair: Pair) -> None:
+def test_a_wait_ends_when_a_message_is_due(pair: Pair) -> None:
     one, other = pair
     one.put([outgoing(b"soon", delay=30)])
     found = other.lease([("q", 1)], 60) or other.lease([("q", 1)], 60)
     assert bodies(found) == [b"soon"]
 
 
-def test_waiting_ends_when_something_is_put_or_given_back(pair: Pair) -> None:
+def test_a_wait_ends_when_a_message_is_put_or_requeued(pair: Pair) -> None:
     one, other = pair
     put(one, b"held")
     held = lease(one)
@@ -103,7 +103,7 @@ def test_waiting_ends_when_something_is_put_or_given_back(pair: Pair) -> None:
         assert len(got) == 1
 
 
-def test_of_many_acks_only_the_late_ones_are_told(pair: Pair) -> None:
+def test_a_batch_ack_reports_only_the_lost_leases(pair: Pair) -> None:
     one, other = pair
     put(one, b"0", b"1", b"2")
     leased = lease(one)
@@ -112,7 +112,7 @@ def test_of_many_acks_only_the_late_ones_are_told(pair: Pair) -> None:
     assert one.size("q") == 0
 
 
-def test_what_is_acked_leaves_nothing_behind(pair: Pair) -> None:
+def test_an_acked_message_leaves_nothing_behind(pair: Pair) -> None:
     one, _ = pair
     put(one, b"0", b"1")
     assert one.ack(lease(one)) == []
@@ -124,7 +124,7 @@ def test_what_is_acked_leaves_nothing_behind(pair: Pair) -> None:
     assert client.xlen(key(one)) == 0
 
 
-def test_size_counts_what_could_be_leased_now(pair: Pair) -> None:
+def test_size_counts_the_ready_messages(pair: Pair) -> None:
     one, _ = pair
     put(one, b"0", b"1", b"2")
     one.put([outgoing(b"later", delay=3_600_000)])
@@ -135,7 +135,7 @@ def test_size_counts_what_could_be_leased_now(pair: Pair) -> None:
     assert one.size("q") == 2
 
 
-def test_a_queue_works_on_after_the_server_was_emptied(pair: Pair) -> None:
+def test_a_queue_keeps_working_after_a_flush(pair: Pair) -> None:
     one, other = pair
     put(one, b"lost")
     held = lease(one)
@@ -158,7 +158,7 @@ def test_a_deleted_queue_is_gone_with_all_its_keys(pair: Pair) -> None:
     assert list(one.client.scan_iter(f"{one.prefix}:*")) == []
 
 
-def test_higher_priorities_come_first_also_when_they_are_given_back(opened: Opened) -> None:
+def test_higher_priorities_come_first_also_after_a_requeue(opened: Opened) -> None:
     driver = opened()
     declare(driver, arguments={"x-max-priority": 9})
     driver.put([outgoing(b"%d" % priority, priority=priority) for priority in (1, 9, 5, 9)])
@@ -192,7 +192,7 @@ def test_entries_that_are_leased_together_keep_their_own_fields(opened: Opened) 
     assert found[3:] == [foreign, foreign, (b"3", None), (b"", "b"), (b"", "b")]
 
 
-def test_what_another_program_deletes_is_gone_and_counts_for_nothing(opened: Opened) -> None:
+def test_an_entry_deleted_by_another_program_is_not_delivered_or_counted(opened: Opened) -> None:
     driver = opened()
     declare(driver)
     put(driver, b"1", b"2", b"3")
@@ -205,7 +205,7 @@ def test_what_another_program_deletes_is_gone_and_counts_for_nothing(opened: Ope
     assert (driver.size("q"), bodies(lease(driver))) == (1, [b"4"])
 
 
-def test_what_another_program_claimed_after_it_was_given_back_is_its(opened: Opened) -> None:
+def test_a_requeued_entry_claimed_by_another_program_is_not_leased(opened: Opened) -> None:
     driver = opened()
     declare(driver)
     put(driver, b"claimed", b"back")
@@ -215,7 +215,7 @@ def test_what_another_program_claimed_after_it_was_given_back_is_its(opened: Ope
     assert bodies(lease(driver)) == [b"back"]
 
 
-def test_what_was_there_before_the_queue_was_declared_is_leased(opened: Opened) -> None:
+def test_entries_added_before_the_declaration_are_leased(opened: Opened) -> None:
     driver = opened()
     driver.client.xadd(key(driver), {"body": b"early"})
     declare(driver)
@@ -247,7 +247,7 @@ def test_a_client_that_closes_leaves_no_consumer_in_the_group(opened: Opened) ->
     assert consumers(stays) == {stays.consumer.encode()}
 
 
-def test_the_consumers_of_killed_clients_are_forgotten_once_they_have_nothing(
+def test_killed_clients_consumers_are_deleted_once_they_have_no_pending_entries(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.remote.redis.redis_driver.FORGOTTEN", 0)
@@ -263,7 +263,7 @@ def test_the_consumers_of_killed_clients_are_forgotten_once_they_have_nothing(
     assert consumers(works) == {works.consumer.encode()}
 
 
-def test_an_argument_that_is_not_known_leaves_no_queue(address: Address) -> None:
+def test_an_invalid_layout_argument_creates_no_queue(address: Address) -> None:
     link = get_transport("redis").connect(address)
     channel = link.channel(Listener(print, print))
     with pytest.raises(ValueError, match="x-redis-layout"):
@@ -273,27 +273,27 @@ def test_an_argument_that_is_not_known_leaves_no_queue(address: Address) -> None
     link.close()
 
 
-def test_one_message_says_how_many_are_left(pair: tuple[RedisDriver, RedisDriver]) -> None:
+def test_a_lease_reports_the_remaining_count(pair: tuple[RedisDriver, RedisDriver]) -> None:
     one, other = pair
     put(one, b"1", b"2", b"3")
     assert [each.left for _ in range(3) for each in lease(other, 1)] == [2, 1, 0]
 
 
-def test_one_message_of_kombus_lists_says_how_many_are_left(opened: Opened) -> None:
+def test_a_lease_from_kombus_lists_reports_the_remaining_count(opened: Opened) -> None:
     driver = opened(envelope="kombu", global_keyprefix=f"t{secrets.token_hex(6)}")
     declare(driver)
     put(driver, b"1", b"2")
     assert [each.left for _ in range(2) for each in lease(driver, 1)] == [1, 0]
 
 
-def test_a_key_of_another_type_is_a_driver_error(opened: Opened) -> None:
+def test_a_key_of_another_type_raises_driver_error(opened: Opened) -> None:
     driver = opened()
     driver.client.set(f"{driver.prefix}:{{q}}", "of another program")
     with pytest.raises(DriverError, match="WRONGTYPE"):
         declare(driver)
 
 
-def test_a_script_that_the_server_forgot_is_sent_again(opened: Opened) -> None:
+def test_a_script_missing_from_the_servers_cache_is_resent(opened: Opened) -> None:
     driver = opened()
     declare(driver)
     put(driver, b"1")
@@ -303,7 +303,7 @@ def test_a_script_that_the_server_forgot_is_sent_again(opened: Opened) -> None:
     assert bodies(lease(driver, 1)) == [b"2"]
 
 
-def test_queues_are_leased_from_together(opened: Opened) -> None:
+def test_one_call_leases_from_several_queues(opened: Opened) -> None:
     driver = opened()
     declare(driver, "q")
     declare(driver, "r")
@@ -314,7 +314,7 @@ def test_queues_are_leased_from_together(opened: Opened) -> None:
     assert driver.ack(leased) == []
 
 
-def test_settling_what_was_in_a_deleted_queue_does_nothing(opened: Opened) -> None:
+def test_settling_a_message_of_a_deleted_queue_does_nothing(opened: Opened) -> None:
     driver = opened()
     declare(driver)
     put(driver, b"1")
@@ -325,7 +325,7 @@ def test_settling_what_was_in_a_deleted_queue_does_nothing(opened: Opened) -> No
     assert driver.lease([("q", 1)], 60) == []
 
 
-def test_a_large_body_of_any_bytes_travels(opened: Opened) -> None:
+def test_a_large_binary_body_round_trips(opened: Opened) -> None:
     driver = opened()
     declare(driver)
     body = bytes(range(256)) * 4096 * 8
@@ -334,7 +334,7 @@ def test_a_large_body_of_any_bytes_travels(opened: Opened) -> None:
     assert FEATURES.max_message_size > len(body)
 
 
-def test_what_was_leased_still_is_after_a_restart_of_the_server(opened: Opened) -> None:
+def test_leases_survive_a_server_restart(opened: Opened) -> None:
     driver = opened()
     declare(driver)
     put(driver, b"held", b"ready")

@@ -1,4 +1,4 @@
-"""`rediss://` with a real handshake."""
+"""`rediss://` with a real TLS handshake."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def server(other_programs: None, tmp_path: Path) -> Iterator[SecureRedis]:
     server.close()
 
 
-def test_messages_travel_when_the_authority_is_known(server: SecureRedis) -> None:
+def test_messages_are_delivered_when_the_ca_is_trusted(server: SecureRedis) -> None:
     url = f"rediss://{server.host}:{server.port}/0"
     with Connection(url, ssl={"ca_certs": str(server.directory / "ca.pem")}) as connection:
         queue = connection.SimpleQueue("q")
@@ -54,7 +54,7 @@ def test_messages_travel_when_the_authority_is_known(server: SecureRedis) -> Non
         message.ack()
 
 
-def test_a_server_of_an_unknown_authority_is_refused(server: SecureRedis) -> None:
+def test_a_server_with_an_unknown_ca_is_rejected(server: SecureRedis) -> None:
     connection = Connection(f"rediss://{server.host}:{server.port}/0")
     with pytest.raises(ConnectionForced, match="certificate verify failed"):
         connection.connect()

@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 WAIT = 5.0
 
 
-def test_what_does_not_fit_into_one_batch_is_sent_in_several(driver: ServiceBusDriver) -> None:
+def test_messages_that_exceed_one_batch_are_sent_in_several(driver: ServiceBusDriver) -> None:
     bodies = [bytes([number]) * 100_000 for number in range(8)]
     put(driver, *bodies)
     assert bodies_of(driver.lease([("q", 10)], WAIT)) == bodies
 
 
-def test_a_message_that_is_too_large_is_refused_and_the_others_are_sent(
+def test_only_an_oversized_message_is_rejected(
     driver: ServiceBusDriver,
 ) -> None:
     going = [Outgoing("q", message(body)) for body in (b"1", b"x" * 300_000, b"2")]
@@ -35,7 +35,7 @@ def test_a_message_that_is_too_large_is_refused_and_the_others_are_sent(
     assert bodies_of(driver.lease([("q", 10)], WAIT)) == [b"1", b"2"]
 
 
-def test_a_link_that_was_idle_is_made_anew_for_the_next_message(
+def test_an_idle_link_is_reopened_for_the_next_message(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put(driver, b"1")
@@ -51,7 +51,7 @@ def test_a_link_that_was_idle_is_made_anew_for_the_next_message(
     assert driver.size("q") == 0
 
 
-def test_a_link_that_is_broken_is_made_anew_by_the_call_after_the_error(
+def test_a_broken_link_is_reopened_by_the_call_after_the_error(
     driver: ServiceBusDriver,
 ) -> None:
     put(driver, b"1")
@@ -87,7 +87,7 @@ def test_a_server_that_is_killed_in_mid_traffic_ends_the_connection(
     assert bodies_of(again.lease([("q", 10)], WAIT)) == [b"2"]
 
 
-def test_a_server_that_does_not_answer_ends_the_connection(
+def test_an_unresponsive_server_ends_the_connection(
     own_place: Callable[..., Place], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = own_place(lock=30)
@@ -106,14 +106,14 @@ def test_a_server_that_does_not_answer_ends_the_connection(
             call()
 
 
-def test_without_a_server_there_is_no_connection(own_place: Callable[..., Place]) -> None:
+def test_connecting_fails_without_a_server(own_place: Callable[..., Place]) -> None:
     place = own_place()
     place.server.kill()
     with pytest.raises(DriverError):
         place.driver().topology.version()
 
 
-def test_an_older_library_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_older_library_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     bus = pytest.importorskip("azure.servicebus")
     monkeypatch.setattr(bus, "__version__", "7.14.3")
     with pytest.raises(
@@ -122,7 +122,7 @@ def test_an_older_library_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         links.Azure()
 
 
-def test_a_service_that_is_busy_is_let_alone_and_asked_again(
+def test_a_throttled_request_is_retried_after_a_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     pauses: list[float] = []
@@ -146,7 +146,7 @@ def test_a_service_that_is_busy_is_let_alone_and_asked_again(
 @pytest.mark.parametrize(
     ("name", "full"), [("ServiceBusQuotaExceededError", True), ("MessageSizeExceededError", False)]
 )
-def test_a_queue_without_room_refuses_for_now(
+def test_a_full_queue_rejects_messages_temporarily(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch, name: str, full: bool
 ) -> None:
     put(driver, b"1")

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 WAIT = 60.0
 
 
-def test_an_empty_queue_is_known_at_once_and_draws_nothing_later(
+def test_an_empty_queue_is_detected_immediately_and_leaves_no_credit(
     driver: ServiceBusDriver, place: Place
 ) -> None:
     begun = time.monotonic()
@@ -31,7 +31,7 @@ def test_an_empty_queue_is_known_at_once_and_draws_nothing_later(
     assert not found.delivery_count
 
 
-def test_credit_after_a_drain_is_what_was_asked_for(driver: ServiceBusDriver) -> None:
+def test_credit_after_a_drain_equals_the_requested_amount(driver: ServiceBusDriver) -> None:
     for number in range(5):
         assert driver.lease([("q", 3)], 0) == []
         put(driver, bytes([number]), b"x")
@@ -39,7 +39,7 @@ def test_credit_after_a_drain_is_what_was_asked_for(driver: ServiceBusDriver) ->
         assert len(driver.lease([("q", 5)], 0)) == 1
 
 
-def test_lease_sleeps_until_one_of_its_queues_has_something(
+def test_lease_blocks_until_one_of_its_queues_has_a_message(
     place: Place, driver: ServiceBusDriver
 ) -> None:
     other = place.driver()
@@ -61,7 +61,7 @@ def test_lease_sleeps_until_one_of_its_queues_has_something(
     assert time.monotonic() - begun < WAIT
 
 
-def test_others_settle_and_renew_while_lease_waits(driver: ServiceBusDriver) -> None:
+def test_other_threads_settle_and_renew_while_lease_waits(driver: ServiceBusDriver) -> None:
     put(driver, b"1", b"2")
     first, second = driver.lease([("q", 2)], WAIT)
     results: list[object] = []
@@ -79,7 +79,7 @@ def test_others_settle_and_renew_while_lease_waits(driver: ServiceBusDriver) -> 
     assert (again.message.body, again.deliveries) == (b"2", 1)
 
 
-def test_a_lost_lock_is_told_by_ack_and_renew_and_settles_nothing(
+def test_a_lost_lock_is_reported_by_ack_and_renew_and_settles_nothing(
     driver: ServiceBusDriver, place: Place
 ) -> None:
     put(driver, b"1", b"2")
@@ -96,14 +96,14 @@ def test_a_lost_lock_is_told_by_ack_and_renew_and_settles_nothing(
     assert other.ack(again) == []
 
 
-def test_settling_twice_is_told(driver: ServiceBusDriver) -> None:
+def test_a_second_ack_is_reported_as_a_lost_lease(driver: ServiceBusDriver) -> None:
     put(driver, b"1")
     leases = driver.lease([("q", 1)], WAIT)
     assert driver.ack(leases) == []
     assert driver.ack(leases) == leases
 
 
-def test_many_are_settled_at_once(
+def test_many_messages_are_settled_in_batches(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.remote.servicebus.receiver.AT_ONCE", 7)
@@ -115,7 +115,7 @@ def test_many_are_settled_at_once(
     assert driver.size("q") == 0
 
 
-def test_a_closed_receiver_can_be_read_so_that_its_error_is_found(
+def test_a_closed_receiver_counts_as_readable_so_that_its_error_surfaces(
     driver: ServiceBusDriver,
 ) -> None:
     receiver = driver.namespace.receiver("q")

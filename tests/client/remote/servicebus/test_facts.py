@@ -25,7 +25,7 @@ CHANGES = st.one_of(
 
 
 @given(st.lists(CHANGES, max_size=12), st.data())
-def test_any_records_with_those_that_are_needed_make_the_same_facts(
+def test_the_needed_records_give_the_same_topology_with_any_extra_copies(
     changes: list[tuple[Any, Any]], data: st.DataObject
 ) -> None:
     records = [
@@ -38,7 +38,7 @@ def test_any_records_with_those_that_are_needed_make_the_same_facts(
     assert len(needed) <= 6
 
 
-def test_facts_are_seen_by_all_and_the_first_one_of_a_key_wins(place: Place) -> None:
+def test_entries_are_visible_to_all_clients_and_the_first_for_a_key_wins(place: Place) -> None:
     first, second = place.driver(), place.driver()
     assert first.topology.add("k", "1") == "1"
     assert second.topology.add("k", "2") == "1"
@@ -53,7 +53,7 @@ def test_facts_are_seen_by_all_and_the_first_one_of_a_key_wins(place: Place) -> 
     assert first.topology.add("k", "3") == "2"
 
 
-def test_of_two_that_add_at_once_the_first_in_the_log_wins(
+def test_the_first_in_the_log_wins_a_concurrent_add(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = place.driver(), place.driver()
@@ -70,7 +70,7 @@ def test_of_two_that_add_at_once_the_first_in_the_log_wins(
     assert second.topology.add("k", "2") == "1"
 
 
-def test_a_fact_that_is_not_seen_is_an_error(
+def test_a_sent_record_that_never_appears_is_an_error(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(driver.topology, "_read", lambda: None)
@@ -85,7 +85,7 @@ def log_of(place: Place) -> list[Any]:
     return found
 
 
-def test_the_log_is_made_shorter_and_says_the_same(
+def test_compaction_shortens_the_log_and_preserves_the_topology(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fact_log, "SPARE", 5)
@@ -108,9 +108,7 @@ def test_the_log_is_made_shorter_and_says_the_same(
     assert other.topology.load() == place.driver().topology.load() == {}
 
 
-def test_compaction_by_two_at_once_loses_nothing(
-    place: Place, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_concurrent_compaction_loses_nothing(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fact_log, "AT_MOST", 4)
     first, second = place.driver(), place.driver()
     for number in range(6):
@@ -140,7 +138,7 @@ def end_all(place: Place, of: int = 250) -> None:
                 left -= 1
 
 
-def test_what_is_declared_outlives_its_messages_while_somebody_looks(
+def test_readers_keep_declarations_from_expiring(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = place.driver()
@@ -157,7 +155,7 @@ def test_what_is_declared_outlives_its_messages_while_somebody_looks(
     assert driver.topology.load() == place.driver().topology.load() == {"k": "1"}
 
 
-def test_what_is_declared_comes_back_when_nobody_looked_for_too_long(place: Place) -> None:
+def test_expired_declarations_are_restored(place: Place) -> None:
     driver = place.driver()
     for key in "abc":
         driver.topology.add(key, key)
@@ -170,7 +168,7 @@ def test_what_is_declared_comes_back_when_nobody_looked_for_too_long(place: Plac
     assert place.driver().topology.load() == {"a": "a", "c": "c"}
 
 
-def test_who_may_only_look_uses_what_is_declared(
+def test_a_client_without_the_send_right_can_load_the_topology(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place.driver().topology.add("k", "1")
@@ -189,7 +187,7 @@ def raiser(error: Exception) -> Callable[..., Any]:
     return fail
 
 
-def test_what_another_program_puts_among_the_facts_is_passed_over(place: Place) -> None:
+def test_foreign_messages_in_the_topology_queue_are_ignored(place: Place) -> None:
     bus = pytest.importorskip("azure.servicebus")
     texts = ["{", "[]", "{}", '{"remove": 1}']
     place.send(*map(bus.ServiceBusMessage, texts), queue="minibroker-facts")
@@ -199,12 +197,12 @@ def test_what_another_program_puts_among_the_facts_is_passed_over(place: Place) 
     assert place.driver().topology.load() == {"k": "1"}
 
 
-def test_a_fact_that_is_too_large_is_an_error(driver: ServiceBusDriver) -> None:
+def test_an_oversized_entry_is_an_error(driver: ServiceBusDriver) -> None:
     with pytest.raises(DriverError, match="was rejected"):
         driver.topology.add("k", "x" * 300_000)
 
 
-def test_without_the_queue_for_facts_it_is_said_what_to_do(
+def test_a_missing_topology_queue_gives_an_error_with_advice(
     own_place: Callable[..., Place],
 ) -> None:
     driver = own_place(queues=["other"]).driver()

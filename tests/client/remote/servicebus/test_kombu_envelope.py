@@ -1,4 +1,4 @@
-"""Kombu's envelope in Service Bus."""
+"""Kombu's envelope format in Service Bus."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_a_queue_has_the_name_that_kombu_gives_it(name: str, prefix: str) -> Non
     assert entity_name(name, prefix) == channel.entity_name(prefix + name)
 
 
-def test_kombu_reads_the_body_of_what_is_sent() -> None:
+def test_kombu_can_read_a_sent_body() -> None:
     sent = wrapped(Outgoing("q", MESSAGE, expires=5, delay=7))
     assert (sent.queue, sent.expires, sent.delay) == ("q", 5, 7)
     assert sent.message.properties == Properties(content_type="application/json")
@@ -41,7 +41,7 @@ def test_kombu_reads_the_body_of_what_is_sent() -> None:
     assert (read.body, read.headers, read.content_type) == (b"\xffbody", {"h": 1}, "text/plain")
 
 
-def test_what_was_wrapped_is_the_same_when_it_was_unwrapped() -> None:
+def test_a_message_round_trips_through_the_envelope() -> None:
     sent = wrapped(Outgoing("q", MESSAGE, expires=5))
     found = unwrapped(Leased("q", None, sent.message, 2))
     assert (found.message.body, found.message.exchange) == (b"\xffbody", "x")
@@ -50,7 +50,7 @@ def test_what_was_wrapped_is_the_same_when_it_was_unwrapped() -> None:
     assert unwrapped(Leased("q", None, sent.message, 0, 4)).expires == 4
 
 
-def test_another_message_stays_what_it_is() -> None:
+def test_a_message_without_an_envelope_is_unchanged() -> None:
     found = Leased("q", None, MESSAGE, 1, 2)
     assert unwrapped(found) is found
 

@@ -53,7 +53,7 @@ class Management:
         self.closed = True
 
 
-def test_queues_are_made_and_deleted_where_that_is_allowed(
+def test_queues_are_created_and_deleted_if_permitted(
     driver: ServiceBusDriver, place: Place
 ) -> None:
     management = driver.namespace.admin = Management()
@@ -69,7 +69,7 @@ def test_queues_are_made_and_deleted_where_that_is_allowed(
     assert management.closed
 
 
-def test_a_queue_that_keeps_what_expired_does_so_also_where_it_was_made_before(
+def test_dead_lettering_on_expiry_is_also_enabled_on_an_existing_queue(
     driver: ServiceBusDriver, place: Place
 ) -> None:
     management = driver.namespace.admin = Management()
@@ -82,7 +82,7 @@ def test_a_queue_that_keeps_what_expired_does_so_also_where_it_was_made_before(
 
 
 @pytest.mark.parametrize(("status", "goes_on"), [(401, True), (403, True), (500, False)])
-def test_who_may_not_manage_uses_the_queues_that_are_there(
+def test_a_client_without_the_manage_right_uses_existing_queues(
     driver: ServiceBusDriver, status: int, goes_on: bool
 ) -> None:
     core = pytest.importorskip("azure.core.exceptions")
@@ -97,7 +97,7 @@ def test_who_may_not_manage_uses_the_queues_that_are_there(
             driver.declare(QueueInfo("q", {}))
 
 
-def test_what_else_fails_in_management_ends_the_connection(driver: ServiceBusDriver) -> None:
+def test_other_management_errors_end_the_connection(driver: ServiceBusDriver) -> None:
     core = pytest.importorskip("azure.core.exceptions")
     driver.namespace.admin = Management(core.ServiceRequestError("unreachable"))
     with pytest.raises(DriverError, match="unreachable"):
@@ -106,7 +106,7 @@ def test_what_else_fails_in_management_ends_the_connection(driver: ServiceBusDri
         driver.delete("q")
 
 
-def test_two_queues_that_differ_in_case_alone_are_not_mixed(driver: ServiceBusDriver) -> None:
+def test_queue_names_that_differ_only_in_case_conflict(driver: ServiceBusDriver) -> None:
     driver.declare(QueueInfo("Orders", {}))
     driver.declare(QueueInfo("Orders", {}))
     with pytest.raises(DriverError, match="'orders' conflicts with 'Orders'"):
@@ -115,9 +115,7 @@ def test_two_queues_that_differ_in_case_alone_are_not_mixed(driver: ServiceBusDr
     driver.declare(QueueInfo("orders", {}))
 
 
-def test_links_that_are_not_used_are_closed(
-    driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unused_links_are_closed(driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     put(driver, b"1", queue="a")
     sender = driver.namespace.sender("a")
     monkeypatch.setattr(namespace, "UNUSED", -1)
@@ -126,7 +124,7 @@ def test_links_that_are_not_used_are_closed(
     put(driver, b"2", queue="a")
 
 
-def test_management_is_used_of_a_real_namespace_only() -> None:
+def test_the_management_api_is_not_used_with_an_emulator() -> None:
     address = Address("azureservicebus", "name.servicebus.windows.net", None, "policy", "a2V5")
     made = namespace.Namespace(address, "p-", True, 30)
     assert made.admin is not None
@@ -149,6 +147,6 @@ def test_the_default_credential_needs_another_package(monkeypatch: pytest.Monkey
     made.close()
 
 
-def test_a_url_without_a_key_is_refused() -> None:
+def test_a_url_without_a_key_is_rejected() -> None:
     with pytest.raises(ValueError, match="azureservicebus://"):
         namespace.Namespace(Address("azureservicebus", "host"), "", True, 30)

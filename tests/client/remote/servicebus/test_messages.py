@@ -40,7 +40,7 @@ def received(place: Place, queue: str = "q") -> Any:
 
 
 @pytest.mark.parametrize("name", ["orders", "Orders", "a/b.c-d_e", "x" * 260])
-def test_a_name_that_service_bus_allows_stays_as_it_is(name: str) -> None:
+def test_a_valid_name_is_unchanged(name: str) -> None:
     assert queue_name(name, "") == name
 
 
@@ -49,7 +49,7 @@ def test_a_name_that_service_bus_allows_stays_as_it_is(name: str) -> None:
 @example("x" * 261, "x" * 262)
 @example("", "-")
 @example("é", "-")
-def test_other_names_are_made_to_fit_and_no_two_become_one(name: str, other: str) -> None:
+def test_invalid_names_are_sanitized_and_stay_unique(name: str, other: str) -> None:
     for each in (name, other):
         assert VALID.fullmatch(queue_name(each, ""))
     assert (queue_name(name, "") == queue_name(other, "")) is (name == other)
@@ -62,7 +62,7 @@ def test_a_queue_with_an_odd_name_is_used_like_any_other(driver: ServiceBusDrive
     assert (leased.queue, leased.message.body) == (name, b"1")
 
 
-def test_all_properties_come_as_they_went(driver: ServiceBusDriver) -> None:
+def test_all_properties_round_trip(driver: ServiceBusDriver) -> None:
     properties = Properties(
         content_type="text/plain", content_encoding="utf-8", headers={"a": 1}, delivery_mode=2,
         priority=7, correlation_id="c", reply_to="r", expiration="60000", message_id="m" * 200,
@@ -78,7 +78,7 @@ def test_all_properties_come_as_they_went(driver: ServiceBusDriver) -> None:
     assert found.properties.as_dict() == properties.as_dict()
 
 
-def test_what_is_absent_is_absent_again(driver: ServiceBusDriver) -> None:
+def test_unset_properties_stay_unset(driver: ServiceBusDriver) -> None:
     found = there_and_back(driver, Message("", "q", Properties(), b""))
     assert (found.body, found.properties.as_dict()) == (b"", Properties().as_dict())
 
@@ -91,7 +91,7 @@ HEADERS = {
 }  # fmt: skip
 
 
-def test_headers_of_all_kinds_come_as_they_went(driver: ServiceBusDriver) -> None:
+def test_headers_of_all_types_round_trip(driver: ServiceBusDriver) -> None:
     found = there_and_back(driver, message(headers=HEADERS))
     assert found.headers == HEADERS
     assert found.headers["yes"] is True
@@ -166,7 +166,7 @@ def test_application_properties_of_all_kinds_become_headers() -> None:
     assert found.message.headers == expected
 
 
-def test_what_only_amqp_1_0_says_of_a_foreign_message_is_read(
+def test_native_amqp_1_0_properties_of_a_foreign_message_are_read(
     driver: ServiceBusDriver, place: Place
 ) -> None:
     amqp = pytest.importorskip("azure.servicebus.amqp")
@@ -185,7 +185,7 @@ def test_what_only_amqp_1_0_says_of_a_foreign_message_is_read(
     assert 50_000 < leased.expires - before < 61_000
 
 
-def test_what_is_not_readable_of_ours_is_kept_as_it_is(
+def test_unreadable_minibroker_properties_do_not_fail_decoding(
     driver: ServiceBusDriver, place: Place
 ) -> None:
     bus = pytest.importorskip("azure.servicebus")
@@ -196,14 +196,14 @@ def test_what_is_not_readable_of_ours_is_kept_as_it_is(
     assert leased.expires is None
 
 
-def test_a_time_to_live_under_a_second_is_told_to_the_service() -> None:
+def test_a_ttl_under_a_second_is_passed_to_the_service() -> None:
     bus = pytest.importorskip("azure.servicebus")
     now = 1_700_000_000_000
     made = message_in(Outgoing("q", message(), now + 600), bus.ServiceBusMessage, now, True)
     assert made.raw_amqp_message.header.time_to_live == 600
 
 
-def test_an_expired_message_is_among_the_dead_letters_of_the_service(
+def test_an_expired_message_moves_to_the_services_dead_letter_queue(
     driver: ServiceBusDriver, place: Place
 ) -> None:
     driver.put([Outgoing("q", message(b"late"), int(time.time() * 1000) + 1)])
@@ -212,7 +212,7 @@ def test_an_expired_message_is_among_the_dead_letters_of_the_service(
     assert (b"".join(found.body), found.dead_letter_reason) == (b"late", "TTLExpiredException")
 
 
-def test_a_message_that_is_to_be_dead_lettered_here_does_not_expire_there(
+def test_the_service_does_not_expire_messages_of_a_queue_with_a_dead_letter_exchange(
     driver: ServiceBusDriver,
 ) -> None:
     driver.register_queue(QueueInfo("q", {"x-dead-letter-exchange": ""}))
@@ -222,7 +222,7 @@ def test_a_message_that_is_to_be_dead_lettered_here_does_not_expire_there(
     assert leased.expires == expires
 
 
-def test_a_delayed_message_with_a_time_to_live_is_there_until_that_ends(
+def test_a_delayed_message_with_a_ttl_is_available_until_it_expires(
     driver: ServiceBusDriver,
 ) -> None:
     expires = int(time.time() * 1000) + 10_000

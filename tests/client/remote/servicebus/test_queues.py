@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 WAIT = 60.0
 
 
-def test_what_is_requeued_is_redelivered_at_once(driver: ServiceBusDriver) -> None:
+def test_a_requeued_message_is_redelivered_immediately(driver: ServiceBusDriver) -> None:
     put(driver, b"1", b"2")
     begun = time.monotonic()
     driver.nack(driver.lease([("q", 1)], WAIT))
@@ -29,7 +29,7 @@ def test_what_is_requeued_is_redelivered_at_once(driver: ServiceBusDriver) -> No
     assert time.monotonic() - begun < WAIT
 
 
-def test_reject_and_expiration_are_as_kombu_has_them_not(place: Place) -> None:
+def test_reject_and_expiration_work_unlike_in_kombu(place: Place) -> None:
     host, port, prefix = place.server.host, place.server.port, place.prefix
     url = f"azureservicebus://test:test@{host}:{port}/?UseDevelopmentEmulator=true"
     with Connection(url, transport_options={"prefix": prefix, "lease": 2}) as connection:
@@ -48,7 +48,7 @@ def test_reject_and_expiration_are_as_kombu_has_them_not(place: Place) -> None:
     assert place.foreign().peek_messages(10) == []
 
 
-def test_what_is_given_back_for_later_comes_then_and_keeps_its_count(
+def test_a_message_requeued_with_a_delay_is_redelivered_later_and_keeps_its_count(
     driver: ServiceBusDriver,
 ) -> None:
     put(driver, b"1")
@@ -63,7 +63,9 @@ def test_what_is_given_back_for_later_comes_then_and_keeps_its_count(
     assert (again.message.body, again.deliveries, again.expires) == (b"1", 2, expires)
 
 
-def test_what_cannot_be_sent_again_is_given_back_at_once(driver: ServiceBusDriver) -> None:
+def test_a_message_that_cannot_be_rescheduled_is_requeued_immediately(
+    driver: ServiceBusDriver,
+) -> None:
     put(driver, b"1")
     [leased] = driver.lease([("q", 1)], WAIT)
     driver.nack([leased._replace(message=message(b"x" * 300_000))], 60_000)
@@ -71,7 +73,7 @@ def test_what_cannot_be_sent_again_is_given_back_at_once(driver: ServiceBusDrive
     assert again.message.body == b"1"
 
 
-def test_size_counts_what_is_ready_and_purge_deletes_that(driver: ServiceBusDriver) -> None:
+def test_size_counts_and_purge_deletes_the_ready_messages(driver: ServiceBusDriver) -> None:
     put(driver, b"1", b"2", b"3")
     put(driver, b"later", delay=60_000)
     leases = driver.lease([("q", 1)], WAIT)
@@ -82,7 +84,7 @@ def test_size_counts_what_is_ready_and_purge_deletes_that(driver: ServiceBusDriv
     assert driver.size("q") == 0
 
 
-def test_a_message_handed_out_too_often_is_among_the_dead_letters_of_the_service(
+def test_a_message_over_max_delivery_count_moves_to_the_services_dead_letter_queue(
     own_place: Callable[..., Place],
 ) -> None:
     place = own_place(max_deliveries=2)
@@ -95,7 +97,7 @@ def test_a_message_handed_out_too_often_is_among_the_dead_letters_of_the_service
     assert dead.dead_letter_reason == "MaxDeliveryCountExceeded"
 
 
-def test_a_queue_that_is_not_there_is_empty_and_takes_nothing(
+def test_a_missing_queue_is_empty_and_rejects_messages(
     own_place: Callable[..., Place],
 ) -> None:
     driver = own_place(queues=["q"]).driver(create=False, prefix="")
@@ -109,7 +111,7 @@ def test_a_queue_that_is_not_there_is_empty_and_takes_nothing(
     assert (driver.size("nowhere"), driver.purge("nowhere")) == (0, 0)
 
 
-def test_who_may_not_create_knows_what_this_process_declared(place: Place) -> None:
+def test_without_create_declarations_are_local_to_the_process(place: Place) -> None:
     first, second = place.driver(create=False), place.driver(create=False)
     assert first.topology.add("k", "1") == "1"
     assert second.topology.add("k", "2") == "1"
@@ -120,7 +122,7 @@ def test_who_may_not_create_knows_what_this_process_declared(place: Place) -> No
     assert place.foreign("minibroker-facts").peek_messages(1) == []
 
 
-def test_a_queue_is_deleted_with_what_is_in_it(driver: ServiceBusDriver) -> None:
+def test_a_queue_is_deleted_with_its_messages(driver: ServiceBusDriver) -> None:
     driver.declare(QueueInfo("q", {}))
     put(driver, b"1", b"2")
     driver.delete("q")
@@ -129,7 +131,7 @@ def test_a_queue_is_deleted_with_what_is_in_it(driver: ServiceBusDriver) -> None
     assert bodies_of(driver.lease([("q", 10)], WAIT)) == [b"3"]
 
 
-def test_a_lock_that_is_shorter_than_the_option_says_is_believed(
+def test_a_shorter_queue_lock_overrides_the_lease_option(
     own_place: Callable[..., Place],
 ) -> None:
     driver = own_place(lock=8).driver(lease=60)
@@ -138,7 +140,7 @@ def test_a_lock_that_is_shorter_than_the_option_says_is_believed(
     assert 7 < driver.lease_seconds <= 8
 
 
-def test_a_lease_that_the_service_cannot_have_is_refused(place: Place) -> None:
+def test_a_lease_outside_the_services_range_is_rejected(place: Place) -> None:
     for lease in (0, 301):
         with pytest.raises(ValueError, match="lease"):
             place.driver(lease=lease)

@@ -1,4 +1,4 @@
-"""Drivers on the shared moto, in places of their own, and boto3 beside them."""
+"""Fixtures for drivers in isolated namespaces on the shared moto server, and a boto3 client."""
 
 from __future__ import annotations
 

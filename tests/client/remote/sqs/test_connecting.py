@@ -1,4 +1,4 @@
-"""Reaching SQS: endpoints and options."""
+"""Connecting to SQS: endpoints and options."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from .conftest import Opened
 
 
-def test_the_scheme_is_this_transport() -> None:
+def test_the_scheme_selects_this_transport() -> None:
     assert get_transport("sqs") is transport
 
 
 @pytest.mark.parametrize(("port", "endpoint"), [(":4566", "localhost:4566"), ("", "localhost")])
-def test_a_host_is_an_endpoint_other_than_amazons(port: str, endpoint: str) -> None:
+def test_a_host_selects_a_custom_endpoint(port: str, endpoint: str) -> None:
     url = f"sqs://key:secret@localhost{port}/"
     driver = SQSDriver(Parameters().with_url(url).address({}))
     assert driver.client.meta.endpoint_url == f"http://{endpoint}"
@@ -37,19 +37,19 @@ def test_a_host_is_an_endpoint_other_than_amazons(port: str, endpoint: str) -> N
     driver.close()
 
 
-def test_without_a_host_it_is_amazons_endpoint_of_the_region(address: Address) -> None:
+def test_without_a_host_the_regions_amazon_endpoint_is_used(address: Address) -> None:
     driver = SQSDriver(replace(address, hostname=None, options={"region": "eu-west-3"}))
     assert re.match(r"https://[a-z.]*eu-west-3\.amazonaws\.", driver.client.meta.endpoint_url)
     driver.close()
 
 
-def test_tls_makes_the_endpoint_a_secure_one(address: Address) -> None:
+def test_tls_makes_the_endpoint_use_https(address: Address) -> None:
     driver = SQSDriver(replace(address, ssl=True))
     assert driver.client.meta.endpoint_url.startswith("https://")
     driver.close()
 
 
-def test_without_region_and_endpoint_it_says_what_is_missing(
+def test_a_missing_region_and_endpoint_give_a_clear_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for name in ("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_PROFILE"):
@@ -61,7 +61,7 @@ def test_without_region_and_endpoint_it_says_what_is_missing(
 
 
 @pytest.mark.parametrize("seconds", [0, 0.5, LONGEST_LEASE + 1])
-def test_a_lease_that_sqs_does_not_have_is_refused(opened: Opened, seconds: float) -> None:
+def test_a_lease_outside_the_sqs_range_is_rejected(opened: Opened, seconds: float) -> None:
     with pytest.raises(
         ValueError, match=f"lease must be 1 to {LONGEST_LEASE} seconds, not {seconds:g}"
     ):
@@ -77,7 +77,7 @@ def test_a_lease_that_sqs_does_not_have_is_refused(opened: Opened, seconds: floa
         ("orders", {"prefix": ""}, ""),
     ],
 )
-def test_the_prefix_of_names_is_the_virtual_host_or_the_option(
+def test_the_name_prefix_comes_from_the_virtual_host_or_the_option(
     address: Address, virtual_host: str, options: dict[str, Any], prefix: str
 ) -> None:
     driver = SQSDriver(replace(address, virtual_host=virtual_host, options=options))
@@ -85,7 +85,7 @@ def test_the_prefix_of_names_is_the_virtual_host_or_the_option(
     driver.close()
 
 
-def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
+def test_an_unreachable_server_raises_driver_error(address: Address) -> None:
     driver = SQSDriver(replace(address, port=free_ports(1)[0], connect_timeout=1))
     for attempt in (driver.topology.load, lambda: driver.size("q"), lambda: lease(driver)):
         with pytest.raises(DriverError, match="^SQS: "):
@@ -93,7 +93,7 @@ def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
     driver.close()
 
 
-def test_a_whole_program_publishes_and_consumes(address: Address) -> None:
+def test_a_program_publishes_and_consumes_end_to_end(address: Address) -> None:
     options = {**address.options, "lease": 5}
     url = f"sqs://key:secret@{address.hostname}:{address.port}/"
     with Connection(url, transport_options=options) as connection:

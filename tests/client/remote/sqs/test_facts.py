@@ -16,14 +16,14 @@ def fact_queues(driver: SQSDriver) -> list[str]:
     return sorted(url.rpartition("/")[2] for url in answer.get("QueueUrls", ()))
 
 
-def test_of_two_facts_of_one_key_the_first_stays(opened: Opened) -> None:
+def test_the_first_entry_for_a_key_wins(opened: Opened) -> None:
     one, other = opened().topology, opened().topology
     assert one.add('["q","é"]', "first") == "first"
     assert other.add('["q","é"]', "second") == "first"
     assert one.load() == other.load() == {'["q","é"]': "first"}
 
 
-def test_a_fact_that_is_removed_is_gone_and_others_are_not(opened: Opened) -> None:
+def test_remove_deletes_only_the_given_entry(opened: Opened) -> None:
     one, other = opened().topology, opened().topology
     for key in "abc":
         one.add(key, key.upper())
@@ -32,7 +32,7 @@ def test_a_fact_that_is_removed_is_gone_and_others_are_not(opened: Opened) -> No
     assert one.add("a", "again") == "again"
 
 
-def test_there_is_no_queue_for_facts_before_the_first_one(opened: Opened) -> None:
+def test_no_topology_queue_exists_before_the_first_entry(opened: Opened) -> None:
     driver = opened()
     assert driver.topology.load() == {}
     driver.topology.remove(["k"])
@@ -40,7 +40,7 @@ def test_there_is_no_queue_for_facts_before_the_first_one(opened: Opened) -> Non
     assert driver.topology.version() is None
 
 
-def test_a_long_fact_is_several_tags(opened: Opened) -> None:
+def test_a_long_entry_spans_several_tags(opened: Opened) -> None:
     driver = opened()
     value = secrets.token_hex(LONGEST)  # which cannot be compressed to one tag
     driver.topology.add("k", value)
@@ -54,7 +54,7 @@ def test_a_long_fact_is_several_tags(opened: Opened) -> None:
     assert driver.topology.load() == {}
 
 
-def test_more_facts_than_a_queue_has_room_for_are_in_several(opened: Opened) -> None:
+def test_entries_overflow_into_further_queues(opened: Opened) -> None:
     driver = opened()
     expected = {f"key {number}": f"value {number}" for number in range(ROOM + 3)}
     for key, value in expected.items():
@@ -66,7 +66,7 @@ def test_more_facts_than_a_queue_has_room_for_are_in_several(opened: Opened) -> 
     assert len(fact_queues(driver)) == 2
 
 
-def test_tags_of_others_are_passed_over(opened: Opened) -> None:
+def test_unrelated_tags_are_ignored(opened: Opened) -> None:
     driver = opened()
     driver.topology.add("k", "v")
     [name] = fact_queues(driver)
@@ -76,7 +76,7 @@ def test_tags_of_others_are_passed_over(opened: Opened) -> None:
     assert driver.topology.load() == {"k": "v"}
 
 
-def test_places_with_different_prefixes_do_not_see_each_other(opened: Opened) -> None:
+def test_different_prefixes_are_isolated(opened: Opened) -> None:
     one = opened()
     other = opened(prefix=f"{one.prefix}more")
     one.topology.add("k", "v")

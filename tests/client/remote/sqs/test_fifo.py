@@ -1,4 +1,4 @@
-"""FIFO queues: order, groups and deduplication."""
+"""SQS FIFO queues: ordering, message groups and deduplication."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_a_fifo_queue_keeps_the_order_of_a_routing_key(opened: Opened) -> None:
     assert bodies(first) + bodies(lease(driver, queue="q.fifo")) == expected
 
 
-def test_a_fifo_queue_takes_any_message_id_and_one_id_once(opened: Opened) -> None:
+def test_a_fifo_queue_accepts_any_message_id_and_drops_duplicates(opened: Opened) -> None:
     driver = opened()
     declare(driver, "q.fifo")
     ids = ["a b", "grüß", "x" * 200, "x" * 201, "same", "same"]
@@ -41,7 +41,7 @@ def test_a_fifo_queue_takes_any_message_id_and_one_id_once(opened: Opened) -> No
     assert [each.message.properties.message_id for each in leased] == ids[:5]
 
 
-def test_what_comes_back_to_a_fifo_queue_is_no_second_message_of_its_id(address: Address) -> None:
+def test_a_message_that_reenters_a_fifo_queue_is_not_a_duplicate(address: Address) -> None:
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q.fifo"}
     url = f"sqs://key:secret@{address.hostname}:{address.port}/"
     with Connection(url, transport_options=address.options) as connection:
@@ -59,7 +59,7 @@ def test_what_comes_back_to_a_fifo_queue_is_no_second_message_of_its_id(address:
         assert queue.qsize() == 0
 
 
-def test_a_fifo_queue_may_take_every_message(opened: Opened) -> None:
+def test_deduplication_can_be_disabled(opened: Opened) -> None:
     driver = opened(deduplicate=False)
     declare(driver, "q.fifo")
     name = secrets.token_hex(8)

@@ -1,4 +1,4 @@
-"""SQS shared with programs that use Kombu."""
+"""Sharing SQS queues with Kombu programs."""
 
 from __future__ import annotations
 
@@ -53,9 +53,7 @@ class TestOnSQS(Contract):
         plain.connection.close()
         assert peers.kombu_gets().payload == "back"
 
-    def test_a_queue_hides_messages_from_kombu_as_long_as_kombu_asks_for(
-        self, peers: Peers
-    ) -> None:
+    def test_a_new_queue_uses_kombus_visibility_timeout(self, peers: Peers) -> None:
         side: Any = peers.side(lease=2)
         driver = side.connection.remote.driver
         url = driver.urls[peers.queue]
@@ -80,7 +78,7 @@ def received(text: str) -> dict[str, Any]:
     return {"ReceiptHandle": "r", "Body": text, "MessageId": "m"}
 
 
-def test_a_long_delay_is_in_the_envelope_also() -> None:
+def test_a_long_delay_is_also_stored_in_the_envelope() -> None:
     entry = FORM.entry_of(outgoing("q", 901_000), 1_000)
     assert entry["DelaySeconds"] == 900
     lease = leased_of("q", received(entry["MessageBody"]))
@@ -88,7 +86,7 @@ def test_a_long_delay_is_in_the_envelope_also() -> None:
     assert FORM.entry_of(outgoing("q", 1_500), 0)["DelaySeconds"] == 2
 
 
-def test_a_fifo_queue_has_groups_and_no_delay_of_its_own() -> None:
+def test_a_fifo_queue_uses_groups_and_no_native_delay() -> None:
     entry = FORM.entry_of(outgoing("q.fifo", 1_000), 1_000)
     assert "DelaySeconds" not in entry
     assert leased_of("q.fifo", received(entry["MessageBody"])).due == 2_000
@@ -104,12 +102,12 @@ def test_an_envelope_is_read_without_the_option_too() -> None:
 
 
 @pytest.mark.parametrize("text", ["ey", "eyJ hello", "text", '{"a": 1}', "eyJhIjogMX0="])
-def test_another_text_stays_what_it_is(text: str) -> None:
+def test_a_body_without_an_envelope_is_unchanged(text: str) -> None:
     assert envelope_at(text, "q") is None
     assert leased_of("q", received(text)).message.body == text.encode()
 
 
-def test_the_form_is_that_of_the_options() -> None:
+def test_the_format_follows_the_options() -> None:
     assert KombuForm.of({}) is None
     assert KombuForm.of({"envelope": "kombu"}) == KombuForm(True)
     options = {"envelope": "kombu", "sqs_base64_encoding": False}

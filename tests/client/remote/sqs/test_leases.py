@@ -1,4 +1,4 @@
-"""Receiving from SQS, settling, and the twelve hours of a lease."""
+"""Receiving and settling SQS messages, and the twelve-hour lease limit."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 HOUR = 3600
 
 
-def test_a_message_that_some_servers_of_sqs_do_not_have_is_got(driver: SQSDriver) -> None:
+def test_a_message_missed_by_a_short_poll_is_still_received(driver: SQSDriver) -> None:
     driver.put([outgoing()])
     receive = driver.client.receive_message
     driver.client.receive_message = lambda **asked: {} if not asked["WaitTimeSeconds"] else None
@@ -28,7 +28,7 @@ def test_a_message_that_some_servers_of_sqs_do_not_have_is_got(driver: SQSDriver
     driver.client.receive_message = receive
 
 
-def test_what_is_delayed_is_not_leased_before(driver: SQSDriver) -> None:
+def test_a_delayed_message_is_not_leased_early(driver: SQSDriver) -> None:
     driver.put([outgoing(b"later", delay=600_000), outgoing(b"now")])
     assert bodies(lease(driver)) == [b"now"]
 
@@ -40,7 +40,7 @@ def test_more_than_ten_are_leased_by_several_requests(driver: SQSDriver) -> None
     assert [each["MaxNumberOfMessages"] for each in asked] == [10, 10, 3]
 
 
-def test_waiting_is_a_long_poll_of_one_queue_and_of_several_in_turn(opened: Opened) -> None:
+def test_waiting_long_polls_one_queue_or_several_round_robin(opened: Opened) -> None:
     driver = opened()
     waits: list[tuple[str, int]] = []
     for queue in ("q", "r"):
@@ -72,7 +72,7 @@ def test_only_the_first_of_several_requests_waits(driver: SQSDriver) -> None:
     assert waits == [20, 0]
 
 
-def test_what_is_requeued_comes_at_once_and_counts(driver: SQSDriver) -> None:
+def test_a_requeued_message_is_redelivered_immediately_and_counted(driver: SQSDriver) -> None:
     driver.put([outgoing()])
     first = lease(driver)
     assert lease(driver) == []
@@ -83,7 +83,7 @@ def test_what_is_requeued_comes_at_once_and_counts(driver: SQSDriver) -> None:
     assert lease(driver) == []
 
 
-def test_leases_are_renewed_and_settled_in_tens(opened: Opened) -> None:
+def test_leases_are_renewed_and_settled_in_batches_of_ten(opened: Opened) -> None:
     driver = opened(lease=40)
     declare(driver)
     driver.put([outgoing(b"%d" % number) for number in range(12)])
@@ -115,7 +115,7 @@ def test_a_lease_ends_twelve_hours_after_the_message_was_received(opened: Opened
     assert driver.ack([old, ended]) == [ended]
 
 
-def test_what_sqs_does_not_settle_is_lost(driver: SQSDriver) -> None:
+def test_a_failed_settlement_is_a_lost_lease(driver: SQSDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(12)])
     leased = lease(driver)
     answers = iter([{"Failed": [{"Id": "3"}]}, {"Failed": [{"Id": "1"}]}])
@@ -127,7 +127,7 @@ def test_what_sqs_does_not_settle_is_lost(driver: SQSDriver) -> None:
     ("wanted", "hours", "seconds"),
     [(30, 0, 30), (30, 11, 30), (12 * HOUR, 4, 8 * HOUR - MARGIN), (30, 12, 0), (0, 1, 0)],
 )
-def test_a_message_is_hidden_for_twelve_hours_in_all(
+def test_a_message_is_hidden_for_at_most_twelve_hours(
     wanted: float, hours: int, seconds: int
 ) -> None:
     receipt = Receipt.of("handle", 1000.0)
@@ -139,7 +139,7 @@ def test_a_message_is_hidden_for_twelve_hours_in_all(
     ("hours", "first", "looks"),
     [(None, 0, 0), (1, None, 0), (1, 1, 0), (1, 2, 0), (2, 1, 1), (14, 1, 2), (36, 0, 4)],
 )
-def test_looks_at_what_was_not_due_are_no_deliveries(
+def test_receives_before_the_due_time_do_not_count_as_deliveries(
     hours: int | None, first: int | None, looks: int
 ) -> None:
     due = None if hours is None else hours * HOUR * 1000

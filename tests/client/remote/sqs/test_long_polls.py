@@ -1,4 +1,4 @@
-"""Long polls: who is called away from one loses nothing that it brings. Needs no SQS."""
+"""Interrupting a long poll loses none of its messages. These tests need no SQS server."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Service:
         return thread
 
 
-def test_who_waits_gets_the_answer() -> None:
+def test_the_caller_receives_the_result() -> None:
     service = Service()
     thread = service.when_asked(service.answers.set)
     assert service.polls.ask(service.receive) == ["message"]
@@ -49,7 +49,7 @@ def test_who_waits_gets_the_answer() -> None:
     assert service.returned == []
 
 
-def test_who_waits_gets_the_error() -> None:
+def test_the_caller_receives_the_error() -> None:
     def fails() -> Any:
         raise ValueError("no such queue")
 
@@ -57,7 +57,7 @@ def test_who_waits_gets_the_error() -> None:
         Service().polls.ask(fails)
 
 
-def test_what_comes_after_an_interruption_goes_back_before_settling_ends() -> None:
+def test_messages_received_after_an_interrupt_are_requeued_before_the_wait_ends() -> None:
     service = Service()
     thread = service.when_asked(service.polls.interrupt)
     assert service.polls.ask(service.receive) == []

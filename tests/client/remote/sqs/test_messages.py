@@ -40,7 +40,7 @@ def received(entry: dict[str, Any], count: int = 1) -> dict[str, Any]:
 
 
 @given(PROPERTIES, st.binary(max_size=20) | st.text(max_size=20).map(str.encode))
-def test_any_message_comes_back_as_it_was(properties: Properties, body: bytes) -> None:
+def test_any_message_round_trips(properties: Properties, body: bytes) -> None:
     entry = entry_of(Outgoing("q", Message("e", "k", properties, body), NOW), NOW)
     leased = leased_of("q", received(entry, 3))
     assert leased.message.properties == properties
@@ -50,7 +50,7 @@ def test_any_message_comes_back_as_it_was(properties: Properties, body: bytes) -
 
 
 @given(PROPERTIES, st.binary(max_size=20) | st.text(max_size=20).map(str.encode))
-def test_sqs_takes_what_is_written(properties: Properties, body: bytes) -> None:
+def test_encoded_entries_are_valid_for_sqs(properties: Properties, body: bytes) -> None:
     entry = entry_of(Outgoing("q", Message("e", "k", properties, body)), NOW)
     attributes = entry["MessageAttributes"]
     assert len(attributes) <= 10
@@ -59,7 +59,7 @@ def test_sqs_takes_what_is_written(properties: Properties, body: bytes) -> None:
         assert not re.search("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]", text)
 
 
-def test_text_and_the_usual_properties_are_for_others_to_read() -> None:
+def test_text_bodies_and_common_properties_are_readable_by_other_programs() -> None:
     entry = entry_of(outgoing("grüß".encode(), content_type="text/plain", type="greeting"), NOW)
     assert entry["MessageBody"] == "grüß"
     found = {name: each["StringValue"] for name, each in entry["MessageAttributes"].items()}
@@ -78,7 +78,7 @@ def test_text_and_the_usual_properties_are_for_others_to_read() -> None:
         (86_400_000, LONGEST_DELAY, NOW + 86_400_000),
     ],
 )
-def test_a_delay_over_the_longest_is_handed_out_with_its_time(
+def test_a_delay_over_the_sqs_maximum_is_leased_with_its_due_time(
     delay: int, seconds: int | None, due: int | None
 ) -> None:
     entry = entry_of(outgoing(delay=delay), NOW)
@@ -86,13 +86,13 @@ def test_a_delay_over_the_longest_is_handed_out_with_its_time(
     assert leased_of("q", received(entry)).due == due
 
 
-def test_a_fifo_queue_holds_nothing_itself() -> None:
+def test_a_fifo_queue_uses_a_due_time_instead_of_a_native_delay() -> None:
     entry = entry_of(outgoing(queue="q.fifo", delay=700), NOW)
     assert "DelaySeconds" not in entry
     assert leased_of("q.fifo", received(entry)).due == NOW + 700
 
 
-def test_a_look_at_a_delayed_message_is_no_delivery() -> None:
+def test_an_early_receive_of_a_delayed_message_is_not_a_delivery() -> None:
     entry = entry_of(outgoing(queue="q.fifo", delay=60_000), NOW)
     found = received(entry, 3)
     found["Attributes"]["ApproximateFirstReceiveTimestamp"] = str(NOW)
@@ -102,7 +102,7 @@ def test_a_look_at_a_delayed_message_is_no_delivery() -> None:
 
 
 @pytest.mark.parametrize("key", ["a", "a b", "grüß", "", "k" * 200])
-def test_a_fifo_group_is_one_that_sqs_takes(key: str) -> None:
+def test_a_fifo_group_id_is_valid_for_sqs(key: str) -> None:
     entry = entry_of(Outgoing("q.fifo", Message("", key, Properties(), b"")), NOW)
     assert re.fullmatch(r"[!-~]{1,128}", entry["MessageGroupId"])
 
@@ -119,7 +119,7 @@ def test_routing_keys_with_different_letters_are_different_groups() -> None:
     ("text", "kind"),
     [("plain", "text/plain"), ('{"n": 1}', "application/json"), ("[1]", "application/json")],
 )
-def test_a_message_of_another_program_is_its_text(text: str, kind: str) -> None:
+def test_a_foreign_message_has_its_text_as_body(text: str, kind: str) -> None:
     found = {"MessageId": "m", "ReceiptHandle": "h", "Body": text}
     leased = leased_of("q", found)
     assert (leased.message.body, leased.message.routing_key) == (text.encode(), "q")
@@ -138,14 +138,14 @@ def test_attributes_of_another_program_are_headers() -> None:
 
 
 @pytest.mark.parametrize("text", ["no json", "[1]", "7", '{"expires": 7}'])
-def test_an_attribute_that_happens_to_be_named_as_ours_is_another_programs(text: str) -> None:
+def test_a_foreign_attribute_with_a_reserved_name_is_treated_as_foreign(text: str) -> None:
     attributes = {"properties": {"DataType": "String", "StringValue": text}}
     found = {"ReceiptHandle": "h", "Body": "x", "MessageAttributes": attributes}
     leased = leased_of("q", found)
     assert (leased.message.body, leased.message.properties.content_type) == (b"x", "text/plain")
 
 
-def test_a_body_that_is_not_the_base64_it_says_stays_as_it_is() -> None:
+def test_a_body_mislabeled_as_base64_is_unchanged() -> None:
     fields = json.dumps({"body_encoding": "base64"})
     attributes = {"properties": {"DataType": "String", "StringValue": fields}}
     found = {"ReceiptHandle": "h", "Body": "no base64!", "MessageAttributes": attributes}
@@ -153,18 +153,18 @@ def test_a_body_that_is_not_the_base64_it_says_stays_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("name", ["jobs", "jobs.fifo", "A-z_0", "x" * 80])
-def test_a_name_that_fits_stays(name: str) -> None:
+def test_a_valid_name_is_unchanged(name: str) -> None:
     assert queue_name(name, "") == name
 
 
 @given(st.text(min_size=1, max_size=100), st.sampled_from(["", "p-", "t" * 60 + "-"]))
-def test_any_name_is_made_one_that_sqs_takes(name: str, prefix: str) -> None:
+def test_any_name_is_converted_to_a_valid_sqs_name(name: str, prefix: str) -> None:
     made = queue_name(name, prefix)
     assert re.fullmatch(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo", made)
     assert made.endswith(".fifo") == name.endswith(".fifo")
 
 
-def test_names_that_differ_in_what_does_not_fit_stay_apart() -> None:
+def test_names_that_differ_only_in_invalid_characters_stay_distinct() -> None:
     names = ["a.b", "a b", "a-b", "a:b", "x" * 100, "x" * 101, "a.b.fifo"]
     assert len({queue_name(name, "") for name in names}) == len(names)
     assert queue_name("a.b", "").startswith("a-b-")

@@ -1,4 +1,4 @@
-"""Making, finding and deleting queues of SQS, and sending to them."""
+"""Creating, finding and deleting SQS queues, and sending to them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def url_of(driver: SQSDriver, queue: str = "q") -> str:
     return found
 
 
-def test_a_queue_that_is_there_stays_as_it_is(opened: Opened) -> None:
+def test_an_existing_queue_is_unchanged(opened: Opened) -> None:
     driver = opened(lease=7)
     declare(driver)
     declare(opened(lease=9))
@@ -35,7 +35,7 @@ def test_a_queue_that_is_there_stays_as_it_is(opened: Opened) -> None:
     assert found["Attributes"] == {"VisibilityTimeout": "7", "MessageRetentionPeriod": "1209600"}
 
 
-def test_a_name_that_does_not_fit_is_made_to(opened: Opened) -> None:
+def test_an_invalid_name_is_sanitized(opened: Opened) -> None:
     driver = opened()
     name = "orders.grüß " + "x" * 90
     declare(driver, name)
@@ -44,7 +44,7 @@ def test_a_name_that_does_not_fit_is_made_to(opened: Opened) -> None:
     assert (leased.queue, leased.message.body) == (name, b"hello")
 
 
-def test_size_and_purge_leave_what_is_leased(driver: SQSDriver) -> None:
+def test_size_and_purge_exclude_leased_messages(driver: SQSDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(25)])
     held = lease(driver, most=2)
     assert driver.size("q") == driver.purge("q") == 23
@@ -53,7 +53,7 @@ def test_size_and_purge_leave_what_is_leased(driver: SQSDriver) -> None:
     assert driver.size("q") == 2
 
 
-def test_a_queue_that_another_deleted_is_empty_and_takes_nothing(
+def test_a_queue_deleted_by_another_client_is_empty_and_rejects_messages(
     driver: SQSDriver, opened: Opened
 ) -> None:
     driver.put([outgoing()])
@@ -66,7 +66,7 @@ def test_a_queue_that_another_deleted_is_empty_and_takes_nothing(
     driver.delete("q")
 
 
-def test_the_size_of_a_queue_that_another_has_just_deleted_is_nothing(
+def test_a_queue_just_deleted_by_another_client_has_size_zero(
     driver: SQSDriver, opened: Opened
 ) -> None:
     driver.put([outgoing()])
@@ -74,7 +74,7 @@ def test_the_size_of_a_queue_that_another_has_just_deleted_is_nothing(
     assert driver.size("q") == 0
 
 
-def test_a_put_to_a_queue_that_another_has_just_deleted_is_refused(
+def test_a_put_to_a_queue_just_deleted_by_another_client_is_rejected(
     driver: SQSDriver, opened: Opened
 ) -> None:
     driver.put([outgoing()])
@@ -84,7 +84,7 @@ def test_a_put_to_a_queue_that_another_has_just_deleted_is_refused(
     assert driver.size("q") == 0
 
 
-def test_without_create_queues_are_used_and_neither_made_nor_deleted(
+def test_without_create_queues_are_used_but_not_created_or_deleted(
     driver: SQSDriver, opened: Opened
 ) -> None:
     user = opened(create=False)
@@ -110,14 +110,14 @@ def test_queues_may_be_given_by_their_urls(opened: Opened) -> None:
     assert user.size("mine") == 0
 
 
-def test_without_create_what_is_declared_is_known_to_the_process_alone(opened: Opened) -> None:
+def test_without_create_declarations_are_local_to_the_process(opened: Opened) -> None:
     one, other, creating = opened(create=False), opened(create=False), opened()
     one.topology.add("k", "v")
     assert other.topology.load() == {"k": "v"}
     assert creating.topology.load() == {}
 
 
-def test_messages_of_boto3_are_read(driver: SQSDriver) -> None:
+def test_messages_sent_with_boto3_are_read(driver: SQSDriver) -> None:
     client, url = driver.client, url_of(driver)
     client.send_message(QueueUrl=url, MessageBody="plain text")
     attributes = {"kind": {"DataType": "String", "StringValue": "order"}}
@@ -141,7 +141,7 @@ def test_boto3_reads_body_and_properties(driver: SQSDriver) -> None:
 
 
 @pytest.mark.parametrize(("kept", "days"), [("1209600", 14), ("86400", 1)])
-def test_a_delay_that_a_message_would_not_outlive_is_refused(
+def test_a_delay_longer_than_the_retention_is_rejected(
     opened: Opened, kept: str, days: int
 ) -> None:
     driver = opened()
@@ -155,7 +155,7 @@ def test_a_delay_that_a_message_would_not_outlive_is_refused(
     assert f"SQS deletes messages in queue 'q' after {kept} s" in refused.reason
 
 
-def test_who_may_not_ask_about_a_queue_uses_it(driver: SQSDriver) -> None:
+def test_a_queue_is_usable_without_permission_to_read_its_attributes(driver: SQSDriver) -> None:
     def refuse(**_: Any) -> None:
         raise ClientError({"Error": {"Code": "AccessDenied"}}, "GetQueueAttributes")
 
@@ -174,7 +174,7 @@ def test_ten_messages_go_in_one_request(driver: SQSDriver) -> None:
     assert [len(each["Entries"]) for each in sent] == [10, 10, 5]
 
 
-def test_a_request_is_no_larger_than_sqs_takes(driver: SQSDriver) -> None:
+def test_a_request_stays_within_the_sqs_size_limit(driver: SQSDriver) -> None:
     sent: list[int] = []
 
     def answer(QueueUrl: str, Entries: list[dict[str, Any]]) -> dict[str, Any]:  # noqa: N803 -- boto3's names
@@ -189,7 +189,7 @@ def test_a_request_is_no_larger_than_sqs_takes(driver: SQSDriver) -> None:
     assert f"exceeds the SQS limit of {MOST_BYTES} bytes" in answered.refused[0].reason
 
 
-def test_what_fails_in_a_batch_is_refused_unless_the_fault_is_sqs_own(
+def test_a_failed_batch_entry_is_rejected_unless_sqs_is_at_fault(
     driver: SQSDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failed = {"Id": "1", "Code": "Bad", "Message": "no", "SenderFault": True}

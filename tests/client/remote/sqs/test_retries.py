@@ -1,4 +1,4 @@
-"""What SQS answers when it is busy, or has not caught up. Needs no SQS."""
+"""Retries when SQS is throttling or not yet consistent. These tests need no SQS server."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def failed(number: str, is_senders: bool) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("code", ["RequestThrottled", "OverLimit", "ThrottlingException"])
-def test_a_service_that_is_busy_is_asked_again(service: Service, code: str) -> None:
+def test_a_throttled_request_is_retried(service: Service, code: str) -> None:
     service.fails(code, 2)
     service.answers("get_queue_url", {"QueueUrl": URL})
     assert service.url() == URL
@@ -66,13 +66,13 @@ def test_a_service_that_is_busy_is_asked_again(service: Service, code: str) -> N
         service.url()
 
 
-def test_another_error_is_told_at_once(service: Service) -> None:
+def test_other_errors_are_raised_immediately(service: Service) -> None:
     service.fails("AccessDenied")
     with pytest.raises(DriverError, match="SQS: .*AccessDenied.*so it is"):
         service.url()
 
 
-def test_a_queue_that_was_just_made_may_not_be_there_yet(service: Service) -> None:
+def test_a_just_created_queue_may_not_be_available_yet(service: Service) -> None:
     service.requests.expect("q")
     service.fails("QueueDoesNotExist", 2)
     service.answers("get_queue_url", {"QueueUrl": URL})
@@ -83,7 +83,7 @@ def test_a_queue_that_was_just_made_may_not_be_there_yet(service: Service) -> No
         service.url()
 
 
-def test_only_what_fails_by_a_fault_of_sqs_is_sent_again(service: Service) -> None:
+def test_only_entries_that_fail_by_a_fault_of_sqs_are_resent(service: Service) -> None:
     answer = {"Successful": [], "Failed": [failed("0", True), failed("1", False)]}
     service.answers(DELETE, answer, "0", "1", "2")
     service.answers(DELETE, {"Successful": [{"Id": "1"}], "Failed": []}, "1")
@@ -92,7 +92,7 @@ def test_only_what_fails_by_a_fault_of_sqs_is_sent_again(service: Service) -> No
     assert service.requests.ask_for_each(delete, URL, entries) == [failed("0", True)]
 
 
-def test_a_fault_of_sqs_that_stays_is_told(service: Service) -> None:
+def test_a_persistent_sqs_fault_is_raised(service: Service) -> None:
     for _ in range(3):
         service.answers(DELETE, {"Successful": [], "Failed": [failed("0", False)]}, "0")
     entries = [{"Id": "0", "ReceiptHandle": "0"}]
