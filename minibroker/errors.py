@@ -50,9 +50,9 @@ class MiniBrokerError(Exception):
 
 
 class PublisherBlocked(MiniBrokerError):
-    """Publishing stayed blocked for the publisher's whole timeout. The message gives the reason.
+    """Publishing stayed blocked for the publisher's whole timeout, so nothing was published.
 
-    The message was not published. RabbitMQ reports the same condition with `connection.blocked`.
+    The error text gives the reason. RabbitMQ reports the same condition with `connection.blocked`.
     """
 
 
@@ -89,7 +89,7 @@ class LogVersionUnknown(LogError):
 
 
 class LogLocked(LogError):
-    """The data directory is already open, in this or another process. The message gives its ID."""
+    """The data directory is already open in this or another process, which the error names."""
 
     process: int | None = None
     """The ID of the process that has the directory open, if known."""
@@ -181,7 +181,7 @@ class PreconditionFailed(ChannelException):
 
 
 class PublisherRefused(PublisherBlocked, PreconditionFailed):
-    """406: publishing is impossible and waiting would not help. The message gives the reason.
+    """406: publishing is impossible and waiting would not help. The error gives the reason.
 
     In process, this is a `PublisherBlocked` that is raised immediately. Over the network, it closes
     the channel.
@@ -270,5 +270,5 @@ class InternalError(ConnectionException):
 class BrokerElsewhere(InternalError):
     """The broker was used in a forked child, but belongs to the parent process.
 
-    The message explains the alternatives.
+    The error text explains the alternatives.
     """
