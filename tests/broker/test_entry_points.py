@@ -19,7 +19,7 @@ PACKAGES = [Path(minibroker.__file__).parents[1], Path(minibroker.__file__).pare
 def test_the_tour_is_printed_and_the_status_is_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["tour"]) == 0
     out = capsys.readouterr().out
-    assert out.startswith(f"MiniBroker {minibroker.__version__}, ")
+    assert out.startswith(f"MiniBroker {minibroker.__version__} ")
     assert out.endswith("All results were as expected.\n")
 
 
