@@ -32,7 +32,7 @@ def test_log_format_page_matches_the_record_kinds_and_version() -> None:
     assert rows | {"TIME": kinds.TIME} == numbers(kinds)
     assert f"Kind {kinds.TIME}, TIME" in text
     assert segment.VERSION == checkpoint.VERSION
-    assert f"This is **version {segment.VERSION}** of segments and of checkpoints" in text
+    assert f"**version {segment.VERSION}** of the segment and checkpoint formats" in text
 
 
 def test_native_protocol_page_matches_the_frame_kinds_and_methods() -> None:
