@@ -13,9 +13,9 @@ if TYPE_CHECKING:
     from .consumers import Consumers
     from .kit_broker import TestBroker
     from .kit_vhost import TestVHost
-    from .patches.program_time import move_program
+    from .patches.program_time import move_program, share_clock
     from .unittest_cases import AsyncBrokerTestCase, BrokerTestCase
-    from .waiting.deadline import set_patience
+    from .waiting.deadline import set_default_timeout, set_patience
     from .waiting.settling import NotSettled
 
 __all__ = [
@@ -26,7 +26,9 @@ __all__ = [
     "TestBroker",
     "TestVHost",
     "move_program",
+    "set_default_timeout",
     "set_patience",
+    "share_clock",
 ]
 
 _HOMES = {
@@ -37,7 +39,9 @@ _HOMES = {
     "TestBroker": "kit_broker",
     "TestVHost": "kit_vhost",
     "move_program": "patches.program_time",
+    "set_default_timeout": "waiting.deadline",
     "set_patience": "waiting.deadline",
+    "share_clock": "patches.program_time",
 }
 """The module that defines each name. Lazy imports keep the plugin cheap for runs that do not use
 it.

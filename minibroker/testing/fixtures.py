@@ -14,10 +14,10 @@ from ..common.advice import warn_at
 from ..model.profile import DEFAULT, get_profile
 from .faults.trigger import describe_unused
 from .kit_broker import TestBroker
-from .kit_vhost import Questions, TestVHost
+from .kit_vhost import TestVHost, VHostInspector
 from .lint import describe
 from .matching import a_list, between_commas
-from .patches.program_time import move_program
+from .patches.program_time import share_clock
 from .snapshots import Snapshot
 
 Topology: TypeAlias = "Callable[[TestBroker], object]"
@@ -51,7 +51,7 @@ def fresh_broker(
         request.addfinalizer(lambda: clock.before.remove(_refuse_to_move))
     if topology is not None and "data" not in settings:
         settings["state"] = _state(topology, request.config, settings)
-    moving = move_program(clock) if kind == "shared" else nullcontext()
+    moving = share_clock(clock) if kind == "shared" else nullcontext()
     with moving, TestBroker(clock=time, **settings) as made:
         if topology is not None and "data" in settings:
             topology(made)
@@ -123,7 +123,7 @@ def fresh_vhost(_: pytest.FixtureRequest, broker: TestBroker) -> AbstractContext
     return broker.fresh_vhost()
 
 
-def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) -> None:
+def judge(request: pytest.FixtureRequest, asked: VHostInspector, has_passed: bool) -> None:
     """Fail a passing test if it has lint findings or, in strict mode, unused faults.
 
     A test that has already failed is not checked, because the failure explains the state that it
@@ -142,7 +142,7 @@ def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) ->
         pytest.fail("\n".join(each for each in wrong if each), pytrace=False)
 
 
-def _lint(request: pytest.FixtureRequest, asked: Questions) -> str:
+def _lint(request: pytest.FixtureRequest, asked: VHostInspector) -> str:
     """Return the formatted lint findings, or "" if lint is not enabled for this test."""
     marker = request.node.get_closest_marker("broker_lint")
     config = request.config

@@ -32,7 +32,7 @@ from .faults.faulty_channel import FaultyChannel, FaultyOutbox
 from .faults.faulty_socket import FaultySocket
 from .faults.kill import kill, let_go_of_ports, restart
 from .faults.trigger import UnusedFault, describe_unused
-from .kit_vhost import Questions, TestVHost
+from .kit_vhost import TestVHost, VHostInspector
 from .lint.rules import missing_plugin
 from .matching import a_list
 from .patches.addresses import redirected
@@ -60,7 +60,7 @@ never replies, and sees the close the next time it reads.
 """
 
 
-class TestBroker(Broker, Questions):
+class TestBroker(Broker, VHostInspector):
     """An in-memory broker with a manual clock, assertions and fault injection, for tests.
 
     Thread-safe. Use it as a context manager to close it automatically. Its queries and assertions

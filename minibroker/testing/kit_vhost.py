@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from .kit_broker import TestBroker
 
 
-class Questions(Assertions):
+class VHostInspector(Assertions):
     """The queries, assertions and diagnostics for one virtual host. Thread-safe.
 
     This is the base class of `TestBroker` and `TestVHost`. An expected value can be anything that
@@ -317,7 +317,11 @@ class Questions(Assertions):
             return journeys(self._broker.recorder, self._vhost_name, found, asked)
 
 
-class TestVHost(Questions):
+Questions = VHostInspector
+"""An alias of `VHostInspector`, kept for backward compatibility."""
+
+
+class TestVHost(VHostInspector):
     """A virtual host of a `TestBroker`, with the same queries and assertions. Thread-safe.
 
     Get one from `TestBroker.at` or `TestBroker.fresh_vhost`. As a context manager, it deletes the

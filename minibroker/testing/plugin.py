@@ -71,9 +71,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "args",
     )
     parser.addini(
-        "minibroker_patience",
+        "minibroker_timeout",
         "default timeout of the test kit's waits, in seconds (default: 5)",
     )
+    parser.addini("minibroker_patience", "alias of minibroker_timeout")
     parser.addini(
         "minibroker_lint_ignore",
         "lint rules to ignore in every test, such as unread-queue or unread-queue:audit*",
@@ -90,13 +91,14 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the markers and apply the configured default timeout."""
     for line in MARKERS:
         config.addinivalue_line("markers", line)
-    if patience := config.getini("minibroker_patience"):
-        from .waiting.deadline import set_patience  # noqa: PLC0415 -- lazy import
+    option = "minibroker_timeout" if config.getini("minibroker_timeout") else "minibroker_patience"
+    if timeout := config.getini(option):
+        from .waiting.deadline import set_default_timeout  # noqa: PLC0415 -- lazy import
 
         try:
-            set_patience(float(patience))
+            set_default_timeout(float(timeout))
         except ValueError as error:
-            raise pytest.UsageError(f"minibroker_patience = {patience}: {error}") from None
+            raise pytest.UsageError(f"{option} = {timeout}: {error}") from None
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:

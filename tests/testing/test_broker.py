@@ -11,7 +11,7 @@ import pytest
 from minibroker import ManualClock, SystemClock, testing
 from minibroker.clock import Clock
 from minibroker.errors import ConnectionForced
-from minibroker.testing import TestBroker, TestVHost
+from minibroker.testing import TestBroker, TestVHost, kit_vhost
 
 
 def pika_channel(url: str) -> tuple[pika.BlockingConnection, object]:
@@ -246,6 +246,12 @@ def test_the_url_of_a_virtual_host_carries_its_quoted_name() -> None:
 def test_every_public_name_is_there() -> None:
     for name in testing.__all__:
         assert getattr(testing, name).__module__.startswith("minibroker.testing.")
+
+
+def test_released_names_remain_as_aliases() -> None:
+    assert testing.set_patience is testing.set_default_timeout
+    assert testing.move_program is testing.share_clock
+    assert kit_vhost.Questions is kit_vhost.VHostInspector
 
 
 def test_a_name_that_there_is_not_is_refused_by_name() -> None:

@@ -13,7 +13,7 @@ import pytest
 from minibroker import Broker
 from minibroker.testing import TestBroker
 from minibroker.testing.real import RealBroker, RealServer
-from minibroker.testing.waiting.deadline import PATIENCE, set_patience
+from minibroker.testing.waiting.deadline import PATIENCE, set_default_timeout
 from minibroker_client import Connection, Consumer, Queue
 
 ORDERS, DONE = Queue("orders"), Queue("done")
@@ -35,9 +35,9 @@ def broker(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
 
 @pytest.fixture
 def impatient() -> Iterator[None]:
-    set_patience(0.1)
+    set_default_timeout(0.1)
     yield
-    set_patience(PATIENCE)
+    set_default_timeout(PATIENCE)
 
 
 def place(broker: TestBroker | RealBroker, order: object) -> None:

@@ -298,7 +298,8 @@ def test_localhost_is_the_broker_where_a_test_asks_for_that(project: Project) ->
     result.assert_outcomes(passed=2)
 
 
-def test_one_setting_is_for_the_time_limits_of_all_waits(project: Project) -> None:
+@pytest.mark.parametrize("option", ["minibroker_timeout", "minibroker_patience"])
+def test_ini_option_sets_the_default_timeout(project: Project, option: str) -> None:
     tests = """
         import pytest
 
@@ -307,9 +308,15 @@ def test_one_setting_is_for_the_time_limits_of_all_waits(project: Project) -> No
             with pytest.raises(TimeoutError, match="within 0.01 seconds"):
                 broker.settle(consumed=["q"])
         """
-    project.run_alone(tests, "-o", "minibroker_patience=0.01").assert_outcomes(passed=1)
-    result = project.run(tests, "-o", "minibroker_patience=long")
-    assert "minibroker_patience = long: " in result.stdout.str() + result.stderr.str()
+    project.run_alone(tests, "-o", f"{option}=0.01").assert_outcomes(passed=1)
+    result = project.run(tests, "-o", f"{option}=long")
+    assert f"{option} = long: " in result.stdout.str() + result.stderr.str()
+
+
+def test_timeout_option_takes_precedence_over_its_alias(project: Project) -> None:
+    options = "-o", "minibroker_timeout=long", "-o", "minibroker_patience=short"
+    result = project.run("def test_it(): pass", *options)
+    assert "minibroker_timeout = long: " in result.stdout.str() + result.stderr.str()
 
 
 def test_a_marker_takes_back_the_log_that_one_further_out_asks_for(project: Project) -> None:

@@ -20,7 +20,7 @@ client would never time out, or would time out at every jump.
 
 
 @contextmanager
-def move_program(clock: ManualClock) -> Iterator[None]:
+def share_clock(clock: ManualClock) -> Iterator[None]:
     """Make `time.time()`, `datetime.now()` and similar functions follow `clock` in a `with` block.
 
     This affects all threads of the process. Timeouts and sleeps still use real time.
@@ -37,6 +37,10 @@ def move_program(clock: ManualClock) -> Iterator[None]:
             yield
         finally:
             clock.followers.remove(move_to)
+
+
+move_program = share_clock
+"""An alias of `share_clock`, kept for backward compatibility."""
 
 
 @contextmanager

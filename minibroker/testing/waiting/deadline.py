@@ -24,7 +24,7 @@ DEBUGGERS = frozenset({
 _patience = [PATIENCE]
 
 
-def set_patience(seconds: float) -> None:
+def set_default_timeout(seconds: float) -> None:
     """Set the default timeout for `settle`, `advance` and all other waits in the test kit.
 
     Calls with an explicit timeout are not affected. The default timeout is disabled while a
@@ -39,6 +39,10 @@ def set_patience(seconds: float) -> None:
     if not seconds >= 0:
         raise ValueError(f"the default timeout must be at least 0 seconds, not {seconds!r}")
     _patience[0] = seconds
+
+
+set_patience = set_default_timeout
+"""An alias of `set_default_timeout`, kept for backward compatibility."""
 
 
 class Deadline:

@@ -9,7 +9,7 @@ from importlib.machinery import ModuleSpec
 import pytest
 
 from minibroker import ManualClock
-from minibroker.testing import move_program
+from minibroker.testing import share_clock
 from minibroker.testing.patches import program_time
 
 PROGRAM = """
@@ -75,6 +75,6 @@ def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     )
     with (
         pytest.raises(ImportError, match="requires time-machine or freezegun: pip install"),
-        move_program(ManualClock()),
+        share_clock(ManualClock()),
     ):
         raise AssertionError

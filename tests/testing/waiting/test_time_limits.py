@@ -13,25 +13,25 @@ import pytest
 
 from minibroker.common.real_time import new_event_loop
 from minibroker.testing import NotSettled, TestBroker
-from minibroker.testing.waiting import deadline as patience
-from minibroker.testing.waiting.deadline import Deadline, is_debugged, set_patience
+from minibroker.testing.waiting import deadline as deadline_module
+from minibroker.testing.waiting.deadline import Deadline, is_debugged, set_default_timeout
 
 
 @pytest.fixture(autouse=True)
 def _setting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(patience, "_patience", [5.0])
+    monkeypatch.setattr(deadline_module, "_patience", [5.0])
 
 
 def test_one_setting_is_for_all_waits_that_are_not_told_how_long() -> None:
-    set_patience(60)
+    set_default_timeout(60)
     assert 50 < Deadline(None).left <= 60
     assert 2 < Deadline(3).left <= 3
     with pytest.raises(ValueError, match="at least 0 seconds, not -1"):
-        set_patience(-1)
+        set_default_timeout(-1)
 
 
 def test_a_wait_has_no_end_while_somebody_debugs_unless_it_was_told_one() -> None:
-    set_patience(0)
+    set_default_timeout(0)
     assert Deadline(None).left == 0
     debugger = bdb.Bdb()
     debugger.reset()
@@ -49,7 +49,7 @@ def test_who_had_no_processor_until_the_time_was_over_looks_once_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now, looks = [0.0], iter([False, True])
-    monkeypatch.setattr(patience, "monotonic", lambda: now[0])
+    monkeypatch.setattr(deadline_module, "monotonic", lambda: now[0])
 
     def look(messages: object) -> bool:
         now[0] += 1000
@@ -80,7 +80,7 @@ def test_settle_gives_up_and_a_broker_ends_where_a_test_has_frozen_the_time(
 
 
 def test_no_wait_of_the_kit_goes_by_a_clock_that_a_test_can_freeze() -> None:
-    kit = Path(patience.__file__).parents[1]
+    kit = Path(deadline_module.__file__).parents[1]
     asked = re.compile(r"time\.monotonic|from time import .*monotonic")
     files = [*kit.rglob("*.py"), *(kit.parent / "common").glob("t*.py")]
     assert [file for file in files if asked.search(file.read_text())] == []
