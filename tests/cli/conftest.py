@@ -1,4 +1,4 @@
-"""The same logs as in the tests of `inspection`, and a place without a broker."""
+"""Fixtures: the data directories of the `inspection` tests, and an address with no broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`minibroker record` in a process of its own."""
+"""Runs `minibroker record` in a subprocess."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`minibroker serve` in a process of its own, and a client that speaks the least that is needed."""
+"""Runs `minibroker serve` in a subprocess, and provides a minimal AMQP client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Users of options and of the file, in a broker."""
+"""Applying the users from the options and the configuration file to a broker."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def patterns(broker: Broker, name: str) -> dict[str, tuple[str, str, str]]:
     return {vhost: (each.configure, each.write, each.read) for vhost, each in permissions.items()}
 
 
-def test_a_user_of_the_command_line_may_do_everything_everywhere(broker: Broker) -> None:
+def test_a_command_line_user_has_full_access(broker: Broker) -> None:
     apply_accounts(broker, accounts_of({"user": [("ann", "secret")]}))
     assert broker.users.verify("ann", b"secret")
     assert broker.users.get("ann").tags == {"administrator"}
     assert patterns(broker, "ann") == {"/": (".*",) * 3, "mine": (".*",) * 3}
 
 
-def test_a_user_of_the_file_has_the_tags_and_permissions_it_is_given(broker: Broker) -> None:
+def test_a_configured_user_gets_its_tags_and_permissions(broker: Broker) -> None:
     table = {
         "name": "bob",
         "password": "x",
@@ -57,19 +57,19 @@ def test_applying_again_changes_adds_and_removes(broker: Broker) -> None:
     apply_accounts(broker, after, ["gone already"])
 
 
-def test_a_password_that_is_not_written_down_any_more_counts_no_more(broker: Broker) -> None:
+def test_a_password_removed_from_the_file_stops_working(broker: Broker) -> None:
     apply_accounts(broker, [Account("ann", "secret")])
     apply_accounts(broker, [Account("ann", None)], ["ann"])
     assert not broker.users.verify("ann", b"secret")
 
 
-def test_a_user_of_the_command_line_wins_over_one_of_the_file() -> None:
+def test_a_command_line_user_overrides_one_in_the_file() -> None:
     table = {"name": "ann", "password": "file", "tags": []}
     (account,) = accounts_of({"user": [("ann", "line")], "users": [table]})
     assert (account.password, account.tags) == ("line", ["administrator"])
 
 
-def test_two_tables_of_one_name_are_refused() -> None:
+def test_duplicate_user_names_are_rejected() -> None:
     with pytest.raises(OptionError, match=r"\[\[users\]\] ann: this user is defined twice"):
         accounts_of({"users": [{"name": "ann"}, {"name": "ann"}]})
 
@@ -89,7 +89,7 @@ def test_two_tables_of_one_name_are_refused() -> None:
         ({"name": "ann", "permissions": {"/": {"read": 5}}}, "permissions in '/' must be"),
     ],
 )
-def test_a_table_that_is_no_user_is_named(table: dict[str, Any], said: str) -> None:
+def test_an_invalid_user_table_is_reported(table: dict[str, Any], said: str) -> None:
     with pytest.raises(OptionError, match=r"\[\[users\]\]") as caught:
         accounts_of({"users": [table]})
     assert said in str(caught.value)
@@ -102,7 +102,7 @@ def test_a_table_that_is_no_user_is_named(table: dict[str, Any], said: str) -> N
         ({"/": {"read": "("}}, "is not a valid regular expression"),
     ],
 )
-def test_what_the_broker_refuses_is_named_with_the_user(
+def test_invalid_permissions_name_the_user_and_change_nothing(
     broker: Broker, permissions: dict[str, dict[str, str]], said: str
 ) -> None:
     wrong = Account("ann", "x", permissions=permissions)

@@ -1,4 +1,4 @@
-"""`minibroker bridge`: what it takes, tells, and ends with."""
+"""`minibroker bridge`: options, progress output and exit statuses."""
 
 from __future__ import annotations
 
@@ -43,9 +43,7 @@ USUAL = ["bridge", "--from", "memory://a", "--queue", "q", "--to", "memory://b",
         ([*USUAL, "--bind", "readings"], "--bind 'readings': expected EXCHANGE=KEY"),
     ],
 )
-def test_settings_that_cannot_be_used_are_2(
-    arguments: list[str], said: str, capsys: Capture
-) -> None:
+def test_invalid_settings_exit_with_2(arguments: list[str], said: str, capsys: Capture) -> None:
     assert main(arguments) == 2
     told = capsys.readouterr().err
     assert told.startswith("minibroker: ")
@@ -53,7 +51,9 @@ def test_settings_that_cannot_be_used_are_2(
     assert told.count("\n") == 1
 
 
-def test_a_link_is_from_the_file_or_from_the_command_line(tmp_path: Path, capsys: Capture) -> None:
+def test_link_options_define_a_link_separate_from_the_config_file(
+    tmp_path: Path, capsys: Capture
+) -> None:
     path = tmp_path / "bridge.toml"
     path.write_text(
         '[[link]]\nname = "q->e"\nfrom = "memory://"\nqueue = "x"\nto = "memory://"\nexchange = ""'
@@ -64,7 +64,7 @@ def test_a_link_is_from_the_file_or_from_the_command_line(tmp_path: Path, capsys
     assert "two links are called 'q->e'" in capsys.readouterr().err
 
 
-def test_the_help_reads_as_what_it_does(capsys: Capture) -> None:
+def test_the_help_describes_the_command(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["bridge", "--help"])
     assert ended.value.code == 0
@@ -94,7 +94,7 @@ def test_a_terminal_has_one_line_that_is_overwritten() -> None:
     assert terminal.getvalue().endswith(f"\r{' ' * len(two.rstrip())}\r{health}\n")
 
 
-def test_a_line_of_the_log_takes_the_place_of_the_live_line() -> None:
+def test_a_log_record_replaces_the_status_line() -> None:
     terminal, health = Terminal(), Health("up")
     progress = Progress(terminal, now=0.0)
     assert progress.make_way(None)
@@ -105,7 +105,7 @@ def test_a_line_of_the_log_takes_the_place_of_the_live_line() -> None:
     assert terminal.getvalue() == f"{line}\r{' ' * (len(line) - 1)}\r"
 
 
-def test_a_live_line_is_no_longer_than_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_status_line_fits_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     terminal, health = Terminal(), Health("up")
     health.went_wrong("it is away " * 20)
@@ -114,7 +114,9 @@ def test_a_live_line_is_no_longer_than_the_terminal(monkeypatch: pytest.MonkeyPa
     assert len(terminal.getvalue()) == 40
 
 
-def test_others_have_a_line_for_each_link_now_and_then(caplog: pytest.LogCaptureFixture) -> None:
+def test_without_a_terminal_each_link_is_logged_periodically(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.INFO)
     file = io.StringIO()
     progress = Progress(file, now=0.0)
@@ -219,7 +221,7 @@ def is_there(connection: Connection, exchange: str) -> bool:
     return True
 
 
-def test_one_command_sets_a_fresh_directory_up(tmp_path: Path, served: str, bridge: Any) -> None:
+def test_one_command_sets_up_a_new_data_directory(tmp_path: Path, served: str, bridge: Any) -> None:
     url = f"file://{tmp_path}/spool"
     process = bridge(
         "--from", url, "--queue", "out", "--bind", "readings=a.#", "--bind", "readings=b",
@@ -255,7 +257,7 @@ def test_a_file_has_several_links(tmp_path: Path, served: str, bridge: Any) -> N
     assert [line.partition(":")[0] for line in told.splitlines()[-2:]] == ["0", "1"]
 
 
-def test_a_second_signal_ends_it_at_once(tmp_path: Path, bridge: Any) -> None:
+def test_a_second_signal_exits_immediately(tmp_path: Path, bridge: Any) -> None:
     # A target that answers nothing: connecting to it takes its time.
     import socket  # noqa: PLC0415 -- for this test alone
 

@@ -1,4 +1,4 @@
-"""`minibroker definitions`: a broker's declarations into a file, and back."""
+"""`minibroker definitions export` and `import`, and `serve --definitions`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def url(broker: Broker) -> str:
     return serve(broker, "127.0.0.1", 0).url
 
 
-def test_a_broker_that_runs_is_asked_over_http(
+def test_a_running_broker_is_accessed_over_http(
     broker: Broker, url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "definitions.json"
@@ -51,7 +51,7 @@ def test_a_broker_that_runs_is_asked_over_http(
     assert json.loads(capsys.readouterr().out)["queues"][0]["name"] == "jobs"
 
 
-def test_a_log_that_nobody_has_open_is_changed_and_read(
+def test_a_stopped_brokers_data_directory_can_be_imported_and_exported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     data, file = tmp_path / "data", tmp_path / "definitions.json"
@@ -64,7 +64,7 @@ def test_a_log_that_nobody_has_open_is_changed_and_read(
     assert "no such directory" in capsys.readouterr().err
 
 
-def test_what_is_refused_says_why(
+def test_errors_give_the_reason(
     url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "definitions.json"
@@ -78,7 +78,7 @@ def test_what_is_refused_says_why(
     assert "cannot be read: No such file" in capsys.readouterr().err
 
 
-def test_a_directory_is_brought_in_file_by_file(broker: Broker, tmp_path: Path) -> None:
+def test_a_directory_is_imported_file_by_file(broker: Broker, tmp_path: Path) -> None:
     (tmp_path / "2.json").write_text('{"queues": [{"name": "jobs", "vhost": "shop"}]}')
     (tmp_path / "1.json").write_text('{"vhosts": [{"name": "shop"}], "users": [{"name": "ann"}]}')
     assert import_files(broker, str(tmp_path)) == {"ann"}
@@ -88,7 +88,7 @@ def test_a_directory_is_brought_in_file_by_file(broker: Broker, tmp_path: Path) 
         import_files(broker, str(tmp_path))
 
 
-def test_serve_declares_what_a_file_has_at_its_start(tmp_path: Path) -> None:
+def test_serve_imports_definitions_at_startup(tmp_path: Path) -> None:
     file = tmp_path / "definitions.json"
     file.write_text(
         """{
@@ -107,7 +107,7 @@ def test_serve_declares_what_a_file_has_at_its_start(tmp_path: Path) -> None:
         assert isinstance(answer, spec.QueueDeclareOk)
 
 
-def test_the_default_queue_type_holds_in_each_virtual_host_that_names_none(
+def test_the_default_queue_type_applies_to_virtual_hosts_without_their_own(
     broker: Broker, url: str, tmp_path: Path
 ) -> None:
     file = tmp_path / "definitions.json"

@@ -1,4 +1,4 @@
-"""`minibroker differential`: what it prints, keeps, and ends with."""
+"""`minibroker differential`: output, saved differences and exit statuses."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def program(tmp_path: Path) -> Path:
     return path
 
 
-def test_no_difference_is_0(like_3_10: str, capsys: Capture) -> None:
+def test_no_difference_exits_with_0(like_3_10: str, capsys: Capture) -> None:
     assert main(["differential", "--against", like_3_10, "--programs", "5", "--seed", "3"]) == 0
     captured = capsys.readouterr()
     assert captured.out == (
@@ -54,7 +54,9 @@ def test_no_difference_is_0(like_3_10: str, capsys: Capture) -> None:
     assert captured.err == ""
 
 
-def test_the_profile_is_that_of_the_measure(like_4_2: str, program: Path, capsys: Capture) -> None:
+def test_the_profile_matches_the_reference_broker(
+    like_4_2: str, program: Path, capsys: Capture
+) -> None:
     assert main(["differential", "--against", like_4_2, "--replay", str(program)]) == 0
     assert "comparing with profile rabbitmq-4.2\n" in capsys.readouterr().out
 
@@ -67,7 +69,7 @@ def test_a_version_without_a_profile_gets_the_nearest(version: str, profile: str
     assert nearest_profile(version) == f"rabbitmq-{profile}"
 
 
-def test_a_difference_is_1_and_is_kept(
+def test_a_difference_is_saved_and_exits_with_1(
     like_4_2: str, like_3_10: str, program: Path, tmp_path: Path, capsys: Capture
 ) -> None:
     against = ["differential", "--against", like_4_2]
@@ -83,7 +85,7 @@ def test_a_difference_is_1_and_is_kept(
     assert main([*against, "--target", like_4_2, "--replay", str(tmp_path / "found")]) == 0
 
 
-def test_a_terminal_sees_the_progress(
+def test_progress_is_shown_on_a_terminal(
     like_3_10: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stderr.isatty", lambda: True, raising=False)
@@ -93,7 +95,7 @@ def test_a_terminal_sees_the_progress(
     )
 
 
-def test_others_see_it_now_and_then(
+def test_progress_is_printed_periodically_without_a_terminal(
     like_3_10: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.cli.differential.REPORT_EVERY", 2)
@@ -101,7 +103,7 @@ def test_others_see_it_now_and_then(
     assert capsys.readouterr().err == "2 of 3: 2 programs, 2 equal, 0 different\n"
 
 
-def test_after_many_differences_it_is_enough(
+def test_the_run_stops_after_too_many_differences(
     like_4_2: str, like_3_10: str, program: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.cli.differential.MOST_DIFFERENCES", 1)
@@ -113,7 +115,7 @@ def test_after_many_differences_it_is_enough(
     assert capsys.readouterr().out.endswith("1 programs, 0 equal, 1 different\n")
 
 
-def test_a_broker_that_is_not_there_is_2(capsys: Capture, program: Path) -> None:
+def test_an_unreachable_broker_exits_with_2(capsys: Capture, program: Path) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))
         url = f"amqp://127.0.0.1:{nobody.getsockname()[1]}/"
@@ -142,7 +144,7 @@ def test_a_broker_that_is_not_there_is_2(capsys: Capture, program: Path) -> None
         ),
     ],
 )
-def test_what_is_wrong_with_a_saved_program_is_said(
+def test_an_invalid_saved_program_is_reported(
     like_3_10: str, program: Path, capsys: Capture, saved: str, said: str
 ) -> None:
     program.write_text(saved, encoding="utf-8")

@@ -1,4 +1,4 @@
-"""What clients of `minibroker serve` hear when its log cannot go on."""
+"""How clients of `minibroker serve` are affected when its storage fails permanently."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ def blocked(ready: Path) -> str:
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
-def test_publishers_hear_at_once_why_and_consumers_go_on(tmp_path: Path, scheme: str) -> None:
+def test_publishers_get_the_reason_immediately_and_consumers_continue(
+    tmp_path: Path, scheme: str
+) -> None:
     ready = tmp_path / "ready.json"
     options = "--data", str(tmp_path / "data"), "--ready-file", str(ready)
     with Served(*options, first=BREAKS) as served:

@@ -1,4 +1,4 @@
-"""Where the command listens: ports, Unix sockets, and TLS with its certificates."""
+"""The listeners of `minibroker serve`: ports, Unix sockets and TLS certificates."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def places(**values: Any) -> list[tuple[str | None, int | None, str | None, str 
     ]
 
 
-def test_each_place_is_listened_at_and_a_unix_socket_without_tls() -> None:
+def test_all_listeners_open_and_a_unix_socket_has_no_tls() -> None:
     default = ("localhost", 5672, None, None)
     assert places() == [default]
     assert places(unix="u", **{"tls-cert": "c"}) == [
@@ -53,12 +53,12 @@ def test_each_place_is_listened_at_and_a_unix_socket_without_tls() -> None:
         ({"unix": "u", "tls-cert": "c"}, "unix cannot be combined with other keys"),
     ],
 )
-def test_a_table_that_is_no_place_is_refused(table: dict[str, Any], said: str) -> None:
+def test_an_invalid_listen_table_is_rejected(table: dict[str, Any], said: str) -> None:
     with pytest.raises(OptionError, match=said):
         places(listen=[table])
 
 
-def test_a_place_that_cannot_be_listened_at_is_one_line(tmp_path: Path) -> None:
+def test_an_unusable_address_is_a_one_line_error(tmp_path: Path) -> None:
     assert "a..b:0: invalid host name" in refused("--port", "0", "--host", "a..b")
     missing = str(tmp_path / "nowhere" / "s")
     assert f"{missing}: No such file" in refused("--port", "0", "--unix", missing)
@@ -84,7 +84,7 @@ def trusting(authority: trustme.CA, name: str | None = None) -> ssl.SSLContext:
     return context
 
 
-def test_with_a_certificate_it_speaks_tls_and_reloads_it_on_sighup(
+def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
     authority: trustme.CA, tmp_path: Path
 ) -> None:
     pem, users = tmp_path / "server.pem", tmp_path / "users.toml"
@@ -138,7 +138,9 @@ def test_a_client_logs_in_with_its_certificate(authority: trustme.CA, tmp_path: 
         assert isinstance(ann.opened, spec.ConnectionOpenOk)
 
 
-def test_plain_bytes_on_a_tls_port_harm_nobody(authority: trustme.CA, tmp_path: Path) -> None:
+def test_plaintext_on_a_tls_port_does_not_affect_the_server(
+    authority: trustme.CA, tmp_path: Path
+) -> None:
     pem = tmp_path / "server.pem"
     authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(pem)
     with Served("--tls-cert", str(pem)) as served:
@@ -154,7 +156,7 @@ def test_plain_bytes_on_a_tls_port_harm_nobody(authority: trustme.CA, tmp_path: 
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_an_authority_that_is_taken_away_lets_nobody_in_any_more(
+def test_a_removed_ca_is_no_longer_trusted_after_a_reload(
     authority: trustme.CA, tmp_path: Path, loop: str
 ) -> None:
     pytest.importorskip(loop)

@@ -1,4 +1,4 @@
-"""`minibroker log`: what it prints, its exit statuses, and what it leaves in the directory."""
+"""`minibroker log`: output, exit statuses and effects on the data directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ Capture = pytest.CaptureFixture[str]
 COMMANDS = pytest.mark.parametrize("command", ["check", "dump", "repair"])
 
 
-def test_a_whole_log_is_checked_with_0(whole: Contents, make_log: MakeLog, capsys: Capture) -> None:
+def test_checking_an_intact_log_exits_with_0(
+    whole: Contents, make_log: MakeLog, capsys: Capture
+) -> None:
     path = make_log(whole)
     assert main(["log", "check", str(path)]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -33,7 +35,7 @@ def test_a_whole_log_is_checked_with_0(whole: Contents, make_log: MakeLog, capsy
     assert contents_of(path) == whole
 
 
-def test_a_damaged_log_is_checked_with_1_and_stays_as_it_is(
+def test_checking_a_corrupt_log_exits_with_1_and_changes_nothing(
     whole: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
     contents = damaged(whole, sparse_of(whole), 100)
@@ -45,7 +47,7 @@ def test_a_damaged_log_is_checked_with_1_and_stays_as_it_is(
     assert contents_of(path) == contents
 
 
-def test_a_dump_is_one_json_object_in_a_line(
+def test_dump_prints_one_json_object_per_line(
     running: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
     assert main(["log", "dump", "--body-bytes", "6", str(make_log(running))]) == 0
@@ -54,7 +56,7 @@ def test_a_dump_is_one_json_object_in_a_line(
     assert len(shown) > 40
 
 
-def test_a_dump_of_a_damaged_log_ends_with_1(
+def test_dumping_a_corrupt_log_exits_with_1(
     whole: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
     path = make_log(damaged(whole, sparse_of(whole), 100))
@@ -63,7 +65,7 @@ def test_a_dump_of_a_damaged_log_ends_with_1(
     assert '"damaged": "the record is corrupt"' in capsys.readouterr().out
 
 
-def test_a_damaged_log_is_repaired_and_a_broker_opens_it(
+def test_a_corrupt_log_is_repaired_and_a_broker_opens_it(
     whole: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
     contents = damaged(whole, sparse_of(whole), len(whole[sparse_of(whole)]) - 30)
@@ -81,7 +83,7 @@ def test_a_damaged_log_is_repaired_and_a_broker_opens_it(
     assert main(["log", "check", str(removed)]) == 1
 
 
-def test_a_whole_log_needs_no_repair(whole: Contents, make_log: MakeLog, capsys: Capture) -> None:
+def test_an_intact_log_needs_no_repair(whole: Contents, make_log: MakeLog, capsys: Capture) -> None:
     path = make_log(whole)
     assert main(["log", "repair", str(path)]) == 0
     assert capsys.readouterr().out == f"{path} is intact: nothing to repair\n"
@@ -99,7 +101,7 @@ def test_a_dry_run_changes_nothing(whole: Contents, make_log: MakeLog, capsys: C
 
 
 @COMMANDS
-def test_a_directory_that_is_not_there_ends_with_2_and_is_not_made(
+def test_a_missing_directory_exits_with_2_and_is_not_created(
     command: str, tmp_path: Path, capsys: Capture
 ) -> None:
     path = tmp_path / "nothing"
@@ -109,7 +111,7 @@ def test_a_directory_that_is_not_there_ends_with_2_and_is_not_made(
 
 
 @COMMANDS
-def test_a_directory_without_a_log_ends_with_2_and_gets_no_lock(
+def test_a_directory_without_a_log_exits_with_2_and_is_not_locked(
     command: str, tmp_path: Path, capsys: Capture
 ) -> None:
     (tmp_path / "notes.txt").write_text("mine")
@@ -119,7 +121,7 @@ def test_a_directory_without_a_log_ends_with_2_and_gets_no_lock(
 
 
 @COMMANDS
-def test_a_log_that_a_broker_has_open_ends_with_2_and_names_the_process(
+def test_a_log_in_use_exits_with_2_and_names_the_process(
     command: str, tmp_path: Path, capsys: Capture
 ) -> None:
     with opened(tmp_path):
@@ -130,7 +132,7 @@ def test_a_log_that_a_broker_has_open_ends_with_2_and_names_the_process(
 
 
 @COMMANDS
-def test_a_newer_version_ends_with_2(
+def test_a_newer_format_version_exits_with_2(
     command: str,
     whole: Contents,
     make_log: MakeLog,
@@ -146,14 +148,14 @@ def test_a_newer_version_ends_with_2(
     )
 
 
-def test_a_file_in_place_of_a_directory_ends_with_2(tmp_path: Path, capsys: Capture) -> None:
+def test_a_file_instead_of_a_directory_exits_with_2(tmp_path: Path, capsys: Capture) -> None:
     path = tmp_path / "file"
     path.write_text("x")
     assert main(["log", "check", str(path)]) == 2
     assert capsys.readouterr().err == f"minibroker: {path} is not a directory\n"
 
 
-def test_a_repair_that_cannot_write_ends_with_1(
+def test_a_repair_that_cannot_write_exits_with_1(
     whole: Contents, make_log: MakeLog, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     contents = damaged(whole, sparse_of(whole), 100)

@@ -1,4 +1,4 @@
-"""The lines of the command's log."""
+"""The text and JSON log formats of the commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where the options of `minibroker serve` come from, and what is said of wrong ones."""
+"""The sources of the `minibroker serve` options, and the errors for invalid ones."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def collected(
     return collect(given, environment or {})
 
 
-def test_without_anything_the_defaults_count() -> None:
+def test_unset_options_have_their_defaults() -> None:
     values = collected()
     assert (values["host"], values["port"], values["data"]) == ("localhost", 5672, None)
     assert (values["user"], values["vhost"], values["listen"]) == ([], [], [])
     assert (values["heartbeat"], values["fsync"]) == (60, "always")
 
 
-def test_the_command_line_wins_over_the_environment_and_that_over_the_file(
+def test_precedence_is_command_line_then_environment_then_file(
     tmp_path: Path,
 ) -> None:
     content = "port = 3\nheartbeat = 3\nframe-max = 9000"
@@ -46,7 +46,7 @@ def test_the_file_may_be_named_in_the_environment(tmp_path: Path) -> None:
     assert collected({}, {"MINIBROKER_CONFIG": str(file)})["port"] == 7
 
 
-def test_what_may_be_given_several_times_is_a_list_everywhere(tmp_path: Path) -> None:
+def test_a_repeatable_option_is_a_list_in_every_source(tmp_path: Path) -> None:
     assert collected({"vhost": ["a", "b"]})["vhost"] == ["a", "b"]
     assert collected({}, {"MINIBROKER_USER": "ann:x,bob:y"})["user"] == [("ann", "x"), ("bob", "y")]
     assert collected({}, {"MINIBROKER_USER": "ann:x,1,bob:y,"})["user"] == [
@@ -57,13 +57,13 @@ def test_what_may_be_given_several_times_is_a_list_everywhere(tmp_path: Path) ->
     assert collected(file=tmp_path, content="vhost = 'a'")["vhost"] == ["a"]
 
 
-def test_blanks_beside_the_commas_of_a_variable_are_no_part_of_a_name() -> None:
+def test_spaces_around_commas_in_a_variable_are_ignored() -> None:
     values = collected({}, {"MINIBROKER_USER": "ann:x, y, bob:z", "MINIBROKER_VHOST": "a , b c,"})
     assert (values["user"], values["vhost"]) == ([("ann", "x, y"), ("bob", "z")], ["a", "b c"])
 
 
 @pytest.mark.parametrize("name", ["broker.toml", "broker.conf", "broker"])
-def test_a_file_with_our_keys_is_ours_whatever_it_is_called(tmp_path: Path, name: str) -> None:
+def test_a_file_with_minibroker_keys_is_toml_whatever_its_name(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_text('data = "queues"\nmax_queues = 5\nuser = ["ann:x"]\n')
     values = collected({"config": str(tmp_path / name)})
     assert (values["data"], values["max-queues"], values["user"]) == ("queues", 5, [("ann", "x")])
@@ -87,7 +87,7 @@ def test_a_file_with_our_keys_is_ours_whatever_it_is_called(tmp_path: Path, name
         ("parent_pid", "2", 2),
     ],
 )
-def test_values_are_read_as_they_are_written(name: str, text: object, value: object) -> None:
+def test_values_are_parsed_by_type(name: str, text: object, value: object) -> None:
     assert collected({name: text})[name.replace("_", "-")] == value
 
 
@@ -121,14 +121,14 @@ def test_values_are_read_as_they_are_written(name: str, text: object, value: obj
         ("vhost", [""], "--vhost: '': expected a name of 1 to 255 bytes"),
     ],
 )
-def test_a_wrong_value_is_named_with_where_it_stands(name: str, text: object, said: str) -> None:
+def test_an_invalid_value_is_reported_with_its_source(name: str, text: object, said: str) -> None:
     with pytest.raises(OptionError) as caught:
         collected({name: text})
     assert said in str(caught.value)
     assert "secret" not in str(caught.value)
 
 
-def test_a_wrong_value_of_the_environment_is_named_by_its_variable() -> None:
+def test_an_invalid_environment_value_names_its_variable() -> None:
     with pytest.raises(OptionError, match="MINIBROKER_FRAME_MAX: '1': expected a number from 8192"):
         collected({}, {"MINIBROKER_FRAME_MAX": "1"})
 
@@ -153,13 +153,13 @@ def test_a_wrong_value_of_the_environment_is_named_by_its_variable() -> None:
         ("[[listen]]\ntls-ca = 'a'\ntls_ca = 'b'", "[[listen]]: 'tls-ca' is set twice"),
     ],
 )
-def test_a_wrong_file_is_named_with_the_key(tmp_path: Path, content: str, said: str) -> None:
+def test_an_invalid_file_is_reported_with_the_key(tmp_path: Path, content: str, said: str) -> None:
     with pytest.raises(OptionError) as caught:
         collected(file=tmp_path, content=content)
     assert said in str(caught.value)
 
 
-def test_a_file_that_is_not_there_or_is_no_text_is_named(tmp_path: Path) -> None:
+def test_a_missing_or_binary_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(OptionError, match="nowhere.toml cannot be read: No such file"):
         collect({"config": str(tmp_path / "nowhere.toml")}, {})
     (tmp_path / "bytes.toml").write_bytes(b"\xff\xfe\x00")
@@ -167,19 +167,19 @@ def test_a_file_that_is_not_there_or_is_no_text_is_named(tmp_path: Path) -> None
         collect({"config": str(tmp_path / "bytes.toml")}, {})
 
 
-def test_keys_of_tables_are_read_as_options_are(tmp_path: Path) -> None:
+def test_table_keys_are_parsed_like_options(tmp_path: Path) -> None:
     content = "[[listen]]\nhost = '::1'\nport = 5671\ntls_cert = 'c'\n[[users]]\nname = 'ann'"
     values = collected(file=tmp_path, content=content)
     assert values["listen"] == [{"host": "::1", "port": 5671, "tls-cert": "c"}]
     assert values["users"] == [{"name": "ann"}]
 
 
-def test_every_option_has_a_variable_of_its_own_and_a_help() -> None:
+def test_every_option_has_a_unique_variable_and_a_help_text() -> None:
     assert len({option.key for option in OPTIONS}) == len(OPTIONS)
     assert all(option.help for option in OPTIONS)
 
 
-def test_a_flag_is_yes_or_no_wherever_it_stands(tmp_path: Path) -> None:
+def test_a_flag_is_yes_or_no_in_every_source(tmp_path: Path) -> None:
     assert collected()["test"] is False
     for given in "yes", "true", "1", "on", "YES":
         assert collected({}, {"MINIBROKER_TEST": given})["test"] is True
@@ -189,7 +189,7 @@ def test_a_flag_is_yes_or_no_wherever_it_stands(tmp_path: Path) -> None:
     assert collected(file=tmp_path, content="test = 'no'")["test"] is False
 
 
-def test_a_broker_for_tests_has_other_defaults_and_no_other_values() -> None:
+def test_test_mode_changes_defaults_but_not_explicit_values() -> None:
     names = ("clock", "control", "heartbeat", "handshake-timeout")
     real, tested = collected(), collected({"test": "yes"})
     assert [real[name] for name in names] == ["system", None, 60, 10.0]
@@ -199,7 +199,7 @@ def test_a_broker_for_tests_has_other_defaults_and_no_other_values() -> None:
     assert all(real[name] == tested[name] for name in real if name not in {*names, "test"})
 
 
-def test_variables_that_are_no_options_are_told_with_what_was_meant() -> None:
+def test_unknown_variables_get_a_warning_with_a_suggestion() -> None:
     assert unread({
         "MINIBROKER_PORT": "1", "MINIBROKER_CONFIG": "x", "MINIBROKER_MEMORY_LIMT": "1GiB",
         "MINIBROKER_COLOUR": "red", "HOME": "/", "MINIBROKER_SERVICE_HOST": "10.0.0.1",
@@ -212,14 +212,14 @@ def test_variables_that_are_no_options_are_told_with_what_was_meant() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
-def test_a_file_is_read_as_windows_saves_it(tmp_path: Path, encoding: str) -> None:
+def test_a_file_saved_on_windows_is_read(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "broker.toml"
     file.write_bytes("port = 7\r\nvhost = ['gr\u00f6\u00dfe']\r\n".encode(encoding))
     values = collected({"config": str(file)})
     assert (values["port"], values["vhost"]) == (7, ["gr\u00f6\u00dfe"])
 
 
-def test_paths_may_begin_at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paths_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "broker.toml").write_text("data = '~/queues'")
     values = collected({"config": "~/broker.toml"}, {"MINIBROKER_TLS_CERT": "~/cert.pem"})

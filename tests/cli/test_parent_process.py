@@ -1,4 +1,4 @@
-"""A server that ends with the process that it belongs to."""
+"""`--parent-pid`: the server stops when the watched process exits."""
 
 from __future__ import annotations
 
@@ -69,14 +69,14 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("loop", ["auto", "asyncio"])
-def test_any_process_may_be_the_one_that_it_ends_with(loop: str) -> None:
+def test_any_process_can_be_watched(loop: str) -> None:
     with waiting() as other, Served("--parent-pid", str(other.pid), "--loop", loop) as served:
         other.kill()
         assert f"process {other.pid} has exited: stopping" in served.ended()
         assert served.process.returncode == 0
 
 
-def test_a_process_that_is_gone_is_refused() -> None:
+def test_an_exited_process_is_rejected() -> None:
     with waiting() as other:
         pass
     assert refused("--port", "0", "--parent-pid", str(other.pid)) == (
@@ -85,14 +85,14 @@ def test_a_process_that_is_gone_is_refused() -> None:
 
 
 @pytest.mark.parametrize("text", ["0", "1", "-5", "x", "", "4294967296", "²"])
-def test_what_is_no_process_is_refused(text: str) -> None:
+def test_an_invalid_process_id_is_rejected(text: str) -> None:
     with pytest.raises(OptionError) as caught:
         collect({"parent_pid": text}, {})
     assert "--parent-pid: " in str(caught.value)
     assert "expected a process ID" in str(caught.value)
 
 
-def test_this_process_is_refused() -> None:
+def test_the_brokers_own_process_id_is_rejected() -> None:
     with pytest.raises(OptionError, match="the broker's own process ID"):
         Parent(os.getpid())
 
@@ -111,9 +111,7 @@ def watched(make: Callable[[], Parent], end: Callable[[], object]) -> None:
 
 
 @pytest.mark.parametrize("polled", [False, True])
-def test_the_end_of_a_process_is_told_once(
-    monkeypatch: pytest.MonkeyPatch, *, polled: bool
-) -> None:
+def test_a_process_exit_is_reported_once(monkeypatch: pytest.MonkeyPatch, *, polled: bool) -> None:
     if polled:
         monkeypatch.delattr(os, "pidfd_open", raising=False)
     with waiting() as other:
@@ -126,7 +124,7 @@ def test_the_end_of_a_process_is_told_once(
 
 
 @pytest.mark.parametrize("polled", [False, True])
-def test_the_end_of_the_parent_is_told_although_nobody_waited_for_it(*, polled: bool) -> None:
+def test_the_exit_of_an_unreaped_parent_is_detected(*, polled: bool) -> None:
     program = f"""
 import asyncio, os
 from minibroker.cli.processes import Parent
@@ -165,7 +163,7 @@ class Kernel:
         return 0 if self.ended else processes.WAIT_TIMEOUT
 
 
-def test_on_windows_a_process_is_looked_at_by_its_handle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_windows_a_process_is_checked_by_its_handle(monkeypatch: pytest.MonkeyPatch) -> None:
     """There `os.kill(pid, 0)` would send it Ctrl-C, and `os.getppid` says the same for ever."""
     kernel = Kernel(os.getppid())
     monkeypatch.setattr(processes, "_kernel", kernel)

@@ -1,4 +1,4 @@
-"""A RabbitMQ's configuration, read by `minibroker serve`."""
+"""Reading a RabbitMQ configuration in `minibroker serve`."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def read(tmp_path: Path, text: str, environment: dict[str, str] | None = None) -
     return collect({"config": str(tmp_path / "rabbitmq.conf")}, environment or {})
 
 
-def test_the_keys_of_local_setups_are_settings_here(tmp_path: Path) -> None:
+def test_common_keys_are_translated_to_settings(tmp_path: Path) -> None:
     values = read(tmp_path, LOCAL)
     assert {name: values[name] for name in ("host", "port", "vhost", "heartbeat", "frame-max")} == {
         "host": "*",
@@ -69,14 +69,14 @@ def test_the_keys_of_local_setups_are_settings_here(tmp_path: Path) -> None:
         (["1 = [::1]:1883"], ("::1", 1883), 0),
     ],
 )
-def test_clients_of_mqtt_are_served_where_the_plugin_listens(
+def test_the_mqtt_listener_uses_the_plugins_address(
     tmp_path: Path, lines: list[str], place: tuple[str, int], notes: int
 ) -> None:
     values = read(tmp_path, "\n".join(f"mqtt.listeners.tcp.{line}" for line in lines))
     assert (values["mqtt"], len(values["notes"])) == (place, notes)
 
 
-def test_keys_that_mean_nothing_here_are_named_with_their_line(tmp_path: Path) -> None:
+def test_unsupported_keys_are_reported_with_their_line(tmp_path: Path) -> None:
     (tmp_path / "advanced.config").touch()
     values = read(tmp_path, "\n\ncluster_formation.peer_discovery_backend = dns\n")
     assert values["notes"] == [
@@ -110,22 +110,22 @@ def test_keys_that_mean_nothing_here_are_named_with_their_line(tmp_path: Path) -
         ("[{rabbit, []}].", "line 1: expected KEY = VALUE"),
     ],
 )
-def test_a_wrong_line_is_named(tmp_path: Path, text: str, said: str) -> None:
+def test_an_invalid_line_is_reported(tmp_path: Path, text: str, said: str) -> None:
     with pytest.raises(OptionError, match=said):
         read(tmp_path, text)
 
 
-def test_a_file_of_rabbitmq_is_one_although_it_is_toml(tmp_path: Path) -> None:
+def test_a_rabbitmq_file_is_recognized_even_if_it_is_valid_toml(tmp_path: Path) -> None:
     assert read(tmp_path, "management.tcp.port = 7")["management"] == ("*", 7)
     assert len(read(tmp_path, "heartbeat = 5\nnum_acceptors = 1")["notes"]) == 1
 
 
-def test_true_and_false_may_have_capitals(tmp_path: Path) -> None:
+def test_true_and_false_are_case_insensitive(tmp_path: Path) -> None:
     values = read(tmp_path, "loopback_users.guest = FALSE\nloopback_users.ann = True")
     assert values["loopback-users"] == {"ann"}
 
 
-def test_tls_beside_the_plain_port_and_in_its_place(tmp_path: Path) -> None:
+def test_a_tls_listener_can_accompany_or_replace_the_plain_one(tmp_path: Path) -> None:
     tls = """
     listeners.ssl.default = 127.0.0.1:5671
     ssl_options.cacertfile = ca.pem
@@ -149,7 +149,7 @@ def test_tls_beside_the_plain_port_and_in_its_place(tmp_path: Path) -> None:
     assert alone["listen"] == []
 
 
-def test_a_directory_is_read_as_rabbitmq_does_and_the_last_line_counts(tmp_path: Path) -> None:
+def test_a_directory_is_read_in_rabbitmqs_order_and_the_last_value_wins(tmp_path: Path) -> None:
     (tmp_path / "conf.d").mkdir()
     (tmp_path / "rabbitmq.conf").write_bytes(
         "heartbeat = 1\r\nframe_max = 9000\r\n".encode("utf-16")
@@ -160,14 +160,16 @@ def test_a_directory_is_read_as_rabbitmq_does_and_the_last_line_counts(tmp_path:
     assert (values["heartbeat"], values["frame-max"]) == (3, 9000)
 
 
-def test_a_directory_may_begin_at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_directory_may_start_with_a_tilde(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc" / "rabbitmq.conf").write_text("heartbeat = 1")
     assert collect({"config": "~/etc"}, {})["heartbeat"] == 1
 
 
-def test_the_environment_of_rabbitmqs_image_is_heard_and_wins(tmp_path: Path) -> None:
+def test_rabbitmq_environment_variables_override_the_file(tmp_path: Path) -> None:
     environment = {
         "RABBITMQ_DEFAULT_USER": "bob",
         "RABBITMQ_DEFAULT_PASS": "secret",
@@ -180,7 +182,7 @@ def test_the_environment_of_rabbitmqs_image_is_heard_and_wins(tmp_path: Path) ->
     assert collect({"vhost": ["own"]}, environment)["vhost"] == ["own"]
 
 
-def test_permissions_of_the_default_user_hold_in_the_default_vhost(tmp_path: Path) -> None:
+def test_default_user_permissions_apply_to_the_default_vhost(tmp_path: Path) -> None:
     values = read(
         tmp_path, "default_vhost = shop\ndefault_user = a\ndefault_permissions.write = ^x"
     )
@@ -188,18 +190,18 @@ def test_permissions_of_the_default_user_hold_in_the_default_vhost(tmp_path: Pat
     assert user["permissions"] == {"shop": {"configure": ".*", "write": "^x", "read": ".*"}}
 
 
-def test_the_share_of_memory_is_that_of_this_machine(tmp_path: Path) -> None:
+def test_a_relative_memory_limit_is_a_fraction_of_the_machines_memory(tmp_path: Path) -> None:
     half = read(tmp_path, "vm_memory_high_watermark.relative = 0.5")["memory-limit"]
     assert read(tmp_path, "vm_memory_high_watermark = 0.25")["memory-limit"] == half // 2
 
 
 @pytest.mark.parametrize("share", ["much", "inf", "nan"])
-def test_a_share_of_memory_is_a_number(tmp_path: Path, share: str) -> None:
+def test_a_relative_memory_limit_must_be_a_number(tmp_path: Path, share: str) -> None:
     with pytest.raises(OptionError, match=f"line 1: vm_memory_high_watermark: '{share}'"):
         read(tmp_path, f"vm_memory_high_watermark = {share}")
 
 
-def test_a_share_of_memory_is_refused_where_the_system_does_not_tell_the_whole(
+def test_a_relative_memory_limit_is_rejected_if_the_memory_size_is_unknown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr("os.sysconf")
@@ -207,7 +209,7 @@ def test_a_share_of_memory_is_refused_where_the_system_does_not_tell_the_whole(
         read(tmp_path, "vm_memory_high_watermark.relative = 0.5")
 
 
-def test_a_name_in_a_value_stands_for_another_key_or_a_variable(tmp_path: Path) -> None:
+def test_a_value_can_reference_another_key_or_a_variable(tmp_path: Path) -> None:
     text = "default_user = $( default_vhost )-1\ndefault_vhost = shop\ndefault_pass = '$(SECRET)'"
     (user,) = read(tmp_path, text, {"SECRET": "a$(b)"})["users"]
     assert (user["name"], user["password"]) == ("shop-1", "a$(b)")
@@ -221,7 +223,7 @@ def test_double_quotes_are_part_of_a_value(tmp_path: Path) -> None:
     assert read(tmp_path, 'default_pass = "abc"')["users"][0]["password"] == '"abc"'
 
 
-def test_any_user_can_be_kept_to_this_machine(tmp_path: Path) -> None:
+def test_any_user_can_be_restricted_to_loopback(tmp_path: Path) -> None:
     assert read(tmp_path, "loopback_users.ann = true")["loopback-users"] == {"ann", "guest"}
     text = "loopback_users.ann = true\nloopback_users.guest = false"
     assert read(tmp_path, text)["loopback-users"] == {"ann"}

@@ -1,4 +1,4 @@
-"""The file that says that `minibroker serve` is ready."""
+"""The `--ready-file` of `minibroker serve`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .served import Served, refused
 PAGE = Path(__file__).parents[2] / "docs" / "serve.md"
 
 
-def test_the_file_says_where_a_server_is_as_soon_as_it_is_ready(tmp_path: Path) -> None:
+def test_the_file_has_the_servers_addresses_once_it_is_ready(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     with Served("--ready-file", str(path)) as served:
         said = json.loads(path.read_text())
@@ -40,7 +40,7 @@ def test_the_file_says_where_a_server_is_as_soon_as_it_is_ready(tmp_path: Path) 
     assert not path.exists()
 
 
-def test_the_file_says_why_no_messages_are_taken(tmp_path: Path) -> None:
+def test_the_file_reports_why_publishers_are_blocked(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
 
     def says(blocked: bool) -> str | None:
@@ -63,7 +63,7 @@ def test_the_file_says_why_no_messages_are_taken(tmp_path: Path) -> None:
             assert says(blocked=False) is None
 
 
-def test_the_file_of_an_earlier_run_is_gone_before_anything_else_happens(tmp_path: Path) -> None:
+def test_a_stale_file_is_removed_before_startup(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     path.write_text("{}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -77,7 +77,7 @@ def test_the_file_may_be_named_in_the_environment(tmp_path: Path) -> None:
         assert json.loads(path.read_text())["url"] == served.url
 
 
-def test_a_path_that_cannot_be_one_is_named(tmp_path: Path) -> None:
+def test_an_unusable_path_is_reported(tmp_path: Path) -> None:
     nowhere = tmp_path / "no" / "ready.json"
     assert refused("--ready-file", str(nowhere)) == (
         f"minibroker: --ready-file {nowhere}: directory {tmp_path / 'no'} does not exist\n"
@@ -86,7 +86,7 @@ def test_a_path_that_cannot_be_one_is_named(tmp_path: Path) -> None:
         ReadyFile(str(tmp_path))
 
 
-def test_it_appears_whole_and_under_its_own_name_alone(tmp_path: Path) -> None:
+def test_the_file_is_complete_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     file = ReadyFile(str(path))
     file.write({"a": 1})
@@ -97,7 +97,7 @@ def test_it_appears_whole_and_under_its_own_name_alone(tmp_path: Path) -> None:
     assert not path.exists()
 
 
-def test_whoever_reads_it_while_it_is_written_anew_has_all_of_it(tmp_path: Path) -> None:
+def test_a_reader_sees_complete_content_during_a_rewrite(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     file = ReadyFile(str(path))
     file.write({"a": 1})
@@ -116,7 +116,7 @@ def test_a_file_that_could_not_be_written_leaves_nothing_behind(tmp_path: Path) 
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_what_another_process_says_stays(tmp_path: Path) -> None:
+def test_a_file_overwritten_by_another_process_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     file = ReadyFile(str(path))
     file.write({"a": 1})

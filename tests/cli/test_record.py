@@ -1,4 +1,4 @@
-"""`minibroker record`: what it says and writes, and how it ends."""
+"""`minibroker record`: output, the trace file and shutdown."""
 
 from __future__ import annotations
 
@@ -68,9 +68,7 @@ def test_it_records_until_a_signal_comes(upstream: str, out: Path, number: signa
     assert stat.S_IMODE(out.stat().st_mode) == 0o600
 
 
-def test_on_a_real_broker_nothing_of_a_login_is_in_the_file(
-    amqp_server: AmqpServer, out: Path
-) -> None:
+def test_credentials_for_a_real_broker_are_not_recorded(amqp_server: AmqpServer, out: Path) -> None:
     wrong = pika.PlainCredentials("guest", "dontwritethis")
     with RecordProcess(amqp_server.url, out) as record:
         parameters = pika.URLParameters(record.login)
@@ -90,7 +88,7 @@ def test_on_a_real_broker_nothing_of_a_login_is_in_the_file(
     assert [each.code for each in ends] == [403, 200]
 
 
-def test_a_file_is_of_use_while_it_is_written_and_after_a_kill(upstream: str, out: Path) -> None:
+def test_the_trace_is_readable_during_recording_and_after_a_kill(upstream: str, out: Path) -> None:
     with RecordProcess(upstream, out) as record:
         connection = connected(record.login)
         channel = connection.channel()
@@ -119,7 +117,7 @@ def test_bodies_and_headers_can_be_left_out(upstream: str, out: Path) -> None:
     assert message.properties.headers == {"Token": "<redacted>", "KEY": "<redacted>", "n": 1}
 
 
-def test_connections_that_are_there_are_closed_and_that_is_in_the_trace(
+def test_open_connections_are_closed_at_shutdown_and_the_trace_records_it(
     upstream: str, out: Path
 ) -> None:
     with RecordProcess(upstream, out) as record:
@@ -133,7 +131,7 @@ def test_connections_that_are_there_are_closed_and_that_is_in_the_trace(
     assert events[-1].text == "the proxy was closed"
 
 
-def test_a_second_signal_ends_it_at_once(upstream: str, out: Path) -> None:
+def test_a_second_signal_exits_immediately(upstream: str, out: Path) -> None:
     with RecordProcess(upstream, out, first=WAITING_END) as record:
         record.process.send_signal(signal.SIGTERM)
         record.line("closing")
@@ -161,7 +159,7 @@ def test_a_full_disk_ends_the_recording_and_not_the_proxy(upstream: str, out: Pa
     assert trace.torn is not None
 
 
-def test_clients_are_turned_away_while_the_broker_is_gone(out: Path) -> None:
+def test_clients_are_disconnected_while_the_broker_is_unreachable(out: Path) -> None:
     with Broker() as broker:
         server = broker.listen(port=0)
         with RecordProcess(server.url, out) as record:
@@ -184,7 +182,7 @@ def wrong(capsys: Capture, *arguments: str) -> str:
     return captured.err
 
 
-def test_what_keeps_it_from_starting_is_one_line(
+def test_a_startup_failure_is_a_one_line_error(
     upstream: str, nobody: str, out: Path, tmp_path: Path, capsys: Capture
 ) -> None:
     def said(*options: str, url: str = upstream, to: Path = out) -> str:
@@ -207,7 +205,7 @@ def test_what_keeps_it_from_starting_is_one_line(
     assert out.read_text() == "precious"
 
 
-def test_a_port_that_is_taken_leaves_no_file(upstream: str, out: Path, capsys: Capture) -> None:
+def test_a_port_in_use_leaves_no_file(upstream: str, out: Path, capsys: Capture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         said = wrong(
@@ -218,7 +216,7 @@ def test_a_port_that_is_taken_leaves_no_file(upstream: str, out: Path, capsys: C
     assert not out.exists()
 
 
-def test_a_trace_is_written_over_only_when_told_to(upstream: str, out: Path) -> None:
+def test_an_existing_trace_is_replaced_only_with_overwrite(upstream: str, out: Path) -> None:
     out.write_text("old")
     with RecordProcess(upstream, out, "--overwrite", "--listen", "[::1]:0") as record:
         assert record.ready.startswith("ready amqp://[::1]:")
@@ -229,7 +227,7 @@ def test_a_trace_is_written_over_only_when_told_to(upstream: str, out: Path) -> 
 # -- its arguments
 
 
-def test_the_help_reads_as_what_it_does(capsys: Capture) -> None:
+def test_the_help_describes_the_command(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["record", "--help"])
     assert ended.value.code == 0
@@ -239,7 +237,7 @@ def test_the_help_reads_as_what_it_does(capsys: Capture) -> None:
 
 
 @pytest.mark.parametrize("missing", ["--upstream", "--out"])
-def test_it_takes_a_broker_and_a_file(missing: str, capsys: Capture) -> None:
+def test_upstream_and_out_are_required(missing: str, capsys: Capture) -> None:
     given = {"--upstream": "amqp://host", "--out": "trace"}
     del given[missing]
     with pytest.raises(SystemExit) as ended:

@@ -1,4 +1,4 @@
-"""`minibroker replay`: what it does with a trace, and what it ends with."""
+"""`minibroker replay`: replaying a trace, and the exit statuses."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def bodies(broker: Broker) -> dict[str, list[bytes]]:
     return {name: [body for _, body in each] for name, each in contents(broker).items()}
 
 
-def test_a_trace_is_published_again(trace: Path, target: Broker, url: str, capsys: Capture) -> None:
+def test_a_trace_is_republished(trace: Path, target: Broker, url: str, capsys: Capture) -> None:
     assert main(["replay", str(trace), "--to", url, "--speed", "max"]) == 0
     told = capsys.readouterr()
     assert told.out == "3 published, 3 confirmed, 0 returned, 0 rejected\n"
@@ -96,7 +96,7 @@ def test_messages_can_be_selected(
     assert bodies(target) == left if left["eu"] or left["jobs"] else {"eu": []}
 
 
-def test_nothing_is_declared_unless_wanted(
+def test_no_declare_skips_the_declarations(
     trace: Path, target: Broker, url: str, capsys: Capture
 ) -> None:
     assert main(["replay", str(trace), "--to", url, "--speed", "max", "--no-declare"]) == 1
@@ -106,7 +106,7 @@ def test_nothing_is_declared_unless_wanted(
     assert bodies(target) == {}
 
 
-def test_what_cannot_be_declared_ends_it_before_anything_is_published(
+def test_a_failed_declaration_stops_the_replay_before_publishing(
     trace: Path, target: Broker, url: str, capsys: Capture
 ) -> None:
     target.connect("/").channel().declare_queue("jobs", durable=True)
@@ -118,7 +118,7 @@ def test_what_cannot_be_declared_ends_it_before_anything_is_published(
     assert bodies(target)["jobs"] == []
 
 
-def test_a_dry_run_says_what_would_be_done(trace: Path, capsys: Capture) -> None:
+def test_a_dry_run_prints_the_planned_actions(trace: Path, capsys: Capture) -> None:
     assert main(["replay", str(trace), "--dry-run"]) == 0
     assert capsys.readouterr().out.splitlines() == [
         "declare exchange 'orders' of type topic in virtual host '/'",
@@ -135,7 +135,7 @@ def test_a_dry_run_says_what_would_be_done(trace: Path, capsys: Capture) -> None
     assert capsys.readouterr().out.count("\n") == 1
 
 
-def test_messages_without_bodies_are_only_published_when_told_to(
+def test_messages_without_bodies_require_fill(
     tmp_path: Path, target: Broker, url: str, capsys: Capture
 ) -> None:
     trace = write(tmp_path / "trace", queue("q"), published("", "q", None))
@@ -147,7 +147,7 @@ def test_messages_without_bodies_are_only_published_when_told_to(
     assert bodies(target) == {"q": [bytes(3)]}
 
 
-def test_a_trace_that_was_cut_off_is_published_up_to_there(
+def test_a_truncated_trace_is_replayed_up_to_the_truncation(
     trace: Path, target: Broker, url: str, capsys: Capture
 ) -> None:
     trace.write_bytes(trace.read_bytes()[:-20])
@@ -156,7 +156,7 @@ def test_a_trace_that_was_cut_off_is_published_up_to_there(
     assert bodies(target) == {"eu": [b"1"], "jobs": []}
 
 
-def test_what_is_missing_in_a_trace_is_told(tmp_path: Path, capsys: Capture) -> None:
+def test_gaps_and_conflicting_declarations_are_reported(tmp_path: Path, capsys: Capture) -> None:
     gap = NotRecorded(7, 0, "client", 1500.0, "/", "no AMQP")
     again = queue("q", durable=True)
     trace = write(tmp_path / "trace", queue("q"), again, gap)
@@ -179,7 +179,9 @@ def test_what_is_missing_in_a_trace_is_told(tmp_path: Path, capsys: Capture) -> 
         (b"", ["--to", "x://y"], "no transport for URL scheme 'x'"),
     ],
 )
-def test_what_cannot_be_used_is_one_line_and_2(content, options, said, trace, nobody, capsys):
+def test_unusable_input_is_a_one_line_error_and_exits_with_2(
+    content, options, said, trace, nobody, capsys
+):
     options = [each.format(nobody) for each in options]
     if content is None:
         trace.unlink()
@@ -195,7 +197,7 @@ def test_what_cannot_be_used_is_one_line_and_2(content, options, said, trace, no
     assert told.err.count("\n") == 1
 
 
-def test_a_survey_reads_behind_the_last_message_that_is_taken() -> None:
+def test_the_summary_reads_past_the_last_selected_message() -> None:
     survey = Survey.of([*MESSAGES, *DECLARED], Selection(count=1))
     assert (survey.messages, survey.vhosts, survey.without_body) == (1, {"/"}, 0)
     assert list(survey.topology.vhosts["/"].queues) == ["eu", "jobs"]
@@ -229,7 +231,7 @@ def test_time_is_scaled_by_a_clock_that_is_passed_in(url: str) -> None:
         assert counts == Counts(3)
 
 
-def test_a_broker_that_goes_away_ends_it_with_what_is_confirmed(
+def test_a_lost_connection_ends_the_replay_with_the_counts_so_far(
     target: Broker, capsys: Capture
 ) -> None:
     server = target.listen(port=0)
@@ -248,7 +250,7 @@ def test_a_broker_that_goes_away_ends_it_with_what_is_confirmed(
     assert capsys.readouterr().err.startswith("minibroker: ")
 
 
-def test_a_timestamp_that_no_client_can_say_is_refused_alone(
+def test_an_out_of_range_timestamp_fails_only_its_own_message(
     target: Broker, url: str, tmp_path: Path, capsys: Capture
 ) -> None:
     """Milliseconds in the place of seconds pass; what is over them may be too much."""
@@ -319,7 +321,7 @@ def fill(url: str) -> None:
         channel.tx_rollback()
 
 
-def test_what_was_recorded_and_published_again_is_the_same(
+def test_a_recorded_and_replayed_session_gives_the_same_messages(
     tmp_path: Path, target: Broker, url: str
 ) -> None:
     out = tmp_path / "trace"
@@ -337,7 +339,7 @@ def test_what_was_recorded_and_published_again_is_the_same(
     )
 
 
-def test_what_was_recorded_on_another_broker_is_the_same_on_this_one(
+def test_a_trace_from_another_broker_gives_the_same_result(
     amqp_server: AmqpServer, tmp_path: Path, target: Broker, url: str
 ) -> None:
     out = tmp_path / "trace"
@@ -366,7 +368,7 @@ def test_what_was_recorded_on_another_broker_is_the_same_on_this_one(
 # -- its arguments
 
 
-def test_the_help_reads_as_what_it_does(capsys: Capture) -> None:
+def test_the_help_describes_the_command(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["replay", "--help"])
     assert ended.value.code == 0
@@ -380,7 +382,7 @@ def test_the_help_reads_as_what_it_does(capsys: Capture) -> None:
     [("--speed", "fast"), ("--speed", "0"), ("--speed", "-1"), ("--speed", "nan"),
      ("--speed", "inf"), ("--count", "-1"), ("--count", "x")],
 )  # fmt: skip
-def test_what_is_no_number_is_named(option: str, value: str, capsys: Capture) -> None:
+def test_an_invalid_number_is_reported(option: str, value: str, capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["replay", "trace", option, value])
     assert ended.value.code == 2

@@ -1,4 +1,4 @@
-"""Brokers that a trace is published to."""
+"""Declaring and publishing on the target broker of a replay."""
 
 from __future__ import annotations
 
@@ -54,12 +54,12 @@ def bodies(broker: Broker, queue: str, vhost: str = "/") -> list[bytes]:
     return found
 
 
-def test_counts_say_what_became_of_the_messages() -> None:
+def test_counts_summarize_the_outcomes() -> None:
     assert str(Counts(10, 1, 2)) == "10 published, 8 confirmed, 1 returned, 2 rejected"
     assert str(Counts(3, lost=2)) == "3 published, 1 confirmed, 0 returned, 0 rejected, 2 lost"
 
 
-def test_what_a_broker_has_by_itself_is_not_declared() -> None:
+def test_built_in_exchanges_are_not_declared() -> None:
     assert [is_built_in(exchange(name)) for name in ("", "amq.topic", "topic")] == [
         True, True, False,
     ]  # fmt: skip
@@ -78,7 +78,7 @@ def test_everything_is_declared_and_bound(broker: Broker, targets: Targets) -> N
     assert targets.counts == Counts(2)
 
 
-def test_queues_that_the_broker_names_have_their_new_name_everywhere(
+def test_server_named_queues_use_their_new_name_everywhere(
     broker: Broker, targets: Targets
 ) -> None:
     old = "amq.gen-old"
@@ -117,7 +117,7 @@ def test_an_exclusive_queue_lives_as_long_as_the_replay(broker: Broker, url: str
         (bound("none", "amq.direct", to_queue=False), "binding of 'amq.direct' to exchange 'none'"),
     ],
 )
-def test_what_cannot_be_declared_is_named(targets: Targets, event: Event, said: str) -> None:
+def test_a_failed_declaration_names_the_object(targets: Targets, event: Event, said: str) -> None:
     targets.declare(topology(queue("there", durable=True), exchange("there", "topic")))
     with pytest.raises(DeclarationFailed, match=said):
         targets.declare(topology(event))
@@ -143,12 +143,12 @@ def test_each_message_goes_to_its_virtual_host_unless_the_url_names_one(
     assert (bodies(broker, "q"), bodies(broker, "q", "other")) == ([], [b"1", b"2"])
 
 
-def test_a_virtual_host_that_is_not_there_is_an_error_of_the_client(targets: Targets) -> None:
+def test_a_missing_virtual_host_raises_a_client_error(targets: Targets) -> None:
     with pytest.raises(MiniBrokerClientError, match="nowhere"):
         targets.publish(published("", "q", vhost="nowhere"))
 
 
-def test_a_message_that_is_refused_takes_no_other_with_it(
+def test_a_rejected_message_does_not_affect_other_messages(
     amqp_server: AmqpServer, name: Callable[[str], str], capsys: Capture
 ) -> None:
     """Also on RabbitMQ: a refusal closes the channel, with all that is on it."""
@@ -179,14 +179,14 @@ def test_a_message_that_is_refused_takes_no_other_with_it(
     assert said.count("rejected: ") == 5
 
 
-def test_a_message_that_no_queue_takes_is_counted_if_it_was_mandatory(targets: Targets) -> None:
+def test_an_unroutable_message_counts_as_returned_if_mandatory(targets: Targets) -> None:
     targets.publish(published("", "none", mandatory=True))
     targets.publish(published("", "none"))
     targets.settle()
     assert targets.counts == Counts(2, returned=1)
 
 
-def test_a_message_that_a_queue_does_not_take_is_refused(
+def test_a_nacked_message_counts_as_rejected(
     broker: Broker, targets: Targets, capsys: Capture
 ) -> None:
     broker.connect("/").channel().declare_queue(
@@ -199,7 +199,7 @@ def test_a_message_that_a_queue_does_not_take_is_refused(
     assert "nacked by the broker" in capsys.readouterr().err
 
 
-def test_bodies_that_were_not_kept_are_zeros(broker: Broker, targets: Targets) -> None:
+def test_unrecorded_bodies_are_filled_with_zeros(broker: Broker, targets: Targets) -> None:
     targets.declare(topology(queue("q")))
     targets.publish(published("", "q", None))
     targets.settle()
@@ -216,7 +216,7 @@ def test_many_messages_keep_their_order(broker: Broker, targets: Targets) -> Non
     assert targets.counts.confirmed == 2500
 
 
-def test_brokers_in_process_and_of_the_native_protocol_are_targets_too(broker: Broker) -> None:
+def test_in_process_and_native_protocol_brokers_can_be_targets(broker: Broker) -> None:
     with broker.listen(port=0) as server, Targets(server.native_url) as targets:
         targets.declare(topology(queue("q")))
         targets.publish(published("", "q"))

@@ -1,4 +1,4 @@
-"""`minibroker serve` as a process: what it says, who gets in, and how it ends."""
+"""`minibroker serve` as a process: output, users, limits and shutdown."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def loop(request: pytest.FixtureRequest) -> str:
     return name
 
 
-def test_it_says_where_it_is_ready_serves_and_ends_with_0_on_a_signal() -> None:
+def test_it_prints_the_ready_line_serves_and_exits_with_0_on_a_signal() -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         with Served() as served:
             assert served.ready == f"ready amqp://127.0.0.1:{served.port}\n"
@@ -70,7 +70,7 @@ def test_it_says_where_it_is_ready_serves_and_ends_with_0_on_a_signal() -> None:
             assert "connected user='guest' vhost='/'" in log
 
 
-def test_a_script_reads_one_line_and_one_for_each_address_that_it_asked_for() -> None:
+def test_stdout_has_the_ready_line_and_one_per_requested_address() -> None:
     with Served() as served:
         assert "management http://127.0.0.1:" in served.line("management")
         served.process.terminate()
@@ -80,7 +80,7 @@ def test_a_script_reads_one_line_and_one_for_each_address_that_it_asked_for() ->
         assert lines == ["mqtt mqtt", "management http"]
 
 
-def test_each_event_loop_serves_and_a_second_signal_ends_it_at_once(loop: str) -> None:
+def test_each_event_loop_serves_and_a_second_signal_exits_immediately(loop: str) -> None:
     with Served("--loop", loop) as served, Client(served.port) as client:
         assert isinstance(client.opened, spec.ConnectionOpenOk)
         served.process.send_signal(signal.SIGTERM)
@@ -89,27 +89,27 @@ def test_each_event_loop_serves_and_a_second_signal_ends_it_at_once(loop: str) -
         assert status == 1
 
 
-def test_a_second_signal_ends_it_also_while_what_is_durable_is_written(loop: str) -> None:
+def test_a_second_signal_exits_even_during_the_final_flush(loop: str) -> None:
     with Served("--loop", loop, first=WAITING_END) as served:
         served.process.send_signal(signal.SIGTERM)
         served.line("committing")
         assert served.end() == (1, "")
 
 
-def test_clients_that_do_not_answer_do_not_keep_it_from_ending() -> None:
+def test_unresponsive_clients_do_not_block_shutdown() -> None:
     impatient = "import minibroker.cli.serve; minibroker.cli.serve.CLOSE_TIMEOUT = 0.05"
     with Served(first=impatient) as served, Client(served.port), Client(served.port):
         assert served.end()[0] == 0
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_also_before_it_is_ready(number: signal.Signals) -> None:
+def test_a_signal_during_startup_exits(number: signal.Signals) -> None:
     with Served(first=WAITING_START) as served:
         assert served.ready == "opening\n"
         assert served.end(number) == (0, "")
 
 
-def test_a_reload_that_is_asked_for_too_early_is_done_when_it_is_ready(tmp_path: Path) -> None:
+def test_a_reload_requested_during_startup_runs_once_ready(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"
     config.write_text("")
     with Served("--config", str(config), first=WAITING_START) as served:
@@ -122,7 +122,7 @@ def test_a_reload_that_is_asked_for_too_early_is_done_when_it_is_ready(tmp_path:
             assert isinstance(ann.opened, spec.ConnectionOpenOk)
 
 
-def test_it_says_when_what_is_durable_cannot_be_written_and_ends_with_1() -> None:
+def test_a_failed_final_flush_is_logged_and_exits_with_1() -> None:
     with Served(first=FAILING_END) as served:
         status, log = served.end()
     assert status == 1
@@ -130,7 +130,7 @@ def test_it_says_when_what_is_durable_cannot_be_written_and_ends_with_1() -> Non
     assert "Traceback" not in log
 
 
-def test_what_is_durable_is_there_after_a_signal(tmp_path: Path) -> None:
+def test_durable_data_survives_a_shutdown(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     with Served("--data", data, "--fsync", "never") as served:
         with Client(served.port) as client:
@@ -174,7 +174,7 @@ def test_options_come_from_the_environment_and_a_file(tmp_path: Path) -> None:
     assert not Path(path).exists()
 
 
-def test_users_of_the_command_line_may_do_everything() -> None:
+def test_command_line_users_have_full_access() -> None:
     with Served("--user", "ann:a", "--user", "bob:b", "--vhost", "mine") as served:
         for name in ("ann", "bob"):
             with Client(served.port, user=name, password=name[0], vhost="mine") as client:
@@ -183,7 +183,7 @@ def test_users_of_the_command_line_may_do_everything() -> None:
             assert code_of(guest.opened) == 403
 
 
-def test_the_log_is_json_on_demand() -> None:
+def test_the_log_format_can_be_json() -> None:
     with Served("--log-format", "json") as served:
         with Client(served.port, user="nobody"):
             pass
@@ -194,7 +194,7 @@ def test_the_log_is_json_on_demand() -> None:
         assert "guest" not in told["message"]
 
 
-def test_limits_are_kept() -> None:
+def test_limits_are_enforced() -> None:
     with (
         Served("--max-connections", "1", "--max-queues", "1") as served,
         Client(served.port) as client,
@@ -205,7 +205,7 @@ def test_limits_are_kept() -> None:
         assert isinstance(client.call(spec.QueueDeclare("b")), spec.ChannelClose)
 
 
-def test_limits_of_the_run_before_are_forgotten(tmp_path: Path) -> None:
+def test_limits_of_the_previous_run_are_cleared(tmp_path: Path) -> None:
     data = str(tmp_path)
     for limit, answer in (["--max-queues", "1"], spec.ChannelClose), ([], spec.QueueDeclareOk):
         with Served("--data", data, *limit) as served:
@@ -215,7 +215,7 @@ def test_limits_of_the_run_before_are_forgotten(tmp_path: Path) -> None:
             assert served.end()[0] == 0
 
 
-def test_users_of_the_run_before_are_named(tmp_path: Path) -> None:
+def test_users_of_the_previous_run_are_logged(tmp_path: Path) -> None:
     data = str(tmp_path)
     with Served("--data", data, "--user", "ann:a") as served:
         assert "earlier run" not in served.end()[1]
@@ -246,7 +246,7 @@ def test_a_reload_changes_all_users_or_none(tmp_path: Path) -> None:
             assert code_of(ann.opened) == 403
 
 
-def test_a_port_in_use_is_one_line_that_says_what_to_do() -> None:
+def test_a_port_in_use_is_a_one_line_error_with_advice() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         said = refused("--port", port)
@@ -256,7 +256,7 @@ def test_a_port_in_use_is_one_line_that_says_what_to_do() -> None:
     )
 
 
-def test_a_directory_that_cannot_be_used_is_one_line(tmp_path: Path) -> None:
+def test_an_unusable_data_directory_is_a_one_line_error(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     with Broker(data=data):
         said = refused("--data", data)
@@ -266,7 +266,7 @@ def test_a_directory_that_cannot_be_used_is_one_line(tmp_path: Path) -> None:
     assert "file cannot be used: " in refused("--data", str(tmp_path / "file"))
 
 
-def test_a_damaged_log_is_one_line_that_names_the_command_to_look_at_it(tmp_path: Path) -> None:
+def test_a_corrupt_log_is_a_one_line_error_that_suggests_log_check(tmp_path: Path) -> None:
     with Broker(data=tmp_path) as broker:
         broker.add_vhost("x")
     for each in tmp_path.glob("*.checkpoint"):
@@ -282,7 +282,7 @@ def test_a_damaged_log_is_one_line_that_names_the_command_to_look_at_it(tmp_path
     assert f"`minibroker log check {tmp_path}` for details" in said
 
 
-def test_wrong_options_are_one_line() -> None:
+def test_invalid_options_are_a_one_line_error() -> None:
     assert "--port: 'x'" in refused("--port", "x")
     assert "MINIBROKER_PORT: 'x'" in refused(MINIBROKER_PORT="x")
     assert "--tls-key requires --tls-cert" in refused("--tls-key", "x")

@@ -1,4 +1,4 @@
-"""`minibroker serve --test` in a process of its own, with real clients in another one."""
+"""`minibroker serve --test` in a subprocess, with real clients in the test's process."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Trialled(Served):
         return pika.BlockingConnection(pika.URLParameters(self.url))
 
 
-def test_a_client_sees_half_an_hour_pass_when_another_process_says_so(tmp_path: Path) -> None:
+def test_another_process_can_advance_the_clock_for_a_client(tmp_path: Path) -> None:
     with Trialled(tmp_path) as served, served.client() as client:
         channel = client.channel()
         channel.queue_declare("dead")
@@ -71,7 +71,7 @@ def test_a_client_sees_half_an_hour_pass_when_another_process_says_so(tmp_path: 
         assert served.ask.post("/settle")["settled"]
 
 
-def test_a_client_that_asked_for_heartbeats_is_gone_when_they_are_late(tmp_path: Path) -> None:
+def test_a_client_that_misses_its_heartbeats_is_disconnected(tmp_path: Path) -> None:
     with Trialled(tmp_path) as served:
         parameters = pika.URLParameters(f"{served.url}?heartbeat=30")
         client = pika.BlockingConnection(parameters)
@@ -87,7 +87,7 @@ def test_a_client_that_asked_for_heartbeats_is_gone_when_they_are_late(tmp_path:
             client.process_data_events(20)
 
 
-def test_the_end_is_clean_and_quick_and_the_endpoint_is_gone(tmp_path: Path) -> None:
+def test_shutdown_is_clean_and_quick_and_closes_the_control_endpoint(tmp_path: Path) -> None:
     with Trialled(tmp_path) as served:
         parts = urlsplit(served.said["control"])
         with served.client() as client:
@@ -101,7 +101,7 @@ def test_the_end_is_clean_and_quick_and_the_endpoint_is_gone(tmp_path: Path) -> 
         socket.create_connection((str(parts.hostname), parts.port), timeout=100)
 
 
-def test_the_end_waits_for_nobody_who_is_being_answered(tmp_path: Path) -> None:
+def test_shutdown_does_not_wait_for_pending_control_requests(tmp_path: Path) -> None:
     with Trialled(tmp_path) as served, served.client() as client:
         channel = client.channel()
         channel.queue_declare("q")
@@ -119,13 +119,13 @@ def test_the_end_waits_for_nobody_who_is_being_answered(tmp_path: Path) -> None:
             client.process_data_events(20)
 
 
-def test_a_virtual_host_of_an_option_is_there_after_a_reset(tmp_path: Path) -> None:
+def test_a_configured_virtual_host_survives_a_reset(tmp_path: Path) -> None:
     with Trialled(tmp_path, "--vhost", "shop") as served:
         names = [each["name"] for each in served.ask.post("/reset")["vhosts"]]
         assert names == ["/", "shop"]
 
 
-def test_a_user_of_an_option_may_use_every_virtual_host_that_a_test_makes(tmp_path: Path) -> None:
+def test_a_configured_user_can_use_every_virtual_host_that_a_test_creates(tmp_path: Path) -> None:
     with Trialled(tmp_path, "--user", "ann:secret", "--vhost", "shop") as served:
         served.ask.post("/reset")
         for name in ("shop", served.ask.post("/vhosts")["name"]):
@@ -135,7 +135,7 @@ def test_a_user_of_an_option_may_use_every_virtual_host_that_a_test_makes(tmp_pa
             assert said["queues"] == ["q"]
 
 
-def test_what_is_durable_and_the_time_are_there_after_a_restart(tmp_path: Path) -> None:
+def test_durable_data_and_the_clock_survive_a_restart(tmp_path: Path) -> None:
     data = ["--data", str(tmp_path / "data")]
     with Trialled(tmp_path, *data) as served, served.client() as client:
         channel = client.channel()
@@ -154,7 +154,7 @@ def test_what_is_durable_and_the_time_are_there_after_a_restart(tmp_path: Path) 
         assert served.ask.get("/queues/dead")["ready"] == 1
 
 
-def test_a_directory_that_no_test_made_is_refused(tmp_path: Path) -> None:
+def test_a_data_directory_created_without_test_mode_is_rejected(tmp_path: Path) -> None:
     with Served("--data", str(tmp_path)) as served:
         served.end()
     said = refused("--test", "--port", "0", "--data", str(tmp_path))
@@ -163,7 +163,7 @@ def test_a_directory_that_no_test_made_is_refused(tmp_path: Path) -> None:
     )
 
 
-def test_the_clock_may_be_the_systems(tmp_path: Path) -> None:
+def test_the_system_clock_can_be_selected(tmp_path: Path) -> None:
     with Trialled(tmp_path, "--clock", "system") as served:
         assert served.ask.get("/clock")["now"] > 1_767_225_600_000
         assert "--clock manual" in served.ask.refused("POST", "/clock/advance", 409, by="1m")
@@ -175,7 +175,7 @@ def test_the_endpoint_may_have_a_port_and_an_address(tmp_path: Path) -> None:
         assert served.ask.get("/queues") == {"queues": []}
 
 
-def test_an_endpoint_that_is_not_there_for_a_test_is_refused() -> None:
+def test_control_and_clock_options_require_test_mode() -> None:
     for option, value in ("--control", "0"), ("--clock", "manual"):
         said = refused("--port", "0", option, value)
         assert said.startswith(f"minibroker: {option} requires --test")
@@ -184,12 +184,12 @@ def test_an_endpoint_that_is_not_there_for_a_test_is_refused() -> None:
 
 
 @pytest.mark.parametrize("where", ["0.0.0.0:0", "*:0", "[::]:0", "example.org:80", ":0"])
-def test_an_endpoint_for_other_machines_is_refused(where: str) -> None:
+def test_a_non_loopback_control_address_is_rejected(where: str) -> None:
     said = refused("--test", "--port", "0", "--control", where)
     assert f"--control: {where!r}: expected [HOST:]PORT, where HOST is 127.0.0.1, [::1] or" in said
 
 
-def test_a_port_in_use_is_one_line() -> None:
+def test_a_control_port_in_use_is_a_one_line_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         said = refused("--test", "--port", "0", "--control", port)
@@ -198,7 +198,7 @@ def test_a_port_in_use_is_one_line() -> None:
     )
 
 
-def test_a_broker_that_is_not_for_tests_imports_nothing_of_them() -> None:
+def test_a_normal_server_does_not_import_the_test_kit() -> None:
     program = (
         "import sys, minibroker.cli.serve\n"
         "print([each for each in sys.modules if each.startswith(('minibroker.testing', 'http'))])"
@@ -211,7 +211,7 @@ def test_a_broker_that_is_not_for_tests_imports_nothing_of_them() -> None:
 # -- its directory
 
 
-def test_the_time_is_kept_from_one_run_to_the_next(tmp_path: Path) -> None:
+def test_the_marker_file_stores_the_time_between_runs(tmp_path: Path) -> None:
     data = KitData(str(tmp_path))
     assert data.time is None
     data.keep(5)
@@ -220,25 +220,25 @@ def test_the_time_is_kept_from_one_run_to_the_next(tmp_path: Path) -> None:
     assert [each.name for each in tmp_path.iterdir()] == ["minibroker-test.json"]
 
 
-def test_a_directory_that_is_not_there_is_for_tests(tmp_path: Path) -> None:
+def test_a_missing_data_directory_is_accepted_and_not_created(tmp_path: Path) -> None:
     assert KitData(str(tmp_path / "new")).time is None
     assert not (tmp_path / "new").exists()
 
 
-def test_what_no_test_made_is_left_alone(tmp_path: Path) -> None:
+def test_a_directory_without_the_marker_is_left_untouched(tmp_path: Path) -> None:
     (tmp_path / "0.segment").write_text("")
     with pytest.raises(OptionError, match="not created with --test, and a test could delete it"):
         KitData(str(tmp_path))
 
 
 @pytest.mark.parametrize("said", ["", "{", "[]", "{}", '{"now": "x"}'])
-def test_a_mark_that_says_no_time_is_a_mark_all_the_same(tmp_path: Path, said: str) -> None:
+def test_a_marker_without_a_valid_time_still_marks_the_directory(tmp_path: Path, said: str) -> None:
     (tmp_path / "minibroker-test.json").write_text(said)
     (tmp_path / "0.segment").write_text("")
     assert KitData(str(tmp_path)).time is None
 
 
-def test_what_is_no_directory_is_named(tmp_path: Path) -> None:
+def test_a_path_that_is_not_a_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(OptionError, match="file cannot be used: Not a directory"):
         KitData(str(tmp_path / "file"))

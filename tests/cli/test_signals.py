@@ -1,4 +1,4 @@
-"""Signals that end a command: at any moment, and in a loop that knows of none, as on Windows."""
+"""Stop signals: at any moment, and with an event loop that lacks signal support, as on Windows."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class WindowsLoop(asyncio.SelectorEventLoop):
 
 
 @pytest.mark.parametrize("kind", [WindowsLoop, asyncio.SelectorEventLoop])
-def test_a_signal_is_heard_in_a_turn_of_the_loop(kind: type[asyncio.AbstractEventLoop]) -> None:
+def test_a_signal_callback_runs_in_the_event_loop(kind: type[asyncio.AbstractEventLoop]) -> None:
     async def hear() -> None:
         loop, heard = asyncio.get_running_loop(), asyncio.Event()
         on_signal(loop, signal.SIGTERM, heard.set)
@@ -44,7 +44,7 @@ def test_a_signal_is_heard_in_a_turn_of_the_loop(kind: type[asyncio.AbstractEven
 
 
 @pytest.mark.parametrize("line", range(1, 5))
-def test_a_signal_at_any_line_of_waiting_ends_it(line: int) -> None:
+def test_a_signal_at_any_line_of_the_wait_ends_it(line: int) -> None:
     stopping, left = StopFlag(), line
 
     def trace(_: FrameType, event: str, __: Any) -> Any:
@@ -65,7 +65,7 @@ def test_a_signal_at_any_line_of_waiting_ends_it(line: int) -> None:
         signal.signal(signal.SIGTERM, before)
 
 
-def test_without_a_signal_the_time_passes() -> None:
+def test_without_a_signal_the_wait_times_out() -> None:
     stopping = StopFlag()
     assert not stopping.wait(0.001)
     assert not stopping.is_set()

@@ -1,4 +1,4 @@
-"""The tour: it runs, it tells what it received, and it notices what is not as told."""
+"""`minibroker tour`: it runs, prints its results and detects unexpected ones."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_the_tour_goes_through_all_scenes(lines: list[str]) -> None:
 
 
 @pytest.mark.parametrize("title", SCENES)
-def test_each_scene_stands_by_itself(title: str, lines: list[str]) -> None:
+def test_each_scene_runs_independently(title: str, lines: list[str]) -> None:
     tour = Tour(lines.append)
     with tour.broker:
         SCENES[title](tour)
@@ -30,7 +30,7 @@ def test_each_scene_stands_by_itself(title: str, lines: list[str]) -> None:
     assert lines
 
 
-def test_what_is_not_as_told_is_shown_and_remembered(
+def test_an_unexpected_result_is_printed_and_recorded(
     monkeypatch: pytest.MonkeyPatch, lines: list[str]
 ) -> None:
     def wrong(tour: Tour) -> None:
@@ -50,7 +50,7 @@ def test_the_tour_is_printed_and_the_status_is_0(capsys: pytest.CaptureFixture[s
     assert out.endswith("All results were as expected.\n")
 
 
-def test_the_status_is_1_when_something_is_not_as_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unexpected_result_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     def wrong(tour: Tour) -> None:
         tour.show("one", 1, 2)
 

@@ -42,7 +42,7 @@ def test_without_a_command_the_help_is_printed(capsys: pytest.CaptureFixture[str
         (["log", "dump", "--body-bytes", "-1", "."], "-1"),
     ],
 )
-def test_wrong_usage_ends_with_2_and_names_what_is_wrong(
+def test_a_usage_error_exits_with_2_and_names_the_problem(
     arguments: list[str], word: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
@@ -68,7 +68,7 @@ def test_wrong_usage_ends_with_2_and_names_what_is_wrong(
         (["log", "repair", "--help"], ["--dry-run"]),
     ],
 )
-def test_help_and_version_end_with_0(
+def test_help_and_version_exit_with_0(
     arguments: list[str],
     words: list[str],
     capsys: pytest.CaptureFixture[str],

@@ -1,4 +1,4 @@
-"""A log of the first format, which kept users and no passwords."""
+"""Data directories in log format 1, which stored users without their passwords."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def data(tmp_path: Path) -> str:
     return str(tmp_path)
 
 
-def test_the_command_names_users_without_a_password_and_the_option_that_gives_one(
+def test_serve_lists_users_without_a_password_and_how_to_set_one(
     data: str,
 ) -> None:
     with Served("--data", data) as served:
@@ -58,9 +58,7 @@ def test_the_command_names_users_without_a_password_and_the_option_that_gives_on
             assert isinstance(ann.opened, spec.ConnectionOpenOk)
 
 
-def test_a_broker_tells_when_it_listens_and_nobody_can_log_in(
-    data: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_listen_warns_if_no_user_can_log_in(data: str, caplog: pytest.LogCaptureFixture) -> None:
     with Broker(data=data) as broker:
         with broker.listen():
             pass

@@ -1,4 +1,4 @@
-"""Traces that tests write themselves."""
+"""Helpers that write trace files for tests."""
 
 from __future__ import annotations
 

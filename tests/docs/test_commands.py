@@ -1,4 +1,4 @@
-"""The commands and the configuration in README.md and docs/ are ones that `minibroker` takes."""
+"""The commands and the configuration in README.md and docs/ are valid."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def commands(text: str) -> Iterator[list[str]]:
                 yield [word for word in words[1:] if word != "&"]
 
 
-def test_each_command_is_one_that_the_command_line_takes() -> None:
+def test_every_documented_command_parses() -> None:
     found = [words for page in pages() for words in commands(page.read_text(encoding="utf-8"))]
     assert len(found) > 20
     parser = make_parser()
@@ -44,7 +44,7 @@ def test_each_command_is_one_that_the_command_line_takes() -> None:
         parser.parse_args(words)  # ends the process where it does not
 
 
-def test_the_commands_for_a_running_broker_do_what_they_say(
+def test_the_documented_management_commands_succeed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pytest.importorskip("starlette")
@@ -62,7 +62,7 @@ def test_the_commands_for_a_running_broker_do_what_they_say(
     assert '{"id": 1}' in capsys.readouterr().out
 
 
-def test_the_api_answers_where_the_manual_says() -> None:
+def test_the_api_responds_at_the_documented_path() -> None:
     pytest.importorskip("starlette")
     page = (ROOT / "docs/management.md").read_text(encoding="utf-8")
     (user, path) = re.findall(r"^curl -u (\S+) http://localhost:15672(\S+)", page, re.MULTILINE)[0]
@@ -73,7 +73,7 @@ def test_the_api_answers_where_the_manual_says() -> None:
             assert json.load(answer) == []
 
 
-def test_prometheus_looks_where_the_metrics_are() -> None:
+def test_the_prometheus_example_targets_the_metrics_port() -> None:
     yaml = pytest.importorskip("yaml")
     page = (ROOT / "docs/management.md").read_text(encoding="utf-8")
     (block,) = re.findall(r"^```yaml\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
@@ -82,7 +82,7 @@ def test_prometheus_looks_where_the_metrics_are() -> None:
     assert job["static_configs"][0]["targets"] == [f"localhost:{port}"]
 
 
-def test_the_configuration_of_a_server_can_be_read(tmp_path: Path) -> None:
+def test_the_server_configuration_example_is_valid(tmp_path: Path) -> None:
     (text,) = TOML.findall((ROOT / "docs/serve.md").read_text(encoding="utf-8"))
     (tmp_path / "broker.toml").write_text(text, encoding="utf-8")
     values = collect({"config": str(tmp_path / "broker.toml")}, {})

@@ -1,4 +1,4 @@
-"""The files and commands of docs/tutorial.md lead to where the page says."""
+"""The files and commands in docs/tutorial.md work as the page describes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def command(program: str) -> list[str]:
 
 
 @pytest.mark.integration
-def test_the_test_of_the_tutorial_passes(folder: Path) -> None:
+def test_the_tutorials_test_passes(folder: Path) -> None:
     plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     done = subprocess.run(
         [*command("pytest"), "-pminibroker.testing.plugin", "-pno:cacheprovider"],
@@ -52,7 +52,7 @@ def test_the_test_of_the_tutorial_passes(folder: Path) -> None:
 
 
 @pytest.mark.integration
-def test_an_order_is_charged_by_a_worker_of_its_own(folder: Path) -> None:
+def test_a_separate_worker_process_charges_an_order(folder: Path) -> None:
     with Broker() as broker, broker.listen(port=0) as server:
         settings = {**os.environ, "BROKER_URL": server.url, "PYTHONUNBUFFERED": "1"}
         out = folder / "worker.txt"

@@ -1,4 +1,4 @@
-"""A client of the HTTP API that sends what a test says, byte for byte."""
+"""An HTTP API client that sends requests exactly as a test specifies them."""
 
 from __future__ import annotations
 

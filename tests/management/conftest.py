@@ -1,4 +1,4 @@
-"""A broker whose time stands still, with its HTTP API on a free port."""
+"""Fixtures: a broker with a manual clock, and its HTTP API on a free port."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Connections, channels and consumers, on sockets and in process."""
+"""The endpoints for connections, channels and consumers, both over TCP and in-process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def client(broker):
         connection.close()
 
 
-def test_a_client_is_shown_at_once_with_what_it_does(client, ask):
+def test_a_client_and_its_activity_are_listed_immediately(client, ask):
     channel = client.channel()
     channel.basic_qos(prefetch_count=5)
     channel.queue_declare("q", exclusive=True)
@@ -46,7 +46,7 @@ def test_a_client_is_shown_at_once_with_what_it_does(client, ask):
     assert queue["message_stats"]["publish"] == 1
 
 
-def test_closing_a_connection_tells_the_client_why(client, ask):
+def test_closing_a_connection_sends_the_reason_to_the_client(client, ask):
     (connection,) = ask.get("/connections")
     path = f"/connections/{quote(connection['name'], '')}"
     assert ask("DELETE", path, x_reason="maintenance").status == 204
@@ -65,12 +65,12 @@ def test_a_connection_in_process_is_shown_and_closed_too(broker, ask):
     assert connection.closed
 
 
-def test_who_administrates_is_not_among_the_connections(ask):
+def test_the_apis_internal_connections_are_not_listed(ask):
     ask("PUT", "/queues/%2F/q", {})
     assert ask.get("/connections") == []
 
 
-def test_users_see_and_close_their_own(broker, as_user):
+def test_users_see_and_close_their_own_connections(broker, as_user):
     ann, bob = as_user("ann"), as_user("bob")
     for name in ("ann", "bob"):
         broker.set_permissions(name)
@@ -93,7 +93,7 @@ def test_the_connections_of_a_user_are_closed_together(broker, ask):
     assert {str(each.error) for each in connections} == {"CONNECTION_FORCED - bye"}
 
 
-def test_a_list_of_connections_outlasts_the_end_of_a_virtual_host(broker, ask, monkeypatch):
+def test_listing_connections_survives_a_concurrent_vhost_deletion(broker, ask, monkeypatch):
     broker.add_vhost("v")
     vhosts = ApiRequest.vhosts
 
@@ -106,7 +106,7 @@ def test_a_list_of_connections_outlasts_the_end_of_a_virtual_host(broker, ask, m
     assert ask.get("/connections") == []
 
 
-def test_the_single_active_consumer_is_told_from_those_that_wait(broker, ask):
+def test_the_single_active_consumer_is_distinguished_from_waiting_ones(broker, ask):
     channel = broker.connect().channel()
     channel.declare_queue("q", arguments={"x-single-active-consumer": True})
     channel.consume("q")

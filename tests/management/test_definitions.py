@@ -1,4 +1,4 @@
-"""Definitions: what is declared, as a file that RabbitMQ and MiniBroker take from each other."""
+"""Exporting and importing definitions, in the file format shared with RabbitMQ."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def queue(name: str, **fields: object) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
-def test_what_rabbitmq_exported_is_the_same_when_we_export_it(profile: str) -> None:
+def test_a_rabbitmq_export_round_trips(profile: str) -> None:
     with Broker(clock=ManualClock(), profile=profile) as broker:
         changes = import_definitions(broker, OF_RABBITMQ_3_10)
         assert "queue 'jobs' in vhost 'shop'" in changes.created
@@ -85,7 +85,7 @@ def test_an_import_with_one_mistake_changes_nothing(broker: Broker) -> None:
     assert export_definitions(broker) == before
 
 
-def test_what_somebody_declares_while_an_import_is_tried_counts(
+def test_a_declaration_made_during_validation_is_taken_into_account(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rehearsal, copies = broker.rehearsal, []
@@ -102,7 +102,7 @@ def test_what_somebody_declares_while_an_import_is_tried_counts(
 
 
 @pytest.mark.parametrize("change", ["deleted", "of another type"])
-def test_an_import_that_was_tried_goes_to_its_end_whatever_others_do_meanwhile(
+def test_a_validated_import_completes_despite_concurrent_changes(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
     rehearsal, channel = broker.rehearsal, broker.connect().channel()
@@ -126,7 +126,7 @@ def test_an_import_that_was_tried_goes_to_its_end_whatever_others_do_meanwhile(
     assert len(broker.vhosts["/"].exchanges["amq.direct"].bindings) == 1
 
 
-def test_a_binding_that_its_exchange_refuses_is_named(broker: Broker) -> None:
+def test_a_binding_that_its_exchange_rejects_is_reported(broker: Broker) -> None:
     binding = {"vhost": "/", "source": "amq.headers", "destination": "jobs"}
     wrong = {"queues": [queue("jobs")], "bindings": [{**binding, "arguments": {"x-match": "few"}}]}
     with pytest.raises(DefinitionsError, match=r"bindings\[0\]: .*x-match"):
@@ -134,7 +134,7 @@ def test_a_binding_that_its_exchange_refuses_is_named(broker: Broker) -> None:
     assert not broker.vhosts["/"].queues
 
 
-def test_others_are_served_during_an_import_and_see_all_bindings_of_an_exchange_or_none(
+def test_clients_are_served_during_an_import_and_see_an_exchanges_bindings_atomically(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     vhost, seen = broker.vhosts["/"], []
@@ -150,14 +150,14 @@ def test_others_are_served_during_an_import_and_see_all_bindings_of_an_exchange_
     assert {(2, 0), (3, 0), (3, 3)} == {*seen}
 
 
-def test_a_dry_run_says_what_would_change_and_changes_nothing(broker: Broker) -> None:
+def test_a_dry_run_reports_the_changes_and_applies_none(broker: Broker) -> None:
     before = export_definitions(broker)
     changes = import_definitions(broker, {"queues": [queue("jobs")]}, dry_run=True)
     assert list(changes.lines()) == ["created: queue 'jobs' in vhost '/'"]
     assert export_definitions(broker) == before
 
 
-def test_what_is_there_stays_and_the_rest_is_overwritten(broker: Broker) -> None:
+def test_existing_queues_stay_and_other_objects_are_overwritten(broker: Broker) -> None:
     import_definitions(broker, {"queues": [queue("jobs", arguments={"x-max-length": 5})]})
     broker.set_policy("ttl", "^j", {"message-ttl": 1000})
     changed = {"vhost": "/", "name": "ttl", "pattern": "^j", "definition": {"message-ttl": 5}}
@@ -171,7 +171,7 @@ def test_what_is_there_stays_and_the_rest_is_overwritten(broker: Broker) -> None
     assert broker.vhosts["/"].queues["jobs"].settings.message_ttl == 5
 
 
-def test_limits_hold_for_what_is_imported_with_them(broker: Broker) -> None:
+def test_imported_limits_apply_to_the_same_import(broker: Broker) -> None:
     limits = {"vhost": "/", "component": "vhost-limits", "name": "limits"}
     with pytest.raises(DefinitionsError, match=r"queues\[1\] 'b': cannot declare queue 'b'"):
         import_definitions(
@@ -205,7 +205,7 @@ def test_the_fields_of_newer_versions_are_read(broker: Broker) -> None:
     }
 
 
-def test_what_only_rabbitmqs_plugins_know_is_left_out_and_said(broker: Broker) -> None:
+def test_plugin_settings_are_skipped_and_reported(broker: Broker) -> None:
     changes = import_definitions(
         broker,
         {
@@ -235,7 +235,7 @@ def test_what_only_rabbitmqs_plugins_know_is_left_out_and_said(broker: Broker) -
     assert broker.vhosts["/"].queues["log"].settings.max_length == 3
 
 
-def test_a_misspelled_name_is_left_out_and_said_with_the_one_that_was_meant(broker: Broker) -> None:
+def test_a_misspelled_field_is_skipped_and_reported_with_a_suggestion(broker: Broker) -> None:
     definitions = {
         "queue": [queue("lost")],
         "exchanges": [queue("logs", type="topic", auto_delete=False, **{"auto-delete": True})],
@@ -250,7 +250,7 @@ def test_a_misspelled_name_is_left_out_and_said_with_the_one_that_was_meant(brok
     ]
 
 
-def test_what_newer_versions_of_rabbitmq_say_besides_is_no_mistake(broker: Broker) -> None:
+def test_extra_fields_of_newer_rabbitmq_versions_are_accepted(broker: Broker) -> None:
     newer = {
         **OF_RABBITMQ_3_10,
         "rabbitmq_definition_format": "cluster",
@@ -261,14 +261,14 @@ def test_what_newer_versions_of_rabbitmq_say_besides_is_no_mistake(broker: Broke
     assert import_definitions(broker, newer).left_out == []
 
 
-def test_definitions_that_are_no_object_are_refused_by_what_they_are(broker: Broker) -> None:
+def test_definitions_that_are_not_an_object_are_rejected(broker: Broker) -> None:
     with pytest.raises(
         DefinitionsError, match=r"definitions must be a JSON object, not \['jobs'\]"
     ):
         import_definitions(broker, ["jobs"])
 
 
-def test_one_virtual_host_goes_into_another(broker: Broker) -> None:
+def test_one_virtual_host_can_be_imported_into_another(broker: Broker) -> None:
     import_definitions(broker, {"queues": [queue("jobs")]})
     exported = export_definitions(broker, "/")
     assert exported["queues"] == [
@@ -284,7 +284,7 @@ def test_one_virtual_host_goes_into_another(broker: Broker) -> None:
         import_definitions(broker, exported, "nowhere")
 
 
-def test_a_queue_of_one_connection_is_not_exported_and_not_touched(broker: Broker) -> None:
+def test_an_exclusive_queue_is_neither_exported_nor_modified(broker: Broker) -> None:
     with broker.connect() as connection:
         connection.channel().declare_queue("mine", exclusive=True)
         assert export_definitions(broker, transient=True)["queues"] == []
@@ -308,7 +308,7 @@ def test_a_queue_of_one_connection_is_not_exported_and_not_touched(broker: Broke
         ("policies", {"vhost": "/", "name": "p", "pattern": "("}, "pattern"),
     ],
 )
-def test_a_mistake_is_named_with_its_place(
+def test_an_error_is_reported_with_its_location(
     broker: Broker, section: str, item: object, said: str
 ) -> None:
     with pytest.raises(DefinitionsError, match=said):
@@ -329,7 +329,7 @@ TEXT = '{"users": [{"name": "ä//b"}]}'
         '\ufeff{\r\n  // who\r\n  "users": [{"name": "ä//b"}, /* no\nmore */ ], # ,]\r\n}',
     ],
 )
-def test_a_file_is_read_as_people_have_it(data: str | bytes) -> None:
+def test_hand_written_files_are_parsed_leniently(data: str | bytes) -> None:
     assert read_definitions(data) == {"users": [{"name": "ä//b"}]}
 
 
@@ -343,12 +343,12 @@ def test_a_file_is_read_as_people_have_it(data: str | bytes) -> None:
         ("[" * 100_000, "invalid JSON"),
     ],
 )
-def test_a_file_that_is_none_is_refused_with_the_line(data: str | bytes, said: str) -> None:
+def test_invalid_json_is_rejected_with_the_line(data: str | bytes, said: str) -> None:
     with pytest.raises(DefinitionsError, match=said):
         read_definitions(data)
 
 
-def test_a_log_that_was_cut_during_an_import_has_all_of_it_or_nothing(tmp_path: Path) -> None:
+def test_a_log_truncated_during_an_import_has_all_of_it_or_nothing(tmp_path: Path) -> None:
     data, cut = tmp_path / "data", tmp_path / "cut"
     with Broker(clock=ManualClock(), data=data) as broker:
         broker.add_vhost("before")
@@ -385,7 +385,7 @@ def test_after_an_import_only_users_with_permissions_may_connect(broker: Broker)
 # -- over HTTP
 
 
-def test_the_api_gives_the_file_and_takes_it(broker: Broker, ask: ApiClient) -> None:
+def test_the_api_exports_and_imports_definitions(broker: Broker, ask: ApiClient) -> None:
     broker.add_vhost("a/b")
     exported = ask.get("/definitions")
     exported["queues"] = [{"name": "jobs", "vhost": "a/b"}]
@@ -396,7 +396,7 @@ def test_the_api_gives_the_file_and_takes_it(broker: Broker, ask: ApiClient) -> 
     assert saved.headers["content-disposition"] == 'attachment; filename="my file.json"'
 
 
-def test_the_api_says_what_is_wrong_and_what_changes(broker: Broker, ask: ApiClient) -> None:
+def test_the_api_reports_errors_and_changes(broker: Broker, ask: ApiClient) -> None:
     wanted = {"queues": [queue("jobs")]}
     expected = {
         "created": ["queue 'jobs' in vhost '/'"],
@@ -411,7 +411,7 @@ def test_the_api_says_what_is_wrong_and_what_changes(broker: Broker, ask: ApiCli
     assert ask("POST", "/definitions/no", wanted).status == 404
 
 
-def test_a_web_page_sends_the_file_in_a_form(broker: Broker, ask: ApiClient) -> None:
+def test_the_file_can_be_uploaded_as_a_multipart_form(broker: Broker, ask: ApiClient) -> None:
     body = (
         '--x\r\ncontent-disposition: form-data; name="file"; filename="a.json"\r\n'
         "content-type: application/json\r\n\r\n"
@@ -422,7 +422,7 @@ def test_a_web_page_sends_the_file_in_a_form(broker: Broker, ask: ApiClient) -> 
     assert "jobs" in broker.vhosts["/"].queues
 
 
-def test_guest_stays_when_users_come_by_the_api(ask: ApiClient) -> None:
+def test_guest_stays_when_users_are_imported_through_the_api(ask: ApiClient) -> None:
     assert ask("POST", "/definitions", {"users": [{"name": "ann", "password": "x"}]}).status == 204
     assert {user["name"] for user in ask.get("/users")} == {"ann", "guest"}
 
@@ -431,7 +431,7 @@ def test_definitions_are_for_administrators(as_user: Callable[..., ApiClient]) -
     assert as_user("ann", "monitoring")("GET", "/definitions").status == 401
 
 
-def test_a_preview_says_what_an_import_changes_also_of_guest(
+def test_a_preview_reports_the_changes_including_those_to_guest(
     ask: ApiClient, broker: Broker
 ) -> None:
     wrong = {"users": [{"name": "ann", "tags": ""}], "queues": [{"name": "q", "vhost": "none"}]}
@@ -459,7 +459,9 @@ def test_a_classic_queue_stays_one_where_the_default_is_another_type(broker: Bro
         assert other.vhosts["/"].queues["old"].kind == "classic"
 
 
-def test_a_new_default_type_changes_no_queue_and_an_own_export_nothing(broker: Broker) -> None:
+def test_a_new_default_queue_type_changes_no_queue_and_reimporting_changes_nothing(
+    broker: Broker,
+) -> None:
     broker.connect().channel().declare_queue("old", durable=True)
     changes = import_definitions(
         broker, {"vhosts": [{"name": "/", "default_queue_type": "quorum"}]}

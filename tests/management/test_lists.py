@@ -1,4 +1,4 @@
-"""Lists of any kind: columns, order and pages."""
+"""Column selection, sorting and pagination of list endpoints."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_a_list_is_in_the_order_of_names(ask):
     assert names(ask.get("/queues")) == ["q1", "q2", "q3", "q4", "q5"]
 
 
-def test_a_slash_at_the_end_changes_nothing(ask):
+def test_a_trailing_slash_is_ignored(ask):
     assert ask.get("/queues/") == ask.get("/queues")
 
 
@@ -41,7 +41,7 @@ def test_a_list_is_sorted_by_one_column(ask):
     assert names(ask.get("/queues?sort=messages&sort_reverse=true"))[-1] == "q3"
 
 
-def test_a_page_says_how_many_there_are(ask):
+def test_a_page_reports_the_counts(ask):
     page = ask.get("/queues?page=2&page_size=2&name=Q")
     assert names(page.pop("items")) == ["q3", "q4"]
     assert page == {
@@ -54,7 +54,7 @@ def test_a_page_says_how_many_there_are(ask):
     }
 
 
-def test_a_name_filters_only_pages(ask):
+def test_the_name_filter_applies_only_with_pagination(ask):
     assert names(ask.get("/queues?name=q1")) == ["q1", "q2", "q3", "q4", "q5"]
     assert names(ask.get("/queues?page=1&name=q1")["items"]) == ["q1"]
     assert names(ask.get("/queues?page=1&name=[12]$&use_regex=true")["items"]) == ["q1", "q2"]
@@ -71,17 +71,17 @@ def test_a_name_filters_only_pages(ask):
         ("page=1&name=(&use_regex=true", "bad_request"),
     ],
 )
-def test_a_page_that_cannot_be_is_refused(ask, query, error):
+def test_invalid_pagination_is_rejected(ask, query, error):
     answer = ask("GET", f"/queues?{query}")
     assert (answer.status, answer.json["error"]) == (400, error)
 
 
-def test_a_reversed_list_is_reversed_as_a_whole(ask):
+def test_sort_reverse_reverses_the_entire_list(ask):
     for order in ("", "sort=messages&"):
         backwards = names(ask.get(f"/queues?{order}sort_reverse=true"))
         assert backwards[::-1] == names(ask.get(f"/queues?{order}"))
 
 
-def test_nothing_has_no_pages(ask):
+def test_an_empty_list_has_no_pages(ask):
     page = ask.get("/queues?page=1&name=none")
     assert (page["items"], page["page_count"]) == ([], 0)

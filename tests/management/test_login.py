@@ -1,4 +1,4 @@
-"""Who may ask, from where, and what the tags of a user let it see."""
+"""Authentication, origin checks, and the access that each user tag grants."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from minibroker.management import app
 from .api_client import ApiClient
 
 
-def test_without_credentials_a_client_is_told_to_send_some(url):
+def test_a_request_without_credentials_gets_a_challenge(url):
     answer = ApiClient(url, None)("GET", "/overview")
     assert (answer.status, answer.content) == (401, b"")
     assert answer.headers["www-authenticate"] == 'Basic realm="RabbitMQ Management"'
 
 
-def test_a_wrong_password_is_refused(url):
+def test_a_wrong_password_is_rejected(url):
     answer = ApiClient(url, "guest", "wrong")("GET", "/overview")
     assert (answer.status, answer.reason) == (401, "Not_Authorized")
 
 
 @pytest.mark.parametrize("header", ["Basic ?", "Basic Zm9v", "Bearer x", "Basic"])
-def test_a_header_that_says_nobody_is_refused(url, header):
+def test_a_malformed_authorization_header_is_rejected(url, header):
     assert ApiClient(url, None)("GET", "/overview", authorization=header).status in {400, 401}
 
 
-def test_a_user_without_a_tag_may_not_ask(as_user):
+def test_a_user_without_a_tag_is_rejected(as_user):
     answer = as_user("app", "")("GET", "/overview")
     assert (answer.status, answer.reason) == (401, "Not management user")
 
@@ -55,7 +55,7 @@ def test_a_monitoring_user_sees_all_clients_but_queues_only_with_permissions(as_
 
 
 @pytest.mark.parametrize("path", ["/vhosts/%2F", "/policies/%2F/p"])
-def test_a_manager_sees_some_things_only_in_lists(as_user, broker, path):
+def test_a_manager_sees_some_objects_only_in_lists(as_user, broker, path):
     ask = as_user("ann")
     broker.set_permissions("ann")
     broker.set_policy("p", "", {"max-length": 1})
@@ -63,7 +63,7 @@ def test_a_manager_sees_some_things_only_in_lists(as_user, broker, path):
     assert len(ask.get(path.rpartition("/")[0])) == 1
 
 
-def test_a_manager_may_ask_whether_all_is_well_whatever_it_may_declare(as_user, broker):
+def test_health_checks_do_not_require_full_configure_permission(as_user, broker):
     assert as_user("root", "administrator")("GET", "/aliveness-test/%2F").status == 401
     ask = as_user("ann")
     assert ask("GET", "/aliveness-test/%2F").status == 401
@@ -71,7 +71,7 @@ def test_a_manager_may_ask_whether_all_is_well_whatever_it_may_declare(as_user, 
     assert ask.get("/aliveness-test/%2F") == ask.get("/healthchecks/node") == {"status": "ok"}
 
 
-def test_a_monitoring_user_changes_what_amqp_allows(as_user, broker):
+def test_a_monitoring_user_can_declare_only_with_amqp_permissions(as_user, broker):
     ask = as_user("eye", "monitoring")
     assert "node" in ask.get("/overview")
     assert ask("PUT", "/queues/%2F/q", {}).status == 401
@@ -80,7 +80,7 @@ def test_a_monitoring_user_changes_what_amqp_allows(as_user, broker):
     assert ask("PUT", "/queues/%2F/yours", {}).status == 401
 
 
-def test_guest_is_refused_where_another_name_leads_to_this_machine(ask):
+def test_guest_is_rejected_if_the_host_header_is_not_local(ask):
     port = ask.url.rpartition(":")[2]
     answer = ask("GET", "/overview", host=f"example.com:{port}")
     assert (answer.status, answer.reason) == (401, "User can only log in via localhost")
@@ -88,11 +88,11 @@ def test_guest_is_refused_where_another_name_leads_to_this_machine(ask):
         assert ask("GET", "/overview", host=f"{own}:{port}").status == 200, own
 
 
-def test_other_users_may_come_by_any_name(as_user):
+def test_other_users_may_use_any_host_header(as_user):
     assert as_user("ann")("GET", "/overview", host="mq.example.com").status == 200
 
 
-def test_requests_of_other_web_pages_are_refused(ask):
+def test_cross_origin_requests_are_rejected(ask):
     own = ask.url.removeprefix("http://")
     assert ask("GET", "/overview", origin=f"http://{own}").status == 200
     for headers in (
@@ -110,7 +110,7 @@ def test_requests_of_other_web_pages_are_refused(ask):
     "origins",
     [["https://example.com:8080"], ["HTTPS://Example.com:8080/"], "https://example.com:8080"],
 )
-def test_a_browser_hears_that_the_pages_of_origins_may_ask_and_no_others(broker, hosted, origins):
+def test_cors_headers_allow_only_the_configured_origins(broker, hosted, origins):
     switch, server = hosted
     switch.now = app(broker, origins=origins)
     ask, page = ApiClient(server.url), "https://example.com:8080"
@@ -125,7 +125,7 @@ def test_a_browser_hears_that_the_pages_of_origins_may_ask_and_no_others(broker,
     assert (other.status, other.headers.get("access-control-allow-origin")) == (403, None)
 
 
-def test_a_form_can_ask_whether_a_password_is_right(url):
+def test_the_login_endpoint_checks_a_password(url):
     ask, right = ApiClient(url, None), "username=guest&password=guest"
     assert ask("POST", "/login", right).json == "ok"
     assert ask("POST", "/login", "username=guest&password=wrong").status == 401

@@ -1,4 +1,4 @@
-"""Metrics for Prometheus, as RabbitMQ's dashboards and alerts ask for them."""
+"""Prometheus metrics, as RabbitMQ's dashboards and alerts query them."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def scrape(broker: Broker) -> Callable[[], Scrape]:
     return lambda: Scrape(metrics.aggregated())
 
 
-def test_all_that_rabbitmqs_dashboard_asks_is_there(scrape: Callable[[], Scrape]) -> None:
+def test_all_metrics_of_rabbitmqs_dashboard_exist(scrape: Callable[[], Scrape]) -> None:
     wanted = {f"rabbitmq_{name}" for name in DASHBOARD.split()}
     assert wanted <= scrape().labels.keys()
 
@@ -95,7 +95,7 @@ def test_names_types_and_labels_are_those_of_a_real_rabbitmq(scrape: Callable[[]
     assert all(real.types.get(name, kind) in {kind, "unknown"} for name, kind in ours.types.items())
 
 
-def test_what_happens_to_messages_is_counted(broker: Broker, scrape: Callable[[], Scrape]) -> None:
+def test_message_events_are_counted(broker: Broker, scrape: Callable[[], Scrape]) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         channel.confirm_select()
@@ -121,7 +121,7 @@ def test_what_happens_to_messages_is_counted(broker: Broker, scrape: Callable[[]
     assert scrape()("connections_closed_total") == 1
 
 
-def test_messages_that_queues_give_up_are_counted_by_the_reason(
+def test_dead_lettered_messages_are_counted_by_reason(
     broker: Broker, clock: ManualClock, scrape: Callable[[], Scrape]
 ) -> None:
     with broker.connect() as connection:
@@ -154,7 +154,7 @@ def test_messages_that_queues_give_up_are_counted_by_the_reason(
     assert given_up("expired", "classic", "at_most_once") == 0
 
 
-def test_the_sizes_of_what_clients_publish_are_a_histogram(
+def test_published_message_sizes_are_a_histogram(
     broker: Broker, scrape: Callable[[], Scrape]
 ) -> None:
     with broker.listen() as server, Connection(server.url) as connection:
@@ -210,7 +210,7 @@ def test_a_counter_never_falls_when_a_queue_is_deleted(
         assert acked() == 2
 
 
-def test_each_queue_is_told_of_by_itself_whatever_its_name(broker: Broker) -> None:
+def test_per_object_metrics_list_each_queue_whatever_its_name(broker: Broker) -> None:
     name = 'say "hi" \\ {ä}'
     with broker.connect() as connection:
         connection.channel().declare_queue(name)
@@ -221,7 +221,7 @@ def test_each_queue_is_told_of_by_itself_whatever_its_name(broker: Broker) -> No
         assert len([each for each in found.samples if each.name.endswith("channel_consumers")]) == 2
 
 
-def test_details_are_those_of_the_families_and_vhosts_that_are_asked_for(broker: Broker) -> None:
+def test_detailed_metrics_are_filtered_by_family_and_vhost(broker: Broker) -> None:
     broker.add_vhost("shop")
     for vhost in ("/", "shop"):
         with broker.connect(vhost) as connection:
@@ -240,7 +240,7 @@ def test_details_are_those_of_the_families_and_vhosts_that_are_asked_for(broker:
     assert len(found.samples) == 7
 
 
-def test_beside_the_api_metrics_are_for_who_may_see_the_whole_broker(
+def test_metrics_on_the_api_port_require_the_monitoring_tag(
     url: str, as_user: Callable[..., ApiClient]
 ) -> None:
     for tag, status in (("management", 401), ("monitoring", 200)):
@@ -253,7 +253,7 @@ def test_beside_the_api_metrics_are_for_who_may_see_the_whole_broker(
             error.close()
 
 
-def test_the_system_is_not_asked_under_the_lock(
+def test_system_statistics_are_not_read_under_the_lock(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def open_files() -> int:
@@ -271,7 +271,7 @@ def test_the_system_is_not_asked_under_the_lock(
         assert Scrape(text)("process_open_fds") == 1
 
 
-def test_each_path_names_itself_and_has_the_names_of_rabbitmq_4(broker: Broker) -> None:
+def test_each_endpoint_identifies_itself_and_uses_rabbitmq_4_names(broker: Broker) -> None:
     channel = broker.connect().channel()
     channel.declare_queue("jobs")
     channel.publish("", "jobs", b"")

@@ -1,4 +1,4 @@
-"""MQTT over WebSocket, on the port of the page and the API."""
+"""MQTT over WebSocket, on the port of the web UI and the HTTP API."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def connected(place: tuple[str, int], version: int, **headers: str) -> tuple[Any
 
 
 @pytest.mark.parametrize("version", [4, 5])
-def test_a_client_gets_what_it_publishes(place: tuple[str, int], version: int) -> None:
+def test_a_client_receives_its_own_published_message(place: tuple[str, int], version: int) -> None:
     client, heard = connected(place, version)
     assert heard.get(timeout=SECONDS) is False
     client.subscribe("doors/#", 1)
@@ -79,7 +79,7 @@ def test_a_client_gets_what_it_publishes(place: tuple[str, int], version: int) -
     client.loop_stop()
 
 
-def test_a_client_hears_that_the_broker_closes() -> None:
+def test_a_client_is_notified_when_the_broker_closes() -> None:
     needed_module("wsproto")
     with Broker() as broker:
         hosted = serve(broker, "127.0.0.1", 0)
@@ -94,7 +94,7 @@ def test_a_client_hears_that_the_broker_closes() -> None:
         client.loop_stop()
 
 
-def test_guest_may_not_come_by_a_name_that_anybody_could_have_given(
+def test_guest_is_rejected_if_the_host_header_is_not_local(
     place: tuple[str, int],
 ) -> None:
     names = {"Host": "example.com", "Origin": "http://example.com"}
@@ -113,7 +113,7 @@ def test_guest_may_not_come_by_a_name_that_anybody_could_have_given(
         ("", b"400"),
     ],
 )
-def test_other_pages_and_other_protocols_are_refused(
+def test_other_origins_and_subprotocols_are_rejected(
     place: tuple[str, int], more: str, status: bytes
 ) -> None:
     client, line = greeted(place, more)
@@ -121,14 +121,14 @@ def test_other_pages_and_other_protocols_are_refused(
     assert line.split()[1] == status
 
 
-def test_a_message_of_text_ends_the_connection(place: tuple[str, int]) -> None:
+def test_a_text_message_closes_the_connection(place: tuple[str, int]) -> None:
     client, _ = greeted(place, SPEAKS_MQTT)
     with client:
         client.sendall(b"\x81\x82\0\0\0\0hi")
         assert client.recv(1) == b"\x88"
 
 
-def test_a_client_hears_why_it_is_thrown_out(place: tuple[str, int]) -> None:
+def test_a_client_receives_the_reason_for_a_forced_close(place: tuple[str, int]) -> None:
     first, heard = connected(place, 5)
     first.on_disconnect = lambda _, __, ___, reason, ____: heard.put(str(reason))
     assert heard.get(timeout=SECONDS) is False

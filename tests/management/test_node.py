@@ -1,4 +1,4 @@
-"""The broker as one node: its version, setup and health, and what a cluster would have."""
+"""The broker as a single node: version, configuration, health checks and cluster endpoints."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from minibroker.cli.rabbitmq_conf import read_configuration
 from .api_client import ApiClient
 
 
-def test_whoever_asks_hears_the_version(url, ask):
+def test_the_version_requires_no_login(url, ask):
     assert ApiClient(url, None).get("/version") == "3.10.8"
     assert ask.get("/overview")["rabbitmq_version"] == "3.10.8"
 
 
-def test_what_is_in_force_has_the_form_of_a_rabbitmqs_configuration(broker, ask, tmp_path):
+def test_the_effective_configuration_is_in_rabbitmq_conf_format(broker, ask, tmp_path):
     with broker.listen("127.0.0.1") as server:
         path = tmp_path / "rabbitmq.conf"
         path.write_bytes(ask("GET", "/config/effective").content)
@@ -24,13 +24,13 @@ def test_what_is_in_force_has_the_form_of_a_rabbitmqs_configuration(broker, ask,
     assert found.settings["consumer-timeout"] == str(broker.profile.consumer_timeout)
 
 
-def test_what_was_seen_can_be_forgotten(ask):
+def test_statistics_can_be_reset(ask):
     ask.get("/overview?lengths_age=60&lengths_incr=5")
     assert ask("DELETE", "/reset").status == 204
     assert ask("DELETE", "/reset/elsewhere").status == 404
 
 
-def test_what_needs_a_cluster_or_a_plugin_answers_as_one_node_alone(ask):
+def test_cluster_and_plugin_endpoints_respond_as_a_single_node(ask):
     assert ask.get("/shovels") == ask.get("/stream/consumers/%2F") == []
     assert ask("GET", "/shovels/none").status == 404
     arguments = {"x-queue-type": "quorum"}
@@ -51,7 +51,7 @@ def test_what_needs_a_cluster_or_a_plugin_answers_as_one_node_alone(ask):
     assert ask("POST", "/queues/%2F/q/actions", {"action": "fly"}).status == 400
 
 
-def test_a_cluster_always_has_a_name_that_nobody_chose(ask):
+def test_a_cluster_always_has_a_generated_id(ask):
     found = {each["name"]: each["value"] for each in ask.get("/global-parameters")}
     assert found["internal_cluster_id"].startswith("rabbitmq-cluster-id-")
     assert ask.get("/global-parameters/internal_cluster_id")["value"] in found.values()
@@ -66,7 +66,7 @@ def test_a_cluster_always_has_a_name_that_nobody_chose(ask):
         "/health/checks/virtual-hosts",
     ],
 )
-def test_a_broker_that_works_is_well(ask, path):
+def test_a_working_broker_passes_the_health_checks(ask, path):
     assert ask("GET", path).content == b'{"status":"ok"}'
 
 
@@ -83,7 +83,7 @@ def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
     assert ask("GET", "/health/checks/protocol-listener/mqtt").status == 503
 
 
-def test_a_broker_whose_publishers_wait_is_not_alive(ask, broker):
+def test_the_aliveness_test_fails_while_publishers_are_blocked(ask, broker):
     with broker.model.guard:
         broker.model.gate.shut("memory", lambda: "full")
     answer = ask("GET", "/aliveness-test/%2F")
@@ -103,7 +103,7 @@ def test_a_broker_whose_publishers_wait_is_not_alive(ask, broker):
         ("quorum-queues-without-elected-leaders/vhost/%2F/pattern/q", 200),
     ],
 )
-def test_a_check_passes_if_all_that_it_names_is_there(ask, broker, check, status):
+def test_a_listener_check_passes_only_if_all_named_listeners_exist(ask, broker, check, status):
     with broker.listen("127.0.0.1"):
         assert ask("GET", f"/health/checks/{check}").status == status
 

@@ -1,4 +1,4 @@
-"""Messages of a queue over HTTP: looked at where they are, sent on, deleted."""
+"""Peeking at, moving and deleting a queue's messages over HTTP."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _two_queues(broker: Broker) -> None:
             channel.publish("", "a", body)
 
 
-def test_a_look_gives_pages_of_what_get_gives_and_takes_nothing(ask: ApiClient) -> None:
+def test_peek_returns_pages_in_the_format_of_get_and_removes_nothing(ask: ApiClient) -> None:
     page = ask("POST", f"{Q}/peek", {"count": 1}).json
     assert page["messages"] == [
         {
@@ -68,7 +68,7 @@ def test_messages_move_to_a_queue_and_to_an_exchange(ask: ApiClient) -> None:
         ("delete", {}, "numbers is required"),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_the_reason(
+def test_an_invalid_request_is_rejected_with_the_reason(
     ask: ApiClient, verb: str, body: dict[str, Any], reason: str
 ) -> None:
     answer = ask("POST", f"{Q}/{verb}", body)
@@ -76,13 +76,13 @@ def test_what_makes_no_sense_is_refused_with_the_reason(
     assert reason in answer.reason
 
 
-def test_what_there_is_not_is_not_found(ask: ApiClient) -> None:
+def test_a_missing_object_is_not_found(ask: ApiClient) -> None:
     assert ask("POST", "/queues/%2F/nope/peek").status == 404
     assert ask("POST", f"{Q}/move", {"to": "nope"}).status == 404
     assert ask("POST", "/exchanges/%2F/nope/peek").status == 404
 
 
-def test_who_may_not_read_a_queue_sees_nothing_of_it(
+def test_peek_and_move_require_read_permission(
     broker: Broker, as_user: Callable[..., ApiClient]
 ) -> None:
     asks = as_user("somebody")

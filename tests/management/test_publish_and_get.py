@@ -27,12 +27,12 @@ def get(ask, ackmode="ack_requeue_true", count=10, **more):
     return ask("POST", "/queues/%2F/q/get", said)
 
 
-def test_publishing_says_whether_a_queue_has_it(ask):
+def test_publish_reports_whether_the_message_was_routed(ask):
     assert publish(ask).json == {"routed": True}
     assert publish(ask, key="nowhere").json == {"routed": False}
 
 
-def test_what_was_published_comes_back_whole(ask):
+def test_get_returns_a_published_message_unchanged(ask):
     headers = {"s": "é", "n": 1, "f": 1.5, "b": True, "l": [1, "x"], "t": {"a": 1}}
     publish(ask, "é", message_id="1", priority=3, timestamp=1700000000, headers=headers, other=1)
     (message,) = get(ask).json
@@ -46,7 +46,7 @@ def test_what_was_published_comes_back_whole(ask):
     }
 
 
-def test_bytes_that_are_no_text_come_in_base64(ask, broker):
+def test_a_binary_body_is_returned_as_base64(ask, broker):
     broker.connect().channel().publish("", "q", b"\xff\x00\x01")
     (message,) = get(ask, truncate=2).json
     assert message["payload_encoding"] == "base64"
@@ -63,14 +63,14 @@ def test_bytes_that_are_no_text_come_in_base64(ask, broker):
         ("reject_requeue_false", ["2"]),
     ],
 )
-def test_the_ackmode_says_what_becomes_of_a_message(ask, ackmode, left):
+def test_the_ackmode_determines_how_a_message_is_settled(ask, ackmode, left):
     publish(ask, "1")
     publish(ask, "2")
     assert [each["payload"] for each in get(ask, ackmode, 1).json] == ["1"]
     assert [each["payload"] for each in get(ask).json] == left
 
 
-def test_a_full_queue_refuses(ask):
+def test_a_full_queue_rejects_a_publish(ask):
     limits = {"x-max-length": 0, "x-overflow": "reject-publish"}
     ask("PUT", "/queues/%2F/full", {"arguments": limits})
     assert "full" in publish(ask, key="full").reason
@@ -80,7 +80,7 @@ def test_a_full_queue_refuses(ask):
     "wrong",
     [{"priority": "high"}, {"headers": {"x": None}}, {"timestamp": 10**30}, {"message_id": 1}],
 )
-def test_a_property_that_cannot_be_is_named(ask, wrong):
+def test_an_invalid_property_is_reported(ask, wrong):
     answer = publish(ask, **wrong)
     assert answer.status == 400
     assert next(iter(wrong)) in answer.reason
@@ -91,7 +91,7 @@ def test_missing_keys_are_named_together(ask):
     assert answer.reason == "[{key_missing,routing_key},{key_missing,payload_encoding}]"
 
 
-def test_a_publish_that_is_not_allowed_is_no_question_for_another_password(ask):
+def test_a_forbidden_publish_is_a_400_rather_than_a_401(ask):
     ask("PUT", "/exchanges/%2F/inner", {"internal": True})
     said = {"routing_key": "", "payload": "", "payload_encoding": "string", "properties": {}}
     answer = ask("POST", "/exchanges/%2F/inner/publish", said)

@@ -1,24 +1,24 @@
-"""What is true of every request: paths, methods, bodies, answers."""
+"""Behaviour common to all endpoints: paths, methods, bodies and responses."""
 
 from __future__ import annotations
 
 from .api_client import ApiClient
 
 
-def test_names_have_slashes_that_are_encoded(ask, broker):
+def test_names_may_contain_encoded_slashes(ask, broker):
     assert ask("PUT", "/queues/%2F/a%2Fb", {}).status == 201
     assert ask.get("/queues/%2f/a%2fb")["name"] == "a/b"
     assert "a/b" in broker.vhosts["/"].queues
 
 
-def test_put_says_whether_it_is_new(ask):
+def test_the_status_of_a_put_shows_whether_the_object_is_new(ask):
     first = ask("PUT", "/queues/%2F/q", {"durable": True})
     again = ask("PUT", "/queues/%2F/q", {"durable": "true"})
     assert (first.status, first.content) == (201, b"")
     assert (again.status, again.content) == (204, b"")
 
 
-def test_what_is_declared_otherwise_is_refused_with_the_words_of_amqp(ask):
+def test_an_inequivalent_declaration_is_rejected_with_the_amqp_text(ask):
     ask("PUT", "/queues/%2F/q", {"durable": True})
     answer = ask("PUT", "/queues/%2F/q", {})
     assert answer.status == 400
@@ -31,20 +31,20 @@ def test_an_empty_body_is_an_empty_object_and_content_types_do_not_matter(ask):
         assert answer.status == 201, body
 
 
-def test_what_is_no_object_is_refused(ask):
+def test_a_body_that_is_not_an_object_is_rejected(ask):
     for body in ("[]", "{", "1", "\xff"):
         answer = ask("PUT", "/queues/%2F/q", body.encode("latin-1"))
         assert answer.status == 400
         assert answer.json == {"error": "bad_request", "reason": "not_json"}
 
 
-def test_answers_have_no_spaces_and_are_not_cached(ask):
+def test_responses_have_no_spaces_and_are_not_cached(ask):
     answer = ask("GET", "/vhosts?columns=name")
     assert answer.content == b'[{"name":"/"}]'
     assert answer.headers["cache-control"] == "no-cache"
 
 
-def test_answers_are_compressed_for_who_takes_that(ask):
+def test_responses_are_compressed_if_the_client_accepts_it(ask):
     assert ask("GET", "/overview", accept_encoding="gzip").headers["content-encoding"] == "gzip"
 
 
@@ -60,24 +60,24 @@ def test_options_need_no_login(ask):
     assert answer.headers["allow"] == "DELETE, GET, HEAD, OPTIONS, PUT"
 
 
-def test_what_there_is_not_is_404(ask):
+def test_a_missing_object_or_path_is_404(ask):
     for path in ("/nothing", "/queues//", "/queues/none", "/queues/%2F/none"):
         answer = ask("GET", path)
         assert answer.status == 404, path
         assert answer.json == {"error": "Object Not Found", "reason": "Not Found"}
 
 
-def test_another_method_is_405_and_says_which_there_are(ask):
+def test_an_unsupported_method_is_405_with_the_allowed_methods(ask):
     answer = ask("PATCH", "/overview")
     assert (answer.status, answer.headers["allow"]) == (405, "GET, HEAD, OPTIONS")
 
 
-def test_a_body_above_the_limit_is_refused(ask):
+def test_a_body_above_the_limit_is_rejected(ask):
     answer = ask("PUT", "/queues/%2F/q", b" " * 20_000_001)
     assert (answer.status, answer.json["error"]) == (400, "bad_request")
 
 
-def test_a_browser_gets_a_list_of_what_can_be_asked_for(url):
+def test_a_browser_gets_a_list_of_all_endpoints(url):
     for path in ("", "/"):
         answer = ApiClient(url, None)("GET", path)
         assert answer.headers["content-type"].startswith("text/html")

@@ -1,4 +1,4 @@
-"""Where the API is: beside a server, by itself, in another program."""
+"""Hosting the HTTP API: alongside a server, standalone, or mounted in another application."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from minibroker.management import HostedApp, app, serve
 from .api_client import ApiClient
 
 
-def test_a_server_has_the_api_beside_it():
+def test_a_server_can_also_serve_the_api():
     with Broker() as broker:
         with broker.listen("127.0.0.1", management=0) as server:
             ask = ApiClient(server.management_url)
@@ -31,7 +31,7 @@ def test_a_server_has_the_api_beside_it():
             ask("GET", "/overview")
 
 
-def test_a_server_without_it_has_no_address_of_it():
+def test_a_server_without_the_api_has_no_management_url():
     with Broker() as broker, broker.listen("127.0.0.1") as server:
         assert server.management_url is None
 
@@ -50,7 +50,7 @@ def test_a_body_does_not_wait_for_the_tcp_ack_of_its_head(monkeypatch):
         assert made.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-def test_clients_that_come_while_it_closes_are_closed_too():
+def test_clients_that_connect_during_shutdown_are_closed_too():
     with Broker() as broker, ExitStack() as clients:
         api = serve(broker, "127.0.0.1", 0)
         urlopen(api.url).close()
@@ -72,7 +72,7 @@ def test_clients_that_come_while_it_closes_are_closed_too():
                 assert client.recv(1) == b""
 
 
-def test_a_port_in_use_is_refused_and_leaves_nothing_behind():
+def test_a_port_in_use_raises_and_leaves_nothing_behind():
     with Broker() as broker, serve(broker, "127.0.0.1", 0) as api:
         port = int(api.url.rpartition(":")[2])
         with pytest.raises(OSError, match="in use"):
@@ -80,7 +80,7 @@ def test_a_port_in_use_is_refused_and_leaves_nothing_behind():
         assert [each.protocol for each in broker.listeners] == ["http"]
 
 
-def test_an_api_that_is_closed_is_no_listener_any_more():
+def test_a_closed_api_is_removed_from_the_listeners():
     with Broker() as broker, serve(broker, "127.0.0.1", 0) as api:
         with serve(broker, "127.0.0.1", 0) as other:
             check = f"/health/checks/port-listener/{other.url.rpartition(':')[2]}"
@@ -88,14 +88,14 @@ def test_an_api_that_is_closed_is_no_listener_any_more():
         assert ApiClient(api.url)("GET", check).status == 503
 
 
-def test_an_api_that_nobody_asked_ends_at_once():
+def test_an_unused_api_closes_immediately():
     with Broker() as broker:
         api = serve(broker, "127.0.0.1", 0)
         api.close()
         api.close()
 
 
-def test_an_api_ends_after_a_test_has_frozen_the_time(monkeypatch):
+def test_the_api_closes_after_a_test_has_frozen_the_time(monkeypatch):
     with Broker() as broker, ThreadPoolExecutor(1) as another:
         api = serve(broker, "127.0.0.1", 0)
         ask = ApiClient(api.url)
@@ -106,7 +106,7 @@ def test_an_api_ends_after_a_test_has_frozen_the_time(monkeypatch):
         another.submit(api.close).result(timeout=100)
 
 
-def test_it_can_be_mounted_below_a_path_of_another_program(broker):
+def test_it_can_be_mounted_in_another_application(broker):
     program = Starlette(routes=[Mount("/mq", app(broker))])
     with HostedApp(lambda: program, broker.model.failed, "127.0.0.1") as hosted:
         ask = ApiClient(f"{hosted.url}/mq")
@@ -115,7 +115,7 @@ def test_it_can_be_mounted_below_a_path_of_another_program(broker):
 
 
 @pytest.mark.parametrize("prefix", ["/mq/", "mq"])
-def test_it_can_have_a_path_of_its_own_as_behind_a_proxy(prefix):
+def test_it_can_be_served_under_a_path_prefix(prefix):
     with Broker() as broker, serve(broker, "127.0.0.1", 0, prefix=prefix) as api:
         assert api.url.endswith("/mq")
         assert ApiClient(api.url).get("/overview")["object_totals"]["queues"] == 0
@@ -125,7 +125,7 @@ def test_it_can_have_a_path_of_its_own_as_behind_a_proxy(prefix):
             assert b"MiniBroker" in page.read()
 
 
-def test_it_answers_in_a_program_with_more_than_a_thousand_open_files():
+def test_it_responds_in_a_process_with_more_than_a_thousand_open_files():
     with Broker() as broker, ExitStack() as files:
         try:
             while files.enter_context(socket.socket()).fileno() < 1100:

@@ -19,18 +19,18 @@ def test_a_virtual_host_gives_its_queues_a_type(ask):
 
 
 @pytest.mark.parametrize("said", [{"default_queue_type": "tape"}, {"description": 1}, {"tags": 1}])
-def test_a_virtual_host_that_is_refused_is_not_made(ask, broker, said):
+def test_a_rejected_virtual_host_is_not_created(ask, broker, said):
     assert ask("PUT", "/vhosts/v", said).status == 400
     assert "v" not in broker.vhosts
 
 
-def test_a_virtual_host_can_be_put_as_it_was_shown(ask):
+def test_a_virtual_host_can_be_put_as_get_returned_it(ask):
     shown = ask.get("/vhosts/%2F")
     assert ask("PUT", "/vhosts/%2F", shown).status == 204
     assert ask.get("/vhosts/%2F") == shown
 
 
-def test_a_list_of_queues_outlasts_the_end_of_their_virtual_host(ask, broker, monkeypatch):
+def test_listing_queues_survives_a_concurrent_vhost_deletion(ask, broker, monkeypatch):
     ask("PUT", "/vhosts/v", {})
     ask("PUT", "/queues/v/q", {})
 
@@ -42,7 +42,7 @@ def test_a_list_of_queues_outlasts_the_end_of_their_virtual_host(ask, broker, mo
     assert ask("GET", "/queues").status == 200
 
 
-def test_a_binding_is_found_by_where_it_was_made(ask):
+def test_a_new_binding_is_found_at_its_location_header(ask):
     ask("PUT", "/queues/%2F/a%2Fb", {})
     path = "/bindings/%2F/e/amq.headers/q/a%2Fb"
     for body in ({}, {"routing_key": "k ~é"}, {"arguments": {"x-match": "all", "n": 1}}):
@@ -80,7 +80,7 @@ def test_exchanges_are_bound_to_exchanges(ask):
     assert ask.get("/exchanges/%2F/amq.topic/bindings/source") == []
 
 
-def test_a_policy_shows_at_the_queues_that_it_applies_to(ask, as_user, broker):
+def test_a_policy_is_shown_on_the_queues_that_it_applies_to(ask, as_user, broker):
     ask("PUT", "/queues/%2F/q", {})
     said = {"pattern": "^q", "definition": {"max-length": 5}, "apply-to": "queues"}
     assert ask("PUT", "/policies/%2F/p", said).status == 201
@@ -98,7 +98,7 @@ def test_a_policy_shows_at_the_queues_that_it_applies_to(ask, as_user, broker):
     assert ann("DELETE", "/policies/%2F/p").status == 204
 
 
-def test_a_limit_of_queues_holds(ask):
+def test_a_queue_limit_is_enforced(ask):
     assert ask("PUT", "/vhost-limits/%2F/max-queues", {"value": 1}).status == 204
     assert ask("PUT", "/queues/%2F/a", {}).status == 201
     assert "queue limit" in ask("PUT", "/queues/%2F/b", {}).reason
@@ -107,14 +107,14 @@ def test_a_limit_of_queues_holds(ask):
     assert ask("PUT", "/queues/%2F/b", {}).status == 201
 
 
-def test_what_would_do_nothing_is_refused(ask):
+def test_shovels_and_tracing_are_rejected(ask):
     shovel = {"value": {"src-queue": "a", "dest-queue": "b"}}
     assert "not found" in ask("PUT", "/parameters/shovel/%2F/s", shovel).reason
     assert ask("PUT", "/vhosts/v", {"tracing": True}).status == 400
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_bytes_are_those_of_this_moment(broker, ask, kind):
+def test_byte_counts_are_current(broker, ask, kind):
     with broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
@@ -131,7 +131,7 @@ def test_bytes_are_those_of_this_moment(broker, ask, kind):
         assert ask.get("/queues/%2F/q")["message_bytes"] == 0
 
 
-def test_a_list_goes_once_through_what_a_channel_holds_of_many_queues(broker, ask):
+def test_listing_queues_scans_a_channels_unacked_messages_only_once(broker, ask):
     class Counting(dict):
         looks = 0
 
@@ -151,7 +151,7 @@ def test_a_list_goes_once_through_what_a_channel_holds_of_many_queues(broker, as
     assert held.looks == 1
 
 
-def test_a_protected_virtual_host_stays_until_it_is_not(ask):
+def test_a_protected_virtual_host_cannot_be_deleted_until_unprotected(ask):
     ask("PUT", "/vhosts/v", {})
     assert ask("POST", "/vhosts/v/deletion/protection").status == 204
     assert ask.get("/vhosts/v")["protected_from_deletion"]
@@ -165,14 +165,14 @@ def test_a_protected_virtual_host_stays_until_it_is_not(ask):
     assert ask("DELETE", "/vhosts/v").status == 412
 
 
-def test_a_virtual_host_that_is_put_again_loses_the_words_that_are_not_said_again(ask):
+def test_putting_a_virtual_host_again_resets_omitted_metadata(ask):
     ask("PUT", "/vhosts/v", {"description": "for tests", "tags": "a"})
     ask("PUT", "/vhosts/v", {})
     assert ask.get("/vhosts/v?columns=description,tags") == {"description": "", "tags": []}
 
 
 @pytest.mark.parametrize("wrong", [{}, {"value": {"max-queue": 2}}])
-def test_limits_that_are_none_do_not_replace_those_that_hold(ask, broker, wrong):
+def test_invalid_limits_do_not_replace_the_current_ones(ask, broker, wrong):
     broker.set_limits(queues=1)
     assert ask("PUT", "/parameters/vhost-limits/%2F/limits", wrong).status == 400
     assert broker.vhosts["/"].limits.queues == 1
@@ -188,11 +188,11 @@ def test_limits_that_are_none_do_not_replace_those_that_hold(ask, broker, wrong)
         ("PUT", "/policies/%2F/p", {"pattern": "", "definition": {"expires": 1}, "priority": "1"}),
     ],
 )
-def test_arguments_and_policies_that_rabbitmq_does_not_take_are_refused(ask, method, path, body):
+def test_arguments_and_policies_that_rabbitmq_rejects_are_rejected(ask, method, path, body):
     assert ask(method, path, body).status == 400
 
 
-def test_what_a_consumer_has_of_a_stream_is_not_counted_twice(ask, broker):
+def test_unacked_stream_messages_are_not_counted_twice(ask, broker):
     channel = broker.connect().channel()
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     channel.publish("", "s", b"")
@@ -202,7 +202,7 @@ def test_what_a_consumer_has_of_a_stream_is_not_counted_twice(ask, broker):
         assert (found["messages"], found["messages_unacknowledged"]) == (1, 0)
 
 
-def test_a_queue_is_shown_with_the_expiry_that_counts(ask, broker):
+def test_a_queue_is_shown_with_its_current_expiry(ask, broker):
     ask("PUT", "/queues/%2F/q", {"arguments": {"x-expires": 5000}})
     vhost = broker.vhosts["/"]
     with vhost.guard:

@@ -1,4 +1,4 @@
-"""Users, their permissions and limits, and what becomes of guest."""
+"""The endpoints for users, permissions and user limits, and the handling of `guest`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .api_client import ApiClient
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
 
 
-def test_guest_stays_when_the_first_user_comes_by_the_api(ask, broker, url):
+def test_guest_stays_when_the_first_user_is_added_through_the_api(ask, broker, url):
     assert [each["name"] for each in ask.get("/users")] == ["guest"]
     assert ask("PUT", "/users/ann", {"password": "secret", "tags": "administrator"}).status == 201
     assert ask("PUT", "/permissions/%2F/ann", ALL).status == 201
@@ -26,7 +26,7 @@ def test_guest_stays_when_the_first_user_comes_by_the_api(ask, broker, url):
     broker.connect(user="ann").close()
 
 
-def test_a_user_is_changed_as_a_whole_and_keeps_its_limits(ask, broker):
+def test_putting_a_user_replaces_it_but_keeps_its_limits(ask, broker):
     ask("PUT", "/users/ann", {"password": "secret", "tags": "management"})
     assert ask("PUT", "/user-limits/ann/max-connections", {"value": 2}).status == 204
     assert ask("PUT", "/users/ann", {"tags": ["monitoring", "x"]}).status == 204
@@ -37,7 +37,7 @@ def test_a_user_is_changed_as_a_whole_and_keeps_its_limits(ask, broker):
     assert ask("PUT", "/users/ann", {}).reason == "tags_not_present"
 
 
-def test_a_hash_of_rabbitmq_is_taken_as_it_is(ask, broker):
+def test_a_rabbitmq_password_hash_is_accepted_unchanged(ask, broker):
     ask("PUT", "/users/ann", {"password": "secret", "tags": ""})
     hashed = ask.get("/users/ann")["password_hash"]
     ask("PUT", "/users/bob", {"password_hash": hashed, "tags": ""})
@@ -78,7 +78,7 @@ def test_a_negative_limit_is_shown_and_limits_nothing(ask, broker):
     broker.connect(user="ann").channel()
 
 
-def test_topic_permissions_may_come_before_all_others(ask, broker):
+def test_topic_permissions_can_be_set_before_other_permissions(ask, broker):
     ask("PUT", "/users/ann", {"tags": ""})
     topic = {"exchange": "amq.topic", "write": "^a", "read": ".*"}
     assert ask("PUT", "/topic-permissions/%2F/ann", topic).status == 201
@@ -94,13 +94,13 @@ def test_topic_permissions_may_come_before_all_others(ask, broker):
     assert ask("GET", "/topic-permissions/%2F/ann").status == 404
 
 
-def test_only_administrators_look_after_users(as_user):
+def test_only_administrators_manage_users(as_user):
     ask = as_user("ann", "monitoring policymaker")
     for path in ("/users", "/permissions", "/user-limits"):
         assert ask("GET", path).status == 401
 
 
-def test_what_is_said_by_the_api_outlives_the_broker(tmp_path):
+def test_changes_made_through_the_api_survive_a_restart(tmp_path):
     with Broker(data=tmp_path) as broker:
         ask = ApiClient(serve(broker, "127.0.0.1", 0).url)
         ask("PUT", "/users/ann", {"password": "secret", "tags": "a"})
@@ -128,7 +128,7 @@ def test_permissions_are_listed_on_a_broker_without_the_default_virtual_host(ask
     assert ask.get("/topic-permissions") == []
 
 
-def test_a_user_comes_with_its_limits_and_permissions(ask):
+def test_a_user_can_be_created_with_limits_and_permissions(ask):
     ask("PUT", "/users/ann", {"tags": "", "limits": {"max-channels": 2}})
     more = {"limits": {"max-connections": 3}, "permissions": {"/": ALL}}
     assert ask("PUT", "/users/ann", {"tags": "", **more}).status == 204
@@ -147,6 +147,6 @@ def test_a_user_comes_with_its_limits_and_permissions(ask):
         {"permissions": {"/": {**ALL, "read": "("}}},
     ],
 )
-def test_a_user_that_is_refused_is_not_made(ask, wrong):
+def test_a_rejected_user_is_not_created(ask, wrong):
     assert ask("PUT", "/users/ann", {"tags": "", **wrong}).status == 400
     assert ask("GET", "/users/ann").status == 404

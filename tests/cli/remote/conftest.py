@@ -1,4 +1,4 @@
-"""Brokers with an HTTP API, and the command that asks them."""
+"""Fixtures: brokers with an HTTP API, and a runner for the commands that use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which broker is asked, and what is said when it does not answer."""
+"""How the commands find the broker, and the errors when it is unreachable."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ if TYPE_CHECKING:
         ("http://[::1]:5", "[::1]:5"),
     ],
 )
-def test_a_url_is_read_as_it_was_meant(url: str, place: str) -> None:
+def test_broker_urls_are_parsed_leniently(url: str, place: str) -> None:
     assert Api(url).place == place
 
 
 @pytest.mark.parametrize("url", ["", " "])
-def test_an_empty_url_does_not_stand_for_another_broker(url: str) -> None:
+def test_an_empty_url_does_not_fall_back_to_the_default(url: str) -> None:
     with pytest.raises(ValueError, match="the URL is empty"):
         Api(url)
 
 
-def test_the_environment_says_where_the_broker_is(
+def test_the_url_can_come_from_the_environment(
     ours: Command, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("MINIBROKER_URL", f"{ours.url}/api")
@@ -43,14 +43,14 @@ def test_the_environment_says_where_the_broker_is(
     assert capsys.readouterr().out.startswith("name ")
 
 
-def test_who_does_not_answer_is_named_and_the_status_is_2(
+def test_an_unreachable_broker_is_named_and_exits_with_2(
     nobody: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["status", "--url", nobody]) == 2
     assert f"cannot reach {nobody}" in capsys.readouterr().err
 
 
-def test_the_port_of_amqp_is_told_apart(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_amqp_port_or_url_gets_a_specific_error(capsys: pytest.CaptureFixture[str]) -> None:
     with Broker() as broker:
         place = broker.listen(port=0).url.removeprefix("amqp://")
         assert main(["status", "--url", place]) == 2
@@ -61,7 +61,7 @@ def test_the_port_of_amqp_is_told_apart(capsys: pytest.CaptureFixture[str]) -> N
     assert "hidden" not in said
 
 
-def test_a_page_on_a_port_that_there_is_not_is_wrong_usage(
+def test_page_rejects_an_out_of_range_port(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main(["page", "--port", "70000"]) == 2

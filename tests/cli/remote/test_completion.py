@@ -1,4 +1,4 @@
-"""Tab completion: words, options, and names that the broker has."""
+"""Tab completion of commands, options and the broker's object names."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
         (["comp"], ["completion"]),  # `complete` is not for people
     ],
 )
-def test_what_the_command_knows_is_completed(words: list[str], found: list[str]) -> None:
+def test_commands_and_options_are_completed(words: list[str], found: list[str]) -> None:
     assert candidates(make_parser(), words) == found
 
 
-def test_scripts_get_a_line_for_each_word(capsys: pytest.CaptureFixture[str]) -> None:
+def test_completions_are_printed_one_per_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["complete", "--", "move", "--li"]) == 0
     assert capsys.readouterr().out == "--limit\n"
 

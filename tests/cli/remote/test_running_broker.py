@@ -1,4 +1,4 @@
-"""The command line for a running broker: the same words for ours and for a RabbitMQ."""
+"""The commands that manage a running broker, against both MiniBroker and RabbitMQ."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from .conftest import Command
 
 
-def test_status_says_what_the_broker_is(command: Command) -> None:
+def test_status_describes_the_broker(command: Command) -> None:
     lines = command("status")
     assert lines[0].startswith("broker ")
     assert any(line.startswith("queues ") for line in lines)
     assert "object_totals" in command.json("status")
 
 
-def test_what_is_declared_is_listed_until_it_is_deleted(
+def test_declared_objects_are_listed_until_deleted(
     command: Command, name: Callable[[str], str]
 ) -> None:
     queue, exchange = name("q"), name("e")
@@ -50,7 +50,7 @@ def test_what_is_declared_is_listed_until_it_is_deleted(
     assert command.json("queues", queue) == command.json("exchanges", exchange) == []
 
 
-def test_users_vhosts_permissions_and_policies_come_and_go(
+def test_users_vhosts_permissions_and_policies_are_declared_and_deleted(
     command: Command, name: Callable[[str], str]
 ) -> None:
     user, vhost = name("u"), name("v")
@@ -70,9 +70,7 @@ def test_users_vhosts_permissions_and_policies_come_and_go(
     assert command.json("users", user) == command.json("vhosts", vhost) == []
 
 
-def test_a_message_is_published_looked_at_and_taken(
-    command: Command, name: Callable[[str], str]
-) -> None:
+def test_publish_peek_and_get_a_message(command: Command, name: Callable[[str], str]) -> None:
     queue = name("q")
     command("declare", "queue", queue)
     sent = "--header", "n=5", "--property", "message_id=1", "--property", "content_type=text/plain"
@@ -96,7 +94,7 @@ def test_a_message_is_published_looked_at_and_taken(
         (["x-queue-type=quorum", "x-delivery-limit=0"], True),
     ],
 )
-def test_a_look_loses_no_message_and_says_what_it_does(
+def test_peek_loses_no_message_and_warns_of_side_effects(
     command: Command, name: Callable[[str], str], arguments: list[str], limited: bool
 ) -> None:
     queue, is_ours = name("q"), "minibroker_version" in Api(command.url).get("overview")
@@ -130,7 +128,7 @@ def test_a_quorum_queue_has_a_delivery_limit_by_argument_policy_or_version(
     assert rabbitmq.has_delivery_limit(queue, version) == limited
 
 
-def test_a_message_that_no_queue_takes_is_told(command: Command) -> None:
+def test_publish_reports_an_unroutable_message(command: Command) -> None:
     command("publish", "nowhere", "x", status=1)
     assert command.errors == (
         "minibroker publish: queue 'nowhere' does not exist in vhost '/', so the message was "
@@ -140,7 +138,7 @@ def test_a_message_that_no_queue_takes_is_told(command: Command) -> None:
     assert "exchange 'amq.direct' in vhost '/' has no route to a queue" in command.errors
 
 
-def test_all_messages_move(command: Command, name: Callable[[str], str]) -> None:
+def test_move_transfers_all_messages(command: Command, name: Callable[[str], str]) -> None:
     here, there = name("here"), name("there")
     for queue in (here, there):
         command("declare", "queue", queue)
@@ -152,7 +150,7 @@ def test_all_messages_move(command: Command, name: Callable[[str], str]) -> None
     assert command.json("get", here) == []
 
 
-def test_what_the_target_refuses_stays_and_is_told(
+def test_move_leaves_and_reports_messages_that_the_target_rejects(
     command: Command, name: Callable[[str], str]
 ) -> None:
     here, full = name("here"), name("full")
@@ -165,7 +163,7 @@ def test_what_the_target_refuses_stays_and_is_told(
     assert command.errors.startswith("2 not moved: ")
 
 
-def test_a_move_does_not_look_at_what_stays_in_a_queue_with_a_delivery_limit(
+def test_move_does_not_fetch_from_a_queue_with_a_delivery_limit(
     command: Command, name: Callable[[str], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     here, there = name("here"), name("there")
@@ -207,13 +205,13 @@ def test_the_missing_end_of_a_binding_is_named(command: Command) -> None:
     assert "no queue 'nope' in v" in command.errors
 
 
-def test_what_there_is_not_is_named(command: Command) -> None:
+def test_a_missing_queue_is_named_in_the_error(command: Command) -> None:
     for words in (["peek", "nope"], ["move", "nope", "x"], ["delete", "queue", "nope"]):
         command(*words, status=1)
         assert "there is no queue 'nope' in virtual host '/'" in command.errors
 
 
-def test_the_server_of_a_wrong_password_is_named_and_the_password_not(command: Command) -> None:
+def test_a_failed_login_names_the_user_but_not_the_password(command: Command) -> None:
     command.url = command.url.replace("guest:guest@", "").replace("://", "://guest:hidden@")
     command("queues", status=2)
     assert "rejected the login of user 'guest'" in command.errors
@@ -234,7 +232,7 @@ def test_the_server_of_a_wrong_password_is_named_and_the_password_not(command: C
         (["definitions", "export", "--vhost", ""], "a name must not be empty"),
     ],
 )
-def test_wrong_usage_is_told_with_the_status_2(ours: Command, words: list[str], said: str) -> None:
+def test_a_usage_error_exits_with_2(ours: Command, words: list[str], said: str) -> None:
     ours(*words, status=2)
     assert said in ours.errors
 
@@ -242,13 +240,13 @@ def test_wrong_usage_is_told_with_the_status_2(ours: Command, words: list[str], 
 # -- what only ours can
 
 
-def test_status_tells_ours_from_a_rabbitmq(ours: Command) -> None:
+def test_status_identifies_minibroker(ours: Command) -> None:
     version = minibroker.__version__
     assert ours("status")[0].startswith(f"broker       MiniBroker {version}, emulating RabbitMQ ")
 
 
 @pytest.mark.parametrize("text", ["1.10", "1e3", "true", "null", '{"a":1}'])
-def test_a_property_that_is_a_text_is_sent_as_it_was_typed(ours: Command, text: str) -> None:
+def test_a_string_property_is_sent_as_typed(ours: Command, text: str) -> None:
     ours("declare", "queue", "q")
     ours("publish", "q", "x", "--property", f"message_id={text}")
     assert ours.json("get", "q")[0]["properties"]["message_id"] == text
@@ -273,7 +271,7 @@ def test_the_word_ready_and_the_number_0_are_shown_like_any_other(ours: Command)
     assert ours("peek", "ready")[1].split() == ["0", "ready", "5", "ready"]
 
 
-def test_dead_letters_are_sent_back_from_the_command_line(ours: Command) -> None:
+def test_requeue_returns_dead_lettered_messages(ours: Command) -> None:
     to_dead = (
         "--argument",
         "x-dead-letter-exchange=",
@@ -293,7 +291,7 @@ def test_dead_letters_are_sent_back_from_the_command_line(ours: Command) -> None
     assert ours.errors == "1 not deleted: the message is no longer in the queue, or is unacked\n"
 
 
-def test_pages_and_streams(ours: Command) -> None:
+def test_peek_paginates_and_copy_reads_a_stream(ours: Command) -> None:
     ours("declare", "queue", "s", "--type", "stream")
     ours("declare", "queue", "q")
     for body in ("0", "1", "2"):
@@ -308,7 +306,7 @@ def test_pages_and_streams(ours: Command) -> None:
     assert "copy them instead" in ours.errors
 
 
-def test_what_a_delayed_exchange_holds_is_shown(ours: Command, broker: Broker) -> None:
+def test_peek_shows_the_messages_in_a_delayed_exchange(ours: Command, broker: Broker) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         arguments = {"x-delayed-type": "fanout"}
@@ -328,7 +326,7 @@ def test_connections_are_closed_by_any_of_their_names(ours: Command, broker: Bro
     assert "no connection nobody" in ours.errors
 
 
-def test_a_body_comes_from_standard_input_and_goes_to_a_file_as_it_is(
+def test_binary_bodies_round_trip_through_standard_input_and_output(
     ours: Command, tmp_path: Path
 ) -> None:
     body = b"\x00\xff\x1b[31m"
@@ -343,7 +341,7 @@ def test_a_body_comes_from_standard_input_and_goes_to_a_file_as_it_is(
     assert (tmp_path / "body").read_bytes() == body + b"\n"
 
 
-def test_raw_bodies_are_refused_on_a_terminal_before_any_message_is_taken(
+def test_get_raw_rejects_a_terminal_before_removing_any_message(
     ours: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ours("declare", "queue", "q")
@@ -355,7 +353,7 @@ def test_raw_bodies_are_refused_on_a_terminal_before_any_message_is_taken(
     assert len(ours.json("get", "q")) == 1
 
 
-def test_a_user_may_move_only_what_it_may_read_and_write(ours: Command, broker: Broker) -> None:
+def test_peek_and_move_check_the_users_permissions(ours: Command, broker: Broker) -> None:
     for queue in ("a", "b"):
         ours("declare", "queue", queue)
     ours("publish", "a", "1")

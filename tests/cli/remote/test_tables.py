@@ -1,4 +1,4 @@
-"""Tables for people: nothing that a broker says does anything to the terminal."""
+"""Table formatting, and the escaping that keeps broker data from controlling the terminal."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from minibroker.cli.remote.text import escaped, table
         ("\udcff", r"\udcff"),
     ],
 )
-def test_all_that_is_no_visible_character_is_escaped(text: str, shown: str) -> None:
+def test_non_printable_characters_are_escaped(text: str, shown: str) -> None:
     assert escaped(text) == shown
 
 
-def test_numbers_stand_on_the_right_and_wide_characters_take_two_columns() -> None:
+def test_numbers_are_right_aligned_and_wide_characters_take_two_columns() -> None:
     rows = [["信息", 5, True], ["jobs", 1234, None]]
     assert table(["name", "ready", "durable"], rows) == [
         "name  ready  durable",

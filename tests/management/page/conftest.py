@@ -1,4 +1,4 @@
-"""The page in Debian's Chromium, in front of a broker with a small shop on it."""
+"""Fixtures that open a broker's web UI in Debian's Chromium."""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""The web UI's overview, and behaviour common to all of its views."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
@@ -17,7 +19,7 @@ def box(page: Any, name: str) -> Any:
     return page.get_by_role("link", name=name)
 
 
-def test_the_picture_shows_exchanges_bindings_queues_and_consumers(
+def test_the_diagram_shows_exchanges_bindings_queues_and_consumers(
     opened: Callable[..., Any], url: str, channel: Any
 ) -> None:
     channel.declare_exchange("orders", "topic")
@@ -34,7 +36,7 @@ def test_the_picture_shows_exchanges_bindings_queues_and_consumers(
     expect(page.locator(".map .alone")).to_have_count(1)
 
 
-def test_what_happens_is_seen_without_loading_again_and_nothing_moves_its_place(
+def test_the_diagram_updates_live_with_a_stable_layout(
     opened: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None]
 ) -> None:
     channel.declare_queue("jobs")
@@ -47,7 +49,7 @@ def test_what_happens_is_seen_without_loading_again_and_nothing_moves_its_place(
     expect(page.get_by_text("jobs is growing and has no consumer: 3 messages.")).to_be_visible()
 
 
-def test_messages_that_went_to_no_queue_are_told(
+def test_unroutable_messages_show_a_warning(
     opened: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None]
 ) -> None:
     channel.declare_exchange("orders", "direct")
@@ -55,7 +57,7 @@ def test_messages_that_went_to_no_queue_are_told(
     expect(opened(url).get_by_text("1 message was unroutable and dropped")).to_be_visible()
 
 
-def test_hundreds_of_queues_are_folded_by_their_beginnings_and_found_by_name(
+def test_hundreds_of_queues_are_grouped_by_prefix_and_can_be_filtered(
     opened: Callable[..., Any], url: str, channel: Any
 ) -> None:
     for number in range(150):
@@ -111,7 +113,7 @@ CONTRAST = """() => {
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_every_text_stands_out_from_its_ground(
+def test_all_text_has_sufficient_contrast(
     opened: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None], scheme: str
 ) -> None:
     channel.declare_queue("jobs")
@@ -138,7 +140,7 @@ def test_names_are_never_markup(opened: Callable[..., Any], url: str, channel: A
     assert page.locator("img").count() == 0
 
 
-def test_a_broker_that_is_gone_is_told_and_its_page_comes_back(
+def test_an_unreachable_broker_is_reported_and_the_ui_reconnects(
     opened: Callable[..., Any], broker: Broker
 ) -> None:
     with broker.listen(management=0) as server:
@@ -151,7 +153,7 @@ def test_a_broker_that_is_gone_is_told_and_its_page_comes_back(
         expect(page.get_by_text("live", exact=True)).to_be_visible()
 
 
-def test_a_narrow_screen_needs_no_scrolling_to_the_side(
+def test_a_narrow_screen_needs_no_horizontal_scrolling(
     opened: Callable[..., Any], url: str, channel: Any
 ) -> None:
     channel.declare_queue("a" * 200)
@@ -163,7 +165,7 @@ def test_a_narrow_screen_needs_no_scrolling_to_the_side(
         assert page.evaluate("document.documentElement.scrollWidth") <= 400, where
 
 
-def test_the_page_is_small_and_loads_nothing_from_elsewhere(chromium: Any, url: str) -> None:
+def test_the_ui_is_small_and_loads_nothing_from_other_origins(chromium: Any, url: str) -> None:
     page = chromium.new_page()
     sizes: dict[str, int] = {}
     page.on(

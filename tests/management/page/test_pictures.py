@@ -1,4 +1,8 @@
-"""The pictures in the manual: MINIBROKER_PICTURES=1 writes them again."""
+"""The views in the manual's screenshots.
+
+MINIBROKER_PICTURES=1 overwrites the files in docs/images with screenshots of a small, idle broker.
+The committed overview shows ten minutes of traffic instead, which fills the charts.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ def shop(broker: Broker) -> None:
 
 
 @pytest.mark.parametrize("name", VIEWS)
-def test_the_manual_shows_what_there_is(
+def test_the_views_in_the_screenshots_render(
     opened: Callable[..., Any], url: str, shop: None, name: str, tmp_path: Path
 ) -> None:
     where, seen = VIEWS[name]

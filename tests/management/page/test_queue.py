@@ -1,3 +1,5 @@
+"""The web UI's queue view: displaying messages and acting on them."""
+
 from __future__ import annotations
 
 import pickle
@@ -36,7 +38,7 @@ def choose(page: Any, number: int) -> None:
         (b'{"order": {"total": 7}}', {"content_type": "application/json"}, "total: 7"),
         (b"a text <b>as it is</b>", {}, "a text <b>as it is</b>"),
         (msgpack.packb({"size": [1, 2]}), {"content_type": "application/x-msgpack"}, "size [2]"),
-        (pickle.dumps(object), {"content_type": "application/x-python-serialize"}, "It is not decoded"),
+        (pickle.dumps(object), {"content_type": "application/x-python-serialize"}, "not decoded"),
         (b"\xff\xfe\0A", {}, "ff fe 00 41"),
         (b"no gzip", {"headers": {"compression": "application/x-gzip"}}, "Cannot decompress"),
         (zlib.compress(b"packed"), {"content_encoding": "deflate"}, "packed"),
@@ -44,7 +46,7 @@ def choose(page: Any, number: int) -> None:
     ],
     ids=["json", "text", "msgpack", "pickle", "bytes", "not as it says", "packed", "broken"],
 )  # fmt: skip
-def test_a_body_is_shown_as_what_it_is(
+def test_a_body_is_rendered_by_its_content_type(
     queue: Any, publish: Callable[..., None], body: bytes, properties: dict[str, Any], seen: str
 ) -> None:
     publish("jobs", body, **properties)
@@ -52,13 +54,13 @@ def test_a_body_is_shown_as_what_it_is(
     expect(queue.locator(".message")).to_contain_text(seen)
 
 
-def test_an_image_is_shown_as_one(queue: Any, publish: Callable[..., None]) -> None:
+def test_an_image_body_is_displayed(queue: Any, publish: Callable[..., None]) -> None:
     publish("jobs", PIXEL, content_type="image/png")
     queue.get_by_role("button", name="Open").click()
     expect(queue.get_by_alt_text("Image, ")).to_be_visible()
 
 
-def test_looking_takes_nothing_and_marks_nothing(
+def test_viewing_messages_neither_removes_nor_redelivers_them(
     queue: Any, publish: Callable[..., None], channel: Any
 ) -> None:
     for number in range(3):
@@ -69,7 +71,7 @@ def test_looking_takes_nothing_and_marks_nothing(
     expect(queue.get_by_role("button", name="Open")).to_have_count(2)
 
 
-def test_a_dead_letter_tells_how_it_came_and_goes_back(
+def test_a_dead_lettered_message_shows_its_history_and_can_be_requeued(
     opened: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None]
 ) -> None:
     channel.declare_queue("dead")
@@ -86,7 +88,7 @@ def test_a_dead_letter_tells_how_it_came_and_goes_back(
     assert channel.get("jobs").entry.message.body == b"poison"
 
 
-def test_chosen_messages_are_moved_and_deleted_after_one_question(
+def test_selected_messages_are_moved_and_deleted_after_one_confirmation(
     queue: Any, publish: Callable[..., None], channel: Any
 ) -> None:
     channel.declare_queue("other")
@@ -110,7 +112,7 @@ def test_chosen_messages_are_moved_and_deleted_after_one_question(
     assert channel.get("jobs", no_ack=True).entry.message.body == b"3"
 
 
-def test_a_queue_is_purged_after_a_question_that_says_how_many(
+def test_the_purge_confirmation_states_the_current_message_count(
     queue: Any, publish: Callable[..., None], broker: Broker
 ) -> None:
     publish("jobs", b"x")
@@ -126,7 +128,7 @@ def test_a_queue_is_purged_after_a_question_that_says_how_many(
     expect(queue.get_by_text("No messages.")).to_be_visible()
 
 
-def test_the_question_does_not_count_what_consumers_hold(
+def test_the_purge_confirmation_excludes_unacked_messages(
     queue: Any, publish: Callable[..., None], channel: Any
 ) -> None:
     for _ in range(3):

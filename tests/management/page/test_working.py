@@ -1,3 +1,5 @@
+"""The web UI's routing test, login, administration, connection and test broker views."""
+
 from __future__ import annotations
 
 import json
@@ -16,7 +18,7 @@ if TYPE_CHECKING:
 expect: Any = pytest.importorskip("playwright.sync_api").expect
 
 
-def test_where_a_message_would_go_is_shown_with_reasons(
+def test_the_routing_test_shows_destinations_and_reasons(
     opened: Callable[..., Any], url: str, channel: Any, broker: Broker
 ) -> None:
     channel.declare_exchange("orders", "topic")
@@ -31,7 +33,7 @@ def test_where_a_message_would_go_is_shown_with_reasons(
     assert broker.vhosts["/"].queues["all"].message_count == 0
 
 
-def test_a_user_with_a_password_of_their_own_logs_in(
+def test_a_user_logs_in_and_out_with_a_password(
     opened: Callable[..., Any], url: str, broker: Broker
 ) -> None:
     broker.add_user("ada", "administrator", password="pässword")
@@ -66,7 +68,7 @@ def test_a_policy_is_added_changed_and_deleted_in_one_place(
     expect(page.get_by_text("none", exact=True)).to_be_visible()
 
 
-def test_definitions_leave_as_a_file_and_come_in_from_one(
+def test_definitions_are_downloaded_and_uploaded(
     opened: Callable[..., Any], url: str, broker: Broker, channel: Any, tmp_path: Path
 ) -> None:
     channel.declare_queue("kept", durable=True)
@@ -84,7 +86,7 @@ def test_definitions_leave_as_a_file_and_come_in_from_one(
     assert "new" in broker.vhosts["/"].queues
 
 
-def test_a_connection_is_closed_by_its_page(
+def test_a_connection_is_closed_from_its_detail_view(
     opened: Callable[..., Any], url: str, broker: Broker
 ) -> None:
     connection = broker.connect()
@@ -108,7 +110,9 @@ def tested(other_programs: None) -> Iterator[str]:
         process.terminate()
 
 
-def test_the_clock_of_a_broker_under_test_is_moved(opened: Callable[..., Any], tested: str) -> None:
+def test_the_clock_of_a_test_broker_can_be_advanced(
+    opened: Callable[..., Any], tested: str
+) -> None:
     page = opened(f"{tested}/#/test")
     expect(page.get_by_text("2026-01-01T00:00:00")).to_be_visible()
     page.get_by_role("button", name="+ 1h").click()
