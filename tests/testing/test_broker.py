@@ -97,7 +97,7 @@ def test_a_virtual_host_of_another_name_is_made_by_asking_for_it() -> None:
         with shop.connect() as connection:
             connection.channel().declare_queue("q")
         shop.assert_queue("q", ready=0)
-        with pytest.raises(AssertionError, match="no queue 'q'"):
+        with pytest.raises(AssertionError, match="queue 'q' does not exist"):
             broker.assert_queue("q", ready=0)
     assert "shop" not in broker.vhosts
 
@@ -108,7 +108,7 @@ def test_fresh_virtual_hosts_have_nothing_in_common() -> None:
         connection, channel = pika_channel(one.url)
         channel.queue_declare("q")  # type: ignore[attr-defined]  # pika is not typed
         one.assert_queue("q", ready=0)
-        with pytest.raises(AssertionError, match="no queue 'q'"):
+        with pytest.raises(AssertionError, match="queue 'q' does not exist"):
             other.messages("q")
         connection.close()
 

@@ -119,7 +119,7 @@ def test_one_that_ends_without_consuming_is_an_error(broker: TestBroker | RealBr
 
 def test_a_text_where_queues_are_wanted_is_refused(broker: TestBroker | RealBroker) -> None:
     started: list[int] = []
-    with broker.consumers() as run, pytest.raises(TypeError, match="consumes='orders'"):
+    with broker.consumers() as run, pytest.raises(TypeError, match="consumes must be a list"):
         run(started.append, 1, consumes="orders")
     assert not started
 

@@ -145,7 +145,9 @@ class TestPublished:
         )
         with pytest.raises(AssertionError) as failed:
             broker.assert_not_published(correlation_id="7")
-        assert str(failed.value) == (f"2 messages were published with correlation_id='7':\n{TWO}")
+        assert str(failed.value) == (
+            f"2 messages were unexpectedly published with correlation_id='7':\n{TWO}"
+        )
 
     def test_a_property_that_there_is_not_is_a_mistake_of_the_test(
         self, broker: TestBroker
