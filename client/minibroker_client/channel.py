@@ -126,7 +126,7 @@ class Channel(ChannelState):
         old: TransportChannel | None = getattr(self, "current", None)
         raw = transport.channel(Listener(self._on_returned, self._on_cancelled, ended=ended))
         if old is not None:
-            raw.go_on_from(old)
+            raw.continue_delivery_tags(old)
             run(select_modes(self, raw))
             if self.confirming and self.connection.buffer is None and (self.ended or self._window):
                 # With refusals that nobody has heard of. It does not wait: no more are outstanding.

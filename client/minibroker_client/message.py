@@ -21,7 +21,7 @@ from .compression import compress, decompress
 from .exceptions import MessageReturned, MessageStateError, SerializationError
 from .serialization import loads
 from .timestamps import Timestamp
-from .transport.base import Carried, Delivery, Returned
+from .transport.base import Delivery, PublishedMessage, Returned
 
 if TYPE_CHECKING:
     from .channel import Channel
@@ -50,11 +50,11 @@ class MessageProperties(dict[str, Any]):
 
     __slots__ = ("_carried", "_unlisted")
 
-    _carried: Carried
+    _carried: PublishedMessage
     _unlisted: dict[str, Any] | None
 
     @classmethod
-    def of(cls, carried: Carried) -> MessageProperties:
+    def of(cls, carried: PublishedMessage) -> MessageProperties:
         """Build the dict from a transport message, omitting properties that are not set."""
         found, properties = cls(), carried.properties
         for name, value in zip(PROPERTIES, _values(properties), strict=True):

@@ -28,7 +28,7 @@ from ..prefetching import FEW
 from ..protocol.method_fields import content
 from ..resilience import recovery
 from ..resilience.channel_state import ChannelState, StartedConsumer
-from ..resilience.leaving import give_back, nothing, stop_consumer
+from ..resilience.leaving import nothing, requeue_unseen, stop_consumer
 from ..resilience.retry import reconnect_intervals
 from ..resilience.steps import resolve
 from ..transport.base import (
@@ -114,7 +114,7 @@ class Channel(ChannelState):
         self._watched = False
         try:
             if old is not None:
-                await resolve(raw.go_on_from(old))
+                await resolve(raw.continue_delivery_tags(old))
             await recovery.select_modes(self, raw)
         except BaseException:
             self.connection.undoing.undo(_close(raw))
@@ -726,7 +726,7 @@ class Channel(ChannelState):
 
     async def _unfetch(self, fetched: Fetched | None) -> None:
         if fetched is not None:
-            await give_back(self.raw, [fetched.delivery])
+            await requeue_unseen(self.raw, [fetched.delivery])
             self._went_back([fetched.delivery.tag])
 
     def ack(self, tag: int, multiple: bool = False) -> None:

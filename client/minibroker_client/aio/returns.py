@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from ..exceptions import MessageReturned
-from ..transport.base import Carried
+from ..transport.base import PublishedMessage
 
 Content: TypeAlias = tuple[str, str, bytes]
 """Exchange, routing key and body."""
@@ -35,7 +35,7 @@ class Returns:
         self._awaited.setdefault(content, deque()).append(message)
         return message
 
-    def came(self, carried: Carried, error: MessageReturned) -> None:
+    def came(self, carried: PublishedMessage, error: MessageReturned) -> None:
         """Give the error to the oldest message like this one, if any is awaited."""
         alike = self._awaited.get((carried.exchange, carried.routing_key, bytes(carried.body)))
         if alike:

@@ -101,7 +101,7 @@ class ProtocolChannel(ReleasedMethods):
         """The highest delivery tag so far, as the application sees it."""
         return self.base + self.last_tag
 
-    def go_on_from(self, lost: TransportChannel) -> None:
+    def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue delivery tags after those of a lost channel. See `TransportChannel`."""
         self.base = lost.highest_tag
 
@@ -310,7 +310,7 @@ class ProtocolChannel(ReleasedMethods):
         """
         return [tag for tag in tags if tag > self.base + self.settled]
 
-    def give_back(self, tags: Sequence[int]) -> Any:
+    def requeue_unseen(self, tags: Sequence[int]) -> Any:
         """Requeue deliveries with `basic.nack`, and wait until the broker has handled that."""
         mine = self.unsettled(tags)
         if self.closed or not mine:

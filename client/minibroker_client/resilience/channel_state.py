@@ -202,7 +202,7 @@ class ChannelState:
         if not isinstance(answer, spec.TxRollbackOk):
             return
         if back:  # giving them back was undone, too
-            await resolve(ask(lambda raw: raw.give_back(back)))
+            await resolve(ask(lambda raw: raw.requeue_unseen(back)))
             await resolve(ask(lambda raw: raw.call(spec.TxCommit())))
         if not commit:
             return

@@ -56,13 +56,13 @@ async def stop_consumer(
             if not isinstance(error, Exception):
                 break
     back = [] if no_ack else [*held(), *came]
-    await give_back(raw, back)
+    await requeue_unseen(raw, back)
     if failed is not None:
         raise failed
     return [each.tag for each in back]
 
 
-async def give_back(raw: Any, deliveries: Sequence[Delivery]) -> None:
+async def requeue_unseen(raw: Any, deliveries: Sequence[Delivery]) -> None:
     """Put deliveries that no application has seen back into their queue, in order.
 
     The channel is told even if there are none: it may be holding others back until then. What may
@@ -71,7 +71,7 @@ async def give_back(raw: Any, deliveries: Sequence[Delivery]) -> None:
     tags = [each.tag for each in deliveries]
     try:
         if not (tags and hasattr(raw, "may_refuse_nack") and raw.may_refuse_nack(deliveries[0])):
-            await resolve(raw.give_back(tags))
+            await resolve(raw.requeue_unseen(tags))
         elif getattr(deliveries[0].consumer, "has_offset", False):  # nothing leaves a stream
             for tag in raw.unsettled(tags):
                 await resolve(raw.ack(tag))

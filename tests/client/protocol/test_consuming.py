@@ -153,9 +153,9 @@ def test_requeued_messages_reach_the_next_consumer_in_order(
     other = pair.channel()
     channel.consume("q", pair.deliveries.append, tag="mine")
     pair.publish(channel, b"1", b"2", b"3")
-    channel.give_back([each.tag for each in channel.cancel("mine")])
+    channel.requeue_unseen([each.tag for each in channel.cancel("mine")])
     assert [other.get("q").delivery.body for _ in range(3)] == [b"1", b"2", b"3"]
-    channel.give_back([])
+    channel.requeue_unseen([])
 
 
 def test_only_the_cancelled_consumers_messages_are_requeued(
@@ -166,7 +166,7 @@ def test_only_the_cancelled_consumers_messages_are_requeued(
     channel.consume("r", pair.deliveries.append, tag="other")
     for number in range(6):
         pair.publish(channel, b"%d" % number, routing_key="qr"[number % 2])
-    channel.give_back([each.tag for each in channel.cancel("mine")])
+    channel.requeue_unseen([each.tag for each in channel.cancel("mine")])
     assert pair.drain() == [b"1", b"3", b"5"]
     for each in pair.deliveries:
         channel.ack(each.tag)
@@ -196,7 +196,7 @@ def test_a_closed_channel_dispatches_only_auto_ack_deliveries(
     else:
         pair.client.end(None)
     assert pair.drain() == [b"1", b"3"]
-    channel.give_back([1])
+    channel.requeue_unseen([1])
 
 
 def test_the_broker_may_cancel_a_consumer(pair: Pair, channel: ProtocolChannel) -> None:
@@ -225,7 +225,7 @@ def test_a_cancel_does_not_affect_the_next_consumer_with_the_same_tag(
 def test_delivery_tags_continue_from_a_lost_channel(pair: Pair, channel: ProtocolChannel) -> None:
     tags = consume(pair, channel, b"1", b"2")
     again = pair.channel()
-    again.go_on_from(channel)
+    again.continue_delivery_tags(channel)
     channel.close()
     again.consume("q", pair.deliveries.append)
     pair.drain()

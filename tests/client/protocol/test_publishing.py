@@ -168,7 +168,7 @@ def test_wait_for_answers_raises_the_channel_error(pair: Pair, channel: Protocol
         channel.wait_for_answers(0)
 
 
-@pytest.mark.parametrize("sends", ["publish", "ack", "reject", "get", "give_back"])
+@pytest.mark.parametrize("sends", ["publish", "ack", "reject", "get", "requeue_unseen"])
 @pytest.mark.parametrize("confirming", [False, True])
 def test_nothing_is_sent_after_another_thread_has_answered_a_close(
     pair: Pair, channel: ProtocolChannel, sends: str, confirming: bool
@@ -189,7 +189,7 @@ def test_nothing_is_sent_after_another_thread_has_answered_a_close(
     arguments = {
         "publish": ("", "q", b"", channel.properties({})),
         "get": ("q",),
-        "give_back": ([1],),
+        "requeue_unseen": ([1],),
     }
     pair.client.guard = Contended()
     with pytest.raises(NotFound):

@@ -151,9 +151,9 @@ class ThreadedChannel:
         self._shell = shell
         self.raw = raw
 
-    def go_on_from(self, lost: Any) -> Any:
+    def continue_delivery_tags(self, lost: Any) -> Any:
         """Stand for a lost one. What it had leased is given back meanwhile."""
-        return self._shell.call(self.raw.go_on_from, lost.raw)
+        return self._shell.call(self.raw.continue_delivery_tags, lost.raw)
 
     def publish(self, *args: Any, **kwargs: Any) -> Any:
         """Publish; what is published in one turn is sent together."""

@@ -34,7 +34,7 @@ class OfflineChannel:
     unconfirmed = 0
     highest_tag = 0
 
-    def go_on_from(self, lost: TransportChannel) -> None:
+    def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Take over from a lost channel."""
         self.highest_tag = lost.highest_tag
 
@@ -53,7 +53,7 @@ class OfflineChannel:
             return spec.QueueDeclareOk(method.queue)
         return answer_to(method)
 
-    def give_back(self, tags: object) -> None:
+    def requeue_unseen(self, tags: object) -> None:
         """They went back with the connection."""
 
     def cancel(self, _: str) -> tuple[()]:
