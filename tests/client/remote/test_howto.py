@@ -33,19 +33,19 @@ def test_the_driver_is_short() -> None:
 
 def test_the_usage_example_works(module: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(module)
-    code = BLOCKS[2].replace("/tmp/queues.db", f"{module}/queues.db")
+    code = BLOCKS[1].replace("/tmp/queues.db", f"{module}/queues.db")
     exec(compile(code, str(HOWTO), "exec"), {"__name__": "__main__"})
 
 
 def test_the_wrapping_transport_logs_declarations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    (tmp_path / "howto_told.py").write_text(BLOCKS[1])
+    (tmp_path / "howto_logged.py").write_text(BLOCKS[2])
     monkeypatch.syspath_prepend(tmp_path)
-    register("told", "howto_told")
+    register("logged", "howto_logged")
     caplog.set_level("INFO", "declared")
     with Broker() as broker, broker.listen() as server:
-        connection = Connection(server.url.replace("amqp://", "told://"))
+        connection = Connection(server.url.replace("amqp://", "logged://"))
         connection.SimpleQueue("jobs").put("work")
         connection.close()
     assert "QueueDeclareOk(queue='jobs', message_count=0, consumer_count=0)" in caplog.text
