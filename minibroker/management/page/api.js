@@ -1,12 +1,12 @@
 // The client for RabbitMQ's HTTP API and MiniBroker's extensions. All views use the network through it.
 
-const KEY = "minibroker-login";
-const PAUSE = 1000; // milliseconds between polls of a broker that has no event stream
-const LONGEST = 5000; // the longest wait between reconnect attempts, in milliseconds
+const STORAGE_KEY = "minibroker-login";
+const POLL_INTERVAL = 1000; // milliseconds between polls of a broker that has no event stream
+const MAX_RETRY_DELAY = 5000; // the longest wait between reconnect attempts, in milliseconds
 
-let login = sessionStorage.getItem(KEY);
+let login = sessionStorage.getItem(STORAGE_KEY);
 
-export class Refusal extends Error {
+export class ApiError extends Error {
   constructor(status, reason) {
     super(reason);
     this.status = status;
@@ -16,12 +16,12 @@ export class Refusal extends Error {
 export function logIn(name, password) {
   const bytes = new TextEncoder().encode(`${name}:${password}`);
   login = btoa(String.fromCharCode(...bytes));
-  sessionStorage.setItem(KEY, login);
+  sessionStorage.setItem(STORAGE_KEY, login);
 }
 
 export function logOut() {
   login = null;
-  sessionStorage.removeItem(KEY);
+  sessionStorage.removeItem(STORAGE_KEY);
 }
 
 export const hasLogin = () => login !== null;
@@ -29,11 +29,11 @@ export const hasLogin = () => login !== null;
 // Builds a path under /api from names that may contain slashes: path("queues", "/", "a/b").
 export const path = (...names) => names.map(encodeURIComponent).join("/");
 
-function ask(where, options = {}) {
+function request(apiPath, options = {}) {
   const headers = { accept: "application/json", ...options.headers };
   if (login !== null) headers.authorization = `Basic ${login}`;
   // Without `credentials: "omit"`, the browser would show its own password dialog on a 401.
-  return fetch(`api/${where}`, { credentials: "omit", cache: "no-store", ...options, headers });
+  return fetch(`api/${apiPath}`, { credentials: "omit", cache: "no-store", ...options, headers });
 }
 
 async function reasonOf(response) {
@@ -47,14 +47,14 @@ async function reasonOf(response) {
   }
 }
 
-export async function call(method, where, body) {
+export async function call(method, apiPath, body) {
   const options = { method };
   if (body !== undefined) {
     options.body = body instanceof Blob ? body : JSON.stringify(body);
     options.headers = { "content-type": "application/json" };
   }
-  const response = await ask(where, options);
-  if (!response.ok) throw new Refusal(response.status, await reasonOf(response));
+  const response = await request(apiPath, options);
+  if (!response.ok) throw new ApiError(response.status, await reasonOf(response));
   const text = await response.text();
   return text === "" ? null : JSON.parse(text);
 }
@@ -72,26 +72,26 @@ export class Watch {
   constructor(changed, state) {
     this.changed = changed;
     this.state = state;
-    this.answers = new Map();
+    this.responses = new Map();
     this.paths = [];
     this.stopped = new AbortController();
-    this.tells = true; // whether the broker supports the event stream at /api/live
-    document.addEventListener("visibilitychange", () => this.begin());
+    this.hasEventStream = true; // whether the broker supports the event stream at /api/live
+    document.addEventListener("visibilitychange", () => this.restart());
   }
 
   watch(paths) {
     if (paths.join("\n") === this.paths.join("\n")) return;
     this.paths = paths;
-    for (const known of this.answers.keys()) if (!paths.includes(known)) this.answers.delete(known);
-    this.begin();
+    for (const known of this.responses.keys()) if (!paths.includes(known)) this.responses.delete(known);
+    this.restart();
   }
 
-  answer(where) {
-    return this.answers.get(where);
+  cached(apiPath) {
+    return this.responses.get(apiPath);
   }
 
   // A browser allows six connections per server across all tabs, so hidden tabs release theirs.
-  begin() {
+  restart() {
     this.stopped.abort();
     if (document.hidden || this.paths.length === 0) return;
     this.stopped = new AbortController();
@@ -99,15 +99,15 @@ export class Watch {
   }
 
   async run(signal) {
-    let pause = PAUSE / 4;
+    let pause = POLL_INTERVAL / 4;
     while (!signal.aborted) {
       try {
-        if (this.tells) await this.listen(signal, () => (pause = PAUSE / 4));
-        else await this.look(signal);
-        if (!this.tells) continue;
+        if (this.hasEventStream) await this.listen(signal, () => (pause = POLL_INTERVAL / 4));
+        else await this.poll(signal);
+        if (!this.hasEventStream) continue;
       } catch (error) {
         if (signal.aborted) return;
-        if (error instanceof Refusal && error.status === 401) {
+        if (error instanceof ApiError && error.status === 401) {
           this.state("login", error.message);
           return;
         }
@@ -115,20 +115,20 @@ export class Watch {
       if (signal.aborted) return;
       this.state("lost");
       await wait(pause, signal);
-      pause = Math.min(pause * 2, LONGEST);
+      pause = Math.min(pause * 2, MAX_RETRY_DELAY);
     }
   }
 
-  async listen(signal, lives) {
+  async listen(signal, onConnected) {
     const query = this.paths.map((each) => `path=${encodeURIComponent(each)}`).join("&");
-    const response = await ask(`live?${query}`, { signal });
+    const response = await request(`live?${query}`, { signal });
     if (response.status === 404 || response.status === 405) {
-      this.tells = false; // RabbitMQ has no event stream
+      this.hasEventStream = false; // RabbitMQ has no event stream
       return;
     }
-    if (!response.ok) throw new Refusal(response.status, await reasonOf(response));
+    if (!response.ok) throw new ApiError(response.status, await reasonOf(response));
     this.state("live");
-    lives();
+    onConnected();
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (;;) {
@@ -137,27 +137,27 @@ export class Watch {
       const events = (rest + value).split("\n\n");
       rest = events.pop();
       for (const event of events) {
-        if (event.startsWith("data: ")) this.take(JSON.parse(event.slice(6)));
+        if (event.startsWith("data: ")) this.store(JSON.parse(event.slice(6)));
       }
     }
   }
 
-  async look(signal) {
-    const begun = performance.now();
-    for (const where of this.paths) {
-      const response = await ask(where, { signal });
-      if (response.status === 401 && where === this.paths[0]) {
-        throw new Refusal(401, await reasonOf(response));
+  async poll(signal) {
+    const startedAt = performance.now();
+    for (const apiPath of this.paths) {
+      const response = await request(apiPath, { signal });
+      if (response.status === 401 && apiPath === this.paths[0]) {
+        throw new ApiError(401, await reasonOf(response));
       }
       const body = response.ok ? await response.json() : { reason: await reasonOf(response) };
-      this.take({ path: where, status: response.status, body });
+      this.store({ path: apiPath, status: response.status, body });
     }
     this.state("live");
-    await wait(Math.max(PAUSE, 5 * (performance.now() - begun)), signal);
+    await wait(Math.max(POLL_INTERVAL, 5 * (performance.now() - startedAt)), signal);
   }
 
-  take({ path: where, status, body }) {
-    this.answers.set(where, { status, body, at: performance.now() });
-    this.changed(where);
+  store({ path: apiPath, status, body }) {
+    this.responses.set(apiPath, { status, body, at: performance.now() });
+    this.changed(apiPath);
   }
 }

@@ -7,10 +7,10 @@ const SPAN = 600_000;
 // Converts samples of a counter to rates per second, oldest first.
 export function rates(samples) {
   const ordered = [...(samples ?? [])].sort((one, other) => one.timestamp - other.timestamp);
-  return ordered.slice(1).map((each, place) => {
-    const before = ordered[place];
-    const seconds = (each.timestamp - before.timestamp) / 1000;
-    const value = seconds > 0 ? Math.max((each.sample - before.sample) / seconds, 0) : 0;
+  return ordered.slice(1).map((each, index) => {
+    const previous = ordered[index];
+    const seconds = (each.timestamp - previous.timestamp) / 1000;
+    const value = seconds > 0 ? Math.max((each.sample - previous.sample) / seconds, 0) : 0;
     return { at: each.timestamp, value };
   });
 }
@@ -22,30 +22,30 @@ export function levels(samples) {
 }
 
 export function chart(title, points, current, isRate) {
-  const shown = isRate ? rate : (number) => count(number);
-  const most = Math.max(1e-9, ...points.map((each) => each.value));
+  const format = isRate ? rate : (number) => count(number);
+  const peak = Math.max(1e-9, ...points.map((each) => each.value));
   const end = points.at(-1)?.at ?? 0;
   const line = points
     .filter((each) => end - each.at <= SPAN)
     .map((each) => {
       const x = 100 - ((end - each.at) / SPAN) * 100;
-      return `${x.toFixed(2)},${(38 - (each.value / most) * 34).toFixed(2)}`;
+      return `${x.toFixed(2)},${(38 - (each.value / peak) * 34).toFixed(2)}`;
     });
-  const about = points.length ? `peak of ${shown(most < 1e-6 ? 0 : most)} in the last ten minutes` : "";
+  const summary = points.length ? `peak of ${format(peak < 1e-6 ? 0 : peak)} in the last ten minutes` : "";
   return h(
     "div",
     { class: "chart" },
-    h("div", { class: "quiet" }, title),
-    h("b", null, shown(current)),
+    h("div", { class: "muted" }, title),
+    h("b", null, format(current)),
     h(
       "svg",
       {
         viewBox: "0 0 100 40",
         preserveAspectRatio: "none",
         role: "img",
-        "aria-label": `${title}: ${about}`,
+        "aria-label": `${title}: ${summary}`,
       },
-      h("title", null, about),
+      h("title", null, summary),
       h("polyline", { points: line.join(" ") }),
     ),
   );

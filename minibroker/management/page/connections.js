@@ -1,13 +1,13 @@
 // The connection list, and the detail view of a connection with its channels.
 
 import { call, path } from "./api.js";
-import { count, h, place, rate, size } from "./dom.js";
+import { count, h, viewUrl, rate, size } from "./dom.js";
 import { List } from "./lists.js";
-import { button, confirm, facts, table } from "./parts.js";
+import { button, confirm, definitionList, table } from "./components.js";
 
 const client = (each) => {
-  const about = each.client_properties ?? {};
-  return each.user_provided_name ?? about.connection_name ?? [about.product, about.version].filter(Boolean).join(" ");
+  const properties = each.client_properties ?? {};
+  return each.user_provided_name ?? properties.connection_name ?? [properties.product, properties.version].filter(Boolean).join(" ");
 };
 
 function close(page, name) {
@@ -18,17 +18,17 @@ function close(page, name) {
 }
 
 const list = new List({
-  where: "connections",
-  what: "connection",
+  apiPath: "connections",
+  noun: "connection",
   sort: "name",
   key: (each) => each.name,
   columns: [
-    { title: "Name", sort: "name", cell: (each) => h("a", { href: place("connections", each.name) }, each.name) },
+    { title: "Name", sort: "name", cell: (each) => h("a", { href: viewUrl("connections", each.name) }, each.name) },
     { title: "Client", cell: client },
-    { title: "User", sort: "user", cell: (each) => each.user, less: true },
+    { title: "User", sort: "user", cell: (each) => each.user, optional: true },
     { title: "State", sort: "state", cell: (each) => each.state },
     { title: "Channels", sort: "channels", cell: (each) => count(each.channels), number: true },
-    { title: "", cell: (each) => button("Close …", () => close(null, each.name)), less: true },
+    { title: "", cell: (each) => button("Close …", () => close(null, each.name)), optional: true },
   ],
 });
 
@@ -44,11 +44,11 @@ export const connection = {
   show(page) {
     const [name] = page.names;
     const [first, second] = connection.paths(page.names);
-    const found = page.answer(first);
+    const found = page.data(first);
     if (!found) return page.missing(first, "This connection is closed.");
     return [
       h("div", { class: "bar" }, button("Close connection …", () => close(page, name), "danger")),
-      facts([
+      definitionList([
         ["Client", client(found)],
         ["User", `${found.user} in virtual host ${found.vhost}`],
         ["Protocol", found.protocol],
@@ -60,7 +60,7 @@ export const connection = {
       ]),
       table({
         caption: "Channels",
-        rows: page.answer(second) ?? [],
+        rows: page.data(second) ?? [],
         key: (each) => each.number,
         empty: "none",
         columns: [
@@ -69,7 +69,7 @@ export const connection = {
           { title: "Prefetch", cell: (each) => count(each.prefetch_count), number: true },
           { title: "Unacked", cell: (each) => count(each.messages_unacknowledged), number: true },
           { title: "Unconfirmed", cell: (each) => count(each.messages_unconfirmed), number: true },
-          { title: "Publish rate", cell: (each) => rate(each.message_stats?.publish_details?.rate), number: true, less: true },
+          { title: "Publish rate", cell: (each) => rate(each.message_stats?.publish_details?.rate), number: true, optional: true },
         ],
       }),
     ];

@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { count, h } from "./dom.js";
-import { button, confirm } from "./parts.js";
+import { button, confirm } from "./components.js";
 
 const LISTS = ["vhosts", "users", "permissions", "exchanges", "queues", "bindings", "policies", "parameters"];
 
@@ -14,24 +14,24 @@ async function download() {
   setTimeout(() => URL.revokeObjectURL(url), 1000);
 }
 
-async function take(page, file) {
+async function importFile(page, file) {
   if (!file) return;
   let found;
   try {
     found = JSON.parse(await file.text());
   } catch (error) {
-    page.tell(`${file.name} is not valid JSON: ${error.message}`);
+    page.notify(`${file.name} is not valid JSON: ${error.message}`);
     return;
   }
   const parts = LISTS.filter((name) => found[name]?.length).map((name) => `${count(found[name].length)} ${name}`);
   if (parts.length === 0) {
-    page.tell(`${file.name} contains no definitions.`);
+    page.notify(`${file.name} contains no definitions.`);
     return;
   }
   confirm(`Import ${parts.join(", ")} from ${file.name}?`, "Import", async () => {
-    const answer = await call("POST", "definitions", file);
-    page.set({ told: answer });
-    page.tell(`Imported ${file.name}.`);
+    const response = await call("POST", "definitions", file);
+    page.set({ result: response });
+    page.notify(`Imported ${file.name}.`);
   });
 }
 
@@ -45,7 +45,7 @@ export const definitions = {
     };
     return [
       h("p", null, "Export or import virtual hosts, users, exchanges, queues, bindings and policies as one file in RabbitMQ's format. Messages are not included."),
-      h("div", { class: "bar" }, button("Download definitions", () => download().catch((error) => page.tell(error.message)), "main")),
+      h("div", { class: "bar" }, button("Download definitions", () => download().catch((error) => page.notify(error.message)), "main")),
       h(
         "div",
         {
@@ -54,13 +54,13 @@ export const definitions = {
           ondragleave: over(false),
           ondrop: (event) => {
             over(false)(event);
-            take(page, event.dataTransfer.files[0]);
+            importFile(page, event.dataTransfer.files[0]);
           },
         },
         h("label", { for: "file" }, "Drop a file here to import it, or choose one: "),
-        h("input", { id: "file", type: "file", accept: ".json,application/json", onchange: (event) => take(page, event.target.files[0]) }),
+        h("input", { id: "file", type: "file", accept: ".json,application/json", onchange: (event) => importFile(page, event.target.files[0]) }),
       ),
-      page.state.told && h("pre", null, JSON.stringify(page.state.told, null, 2)),
+      page.state.result && h("pre", null, JSON.stringify(page.state.result, null, 2)),
     ];
   },
 };

@@ -2,7 +2,7 @@
 // no module of the web UI parses markup.
 
 const SVG = "http://www.w3.org/2000/svg";
-const DRAWN = new Set(["svg", "svg:a", "g", "path", "rect", "circle", "line", "polyline", "text", "title"]);
+const SVG_TAGS = new Set(["svg", "svg:a", "g", "path", "rect", "circle", "line", "polyline", "text", "title"]);
 
 function dispatch(event) {
   event.currentTarget.handlers[event.type]?.(event);
@@ -14,15 +14,15 @@ function listen(node, handlers) {
 }
 
 // Creates an element: h("a", {href: "#/", onclick: f, key: "a"}, "text", [more]). `key` identifies
-// it among its siblings. `own` marks an element that manages its own children, which `morph` skips.
+// it among its siblings. `preserveChildren` makes `morph` leave its children alone.
 export function h(tag, props, ...children) {
-  const node = DRAWN.has(tag)
+  const node = SVG_TAGS.has(tag)
     ? document.createElementNS(SVG, tag.replace("svg:", ""))
     : document.createElement(tag);
   for (const [name, value] of Object.entries(props ?? {})) {
     if (value === undefined || value === null || value === false) continue;
     if (name.startsWith("on")) listen(node, { ...node.handlers, [name.slice(2)]: value });
-    else if (name === "key" || name === "own") node[name] = value;
+    else if (name === "key" || name === "preserveChildren") node[name] = value;
     else node.setAttribute(name, value === true ? "" : value);
   }
   for (const child of children.flat(Infinity)) {
@@ -49,7 +49,7 @@ export function morph(old, fresh) {
     if (old.getAttribute(name) !== value && name !== "open") old.setAttribute(name, value);
   }
   if (fresh.handlers || old.handlers) listen(old, fresh.handlers ?? {});
-  if (!old.own) morphChildren(old, fresh);
+  if (!old.preserveChildren) morphChildren(old, fresh);
   return old;
 }
 
@@ -80,8 +80,8 @@ export function morphChildren(old, fresh) {
 }
 
 // Returns a placeholder for an element that is already displayed, so that `morph` leaves it as is.
-export function kept(node) {
-  return node.isConnected ? h(node.nodeName.toLowerCase(), { key: node.key, own: true }) : node;
+export function reuse(node) {
+  return node.isConnected ? h(node.nodeName.toLowerCase(), { key: node.key, preserveChildren: true }) : node;
 }
 
 export function show(place, ...children) {
@@ -123,7 +123,7 @@ export function duration(milliseconds) {
 }
 
 // Builds the URL fragment of a view. Names may contain any character.
-export function place(...names) {
+export function viewUrl(...names) {
   return `#/${names.map(encodeURIComponent).join("/")}`;
 }
 

@@ -1,42 +1,42 @@
 // The exchange list, and the detail view of an exchange with its bindings.
 
 import { call, path } from "./api.js";
-import { count, exchangeName, h, place } from "./dom.js";
+import { count, exchangeName, h, viewUrl } from "./dom.js";
 import { List } from "./lists.js";
-import { ask, button, confirm, facts, readTable, table } from "./parts.js";
+import { dialogForm, button, confirm, definitionList, readTable, table } from "./components.js";
 import { publishForm } from "./publishing.js";
 
 const TYPES = ["direct", "fanout", "topic", "headers"];
 
 function declare(page) {
-  ask({
+  dialogForm({
     title: "Declare an exchange",
     fields: [
-      { name: "vhost", title: "Virtual host", value: "/", wanted: true },
-      { name: "name", title: "Name", wanted: true },
+      { name: "vhost", title: "Virtual host", value: "/", required: true },
+      { name: "name", title: "Name", required: true },
       { name: "type", title: "Type", choices: TYPES },
       { name: "durable", title: "Durable", kind: "checkbox", value: true },
       { name: "arguments", title: "Arguments", kind: "long", hint: "Example: alternate-exchange = unrouted" },
     ],
     action: "Declare",
-    async act({ vhost, name, type, durable, arguments: said }) {
-      await call("PUT", path("exchanges", vhost, name), { type, durable, arguments: readTable(said) });
-      page.go(place("exchanges", vhost, name));
+    async act({ vhost, name, type, durable, arguments: text }) {
+      await call("PUT", path("exchanges", vhost, name), { type, durable, arguments: readTable(text) });
+      page.go(viewUrl("exchanges", vhost, name));
     },
   });
 }
 
 const list = new List({
-  where: "exchanges",
-  what: "exchange",
+  apiPath: "exchanges",
+  noun: "exchange",
   sort: "name",
   key: (each) => `${each.vhost}/${each.name}`,
   above: (page) => h("div", { class: "bar" }, button("Declare an exchange …", () => declare(page))),
   columns: [
-    { title: "Name", sort: "name", cell: (each) => h("a", { href: place("exchanges", each.vhost, each.name) }, exchangeName(each.name)) },
-    { title: "Virtual host", sort: "vhost", cell: (each) => each.vhost, less: true },
+    { title: "Name", sort: "name", cell: (each) => h("a", { href: viewUrl("exchanges", each.vhost, each.name) }, exchangeName(each.name)) },
+    { title: "Virtual host", sort: "vhost", cell: (each) => each.vhost, optional: true },
     { title: "Type", sort: "type", cell: (each) => each.type },
-    { title: "Durable", cell: (each) => (each.durable ? "yes" : "no"), less: true },
+    { title: "Durable", cell: (each) => (each.durable ? "yes" : "no"), optional: true },
   ],
 });
 
@@ -48,45 +48,45 @@ export const exchanges = {
 
 // -- Exchange details
 
-const known = (name) => (name === "" ? "amq.default" : name);
+const apiName = (name) => (name === "" ? "amq.default" : name);
 
 function unbind(page, vhost, each) {
   const kind = each.destination_type === "queue" ? "q" : "e";
-  const where = path("bindings", vhost, "e", each.source, kind, each.destination, each.properties_key);
+  const apiPath = path("bindings", vhost, "e", each.source, kind, each.destination, each.properties_key);
   confirm(`Remove the binding to ${each.destination} with routing key “${each.routing_key}”?`, "Remove", async () => {
-    await call("DELETE", where);
+    await call("DELETE", apiPath);
     page.refresh();
   });
 }
 
 function bind(page, vhost, name) {
-  ask({
+  dialogForm({
     title: `Add a binding from ${name}`,
     fields: [
       { name: "kind", title: "Destination type", choices: [["q", "Queue"], ["e", "Exchange"]] },
-      { name: "to", title: "Destination name", wanted: true },
+      { name: "to", title: "Destination name", required: true },
       { name: "key", title: "Routing key" },
       { name: "arguments", title: "Arguments", kind: "long" },
     ],
     action: "Bind",
-    act: ({ kind, to, key, arguments: said }) =>
-      call("POST", path("bindings", vhost, "e", name, kind, to), { routing_key: key, arguments: readTable(said) }),
+    act: ({ kind, to, key, arguments: text }) =>
+      call("POST", path("bindings", vhost, "e", name, kind, to), { routing_key: key, arguments: readTable(text) }),
   });
 }
 
 export const exchange = {
   title: ([, name]) => exchangeName(name),
   paths: ([vhost, name]) => {
-    const where = path("exchanges", vhost, known(name));
-    return [where, `${where}/bindings/source`];
+    const apiPath = path("exchanges", vhost, apiName(name));
+    return [apiPath, `${apiPath}/bindings/source`];
   },
   show(page) {
     const [vhost, name] = page.names;
     const [first, second] = exchange.paths(page.names);
-    const found = page.answer(first);
+    const found = page.data(first);
     if (!found) return page.missing(first, `Exchange ${name} does not exist in virtual host ${vhost}.`);
-    const bindings = page.answer(second) ?? [];
-    const own = name !== "" && !name.startsWith("amq.");
+    const bindings = page.data(second) ?? [];
+    const deletable = name !== "" && !name.startsWith("amq.");
     return [
       h(
         "div",
@@ -94,7 +94,7 @@ export const exchange = {
         button("Publish …", () => publishForm(page, vhost, { exchange: name }), "main"),
         h("a", { class: "button", href: `#/try?vhost=${encodeURIComponent(vhost)}&exchange=${encodeURIComponent(name)}` }, "Test routing"),
         name !== "" && button("Add binding …", () => bind(page, vhost, name)),
-        own &&
+        deletable &&
           button(
             "Delete exchange …",
             () =>
@@ -105,7 +105,7 @@ export const exchange = {
             "danger",
           ),
       ),
-      facts([
+      definitionList([
         ["Type", `${found.type}${found.durable ? ", durable" : ""}${found.internal ? ", internal" : ""}${found.auto_delete ? ", auto-delete" : ""}`],
         Object.keys(found.arguments).length ? ["Arguments", h("code", null, JSON.stringify(found.arguments))] : null,
         found.policy ? ["Policy", found.policy] : null,
@@ -120,11 +120,11 @@ export const exchange = {
             title: "Destination",
             cell: (each) => [
               each.destination_type === "exchange" && "exchange ",
-              h("a", { href: place(`${each.destination_type}s`, vhost, each.destination) }, each.destination),
+              h("a", { href: viewUrl(`${each.destination_type}s`, vhost, each.destination) }, each.destination),
             ],
           },
           { title: "Routing key", cell: (each) => h("code", null, each.routing_key) },
-          { title: "Arguments", cell: (each) => h("code", null, JSON.stringify(each.arguments)), less: true },
+          { title: "Arguments", cell: (each) => h("code", null, JSON.stringify(each.arguments)), optional: true },
           { title: "", cell: (each) => name !== "" && button("Remove …", () => unbind(page, vhost, each)) },
         ],
       }),

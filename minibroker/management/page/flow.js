@@ -1,7 +1,7 @@
 // Tracks how each queue's counters change, to detect traffic, growth and stalled consumers.
 
 const RECENT = 2500; // milliseconds for which a queue counts as active after a change
-const LONG = 30000; // milliseconds without an ack before a warning is shown
+const STALL_THRESHOLD = 30000; // milliseconds without an ack before a warning is shown
 
 export class Flow {
   constructor() {
@@ -11,30 +11,30 @@ export class Flow {
   }
 
   // Records the current counters from the API's queue list.
-  look(queues, now) {
+  update(queues, now) {
     const seen = new Map();
     for (const queue of queues) {
       const id = `${queue.vhost}/${queue.name}`;
       const messages = queue.messages ?? 0;
       const stats = queue.message_stats ?? {};
-      const known = this.queues.get(id);
-      const fresh = {
+      const previous = this.queues.get(id);
+      const current = {
         messages,
         publish: stats.publish ?? 0,
         deliver: stats.deliver_get ?? 0,
         ack: stats.ack ?? 0,
-        cameAt: known?.cameAt ?? -Infinity,
-        wentAt: known?.wentAt ?? -Infinity,
-        heldSince: known?.heldSince ?? now,
-        grewFrom: known?.grewFrom ?? messages,
+        publishedAt: previous?.publishedAt ?? -Infinity,
+        deliveredAt: previous?.deliveredAt ?? -Infinity,
+        unackedSince: previous?.unackedSince ?? now,
+        baseline: previous?.baseline ?? messages,
       };
-      if (known) {
-        if (fresh.publish > known.publish) fresh.cameAt = now;
-        if (fresh.deliver > known.deliver) fresh.wentAt = now;
-        if (fresh.ack > known.ack || !queue.messages_unacknowledged) fresh.heldSince = now;
-        if (messages < known.messages) fresh.grewFrom = messages;
+      if (previous) {
+        if (current.publish > previous.publish) current.publishedAt = now;
+        if (current.deliver > previous.deliver) current.deliveredAt = now;
+        if (current.ack > previous.ack || !queue.messages_unacknowledged) current.unackedSince = now;
+        if (messages < previous.messages) current.baseline = messages;
       }
-      seen.set(id, fresh);
+      seen.set(id, current);
     }
     this.queues = seen;
   }
@@ -43,21 +43,21 @@ export class Flow {
     return this.queues.get(`${queue.vhost}/${queue.name}`);
   }
 
-  comesTo(queue, now) {
-    return now - (this.of(queue)?.cameAt ?? -Infinity) < RECENT;
+  isReceiving(queue, now) {
+    return now - (this.of(queue)?.publishedAt ?? -Infinity) < RECENT;
   }
 
-  leaves(queue, now) {
-    return now - (this.of(queue)?.wentAt ?? -Infinity) < RECENT;
+  isDelivering(queue, now) {
+    return now - (this.of(queue)?.deliveredAt ?? -Infinity) < RECENT;
   }
 
-  grew(queue) {
-    const known = this.of(queue);
-    return known ? known.messages - known.grewFrom : 0;
+  growth(queue) {
+    const previous = this.of(queue);
+    return previous ? previous.messages - previous.baseline : 0;
   }
 
-  holdsFor(queue, now) {
-    const held = queue.messages_unacknowledged ? now - (this.of(queue)?.heldSince ?? now) : 0;
-    return held > LONG ? held : 0;
+  stalledFor(queue, now) {
+    const held = queue.messages_unacknowledged ? now - (this.of(queue)?.unackedSince ?? now) : 0;
+    return held > STALL_THRESHOLD ? held : 0;
   }
 }

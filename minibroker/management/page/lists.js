@@ -1,27 +1,27 @@
 // A list with pagination, a name filter and sortable columns, all applied by the broker.
 
 import { count, h } from "./dom.js";
-import { button, table } from "./parts.js";
+import { button, table } from "./components.js";
 
-const SIZE = 100;
+const PAGE_SIZE = 100;
 
 export class List {
-  // `where` is a paginated API path, `only` lists the fields to request, and `what` is the
+  // `apiPath` is a paginated API path, `fields` lists the fields to request, and `noun` is the
   // singular name of an item.
-  constructor({ where, only, what, sort, columns, key, above }) {
-    Object.assign(this, { where, only, what, sort, columns, key, above });
+  constructor({ apiPath, fields, noun, sort, columns, key, above }) {
+    Object.assign(this, { apiPath, fields, noun, sort, columns, key, above });
   }
 
   path(page) {
     const { search = "", sort = this.sort, reverse = false, number = 1 } = page.state;
-    const query = new URLSearchParams({ page: number, page_size: SIZE, name: search, sort });
+    const query = new URLSearchParams({ page: number, page_size: PAGE_SIZE, name: search, sort });
     if (reverse) query.set("sort_reverse", "true");
-    if (this.only) query.set("columns", this.only);
-    return `${this.where}?${query}`;
+    if (this.fields) query.set("columns", this.fields);
+    return `${this.apiPath}?${query}`;
   }
 
   show(page) {
-    const found = page.answer(this.path(page));
+    const found = page.data(this.path(page));
     const { search = "", sort = this.sort, reverse = false, number = 1 } = page.state;
     const by = (column) =>
       page.set({ sort: column, reverse: column === sort ? !reverse : column !== "name", number: 1 });
@@ -37,10 +37,10 @@ export class List {
           type: "search",
           value: search,
           placeholder: "Filter by name  ( / )",
-          "aria-label": `Filter ${this.what}s by name`,
+          "aria-label": `Filter ${this.noun}s by name`,
           oninput: (event) => page.set({ search: event.target.value, number: 1 }),
         }),
-        found && h("span", { class: "quiet", role: "status" }, count(found.filtered_count, this.what)),
+        found && h("span", { class: "muted", role: "status" }, count(found.filtered_count, this.noun)),
       ),
       found &&
         table({
@@ -48,7 +48,7 @@ export class List {
           rows: found.items,
           key: this.key,
           order: { column: sort, reverse, by },
-          empty: search ? `No ${this.what}s match the filter.` : `No ${this.what}s.`,
+          empty: search ? `No ${this.noun}s match the filter.` : `No ${this.noun}s.`,
         }),
       found &&
         found.page_count > 1 &&
@@ -56,7 +56,7 @@ export class List {
           "div",
           { class: "bar" },
           number > 1 && button("Previous", () => page.set({ number: number - 1 })),
-          h("span", { class: "quiet" }, `Page ${number} of ${found.page_count}`),
+          h("span", { class: "muted" }, `Page ${number} of ${found.page_count}`),
           number < found.page_count && button("Next", () => page.set({ number: number + 1 })),
         ),
     ];

@@ -6,23 +6,23 @@ import { definitions } from "./definitions.js";
 import { h, show } from "./dom.js";
 import { exchange, exchanges } from "./exchanges.js";
 import { overview } from "./overview.js";
-import { button, form } from "./parts.js";
+import { button, form } from "./components.js";
 import { queue, queues } from "./queues.js";
-import { permissions, policies, users, vhosts } from "./records.js";
+import { permissions, policies, users, vhosts } from "./admin.js";
 import { testing } from "./testing.js";
-import { trying } from "./trying.js";
+import { routingTest } from "./routing.js";
 
 const VIEWS = {
   "": { all: overview, title: "Overview" },
   queues: { all: queues, one: queue, title: "Queues" },
   exchanges: { all: exchanges, one: exchange, title: "Exchanges" },
-  try: { all: trying, title: "Test routing" },
+  try: { all: routingTest, title: "Test routing" },
   connections: { all: connections, one: connection, title: "Connections" },
-  users: { all: users, title: "Users", within: "users" },
-  permissions: { all: permissions, title: "Permissions", within: "users" },
-  vhosts: { all: vhosts, title: "Virtual hosts", within: "users" },
-  policies: { all: policies, title: "Policies", within: "users" },
-  definitions: { all: definitions, title: "Definitions", within: "users" },
+  users: { all: users, title: "Users", section: "users" },
+  permissions: { all: permissions, title: "Permissions", section: "users" },
+  vhosts: { all: vhosts, title: "Virtual hosts", section: "users" },
+  policies: { all: policies, title: "Policies", section: "users" },
+  definitions: { all: definitions, title: "Definitions", section: "users" },
   test: { all: testing, title: "Clock and faults" },
 };
 const GROUPS = { users: "Administration" };
@@ -34,14 +34,14 @@ const notices = document.getElementById("notices");
 let about = null; // the content of page/about.json, once it has loaded
 let state = "connecting";
 let page;
-let refused; // the reason why the broker rejected the login
-let asked = false; // whether a redraw is already scheduled
+let loginError; // the reason why the broker rejected the login
+let drawScheduled = false; // whether a redraw is already scheduled
 
 // The context that is passed to a view: its URL, its state and the API responses.
 class Page {
   constructor() {
-    const [where, query] = location.hash.replace(/^#\/?/, "").split("?");
-    const [kind, ...names] = where.split("/").map(decodeURIComponent);
+    const [route, query] = location.hash.replace(/^#\/?/, "").split("?");
+    const [kind, ...names] = route.split("/").map(decodeURIComponent);
     this.kind = kind in VIEWS ? kind : "";
     this.names = names;
     this.query = new URLSearchParams(query);
@@ -53,20 +53,20 @@ class Page {
     return Math.max(main.clientWidth - 60, 300);
   }
 
-  answer(path) {
-    const found = watch.answer(path);
+  data(path) {
+    const found = watch.cached(path);
     return found?.status === 200 ? found.body : undefined;
   }
 
   failure(path) {
-    const found = watch.answer(path);
+    const found = watch.cached(path);
     return found && found.status !== 200 ? (found.body?.reason ?? `HTTP status ${found.status}`) : null;
   }
 
   missing(path, text) {
-    const found = watch.answer(path);
+    const found = watch.cached(path);
     if (!found) return null;
-    return h("p", { class: "notable" }, found.status === 404 ? text : this.failure(path));
+    return h("p", { class: "warning" }, found.status === 404 ? text : this.failure(path));
   }
 
   set(changes) {
@@ -82,54 +82,54 @@ class Page {
     location.hash = hash;
   }
 
-  tell(text) {
-    tell(text);
+  notify(text) {
+    notify(text);
   }
 }
 
-function tell(text) {
+function notify(text) {
   const notice = h("div", null, h("span", null, text), button("Close", () => notice.remove()));
   notices.replaceChildren(notice);
 }
 
 function draw() {
-  if (asked || about === null) return;
-  asked = true;
+  if (drawScheduled || about === null) return;
+  drawScheduled = true;
   // Not `requestAnimationFrame`: it is paused in background tabs.
   setTimeout(() => {
-    asked = false;
+    drawScheduled = false;
     if (state === "login") return drawLogin();
     watch.watch(page.view.paths(page.names, page));
     drawHead();
     document.title = `${page.view.title(page.names)} · MiniBroker`;
     main.className = state === "lost" ? "stale" : "";
     const content = page.view.show(page);
-    const loading = content === null && h("p", { class: "quiet" }, state === "lost" ? "" : "…");
+    const loading = content === null && h("p", { class: "muted" }, state === "lost" ? "" : "…");
     show(main, h("h1", { key: location.hash }, page.view.title(page.names)), h("div", { key: `view ${location.hash}` }, content, loading));
   }, 0);
 }
 
 function drawHead() {
-  const group = VIEWS[page.kind].within;
+  const group = VIEWS[page.kind].section;
   const links = Object.entries(VIEWS)
-    .filter(([kind, { within }]) => (kind !== "test" || about.test) && (!within || within === kind))
+    .filter(([kind, { section }]) => (kind !== "test" || about.test) && (!section || section === kind))
     .map(([kind, { title }]) => [kind, GROUPS[kind] ?? title]);
   const inner = Object.entries(VIEWS)
-    .filter(([, { within }]) => group && within === group)
+    .filter(([, { section }]) => group && section === group)
     .map(([kind, { title }]) => [kind, title]);
   const link = (current) => ([kind, title]) =>
     h("a", { href: `#/${kind}`, "aria-current": kind === current && "page" }, title);
-  const told = { live: "live", lost: "Cannot reach the broker. Reconnecting …", connecting: "" }[state];
+  const statusText = { live: "live", lost: "Cannot reach the broker. Reconnecting …", connecting: "" }[state];
   show(
     head,
     h("strong", null, "MiniBroker"),
     h("nav", { "aria-label": "Views" }, links.map(link(group ?? page.kind))),
-    h("span", { class: `state ${state}`, role: "status" }, told),
+    h("span", { class: `state ${state}`, role: "status" }, statusText),
     hasLogin() &&
       !about.open &&
       button("Log out", () => {
         logOut();
-        begin();
+        start();
       }),
     inner.length > 0 && h("nav", { "aria-label": GROUPS[group], class: "inner" }, inner.map(link(page.kind))),
   );
@@ -160,24 +160,24 @@ function drawLogin() {
         draw();
       },
     }),
-    refused && h("p", { class: "quiet" }, refused),
+    loginError && h("p", { class: "muted" }, loginError),
   );
 }
 
-const watch = new Watch(draw, (changed, why) => {
+const watch = new Watch(draw, (changed, reason) => {
   if (changed === state) return;
   state = changed;
-  refused = why;
+  loginError = reason;
   draw();
 });
 
-async function begin() {
+async function start() {
   about = null;
   watch.watch([]);
   try {
     about = await (await fetch("page/about.json", { cache: "no-store" })).json();
   } catch {
-    setTimeout(begin, 1000);
+    setTimeout(start, 1000);
     return;
   }
   // The broker has the well-known default password and is reachable only from this machine.
@@ -204,4 +204,4 @@ document.addEventListener("keydown", (event) => {
 });
 
 page = new Page();
-begin();
+start();

@@ -1,17 +1,17 @@
 // The paginated message list of a queue, and the actions on messages.
 
-import { call, path, Refusal } from "./api.js";
-import { shownBody } from "./bodies.js";
-import { count, duration, exchangeName, h, kept, size } from "./dom.js";
-import { ask, button, confirm, facts, table, writeTable } from "./parts.js";
+import { call, path, ApiError } from "./api.js";
+import { renderBody } from "./bodies.js";
+import { count, duration, exchangeName, h, reuse, size } from "./dom.js";
+import { dialogForm, button, confirm, definitionList, table, writeTable } from "./components.js";
 import { publishForm } from "./publishing.js";
 
-const PAGE = 25;
+const PAGE_SIZE = 25;
 const TRUNCATE = 64 << 10;
-const SHOWN = ["content_type", "message_id", "correlation_id", "reply_to", "type", "app_id", "user_id", "expiration", "priority", "delivery_mode", "timestamp", "content_encoding"];
+const SHOWN_PROPERTIES = ["content_type", "message_id", "correlation_id", "reply_to", "type", "app_id", "user_id", "expiration", "priority", "delivery_mode", "timestamp", "content_encoding"];
 
 // Renders a message's x-death history, oldest first.
-function journey(deaths) {
+function deathHistory(deaths) {
   const reasons = {
     rejected: "Rejected by a consumer of",
     expired: "Expired in",
@@ -20,7 +20,7 @@ function journey(deaths) {
   };
   return h(
     "ol",
-    { class: "journey" },
+    { class: "deaths" },
     [...deaths].reverse().map((each) => {
       const times = each.count > 1 ? `, ${each.count} times` : "";
       const keys = (each["routing-keys"] ?? []).join(", ");
@@ -41,12 +41,12 @@ function details(message, shown) {
   return h(
     "div",
     { class: "message" },
-    shown ? kept(shown) : h("p", { class: "quiet" }, "…"),
-    deaths && [h("h2", null, "Dead-letter history"), journey(deaths)],
-    facts([
+    shown ? reuse(shown) : h("p", { class: "muted" }, "…"),
+    deaths && [h("h2", null, "Dead-letter history"), deathHistory(deaths)],
+    definitionList([
       ["Published to", exchangeName(message.exchange)],
       ["Routing key", h("code", null, message.routing_key)],
-      ...SHOWN.filter((name) => properties[name] !== undefined).map((name) => [name, String(properties[name])]),
+      ...SHOWN_PROPERTIES.filter((name) => properties[name] !== undefined).map((name) => [name, String(properties[name])]),
       message.delivery_count ? ["Delivered", count(message.delivery_count, "time")] : null,
       message.expires_in !== undefined ? ["Expires in", duration(message.expires_in)] : null,
       message.due_in !== undefined ? ["Due in", duration(message.due_in)] : null,
@@ -56,54 +56,54 @@ function details(message, shown) {
   );
 }
 
-function told({ count: done, left = [] }, what) {
+function resultText({ count: done, left = [] }, pastTense) {
   const rest = left.map((each) => `${each.count} (${each.reason})`).join("; ");
-  return `${count(done, "message")} ${what}.${rest ? ` Not ${what}: ${rest}.` : ""}`;
+  return `${count(done, "message")} ${pastTense}.${rest ? ` Not ${pastTense}: ${rest}.` : ""}`;
 }
 
 export class Messages {
   constructor(page, vhost, queue) {
     Object.assign(this, { page, vhost, queue });
-    this.where = path("queues", vhost, queue);
+    this.apiPath = path("queues", vhost, queue);
     this.found = null;
-    this.starts = [null]; // the cursor of each page, up to the current one
+    this.cursors = [null]; // the cursor of each page, up to the current one
     this.next = null;
     this.stamp = null;
-    this.chosen = new Set();
+    this.selected = new Set();
     this.open = new Set();
     this.bodies = new Map();
-    this.peeks = true;
+    this.supportsPeek = true;
     this.error = null;
   }
 
   // Reloads the list when the queue's counters have changed.
   follow(stamp) {
-    if (stamp === this.stamp || this.looking || !this.peeks) return;
+    if (stamp === this.stamp || this.loading || !this.supportsPeek) return;
     this.stamp = stamp;
-    this.look();
+    this.reload();
   }
 
-  async look() {
-    this.looking = true;
-    const body = { count: PAGE, truncate: TRUNCATE, unacked: true, after: this.starts.at(-1) };
+  async reload() {
+    this.loading = true;
+    const body = { count: PAGE_SIZE, truncate: TRUNCATE, unacked: true, after: this.cursors.at(-1) };
     try {
-      const answer = await call("POST", `${this.where}/peek`, body);
-      this.found = answer.messages;
-      this.next = answer.next;
+      const response = await call("POST", `${this.apiPath}/peek`, body);
+      this.found = response.messages;
+      this.next = response.next;
       this.error = null;
     } catch (error) {
-      if (error instanceof Refusal && [404, 405].includes(error.status)) this.peeks = false;
+      if (error instanceof ApiError && [404, 405].includes(error.status)) this.supportsPeek = false;
       else this.error = error.message;
     }
-    this.looking = false;
-    const there = new Set((this.found ?? []).map((each) => each.number));
-    for (const kept of [this.chosen, this.open]) for (const each of kept) if (!there.has(each)) kept.delete(each);
+    this.loading = false;
+    const present = new Set((this.found ?? []).map((each) => each.number));
+    for (const set of [this.selected, this.open]) for (const each of set) if (!present.has(each)) set.delete(each);
     this.page.refresh();
   }
 
-  async take() {
-    const body = { count: PAGE, truncate: TRUNCATE, ackmode: "ack_requeue_true", encoding: "auto" };
-    const found = await call("POST", `${this.where}/get`, body);
+  async getAndRequeue() {
+    const body = { count: PAGE_SIZE, truncate: TRUNCATE, ackmode: "ack_requeue_true", encoding: "auto" };
+    const found = await call("POST", `${this.apiPath}/get`, body);
     this.found = found.map((each, number) => ({ ...each, number, state: "ready" }));
     this.page.refresh();
   }
@@ -112,7 +112,7 @@ export class Messages {
     const { number } = message;
     if (!this.open.delete(number)) this.open.add(number);
     if (!this.bodies.has(number)) {
-      shownBody(message).then((shown) => {
+      renderBody(message).then((shown) => {
         this.bodies.set(number, shown);
         this.page.refresh();
       });
@@ -122,41 +122,41 @@ export class Messages {
 
   // -- Actions
 
-  get about() {
-    return this.chosen.size ? { numbers: [...this.chosen] } : {};
+  get selection() {
+    return this.selected.size ? { numbers: [...this.selected] } : {};
   }
 
   // A button that opens a dialog about the selected messages, or all that are ready at that moment.
-  asking(title, question, kind) {
+  actionButton(title, question, kind) {
     const amount = async () => {
-      if (this.chosen.size) return count(this.chosen.size, "message");
-      return `all ${count((await call("GET", this.where)).messages_ready, "message")}`;
+      if (this.selected.size) return count(this.selected.size, "message");
+      return `all ${count((await call("GET", this.apiPath)).messages_ready, "message")}`;
     };
-    const once = (said) => document.querySelector("dialog[open]") || question(said); // ignore a double click
-    return button(title, () => amount().then(once, (error) => this.page.tell(error.message)), kind);
+    const once = (description) => document.querySelector("dialog[open]") || question(description); // ignore a double click
+    return button(title, () => amount().then(once, (error) => this.page.notify(error.message)), kind);
   }
 
-  async act(verb, what, body = {}) {
-    const answer = await call("POST", `${this.where}/${verb}`, { ...this.about, ...body });
-    this.page.tell(told(answer, what));
-    this.chosen.clear();
-    this.look();
+  async act(verb, pastTense, body = {}) {
+    const response = await call("POST", `${this.apiPath}/${verb}`, { ...this.selection, ...body });
+    this.page.notify(resultText(response, pastTense));
+    this.selected.clear();
+    this.reload();
   }
 
   send(verb, amount) {
-    const stays = verb === "copy";
-    ask({
-      title: `${stays ? "Copy" : "Move"} ${amount} from ${this.queue}`,
+    const isCopy = verb === "copy";
+    dialogForm({
+      title: `${isCopy ? "Copy" : "Move"} ${amount} from ${this.queue}`,
       fields: [
         { name: "to", title: "Target queue" },
         { name: "exchange", title: "Or target exchange" },
         { name: "routing_key", title: "Routing key", hint: "For an exchange. Leave empty to keep each message's routing key." },
       ],
-      action: stays ? "Copy" : "Move",
+      action: isCopy ? "Copy" : "Move",
       act: ({ to, exchange, routing_key: key }) => {
         if (!to === !exchange) throw new Error("Enter either a queue or an exchange.");
         const target = to ? { to } : { exchange, ...(key && { routing_key: key }) };
-        return this.act(verb, stays ? "copied" : "moved", target);
+        return this.act(verb, isCopy ? "copied" : "moved", target);
       },
     });
   }
@@ -164,11 +164,11 @@ export class Messages {
   remove(amount) {
     const text = `Delete ${amount} from ${this.queue}?`;
     confirm(text, "Delete", async () => {
-      if (this.chosen.size) await this.act("delete", "deleted");
+      if (this.selected.size) await this.act("delete", "deleted");
       else {
-        await call("DELETE", `${this.where}/contents`);
-        this.page.tell(`Purged ${this.queue}.`);
-        this.look();
+        await call("DELETE", `${this.apiPath}/contents`);
+        this.page.notify(`Purged ${this.queue}.`);
+        this.reload();
       }
     });
   }
@@ -178,7 +178,7 @@ export class Messages {
     confirm(text, "Requeue", () => this.act("requeue", "requeued"));
   }
 
-  again(message) {
+  republish(message) {
     publishForm(this.page, this.vhost, {
       exchange: message.exchange,
       key: message.routing_key,
@@ -191,13 +191,13 @@ export class Messages {
   // -- Rendering
 
   columns() {
-    const mark = (message) =>
+    const checkbox = (message) =>
       h("input", {
         type: "checkbox",
         "aria-label": `Select message ${message.number}`,
         onchange: (event) => {
-          if (event.target.checked) this.chosen.add(message.number);
-          else this.chosen.delete(message.number);
+          if (event.target.checked) this.selected.add(message.number);
+          else this.selected.delete(message.number);
           this.page.refresh();
         },
       });
@@ -209,7 +209,7 @@ export class Messages {
         " ",
         h("span", { class: "mono" }, text || "(empty)"),
         open && details(message, this.bodies.get(message.number)),
-        open && h("div", { class: "bar" }, button("Republish …", () => this.again(message))),
+        open && h("div", { class: "bar" }, button("Republish …", () => this.republish(message))),
       ];
     };
     const state = (message) => {
@@ -217,43 +217,43 @@ export class Messages {
       return marks.filter(Boolean).join(", ") || "ready";
     };
     return [
-      this.peeks && { title: "", cell: mark },
+      this.supportsPeek && { title: "", cell: checkbox },
       { title: "Message", cell: line },
-      { title: "Routing key", cell: (each) => h("code", null, each.routing_key), less: true },
-      { title: "State", cell: state, less: true },
-      { title: "Size", cell: (each) => size(each.payload_bytes), number: true, less: true },
+      { title: "Routing key", cell: (each) => h("code", null, each.routing_key), optional: true },
+      { title: "State", cell: state, optional: true },
+      { title: "Size", cell: (each) => size(each.payload_bytes), number: true, optional: true },
     ].filter(Boolean);
   }
 
   show(messages) {
-    const turn = (starts) => () => {
-      this.starts = starts;
-      this.look();
+    const goTo = (cursors) => () => {
+      this.cursors = cursors;
+      this.reload();
     };
-    const number = this.starts.length;
+    const number = this.cursors.length;
     const none = messages === 0;
     return [
       h("h2", null, "Messages"),
-      this.error && h("p", { class: "wrong" }, this.error),
-      this.peeks
+      this.error && h("p", { class: "error" }, this.error),
+      this.supportsPeek
         ? h(
             "div",
             { class: "bar" },
-            this.asking("Copy …", (amount) => this.send("copy", amount)),
-            this.asking("Move …", (amount) => this.send("move", amount)),
+            this.actionButton("Copy …", (amount) => this.send("copy", amount)),
+            this.actionButton("Move …", (amount) => this.send("move", amount)),
             (this.found ?? []).some((each) => each.origin) &&
-              this.asking("Requeue …", (amount) => this.requeue(amount)),
-            this.asking(this.chosen.size ? "Delete …" : "Purge …", (amount) => this.remove(amount), "danger"),
-            h("span", { class: "quiet" }, this.chosen.size ? `${this.chosen.size} selected` : "No selection: actions apply to all messages."),
+              this.actionButton("Requeue …", (amount) => this.requeue(amount)),
+            this.actionButton(this.selected.size ? "Delete …" : "Purge …", (amount) => this.remove(amount), "danger"),
+            h("span", { class: "muted" }, this.selected.size ? `${this.selected.size} selected` : "No selection: actions apply to all messages."),
           )
         : h(
             "div",
             { class: "bar" },
-            button("Get the first messages", () => this.take().catch((error) => this.page.tell(error.message))),
-            h("span", { class: "quiet" }, "RabbitMQ fetches and requeues them. This marks them as redelivered and counts toward a quorum queue's delivery limit."),
-            this.asking("Purge …", (amount) => this.remove(amount), "danger"),
+            button("Get the first messages", () => this.getAndRequeue().catch((error) => this.page.notify(error.message))),
+            h("span", { class: "muted" }, "RabbitMQ fetches and requeues them. This marks them as redelivered and counts toward a quorum queue's delivery limit."),
+            this.actionButton("Purge …", (amount) => this.remove(amount), "danger"),
           ),
-      (this.found || !this.peeks) &&
+      (this.found || !this.supportsPeek) &&
         table({
           columns: this.columns(),
           rows: this.found ?? [],
@@ -264,9 +264,9 @@ export class Messages {
         h(
           "div",
           { class: "bar" },
-          number > 1 && button("Previous", turn(this.starts.slice(0, -1))),
-          h("span", { class: "quiet" }, `Page ${number}`),
-          this.next !== null && button("Next", turn([...this.starts, this.next])),
+          number > 1 && button("Previous", goTo(this.cursors.slice(0, -1))),
+          h("span", { class: "muted" }, `Page ${number}`),
+          this.next !== null && button("Next", goTo([...this.cursors, this.next])),
         ),
     ];
   }

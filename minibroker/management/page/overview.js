@@ -3,9 +3,9 @@
 import { chart, levels, rates } from "./chart.js";
 import { h } from "./dom.js";
 import { Flow } from "./flow.js";
-import { layout, map, nothing } from "./map.js";
-import { button } from "./parts.js";
-import { troubles } from "./troubles.js";
+import { layout, map, emptyMessage } from "./topology.js";
+import { button } from "./components.js";
+import { warnings } from "./warnings.js";
 
 const SPAN = "lengths_age=600&lengths_incr=5&msg_rates_age=600&msg_rates_incr=5";
 const OVERVIEW = `overview?${SPAN}`;
@@ -17,7 +17,7 @@ const BINDINGS = "bindings";
 const NODES = "nodes?columns=name,mem_alarm,disk_free_alarm";
 
 const flow = new Flow();
-let lookedAt = null;
+let lastQueues = null;
 
 function charts(overview) {
   const stats = overview.message_stats ?? {};
@@ -45,22 +45,22 @@ function busiest(vhosts, queues) {
   return [...counts].sort((one, other) => other[1] - one[1])[0]?.[0] ?? "/";
 }
 
-function picture(page, queues, now) {
-  const exchanges = page.answer(EXCHANGES) ?? [];
-  const bindings = page.answer(BINDINGS) ?? [];
+function topology(page, queues, now) {
+  const exchanges = page.data(EXCHANGES) ?? [];
+  const bindings = page.data(BINDINGS) ?? [];
   const vhosts = [...new Set(exchanges.map((each) => each.vhost))].sort();
   const { search = "", zoom = 1, large = false } = page.state;
   const vhost = page.state.vhost ?? busiest(vhosts, queues);
-  const here = (each) => each.vhost === vhost;
-  const laid = layout({
-    exchanges: exchanges.filter(here),
-    bindings: bindings.filter(here),
-    queues: queues.filter(here),
+  const inVhost = (each) => each.vhost === vhost;
+  const diagram = layout({
+    exchanges: exchanges.filter(inVhost),
+    bindings: bindings.filter(inVhost),
+    queues: queues.filter(inVhost),
     search,
     width: page.width,
   });
-  const moves = (queue) => ({ come: flow.comesTo(queue, now), go: flow.leaves(queue, now) });
-  const empty = laid.boxes.length === 0 && laid.rows.length === 0;
+  const activity = (queue) => ({ incoming: flow.isReceiving(queue, now), outgoing: flow.isDelivering(queue, now) });
+  const empty = diagram.boxes.length === 0 && diagram.rows.length === 0;
   return [
     h(
       "div",
@@ -90,10 +90,10 @@ function picture(page, queues, now) {
       large && h("div", { class: "bar" }, button("Exit full screen", () => page.set({ large: false }))),
       empty
         ? search
-          ? h("p", { class: "quiet" }, "No exchanges or queues match the filter.")
-          : nothing(vhost)
-        : map({ laid, vhost, moves, zoom, search: (name) => page.set({ search: name, found: name }) }),
-      laid.left > 0 && h("p", { class: "quiet" }, `${laid.left} more exchanges are not shown. Filter by name to find them.`),
+          ? h("p", { class: "muted" }, "No exchanges or queues match the filter.")
+          : emptyMessage(vhost)
+        : map({ diagram, vhost, activity, zoom, search: (name) => page.set({ search: name, found: name }) }),
+      diagram.hiddenCount > 0 && h("p", { class: "muted" }, `${diagram.hiddenCount} more exchanges are not shown. Filter by name to find them.`),
     ),
   ];
 }
@@ -102,19 +102,19 @@ export const overview = {
   title: () => "Overview",
   paths: () => [OVERVIEW, QUEUES, EXCHANGES, BINDINGS, NODES],
   show(page) {
-    const about = page.answer(OVERVIEW);
-    const queues = page.answer(QUEUES);
-    if (!about || !queues) return null;
+    const summary = page.data(OVERVIEW);
+    const queues = page.data(QUEUES);
+    if (!summary || !queues) return null;
     const now = performance.now();
-    if (queues !== lookedAt) {
-      flow.look(queues, now);
-      lookedAt = queues;
+    if (queues !== lastQueues) {
+      flow.update(queues, now);
+      lastQueues = queues;
     }
     return [
-      troubles({ overview: about, nodes: page.answer(NODES), queues, flow, now }),
-      charts(about),
+      warnings({ overview: summary, nodes: page.data(NODES), queues, flow, now }),
+      charts(summary),
       h("h2", null, "Topology"),
-      picture(page, queues, now),
+      topology(page, queues, now),
     ];
   },
 };

@@ -2,13 +2,13 @@
 
 import { call, path } from "./api.js";
 import { exchangeName } from "./dom.js";
-import { ask, readTable, writeTable } from "./parts.js";
+import { dialogForm, readTable, writeTable } from "./components.js";
 
-const OWN = ["content_type", "delivery_mode", "headers"];
+const DEDICATED_FIELDS = ["content_type", "delivery_mode", "headers"];
 
 export function publishForm(page, vhost, { exchange = "", key = "", properties = {}, payload = "", encoding = "string" }) {
-  const others = Object.fromEntries(Object.entries(properties).filter(([name]) => !OWN.includes(name)));
-  ask({
+  const others = Object.fromEntries(Object.entries(properties).filter(([name]) => !DEDICATED_FIELDS.includes(name)));
+  dialogForm({
     title: `Publish to ${exchangeName(exchange)}`,
     fields: [
       { name: "key", title: "Routing key", value: key },
@@ -20,17 +20,17 @@ export function publishForm(page, vhost, { exchange = "", key = "", properties =
     ],
     action: "Publish",
     async act(found) {
-      const said = { ...readTable(found.others), delivery_mode: found.persistent ? 2 : 1 };
-      for (const name of Object.keys(said)) {
-        if (!["delivery_mode", "priority", "timestamp"].includes(name)) said[name] = String(said[name]);
+      const sent = { ...readTable(found.others), delivery_mode: found.persistent ? 2 : 1 };
+      for (const name of Object.keys(sent)) {
+        if (!["delivery_mode", "priority", "timestamp"].includes(name)) sent[name] = String(sent[name]);
       }
-      if (found.type) said.content_type = found.type;
+      if (found.type) sent.content_type = found.type;
       const headers = readTable(found.headers);
-      if (Object.keys(headers).length) said.headers = headers;
-      const where = path("exchanges", vhost, exchange || "amq.default");
-      const body = { routing_key: found.key, payload: found.payload, payload_encoding: encoding, properties: said };
-      const { routed } = await call("POST", `${where}/publish`, body);
-      page.tell(routed ? "Published." : "Published, but not routed to any queue.");
+      if (Object.keys(headers).length) sent.headers = headers;
+      const apiPath = path("exchanges", vhost, exchange || "amq.default");
+      const body = { routing_key: found.key, payload: found.payload, payload_encoding: encoding, properties: sent };
+      const { routed } = await call("POST", `${apiPath}/publish`, body);
+      page.notify(routed ? "Published." : "Published, but not routed to any queue.");
     },
   });
 }

@@ -2,19 +2,19 @@
 
 import { call } from "./api.js";
 import { count, duration, h } from "./dom.js";
-import { button, form, table } from "./parts.js";
+import { button, form, table } from "./components.js";
 
 const STEPS = ["1s", "1m", "1h", "1d"];
 const CLOCK = "test/clock";
 const FAULTS = "test/faults";
 const CONNECTIONS = "connections?columns=name,user_provided_name";
 
-const NOW = [
+const IMMEDIATE_FAULTS = [
   ["close_connection", "Close the connection"],
   ["abort", "Abort the connection"],
   ["half_open", "Make the connection half-open (no traffic)"],
 ];
-const NEXT = [
+const TRIGGERED_FAULTS = [
   [{ at: "publish", do: "nack" }, "Nack the next publish"],
   [{ at: "publish", do: "lose_confirm" }, "Lose the next confirm"],
   [{ at: "publish", do: "close_connection" }, "Close the connection on the next publish"],
@@ -26,15 +26,15 @@ export const testing = {
   title: () => "Clock and faults",
   paths: () => [CLOCK, FAULTS, CONNECTIONS],
   show(page) {
-    const clock = page.answer(CLOCK);
+    const clock = page.data(CLOCK);
     if (!clock) return page.missing(CLOCK, "This is not a test broker. Start it with minibroker serve --test.");
-    const act = (where, body) => () =>
-      call("POST", where, body).then(
-        (answer) => page.tell(answer.happened ? `Fault applied to ${count(answer.happened.length, "connection")}.` : "Done."),
-        (error) => page.tell(error.message),
+    const act = (apiPath, body) => () =>
+      call("POST", apiPath, body).then(
+        (answer) => page.notify(answer.happened ? `Fault applied to ${count(answer.happened.length, "connection")}.` : "Done."),
+        (error) => page.notify(error.message),
       );
     const left = clock.next_deadline === null ? null : clock.next_deadline - clock.now;
-    const { waiting = [], happened = [] } = page.answer(FAULTS) ?? {};
+    const { waiting = [], happened = [] } = page.data(FAULTS) ?? {};
     return [
       h("h2", null, "Clock"),
       h("p", null, "The broker's time is ", h("b", null, clock.iso), ". ", left === null ? "No deadline is pending." : `The next deadline is in ${duration(left)}.`),
@@ -45,15 +45,15 @@ export const testing = {
         left !== null && button("Advance to the next deadline", act("test/clock/advance_to_next", {})),
       ),
       h("h2", null, "Faults"),
-      h("div", { class: "bar" }, NEXT.map(([body, text]) => button(text, act(FAULTS, body)))),
+      h("div", { class: "bar" }, TRIGGERED_FAULTS.map(([body, text]) => button(text, act(FAULTS, body)))),
       form({
         key: "now",
         fields: [
-          { name: "do", title: "Immediate fault", choices: NOW },
+          { name: "do", title: "Immediate fault", choices: IMMEDIATE_FAULTS },
           { name: "connection", title: "Connection", hint: "A connection name; leave empty for all connections" },
         ],
         action: "Inject",
-        act: (said) => act("test/faults/now", { do: said.do, ...(said.connection && { connection: said.connection }) })(),
+        act: (values) => act("test/faults/now", { do: values.do, ...(values.connection && { connection: values.connection }) })(),
       }),
       table({
         caption: "Pending faults",

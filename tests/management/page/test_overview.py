@@ -33,7 +33,7 @@ def test_the_diagram_shows_exchanges_bindings_queues_and_consumers(
     expect(page.locator(".map text").get_by_text("order.paid", exact=True)).to_be_visible()
     expect(page.get_by_text("1 consumer")).to_be_visible()
     expect(box(page, "queue forgotten, 0 messages, no consumer")).to_be_visible()
-    expect(page.locator(".map .alone")).to_have_count(1)
+    expect(page.locator(".map .unused")).to_have_count(1)
 
 
 def test_the_diagram_updates_live_with_a_stable_layout(

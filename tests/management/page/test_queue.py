@@ -81,7 +81,7 @@ def test_a_dead_lettered_message_shows_its_history_and_can_be_requeued(
     channel.reject(channel.get("jobs").entry.tag, requeue=False)
     page = opened(f"{url}/#/queues/%2F/dead")
     page.get_by_role("button", name="Open").click()
-    expect(page.locator(".journey")).to_contain_text("Rejected by a consumer of jobs")
+    expect(page.locator(".deaths")).to_contain_text("Rejected by a consumer of jobs")
     page.get_by_role("button", name="Requeue").click()
     page.get_by_role("dialog").get_by_role("button", name="Requeue").click()
     expect(page.get_by_text("1 message requeued.")).to_be_visible()

@@ -1,12 +1,12 @@
 // The routing test: shows which bindings would match a message, and why. Nothing is published.
 
-import { call, path, Refusal } from "./api.js";
-import { exchangeName, h, place } from "./dom.js";
-import { form, readTable } from "./parts.js";
+import { call, path, ApiError } from "./api.js";
+import { exchangeName, h, viewUrl } from "./dom.js";
+import { form, readTable } from "./components.js";
 
 function binding(each, vhost) {
   const kind = each.kind === "reply" ? "reply address" : each.kind;
-  const href = each.kind === "reply" ? null : place(`${each.kind}s`, vhost, each.destination);
+  const href = each.kind === "reply" ? null : viewUrl(`${each.kind}s`, vhost, each.destination);
   return h(
     "li",
     { class: each.matched ? "yes" : "no" },
@@ -27,20 +27,20 @@ function hop(each, vhost) {
     ` (${each.type}), ${each.came}`,
     h(
       "ul",
-      { class: "walk" },
+      { class: "route" },
       each.bindings.map((one) => binding(one, vhost)),
       alternate &&
         h("li", { class: alternate.taken ? "yes" : "no" }, `${alternate.taken ? "✓" : "✗"} alternate exchange ${alternate.exchange}: ${alternate.because}`),
-      each.notes.map((note) => h("li", { class: "quiet" }, note)),
-      each.held_for !== null && h("li", null, `The message is delayed here for ${each.held_for} ms, then routed:`, h("ul", { class: "walk" }, each.later.map((one) => hop(one, vhost)))),
+      each.notes.map((note) => h("li", { class: "muted" }, note)),
+      each.held_for !== null && h("li", null, `The message is delayed here for ${each.held_for} ms, then routed:`, h("ul", { class: "route" }, each.later.map((one) => hop(one, vhost)))),
     ),
   );
 }
 
 function outcome(found, vhost) {
-  if (found.refused) return h("p", { class: "wrong" }, `The message would be rejected: ${found.refused}`);
+  if (found.refused) return h("p", { class: "error" }, `The message would be rejected: ${found.refused}`);
   if (found.unroutable) {
-    return h("p", { class: "wrong" }, "The message is unroutable: it would be dropped, or returned if it is mandatory.");
+    return h("p", { class: "error" }, "The message is unroutable: it would be dropped, or returned if it is mandatory.");
   }
   return h(
     "p",
@@ -48,7 +48,7 @@ function outcome(found, vhost) {
     "The message would be routed to ",
     found.queues.map((each, number) => [
       number > 0 && ", ",
-      h("a", { href: place("queues", vhost, each.name) }, each.name),
+      h("a", { href: viewUrl("queues", vhost, each.name) }, each.name),
       each.notes.length > 0 && ` (${each.notes.join("; ")})`,
     ]),
     found.held.length > 0 && ` after a delay of ${found.held[0].milliseconds} ms`,
@@ -56,7 +56,7 @@ function outcome(found, vhost) {
   );
 }
 
-export const trying = {
+export const routingTest = {
   title: () => "Test routing",
   paths: () => ["whoami"],
   show(page) {
@@ -65,20 +65,20 @@ export const trying = {
       form({
         key: "try",
         fields: [
-          { name: "vhost", title: "Virtual host", value: page.query.get("vhost") ?? "/", wanted: true },
+          { name: "vhost", title: "Virtual host", value: page.query.get("vhost") ?? "/", required: true },
           { name: "exchange", title: "Exchange", value: page.query.get("exchange") ?? "", hint: "Leave empty for the default exchange" },
           { name: "routing_key", title: "Routing key" },
           { name: "headers", title: "Headers", kind: "long", hint: "One name = value per line, or a JSON object" },
         ],
         action: "Show routing",
-        async act(said) {
-          const where = path("exchanges", said.vhost, said.exchange || "amq.default", "explain");
-          const properties = { headers: readTable(said.headers) };
+        async act(values) {
+          const apiPath = path("exchanges", values.vhost, values.exchange || "amq.default", "explain");
+          const properties = { headers: readTable(values.headers) };
           try {
-            const answer = await call("POST", where, { routing_key: said.routing_key, properties });
-            page.set({ found: answer, vhost: said.vhost });
+            const answer = await call("POST", apiPath, { routing_key: values.routing_key, properties });
+            page.set({ found: answer, vhost: values.vhost });
           } catch (error) {
-            if (error instanceof Refusal && error.status === 405) {
+            if (error instanceof ApiError && error.status === 405) {
               throw new Error("Routing tests require MiniBroker; RabbitMQ does not support them.");
             }
             throw error;
@@ -90,8 +90,8 @@ export const trying = {
           "section",
           { "aria-live": "polite" },
           outcome(found, vhost),
-          h("ul", { class: "walk" }, found.hops.map((each) => hop(each, vhost))),
-          found.notes.map((note) => h("p", { class: "notable" }, note)),
+          h("ul", { class: "route" }, found.hops.map((each) => hop(each, vhost))),
+          found.notes.map((note) => h("p", { class: "warning" }, note)),
         ),
     ];
   },

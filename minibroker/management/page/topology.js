@@ -2,23 +2,23 @@
 //
 // The layout depends only on names, so it stays stable while the counters change.
 
-import { count, exchangeName, h, place } from "./dom.js";
+import { count, exchangeName, h, viewUrl } from "./dom.js";
 
-const READABLE = 40; // the maximum number of queue rows, and of exchanges
+const MAX_ROWS = 40; // the maximum number of queue rows, and of exchanges
 const ROW = 46;
 const BOX = 34;
 const SEPARATOR = /[.\-_:/]/;
 
-function common(names) {
+function commonPrefix(names) {
   let start = names[0] ?? "";
   for (const name of names) while (!name.startsWith(start)) start = start.slice(0, -1);
   return start;
 }
 
 // Returns the rows to draw: one per queue or, if there are too many, one per name prefix.
-export function folded(queues) {
-  if (queues.length <= READABLE) return queues.map((each) => ({ name: each.name, queues: [each] }));
-  const start = common(queues.map((each) => each.name)).length;
+export function groupQueues(queues) {
+  if (queues.length <= MAX_ROWS) return queues.map((each) => ({ name: each.name, queues: [each] }));
+  const start = commonPrefix(queues.map((each) => each.name)).length;
   const groups = new Map();
   for (const queue of queues) {
     const end = queue.name.slice(start).search(SEPARATOR);
@@ -26,21 +26,21 @@ export function folded(queues) {
     if (!groups.has(name)) groups.set(name, []);
     groups.get(name).push(queue);
   }
-  const made = [...groups].map(([name, members]) => ({
+  const grouped = [...groups].map(([name, members]) => ({
     name: members.length === 1 ? members[0].name : name,
     queues: members,
   }));
-  if (made.length <= READABLE) return made;
-  made.sort((one, other) => other.queues.length - one.queues.length);
-  const rest = made.slice(READABLE - 1).flatMap((each) => each.queues);
-  const kept = made.slice(0, READABLE - 1);
+  if (grouped.length <= MAX_ROWS) return grouped;
+  grouped.sort((one, other) => other.queues.length - one.queues.length);
+  const rest = grouped.slice(MAX_ROWS - 1).flatMap((each) => each.queues);
+  const kept = grouped.slice(0, MAX_ROWS - 1);
   return [...kept.sort((one, other) => (one.name < other.name ? -1 : 1)), { queues: rest }];
 }
 
 // Returns each exchange's column: the longest chain of exchange bindings that leads to it.
 function depths(exchanges, bindings) {
   const found = new Map(exchanges.map((each) => [each.name, 0]));
-  for (let turn = 0; turn < Math.min(exchanges.length, 5); turn += 1) {
+  for (let pass = 0; pass < Math.min(exchanges.length, 5); pass += 1) {
     for (const each of bindings) {
       if (each.destination_type !== "exchange" || each.source === each.destination) continue;
       if (!found.has(each.source) || !found.has(each.destination)) continue;
@@ -67,8 +67,8 @@ function mean(numbers) {
 }
 
 // Returns the exchanges and queues whose names contain the search text, and their direct neighbors.
-function found({ exchanges, bindings, queues }, wanted) {
-  const named = (each) => each.name.toLowerCase().includes(wanted);
+function found({ exchanges, bindings, queues }, text) {
+  const named = (each) => each.name.toLowerCase().includes(text);
   const names = (some) => new Set(some.filter(named).map((each) => each.name));
   const [sources, ends] = [names(exchanges), names(queues)];
   const toQueue = bindings.filter((each) => each.destination_type === "queue");
@@ -88,19 +88,19 @@ export function layout({ exchanges, bindings, queues, search, width }) {
       each.name !== "" &&
       (!each.name.startsWith("amq.") || ends.has(each.name) || ends.has(`exchange ${each.name}`)),
   );
-  let meant = queues;
+  let matching = queues;
   if (search) {
     const some = found({ exchanges: shown, bindings: real, queues }, search.toLowerCase());
-    [shown, meant] = [some.exchanges, some.queues];
+    [shown, matching] = [some.exchanges, some.queues];
   }
-  const left = Math.max(shown.length - READABLE, 0);
-  shown = shown.slice(0, READABLE);
+  const hiddenCount = Math.max(shown.length - MAX_ROWS, 0);
+  shown = shown.slice(0, MAX_ROWS);
   const depth = depths(shown, real);
   const columns = Math.max(0, ...depth.values()) + (shown.length ? 3 : 2);
   const step = Math.max(width / columns, 118);
   const box = Math.min(step - 34, 200);
 
-  const rows = folded(meant).map((each) => ({ ...each, x: (columns - 2) * step, y: 0, width: box }));
+  const rows = groupQueues(matching).map((each) => ({ ...each, x: (columns - 2) * step, y: 0, width: box }));
   const rowOf = new Map(rows.flatMap((row) => row.queues.map((queue) => [queue.name, row])));
   const boxes = new Map(
     shown.map((each) => [
@@ -133,12 +133,12 @@ export function layout({ exchanges, bindings, queues, search, width }) {
     }
     height = Math.max(height, stack(here));
   }
-  return { boxes: [...boxes.values()], rows, edges: [...edges.values()], step, box, height, width: columns * step, left };
+  return { boxes: [...boxes.values()], rows, edges: [...edges.values()], step, box, height, width: columns * step, hiddenCount };
 }
 
 const fit = (text, width) => {
-  const most = Math.max(Math.floor((width - 14) / 6.6), 3);
-  return text.length <= most ? text : `${text.slice(0, most - 1)}…`;
+  const maxLength = Math.max(Math.floor((width - 14) / 6.6), 3);
+  return text.length <= maxLength ? text : `${text.slice(0, maxLength - 1)}…`;
 };
 
 const curve = (x1, y1, x2, y2) => {
@@ -146,10 +146,10 @@ const curve = (x1, y1, x2, y2) => {
   return `M${x1},${y1}C${x1 + bend},${y1} ${x2 - bend},${y2} ${x2},${y2}`;
 };
 
-function drawnBox({ x, y, width, href, onclick, title, name, about, alone, extra }) {
+function drawBox({ x, y, width, href, onclick, title, name, subtitle, unused, extra }) {
   return h(
     "g",
-    { class: alone && "alone", transform: `translate(${x},${y})`, key: `box ${x > 0} ${name}` },
+    { class: unused && "unused", transform: `translate(${x},${y})`, key: `box ${x > 0} ${name}` },
     h(
       "svg:a",
       { href, onclick, "aria-label": title },
@@ -157,17 +157,17 @@ function drawnBox({ x, y, width, href, onclick, title, name, about, alone, extra
       h("rect", { width, height: BOX, rx: 5 }),
       extra,
       h("text", { x: 7, y: 14 }, fit(name, width)),
-      h("text", { x: 7, y: 28, class: "small" }, fit(about, width * 1.08)),
+      h("text", { x: 7, y: 28, class: "small" }, fit(subtitle, width * 1.08)),
     ),
   );
 }
 
 function exchangeBox(each, edges, vhost) {
-  const alone = !edges.some((edge) => edge.from === each || edge.to === each);
-  const about = alone ? `${each.exchange.type}, no bindings` : each.exchange.type;
-  const title = `exchange ${each.name}, ${about}`;
-  const href = place("exchanges", vhost, each.name);
-  return drawnBox({ ...each, href, title, about, alone });
+  const unused = !edges.some((edge) => edge.from === each || edge.to === each);
+  const subtitle = unused ? `${each.exchange.type}, no bindings` : each.exchange.type;
+  const title = `exchange ${each.name}, ${subtitle}`;
+  const href = viewUrl("exchanges", vhost, each.name);
+  return drawBox({ ...each, href, title, subtitle, unused });
 }
 
 function rowBox(row, vhost, search) {
@@ -175,16 +175,16 @@ function rowBox(row, vhost, search) {
   const one = row.queues.length === 1 && row.name !== undefined;
   const consumers = row.queues.reduce((sum, each) => sum + (each.consumers ?? 0), 0);
   const name = one ? row.name : row.name === undefined ? "other queues" : `${row.name}…`;
-  const about = one ? count(messages, "message") : `${count(row.queues.length, "queue")}, ${count(messages)}`;
-  const alone = consumers === 0;
+  const subtitle = one ? count(messages, "message") : `${count(row.queues.length, "queue")}, ${count(messages)}`;
+  const unused = consumers === 0;
   const full = Math.min(Math.log10(messages + 1) / 6, 1) * row.width;
-  return drawnBox({
+  return drawBox({
     ...row,
     name,
-    about,
-    alone,
-    title: `${one ? "queue" : "queues"} ${name}, ${about}${alone ? ", no consumer" : ""}`,
-    href: one ? place("queues", vhost, row.name) : "#/",
+    subtitle,
+    unused,
+    title: `${one ? "queue" : "queues"} ${name}, ${subtitle}${unused ? ", no consumer" : ""}`,
+    href: one ? viewUrl("queues", vhost, row.name) : "#/",
     onclick: one
       ? undefined
       : (event) => {
@@ -195,19 +195,19 @@ function rowBox(row, vhost, search) {
   });
 }
 
-// Draws the result of `layout`. `moves(queue)` returns whether messages are entering and leaving it.
-export function map({ laid, vhost, moves, search, zoom }) {
-  const { boxes, rows, edges, step, box, height, width } = laid;
+// Draws the result of `layout`. `activity(queue)` returns whether messages are entering and leaving it.
+export function map({ diagram, vhost, activity, search, zoom }) {
+  const { boxes, rows, edges, step, box, height, width } = diagram;
   const flows = new Map(
     rows.map((row) => {
-      const found = row.queues.map(moves);
-      return [row, { come: found.some((each) => each.come), go: found.some((each) => each.go) }];
+      const found = row.queues.map(activity);
+      return [row, { incoming: found.some((each) => each.incoming), outgoing: found.some((each) => each.outgoing) }];
     }),
   );
   // If messages flow out of an exchange, also animate the bindings that lead to it.
   const through = new Set();
-  for (let turn = 0; turn < 5; turn += 1) {
-    for (const { from, to } of edges) if (through.has(to) || flows.get(to)?.come) through.add(from);
+  for (let pass = 0; pass < 5; pass += 1) {
+    for (const { from, to } of edges) if (through.has(to) || flows.get(to)?.incoming) through.add(from);
   }
   const middle = BOX / 2;
   const lines = edges.map((each) => {
@@ -215,18 +215,18 @@ export function map({ laid, vhost, moves, search, zoom }) {
     const y1 = each.from.y + middle;
     const y2 = each.to.y + middle;
     const [x1, x2] = [each.from.x + box, each.to.x];
-    const moving = flows.get(each.to)?.come || through.has(each.to);
+    const moving = flows.get(each.to)?.incoming || through.has(each.to);
     const label = keys.length > 3 ? `${keys.length} keys` : keys.join(", ");
     return h(
       "g",
       { key: each.id },
       h("title", null, keys.join("\n") || "no routing key"),
-      h("path", { class: moving ? "edge flows" : "edge", d: curve(x1, y1, x2, y2) }),
+      h("path", { class: moving ? "edge active" : "edge", d: curve(x1, y1, x2, y2) }),
       edges.length < 80 &&
         h("text", { class: "small", x: x2 - 5, y: y2 - 4, "text-anchor": "end" }, fit(label, step - box + 44)),
     );
   });
-  const readers = rows.map((row) => {
+  const consumerLabels = rows.map((row) => {
     const consumers = row.queues.reduce((sum, each) => sum + (each.consumers ?? 0), 0);
     const y = row.y + middle;
     const from = row.x + box;
@@ -234,7 +234,7 @@ export function map({ laid, vhost, moves, search, zoom }) {
     return h(
       "g",
       { key: `readers ${row.name}` },
-      h("path", { class: flows.get(row).go ? "edge flows" : "edge", d: curve(from, y, from + 30, y) }),
+      h("path", { class: flows.get(row).outgoing ? "edge active" : "edge", d: curve(from, y, from + 30, y) }),
       h("text", { class: "small", x: from + 35, y: y + 4 }, fit(count(consumers, "consumer"), step - 24)),
     );
   });
@@ -248,11 +248,11 @@ export function map({ laid, vhost, moves, search, zoom }) {
       "aria-label": "Exchanges, bindings, queues and consumers",
     },
     lines,
-    readers,
+    consumerLabels,
     boxes.map((each) => exchangeBox(each, edges, vhost)),
     rows.map((row) => rowBox(row, vhost, search)),
   );
 }
 
-export const nothing = (vhost) =>
-  h("p", { class: "quiet" }, `No exchanges or queues in virtual host ${exchangeName(vhost)} yet. They appear here as soon as a client declares them.`);
+export const emptyMessage = (vhost) =>
+  h("p", { class: "muted" }, `No exchanges or queues in virtual host ${exchangeName(vhost)} yet. They appear here as soon as a client declares them.`);

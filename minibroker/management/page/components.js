@@ -2,11 +2,11 @@
 
 import { h, show } from "./dom.js";
 
-// A table. A column is {title, cell(row), number, sort, less}; `less` hides it on small
+// A table. A column is {title, cell(row), number, sort, optional}; `optional` hides it on small
 // screens. For a sortable table, `order` is {column, reverse, by(column)}.
 export function table({ caption, columns, rows, key, order, empty = "none" }) {
-  if (rows.length === 0) return h("p", { class: "quiet" }, caption ? `${caption}: ` : "", empty);
-  const kind = (each) => [each.number && "number", each.less && "less"].filter(Boolean).join(" ");
+  if (rows.length === 0) return h("p", { class: "muted" }, caption ? `${caption}: ` : "", empty);
+  const kind = (each) => [each.number && "number", each.optional && "optional"].filter(Boolean).join(" ");
   return h(
     "div",
     { class: "scroll", tabindex: "0", role: "region", "aria-label": caption },
@@ -32,22 +32,22 @@ export function table({ caption, columns, rows, key, order, empty = "none" }) {
 
 function head(column, kind, order) {
   const sorted = order && column.sort && order.column === column.sort;
-  const way = sorted ? (order.reverse ? "descending" : "ascending") : null;
+  const direction = sorted ? (order.reverse ? "descending" : "ascending") : null;
   const sign = sorted ? (order.reverse ? " ↓" : " ↑") : "";
   return h(
     "th",
-    { class: kind || null, scope: "col", "aria-sort": way },
+    { class: kind || null, scope: "col", "aria-sort": direction },
     order && column.sort
       ? h("button", { onclick: () => order.by(column.sort) }, column.title, sign)
       : column.title,
   );
 }
 
-export function facts(pairs) {
+export function definitionList(pairs) {
   const known = pairs.filter((each) => each && each[1] !== undefined && each[1] !== null);
   return h(
     "dl",
-    { class: "facts" },
+    { class: "properties" },
     known.map(([name, value]) => [h("dt", null, name), h("dd", null, value)]),
   );
 }
@@ -58,14 +58,14 @@ export function button(text, onclick, kind) {
 
 let number = 0;
 
-// A form field: {name, title, value, kind, choices, hint, wanted}. `kind` is an HTML input type,
+// A form field: {name, title, value, kind, choices, hint, required}. `kind` is an HTML input type,
 // or "long" for a textarea.
 function field(each) {
   const id = `field-${(number += 1)}`;
   const common = {
     id,
     name: each.name,
-    required: each.wanted,
+    required: each.required,
     "aria-describedby": each.hint && `${id}-hint`,
   };
   let input;
@@ -83,12 +83,12 @@ function field(each) {
   } else if (each.kind === "checkbox") {
     input = h("input", { ...common, type: "checkbox", checked: each.value });
   } else {
-    const about = { ...common, type: each.kind ?? "text", value: each.value, autocomplete: "off" };
-    input = h("input", about);
+    const attributes = { ...common, type: each.kind ?? "text", value: each.value, autocomplete: "off" };
+    input = h("input", attributes);
   }
   return [
     h("label", { for: id }, each.title),
-    h("div", null, input, each.hint && h("div", { class: "quiet", id: `${id}-hint` }, each.hint)),
+    h("div", null, input, each.hint && h("div", { class: "muted", id: `${id}-hint` }, each.hint)),
   ];
 }
 
@@ -108,27 +108,27 @@ export function form({ fields, action, act, danger, key, extra }) {
     {
       class: "fields",
       key,
-      own: true,
+      preserveChildren: true,
       onsubmit: async (event) => {
         event.preventDefault();
-        const here = event.currentTarget; // may be the element from an earlier render
-        const told = here.lastChild;
-        show(told);
+        const element = event.currentTarget; // may be the element from an earlier render
+        const errorBox = element.lastChild;
+        show(errorBox);
         try {
-          await act(values(here, fields));
+          await act(values(element, fields));
         } catch (error) {
-          show(told, error.message);
+          show(errorBox, error.message);
         }
       },
     },
     fields.map(field),
     h(
       "div",
-      { class: "whole bar" },
+      { class: "full-width bar" },
       h("button", { class: danger ? "danger" : "main" }, action),
       extra,
     ),
-    h("p", { class: "whole wrong", role: "alert" }),
+    h("p", { class: "full-width error", role: "alert" }),
   );
 }
 
@@ -145,7 +145,7 @@ function open(title, ...content) {
 }
 
 // A form in a modal dialog, which closes when `act` succeeds.
-export function ask({ title, text, ...rest }) {
+export function dialogForm({ title, text, ...rest }) {
   const cancel = button("Cancel", () => dialog.close());
   const act = async (found) => {
     await rest.act(found);
@@ -157,7 +157,7 @@ export function ask({ title, text, ...rest }) {
 
 // Asks for confirmation before a destructive action.
 export function confirm(text, action, act) {
-  ask({ title: text, fields: [], action, act, danger: true });
+  dialogForm({ title: text, fields: [], action, act, danger: true });
 }
 
 // Parses headers or arguments, given as a JSON object or as one "name = value" per line.

@@ -3,18 +3,18 @@
 
 import { call, path } from "./api.js";
 import { h } from "./dom.js";
-import { button, confirm, form, readTable, table, writeTable } from "./parts.js";
+import { button, confirm, form, readTable, table, writeTable } from "./components.js";
 
 const listOf = (value) => (Array.isArray(value) ? value.join(", ") : (value ?? ""));
 
 const KINDS = {
   users: {
     title: "Users",
-    one: "user",
-    where: (each) => path("users", each.name),
+    noun: "user",
+    apiPath: (each) => path("users", each.name),
     columns: [["Name", "name"], ["Tags", (each) => listOf(each.tags)]],
     fields: (each) => [
-      { name: "name", title: "Name", value: each?.name, wanted: true },
+      { name: "name", title: "Name", value: each?.name, required: true },
       { name: "password", title: "Password", kind: "password", hint: each ? "Leave empty to keep the current password" : "Leave empty to disable password login" },
       { name: "tags", title: "Tags", value: listOf(each?.tags), hint: "Comma-separated: administrator, monitoring, policymaker, management" },
     ],
@@ -25,12 +25,12 @@ const KINDS = {
   },
   permissions: {
     title: "Permissions",
-    one: "permission",
-    where: (each) => path("permissions", each.vhost, each.user),
+    noun: "permission",
+    apiPath: (each) => path("permissions", each.vhost, each.user),
     columns: [["User", "user"], ["Virtual host", "vhost"], ["Configure", "configure"], ["Write", "write"], ["Read", "read"]],
     fields: (each) => [
-      { name: "user", title: "User", value: each?.user, wanted: true },
-      { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", wanted: true },
+      { name: "user", title: "User", value: each?.user, required: true },
+      { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", required: true },
       { name: "configure", title: "Configure", value: each?.configure ?? ".*", hint: "Regular expressions for queue and exchange names; empty denies access" },
       { name: "write", title: "Write", value: each?.write ?? ".*" },
       { name: "read", title: "Read", value: each?.read ?? ".*" },
@@ -39,11 +39,11 @@ const KINDS = {
   },
   vhosts: {
     title: "Virtual hosts",
-    one: "virtual host",
-    where: (each) => path("vhosts", each.name),
+    noun: "virtual host",
+    apiPath: (each) => path("vhosts", each.name),
     columns: [["Name", "name"], ["Description", "description"]],
     fields: (each) => [
-      { name: "name", title: "Name", value: each?.name, wanted: true },
+      { name: "name", title: "Name", value: each?.name, required: true },
       { name: "description", title: "Description", value: each?.description },
     ],
     // A PUT resets the fields that it omits, so send the current values again.
@@ -51,16 +51,16 @@ const KINDS = {
   },
   policies: {
     title: "Policies",
-    one: "policy",
-    where: (each) => path("policies", each.vhost, each.name),
+    noun: "policy",
+    apiPath: (each) => path("policies", each.vhost, each.name),
     columns: [
       ["Name", "name"], ["Virtual host", "vhost"], ["Pattern", "pattern"], ["Applies to", "apply-to"],
       ["Definition", (each) => JSON.stringify(each.definition)], ["Priority", "priority"],
     ],
     fields: (each) => [
-      { name: "name", title: "Name", value: each?.name, wanted: true },
-      { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", wanted: true },
-      { name: "pattern", title: "Pattern", value: each?.pattern, wanted: true, hint: "Example: ^orders\\." },
+      { name: "name", title: "Name", value: each?.name, required: true },
+      { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", required: true },
+      { name: "pattern", title: "Pattern", value: each?.pattern, required: true, hint: "Example: ^orders\\." },
       { name: "apply", title: "Applies to", value: each?.["apply-to"] ?? "all", choices: ["all", "queues", "exchanges"] },
       { name: "definition", title: "Definition", value: writeTable(each?.definition), kind: "long", hint: "Example: message-ttl = 60000" },
       { name: "priority", title: "Priority", value: each?.priority ?? 0, kind: "number" },
@@ -81,27 +81,27 @@ function view(name) {
     title: () => kind.title,
     paths: () => [name],
     show(page) {
-      const found = page.answer(name);
+      const found = page.data(name);
       if (!found) return page.missing(name, "You do not have permission to view this.");
-      const { chosen = null, turn = 0 } = page.state;
-      const change = (each) => page.set({ chosen: each, turn: turn + 1 });
+      const { selected = null, formVersion = 0 } = page.state;
+      const edit = (each) => page.set({ selected: each, formVersion: formVersion + 1 });
       const remove = (each) =>
-        confirm(`Delete ${kind.one} ${each.name ?? `of ${each.user} in ${each.vhost}`}?`, "Delete", () => call("DELETE", kind.where(each)));
-      const acts = {
+        confirm(`Delete ${kind.noun} ${each.name ?? `of ${each.user} in ${each.vhost}`}?`, "Delete", () => call("DELETE", kind.apiPath(each)));
+      const actions = {
         title: "",
-        cell: (each) => h("div", { class: "bar" }, button("Edit", () => change(each)), button("Delete …", () => remove(each), "danger")),
+        cell: (each) => h("div", { class: "bar" }, button("Edit", () => edit(each)), button("Delete …", () => remove(each), "danger")),
       };
       return [
-        table({ columns: [...columns, acts], rows: found, key: kind.where, empty: "none" }),
-        h("h2", null, chosen ? `Edit ${kind.one}` : `Add a ${kind.one}`),
+        table({ columns: [...columns, actions], rows: found, key: kind.apiPath, empty: "none" }),
+        h("h2", null, selected ? `Edit ${kind.noun}` : `Add a ${kind.noun}`),
         form({
-          key: `${name} ${turn}`,
-          fields: kind.fields(chosen),
-          action: chosen ? "Save" : "Add",
-          extra: chosen && button("Cancel", () => change(null)),
-          async act(said) {
-            await call("PUT", kind.where(said), kind.body(said, chosen));
-            change(null);
+          key: `${name} ${formVersion}`,
+          fields: kind.fields(selected),
+          action: selected ? "Save" : "Add",
+          extra: selected && button("Cancel", () => edit(null)),
+          async act(values) {
+            await call("PUT", kind.apiPath(values), kind.body(values, selected));
+            edit(null);
           },
         }),
       ];
