@@ -30,7 +30,7 @@ from ..testing.differential.raw_connection import Address, CannotConnect
 
 SAME, DIFFERS, WRONG = 0, 1, 2
 MOST_DIFFERENCES = 20
-"""The run stops after this many differences, since something is clearly wrong by then."""
+"""The run stops after this many differences, which already prove that the brokers disagree."""
 REPORT_EVERY = 500
 """Number of programs between progress lines when the output is not a terminal."""
 

@@ -132,7 +132,7 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
 
 
 def of_each(guard: Guard, found: Sequence[T], look: Callable[[T], R]) -> list[R]:
-    """Apply a function to each object under the broker's lock, in batches so others can get it."""
+    """Apply a function to each object under the broker's lock, yielding it between batches."""
     given: list[R] = []
 
     def look_at_some() -> bool:

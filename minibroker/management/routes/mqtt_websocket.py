@@ -36,7 +36,7 @@ def subprotocol_of(socket: WebSocket) -> str:
 
 
 class MQTTWebSocket:
-    """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `Outlet`."""
+    """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `SocketOwner`."""
 
     def __init__(self, broker: Broker, socket: WebSocket) -> None:
         self._model = broker.model
