@@ -13,7 +13,7 @@ function binding(each, vhost) {
     each.matched ? "✓ " : "✗ ",
     `${kind} `,
     href ? h("a", { href }, each.destination) : each.destination,
-    each.routing_key && [" with routing key ", h("code", null, each.routing_key)],
+    each.routing_key && [", bound with ", h("code", null, each.routing_key)],
     `: ${each.because}`,
   );
 }

@@ -29,7 +29,7 @@ def test_the_routing_test_shows_destinations_and_reasons(
     page.get_by_label("Routing key").fill("order.new")
     page.get_by_role("button", name="Show routing").click()
     expect(page.get_by_text("would be routed to all.")).to_be_visible()
-    expect(page.locator("li.no")).to_contain_text("queue paid with routing key order.paid")
+    expect(page.locator("li.no")).to_contain_text("queue paid, bound with order.paid")
     assert broker.vhosts["/"].queues["all"].message_count == 0
 
 
