@@ -49,7 +49,7 @@ def test_the_documented_management_commands_succeed(
 ) -> None:
     pytest.importorskip("starlette")
     page = (ROOT / "docs/management.md").read_text(encoding="utf-8")
-    section = page.split("## The command line\n")[1].split("\n## ")[0]
+    section = page.split("## Command line\n")[1].split("\n## ")[0]
     with Broker() as broker, broker.connect() as connection:
         channel = connection.channel()
         for name in ("other", "dead", "order"):
