@@ -1,5 +1,7 @@
-"""Nothing in the tree depends on one machine or on a network: no absolute paths of somebody's
-computer, no package index, and URLs only to hosts that are listed here.
+"""Checks that the source tree does not depend on a particular machine or network.
+
+The check rejects machine-specific absolute paths, package index options, and URLs whose host is not
+in `HOSTS`.
 """
 
 from __future__ import annotations
@@ -14,7 +16,8 @@ if TYPE_CHECKING:
 
 __all__ = ["problems"]
 
-# A home, or a folder that exists on one machine only. Broken up so that it does not find itself.
+# Home directories and other machine-specific folders. The patterns are split so that the check does
+# not match its own source.
 MACHINE_PATH = re.compile(r"(?<![\w./~$}])/(home|root|Users|work|opt|mnt)" + r"/[\w.]")
 INDEX_OPTION = re.compile(r"--(extra-)?index" + r"-url|--find" + r"-links|\bindex" + r"-url\s*=")
 URL = re.compile(r"https?://(?:[^\s/@]*@)?([A-Za-z0-9.-]+\.[A-Za-z]{2,})")
@@ -31,11 +34,11 @@ HOSTS = frozenset(
         "semver.org",
         "www.amqp.org",
         "www.rabbitmq.com",
-        "www.w3.org",  # the namespace of SVG
+        "www.w3.org",  # the SVG namespace
     }
 )
 
-# Binary files of the tree, if there are any, hold no text to check.
+# The suffixes of text files. Files with any other suffix are skipped.
 TEXT = {
     ".cfg",
     ".css",
@@ -57,12 +60,12 @@ TEXT = {
 
 
 def problems(root: Path) -> list[str]:
-    """Lines with an address that does not belong in the tree."""
+    """Return a problem for each machine-specific path, package index and unlisted host."""
     found: list[str] = []
     for path in tree_files(root):
         if path.suffix and path.suffix not in TEXT:
             continue
-        text = path.read_text(encoding="utf-8", errors="replace")  # no suffix says it is binary
+        text = path.read_text(encoding="utf-8", errors="replace")  # may be binary if no suffix
         for number, line in enumerate(text.splitlines(), start=1):
             found += [f"{name_of(path, root)}:{number}: {problem}" for problem in _in_line(line)]
     return found

@@ -1,7 +1,7 @@
-"""What of AMQP 0-9-1 is there, as a page of the manual: made from the tables of the code.
+"""Generates docs/amqp-coverage.md from the protocol tables in the source.
 
-amqp_lines.toml says which rules of the broker's behaviour are about a method, property or
-capability. The check fails when the page is stale, and when the code knows one without a rule.
+amqp_lines.toml maps each method, property and capability to its rules in docs/semantics.md. The
+check fails if the page is out of date, or if the broker implements a name that has no rule.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ Lines = dict[str, dict[str, list[int]]]
 
 
 def problems(root: Path, lines: Path = LINES) -> list[str]:
-    """What the code knows and no rule is about, and whether the page must be written again."""
+    """Return a problem for each implemented name without a rule, and for an outdated page."""
     data = _read(lines)
     methods = {name for title, names in data.items() if "Methods" in title for name in names}
     known = {
@@ -73,7 +73,7 @@ def problems(root: Path, lines: Path = LINES) -> list[str]:
 
 
 def page(lines: Path = LINES) -> str:
-    """The text of the page as it must be."""
+    """Return the expected contents of the page."""
     return START + "".join(f"\n## {title}\n\n{text}" for title, text in _sections(_read(lines)))
 
 
@@ -112,7 +112,7 @@ def _numbers(rules: list[int]) -> str:
 
 
 def _methods() -> dict[str, list[str]]:
-    """The fields of each method; `global_` is `global` in the specification."""
+    """Return each method's field names, spelled as in the specification (`global_` is `global`)."""
     return {
         method_name(*ids): [field.rstrip("_") for field in record._fields]
         for ids, record in BY_ID.items()
@@ -120,14 +120,14 @@ def _methods() -> dict[str, list[str]]:
 
 
 def _answer(name: str, methods: Mapping[str, list[str]]) -> str:
-    """The fields of what answers a method, or that there are none."""
+    """Return the fields of a method's reply, "yes" if it has no fields, or "" without a reply."""
     if f"{name}-ok" not in methods:
         return ""
     return _quoted(methods[f"{name}-ok"]) or "yes"
 
 
 def _versions() -> str:
-    """What differs between the profiles, in the words of their fields."""
+    """Return the section that lists the `Profile` fields whose values differ between profiles."""
     head = ("", *(name.removeprefix("rabbitmq-") for name in PROFILES))
     rows = []
     for name, meaning in attribute_texts(Profile).items():
@@ -138,7 +138,7 @@ def _versions() -> str:
 
 
 def _plain(text: str) -> str:
-    """A docstring as it stands in a table."""
+    """Format a docstring as a table cell, without its final period."""
     return cell(text).rstrip(".")
 
 

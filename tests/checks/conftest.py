@@ -1,4 +1,4 @@
-"""Small trees of files with something wrong in them."""
+"""Fixtures that build small source trees for the checks to inspect."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def plant(tmp_path: Path) -> Plant:
-    """A way to put files into the test's own tree, which is `tmp_path`."""
+    """Return a function that writes a file under `tmp_path`."""
 
     def write(name: str, text: str = "") -> None:
         path = tmp_path / name

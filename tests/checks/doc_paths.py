@@ -1,8 +1,8 @@
-"""Each file that README.md and docs/ name exists, and each link in them leads somewhere, also to
-the heading behind its `#`. Each page that the code names exists.
+"""Checks the paths and links in README.md and docs/, and the pages that the source refers to.
 
-A name is what stands in backquotes and ends like a file of this tree (`queues/ready.py`, a folder
-with its slash), or the target of a relative link. It may leave out the folders it starts with.
+A path is text in backticks that looks like a file of this project (`queues/ready.py`) or a folder
+with a trailing slash. Its leading folders may be omitted. A relative link must point to an existing
+file and, if it has an anchor, to an existing heading.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ LINK = re.compile(r"\]\(([^)\s]+)\)")
 LINK_TEXT = re.compile(r"\[([^\]]*)\]\([^)]*\)")
 HEADING = re.compile(r"#{1,6} ")
 PAGE = re.compile(r"docs/[\w/-]+\.md")
-# The name of a test or the number of a line after the path.
+# A test name or line number that follows the path.
 SUFFIX = re.compile(r"(::\w+|:[0-9]+)$")
 
-# Pages about what was, or what others have.
+# Pages that may name files from earlier versions or from other projects.
 EXEMPT = ("docs/changelog.md",)
 
 
 def problems(root: Path) -> list[str]:
-    """Names of files that do not exist, and dead links."""
+    """Return a problem for each missing path and each broken link."""
     files = [name_of(path, root) for path in tree_files(root)]
     known = {f"/{file}" for file in files}
     known |= {f"/{file[: end + 1]}" for file in files for end in _slashes(file)}
@@ -59,7 +59,7 @@ def _pages(root: Path) -> Iterator[Path]:
 
 
 def _prose(page: Path) -> Iterator[tuple[int, str]]:
-    """The numbered lines outside fenced blocks."""
+    """Yield the number and text of each line outside fenced code blocks."""
     fenced = False
     for number, line in enumerate(page.read_text(encoding="utf-8").splitlines(), start=1):
         if FENCE.match(line):
@@ -92,14 +92,14 @@ def _dead_links(page: Path, line: str) -> Iterator[str]:
 
 @cache
 def _anchors(page: Path) -> frozenset[str]:
-    """What GitHub makes of the headings of a page."""
+    """Return the anchors that GitHub generates for a page's headings."""
     headings = (line.lstrip("#").strip() for _, line in _prose(page) if HEADING.match(line))
     texts = (LINK_TEXT.sub(r"\1", heading).lower() for heading in headings)
     return frozenset(re.sub(r"[^\w\- ]", "", text).replace(" ", "-") for text in texts)
 
 
 def _named_in_code(root: Path) -> Iterator[str]:
-    """Pages that messages and comments name, and that do not exist."""
+    """Yield a problem for each missing page that a message or comment refers to."""
     for path in python_files(root, *PACKAGES, "examples"):
         for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), start=1):
             for page in PAGE.findall(line):

@@ -1,5 +1,6 @@
-"""Habits of docs/style.md that the linter does not know: a suppression has a code and a reason,
-and a TODO names an issue.
+"""Checks two rules of docs/style.md that the linter does not cover.
+
+A suppression must have a code and a reason, and a TODO must refer to an issue.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["problems"]
 
-# What marks a suppression, the form it must have, and how that form is shown.
+# For each kind of suppression: a pattern that detects it, the required format, and an example.
 SUPPRESSIONS = (
     (
         re.compile(r"#\s*(ruff:\s*)?noqa", re.IGNORECASE),
@@ -45,7 +46,7 @@ WITH_ISSUE = re.compile(r"\bTODO\(#[0-9]+\): \S")
 
 
 def problems(root: Path) -> list[str]:
-    """Suppressions without a reason, and unfinished work without an issue."""
+    """Return a problem for each malformed suppression and each TODO without an issue."""
     found: list[str] = []
     for path in python_files(root, *CODE):
         name = name_of(path, root)

@@ -1,10 +1,12 @@
-"""Which of Kombu's names the client has, and what stands in for the others: docs/kombu-names.md.
+"""Generates docs/kombu-names.md, which maps Kombu's public names to the client's.
 
-The names are read from the installed Kombu and looked for in `minibroker_client`; kombu_names.toml
-says what only a person can know. `python tests/checks/kombu_names.py --write` writes the page, of a
-newer Kombu, too: a name that is new there and not here gets a row that says so. The check fails
-when the page is stale, when a name has no answer, and when there are answers that no name needs. It
-says nothing where another Kombu is installed than that of the page.
+The names are read from the installed Kombu and looked up in `minibroker_client`. kombu_names.toml
+supplies the replacements and explanations that cannot be derived from the code. `python
+tests/checks/kombu_names.py --write` regenerates the page. This also works with a newer Kombu: a new
+name that the client lacks is marked as not reviewed.
+
+The check fails if the page is out of date, if a missing name has no explanation, or if an entry in
+kombu_names.toml is unused. It is skipped if the installed Kombu version differs from the page's.
 """
 
 from __future__ import annotations
@@ -41,17 +43,17 @@ RELEASE = re.compile(r"Kombu (\d+\.\d+)")
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A name of Kombu's and where it is here."""
+    """A Kombu name and its equivalent in the client."""
 
     place: str
-    """Its module, or the class that it belongs to."""
+    """The module or class that contains the name."""
     name: str
     here: str
     text: str = ""
 
 
 class Answers:
-    """kombu_names.toml: tables of texts by the names, or patterns of names, that they are for."""
+    """The tables of kombu_names.toml, which map names or glob patterns to text for the page."""
 
     def __init__(self, path: Path) -> None:
         with path.open("rb") as file:
@@ -60,7 +62,7 @@ class Answers:
         self._used: set[tuple[str, str]] = set()
 
     def of(self, table: str, name: str) -> str:
-        """The text for a name; nothing if there is none."""
+        """Return the text of the first entry in `table` that matches `name`, or ""."""
         for pattern, text in self.tables.get(table, {}).items():
             if name == pattern or fnmatchcase(name, pattern):
                 self._used.add((table, pattern))
@@ -68,13 +70,13 @@ class Answers:
         return ""
 
     def unused(self) -> Iterator[str]:
-        """The patterns that no name needed."""
+        """Yield the patterns that have not matched any name."""
         for table, texts in self.tables.items():
             yield from (name for name in texts if (table, name) not in self._used)
 
 
 class Comparison:
-    """Kombu in one hand, the client in the other."""
+    """A comparison of Kombu's public names with the client's."""
 
     def __init__(self, kombu: Path, answers: Answers) -> None:
         self.answers = answers
@@ -83,7 +85,7 @@ class Comparison:
         self.libraries = {} if amqp is None else {"amqp": modules_of(amqp)}
 
     def rows(self) -> Iterator[Row]:
-        """An answer for each name."""
+        """Yield a row for each public Kombu name."""
         for module, names in sorted(self.modules.items()):
             url = self.answers.of("urls", module)
             why = "" if url else self.answers.of("absent_modules", module)
@@ -95,7 +97,7 @@ class Comparison:
                 yield from self._compared(module, name, found, ours)
 
     def _compared(self, place: str, name: str, found: Name, owner: Any) -> Iterator[Row]:
-        """The answer for a name, then those for its arguments and attributes."""
+        """Yield the row for a name, followed by the rows for its parameters and attributes."""
         full = f"{place}.{name}".lstrip(".")
         other = self.answers.of("elsewhere", full)
         if other:
@@ -124,7 +126,7 @@ class Comparison:
 
 @cache
 def _place(name: str) -> Any:
-    """What `module.Class.name` of the client names; None if there is no such thing."""
+    """Resolve a dotted name within the client package. Returns None if it does not exist."""
     found: Any = import_module(OURS)
     for part in filter(None, name.partition("(")[0].split(".")):
         if inspect.ismodule(found):
@@ -143,7 +145,7 @@ def _has(owner: Any, name: str) -> bool:
 
 @cache
 def _of_instances(owner: type) -> frozenset[str]:
-    """The attributes that instances of a class get when they are made."""
+    """Return the instance attributes that a class annotates or assigns to `self`."""
     found: set[str] = set()
     for each in owner.__mro__:
         if each.__module__.startswith(OURS):
@@ -156,7 +158,7 @@ def _of_instances(owner: type) -> frozenset[str]:
 
 @cache
 def _parameters(function: Any) -> frozenset[str] | None:
-    """What something can be called with by name; None for anything."""
+    """Return a callable's parameter names, or None if they are unknown or it has `**kwargs`."""
     try:
         known = inspect.signature(function).parameters.values()
     except (TypeError, ValueError):
@@ -172,7 +174,7 @@ def _takes(function: Any, parameter: str) -> bool:
 
 
 def page(kombu: Path, release: str, answers: Answers) -> str:
-    """The text of the page, of a Kombu in a folder."""
+    """Return the contents of the page for the Kombu package in the folder `kombu`."""
     grouped: dict[tuple[str, str, str], list[str]] = {}
     for row in Comparison(kombu, answers).rows():
         grouped.setdefault((row.place, row.here, row.text), []).append(row.name)
@@ -186,7 +188,7 @@ def page(kombu: Path, release: str, answers: Answers) -> str:
 
 
 def problems(root: Path, kombu: Path | None = None, answers: Path = ANSWERS) -> list[str]:
-    """Names without an answer, answers without a name, and whether the page is stale."""
+    """Return a problem for each unexplained name, each unused entry, and an outdated page."""
     kombu = kombu or folder_of("kombu")
     written = root / PAGE
     if not written.is_file():
@@ -204,7 +206,7 @@ def problems(root: Path, kombu: Path | None = None, answers: Path = ANSWERS) -> 
 
 
 def _installed() -> str:
-    """The release of Kombu: its first two numbers."""
+    """Return the installed Kombu's major and minor version, or "" if it is not installed."""
     try:
         return ".".join(version("kombu").split(".")[:2])
     except PackageNotFoundError:
@@ -212,7 +214,7 @@ def _installed() -> str:
 
 
 def main(arguments: list[str]) -> int:
-    """Write the page, or say what is wrong with it."""
+    """Regenerate the page with `--write`; otherwise print its problems. Returns the exit code."""
     root = Path(__file__).resolve().parents[2]
     kombu = folder_of("kombu")
     if arguments == ["--write"] and kombu is not None:

@@ -1,6 +1,7 @@
-"""The public names of an installed Kombu, read from its source: nothing of it is imported.
+"""Reads the public names of the installed Kombu by parsing its source.
 
-Its transports need libraries that are not there, and a newer Kombu is read in the same way.
+Kombu is not imported, because its transports require libraries that are not installed. Parsing also
+works unchanged for newer versions.
 """
 
 from __future__ import annotations
@@ -23,18 +24,21 @@ SELF = frozenset({"self", "cls"})
 
 @dataclass(slots=True)
 class Name:
-    """What a public name stands for."""
+    """A description of a public function, class or variable."""
 
     parameters: tuple[str, ...] = ()
-    """Those of a function, or of a class when it is called."""
+    """The parameters of a function or of a class's constructor."""
     members: dict[str, Name] = field(default_factory=dict)
     """The public attributes of a class and of its instances."""
     bases: tuple[str, ...] = ()
-    """The names of the classes that a class is made from."""
+    """The names of a class's base classes."""
 
 
 def folder_of(package: str) -> Path | None:
-    """Where an installed package is; None if it is not. Not by its module: Kombu replaces that."""
+    """Return the folder of an installed package, or None if it is not installed.
+
+    This uses the package metadata, because Kombu replaces its own module object.
+    """
     try:
         return Path(str(distribution(package).locate_file(package)))
     except PackageNotFoundError:
@@ -42,7 +46,7 @@ def folder_of(package: str) -> Path | None:
 
 
 def modules_of(folder: Path) -> dict[str, dict[str, Name]]:
-    """The public names of each public module of a package, by their names in it."""
+    """Return the public names of each public module, keyed by its name within the package."""
     found = {}
     for path in tree_files(folder):
         parts = path.relative_to(folder).with_suffix("").parts
@@ -57,7 +61,7 @@ def modules_of(folder: Path) -> dict[str, dict[str, Name]]:
 
 
 def inherited(name: Name, libraries: Mapping[str, Mapping[str, Mapping[str, Name]]]) -> Name:
-    """A class with what it has from classes of other libraries, which it names `library.Class`."""
+    """Return a class with the members that it inherits from `library.Class` bases added."""
     whole = Name(name.parameters, dict(name.members))
     for base in name.bases:
         library, _, last = base.rpartition(".")
@@ -69,7 +73,7 @@ def inherited(name: Name, libraries: Mapping[str, Mapping[str, Mapping[str, Name
 
 
 def _names(module: ast.Module) -> dict[str, Name]:
-    """What a module defines, and what it says that it offers."""
+    """Return the public names that a module defines or exports."""
     found: dict[str, Name] = {}
     for statement in _statements(module.body):
         if isinstance(statement, ast.ClassDef):
@@ -89,7 +93,7 @@ def _is_public(name: str) -> bool:
 
 
 def _statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
-    """All that a body defines, whatever the conditions are."""
+    """Yield a block's statements, including those in every branch of `if` and `try`."""
     for statement in body:
         if isinstance(statement, ast.If) and ast.unparse(statement.test) != "TYPE_CHECKING":
             yield from _statements([*statement.body, *statement.orelse])
@@ -101,20 +105,20 @@ def _statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
 
 
 def _is_type(value: ast.expr | None) -> bool:
-    """Whether it is only something for annotations."""
+    """Return whether an expression creates a `TypeVar`."""
     return isinstance(value, ast.Call) and ast.unparse(value.func).endswith("TypeVar")
 
 
 def _targets(statement: ast.stmt) -> Iterator[str]:
-    """The plain names that an assignment gives a value to."""
-    targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target]  # type: ignore[attr-defined]  # an AnnAssign
+    """Yield the variable names that an assignment binds."""
+    targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target]  # type: ignore[attr-defined]  # it is an AnnAssign
     for target in targets:
         each = target.elts if isinstance(target, ast.Tuple) else [target]
         yield from (name.id for name in each if isinstance(name, ast.Name))
 
 
 def _texts(statement: ast.Assign | ast.AnnAssign) -> Iterator[str]:
-    """The names in lists of an assignment, `__all__` among them."""
+    """Yield the strings in an assignment's lists and tuples, such as the items of `__all__`."""
     for node in ast.walk(statement):
         if isinstance(node, ast.List | ast.Tuple):
             for each in node.elts:
@@ -123,7 +127,7 @@ def _texts(statement: ast.Assign | ast.AnnAssign) -> Iterator[str]:
 
 
 def _parameters(function: ast.FunctionDef | ast.AsyncFunctionDef) -> tuple[str, ...]:
-    """What can be given by name."""
+    """Return a function's public parameter names, without `self` and `cls`."""
     given = function.args
     names = [each.arg for each in (*given.posonlyargs, *given.args, *given.kwonlyargs)]
     return tuple(name for name in names if name not in SELF and _is_public(name))
@@ -146,7 +150,7 @@ def _class(definition: ast.ClassDef) -> Name:
 
 
 def given_to_self(method: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[str]:
-    """The attributes that a method sets."""
+    """Yield the attributes that a method assigns to `self`."""
     for node in ast.walk(method):
         is_set = isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
         if is_set and ast.unparse(node.value) == "self":

@@ -1,4 +1,4 @@
-"""The type of the fixture `plant`, for tests that put something wrong into a small tree."""
+"""The type of the `plant` fixture, which tests use to build a small source tree."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["Plant"]
 
 
 class Plant(Protocol):
-    """Writes one file of the test's tree, with its folders."""
+    """A function that writes one file of the test's source tree, creating its folders."""
 
     def __call__(self, name: str, text: str = "") -> None:
-        """The name is a path from the root of the tree."""
+        """Write `text` to the path `name`, which is relative to the root of the tree."""

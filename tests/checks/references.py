@@ -1,6 +1,7 @@
-"""Reference pages that are made of tables and docstrings in the code.
+"""Generates the reference pages from tables and docstrings in the source.
 
-`python tests/checks/references.py --write` writes them; the check fails when one is stale.
+`python tests/checks/references.py --write` regenerates them. The check fails if a page is out of
+date.
 """
 
 from __future__ import annotations
@@ -34,9 +35,9 @@ IN_POLICIES = {
     "policy wins": "the policy counts",
     "lower wins": "the lower one counts",
 }
-"""What a policy with an argument does, and which of the two counts where both are there."""
+"""The text for each `Argument.in_policies` value: which setting wins if both are present."""
 BRIDGES = {"source": "from", "target": "to"}
-"""Settings of a link that have another name in a file."""
+"""The link settings that have a different name in a configuration file."""
 TRANSPORTS = """
 `Connection(url, transport_options={…})`, `aio.connect` and the settings `source_options` and
 `target_options` of a [bridge](bridges.md) take these. One program may have the options of several
@@ -97,7 +98,7 @@ are taken and have no effect, as there is one node: {keys}.
 
 
 def transport_options() -> str:
-    """The options of connections."""
+    """Return the page on transport options."""
     head = _head("Transport options", "`client/minibroker_client/settings/options.py`")
     read, unread = (
         _table("option|of|what it does", map(_transport_option, OPTIONS_OF_TRANSPORTS)),
@@ -113,7 +114,7 @@ def _transport_option(option: TransportOption) -> tuple[str, str, str]:
 
 
 def settings() -> str:
-    """What `minibroker serve` and the links of a bridge can be told."""
+    """Return the page on the settings of `minibroker serve` and of bridge links."""
     texts = attribute_texts(BridgeLink)
     links = (
         (f"`{BRIDGES.get(each.name, each.name)}`", cell(texts[each.name]), _default_of(each))
@@ -155,7 +156,7 @@ def _shown(value: object) -> str:
 
 
 def arguments() -> str:
-    """The arguments of queues and consumers, and the settings of policies."""
+    """Return the page on queue arguments, consumer arguments and policies."""
     heads = "argument|queues|value|what it does"
     source = "`minibroker/model/arguments/table.py`"
     return "".join(
@@ -173,7 +174,7 @@ def arguments() -> str:
 
 
 def _argument(argument: Argument) -> tuple[str, ...]:
-    """Its name, who has it, the values as the docstring of their check says, what it does."""
+    """Return an argument's name, queue types, valid values and description."""
     kinds = "all" if argument.kinds == KINDS else ", ".join(argument.kinds)
     values = cell(getattr(argument.check, "__doc__", None) or "").rstrip(".")
     return f"`{argument.name}`", kinds, values, cell(argument.does)
@@ -244,7 +245,7 @@ INTERNAL = {
     "topology transport_of",
     "minibroker_client.serialization.serializers.SerializerRegistry": "changes reader",
 }
-"""Members of documented classes that only this project calls: nothing is promised about them."""
+"""Internal members of documented classes. They are omitted, and are not a supported API."""
 API = {
     "docs/api/broker.md": Contents(
         "API of the broker",
@@ -274,7 +275,7 @@ API = {
 
 @cache
 def pages() -> dict[str, str]:
-    """The text of each page as it must be, by its name."""
+    """Return the expected contents of each page, keyed by its path."""
     api = Api(API.values(), INTERNAL)
     return {
         "docs/arguments.md": arguments(),
@@ -290,7 +291,7 @@ def pages() -> dict[str, str]:
 
 
 def problems(root: Path) -> list[str]:
-    """The pages that must be written again."""
+    """Return a problem for each page that is missing or out of date."""
     return [
         f"{name}: stale, write it with `make references`"
         for name, text in pages().items()
@@ -299,7 +300,7 @@ def problems(root: Path) -> list[str]:
 
 
 def main(arguments: list[str]) -> int:
-    """Write the pages, or say which are stale."""
+    """Regenerate the pages with `--write`; otherwise list outdated ones. Returns the exit code."""
     root = Path(__file__).resolve().parents[2]
     if arguments == ["--write"]:
         for name, text in pages().items():

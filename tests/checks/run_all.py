@@ -1,4 +1,4 @@
-"""Runs every check of the source tree and prints what it found: python tests/checks/run_all.py."""
+"""Runs every source tree check and prints the problems: `python tests/checks/run_all.py`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CHECKS: dict[str, Callable[[Path], list[str]]] = {
 
 
 def main() -> int:
-    """Print each problem; the exit code says whether there was one."""
+    """Print each problem. Returns exit code 1 if there was any, otherwise 0."""
     status = 0
     for name, check in CHECKS.items():
         found = check(ROOT)

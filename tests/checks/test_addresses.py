@@ -1,3 +1,5 @@
+"""The check for machine-specific paths, package indexes and unlisted hosts."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -11,7 +13,7 @@ if TYPE_CHECKING:
 
     from planting import Plant
 
-# In parts, or this file would be found.
+# Split so that the check does not report this file.
 HOME = "/ho" + "me/"
 SCHEME = "https:" + "//"
 

@@ -1,3 +1,5 @@
+"""The generator and check for docs/amqp-coverage.md."""
+
 from __future__ import annotations
 
 import tomllib

@@ -1,3 +1,5 @@
+"""The check for missing paths and broken links in the documentation."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

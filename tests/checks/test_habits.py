@@ -1,3 +1,5 @@
+"""The check for the format of suppressions and TODO comments."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

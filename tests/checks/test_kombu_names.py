@@ -1,3 +1,5 @@
+"""The generator and check for docs/kombu-names.md."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

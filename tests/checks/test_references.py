@@ -1,4 +1,4 @@
-"""The pages that are made of tables and docstrings say what the code says."""
+"""The generated reference pages match the tables and docstrings in the source."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def test_a_page_that_is_missing_or_stale_is_a_problem(tmp_path: Path) -> None:
 
 
 def test_what_is_left_out_of_the_pages_exists() -> None:
-    """A member that was renamed would be promised by its new name."""
+    """A renamed internal member would otherwise appear in the reference under its new name."""
     for place, names in INTERNAL.items():
         module, _, name = place.rpartition(".")
         owner = getattr(import_module(module), name)

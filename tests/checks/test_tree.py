@@ -1,3 +1,5 @@
+"""Listing the files of the source tree."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
