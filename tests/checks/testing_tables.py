@@ -17,7 +17,7 @@ __all__ = ["testing_tables"]
 PAGE = """
 ## Lint rules
 
-[`broker.lint()`](explain-journey-lint.md#what-is-wrong-although-the-test-passed) checks these rules
+[`broker.lint()`](explain-journey-lint.md#lint) checks these rules
 by default:
 {rules}
 These rules are checked only if you list them in `also`:
