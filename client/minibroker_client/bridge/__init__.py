@@ -1,5 +1,7 @@
-"""Bridges: messages of a queue on one broker are forwarded to an exchange on another, and only then
-deleted. Store-and-forward between any two transports that confirm.
+"""Bridges: store-and-forward from a queue on one broker to an exchange on another.
+
+A message is removed from the source only after the target has confirmed it. The target can be any
+transport that supports publisher confirms.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Makes what is missing at the ends of a link: queues, exchanges and bindings, all durable.
+"""Declares the queues, exchanges and bindings that a link needs, all as durable.
 
-What is there is left as it is, of whatever type. It is looked for first: that needs no permission.
+Existing queues and exchanges are left unchanged, whatever their type. Each is first declared
+passively, which requires no permission.
 """
 
 from __future__ import annotations
@@ -18,8 +19,10 @@ from .link import SIDES, BridgeLink, sides
 
 
 def in_directories(link: BridgeLink) -> BridgeLink:
-    """The link for a process that does nothing else: it makes what is missing in its directories,
-    unless it was told what to make. Nobody else can open them.
+    """Return the link with `declare` enabled for its `file://` ends, unless `declare` is set.
+
+    This is the default for a dedicated bridge process. While that process has a data directory
+    open, no other process can open it to declare anything.
     """
     if link.declare is not None:
         return link
@@ -28,7 +31,7 @@ def in_directories(link: BridgeLink) -> BridgeLink:
 
 
 def declare(connection: TransportConnection, link: BridgeLink, side: str) -> None:
-    """Make what is missing at one end. Raises what the broker says."""
+    """Declare the missing topology on one side of a link. Broker errors propagate."""
     wanted = side in sides(link)
     if side == "to" and wanted:
         _target(connection, link)
@@ -65,7 +68,7 @@ def _unless_there(connection: TransportConnection, look: MethodRecord, make: Met
     channel = connection.channel(Listener())
     try:
         channel.call(look)
-    except NotFound:  # which closes a channel
+    except NotFound:  # the error has closed the channel
         channel = connection.channel(Listener())
         channel.call(make)
     channel.close()

@@ -1,7 +1,7 @@
-"""The two ends of a link: a queue that is read from, an exchange that is published to.
+"""The two ends of a link: the source queue and the target exchange.
 
-Both open a connection of their own, on any transport, and say by `EndFailed` that they have to be
-opened again.
+Each end opens its own connection, on any transport, and raises `EndFailed` when it must be
+reopened.
 """
 
 from __future__ import annotations
@@ -31,41 +31,43 @@ from .transforms import OutgoingMessage
 
 T = TypeVar("T")
 ERRORS = (MiniBrokerClientError, OSError)
-"""What a connection or a channel raises when it is lost, or refuses."""
+"""The errors that a connection or channel raises when it is lost or rejects an operation."""
 logger = logging.getLogger("minibroker_client.bridge")
 BLOCKED = 0.2
-"""Seconds that a publish waits for a broker that takes no messages."""
+"""Seconds that a publish waits while the target blocks publishers."""
 LEAVING = 0.5
-"""Seconds that closing a connection may take at the end; it goes on behind."""
+"""Seconds to wait for a connection to close at shutdown. Closing then continues in the
+background.
+"""
 SILENCE = 4.0
-"""Seconds after which a target without heartbeats is asked whether it is there."""
+"""Seconds between liveness probes of a target that has no heartbeats."""
 SILENT = re.compile(r"time[sd]?[ -]?out|did not answer|nothing came", re.IGNORECASE)
-"""How the errors of all kinds of systems say that there was no answer."""
+"""Matches the error messages with which the transports and backends report a timeout."""
 MOST_AHEAD = 0xFFFF
-"""The highest prefetch count that AMQP can say."""
+"""The highest prefetch count that AMQP can encode."""
 ATTEMPTED = -1
-"""The number of a publish that failed before it had one."""
+"""The sequence number of a publish that failed before it was assigned one."""
 
 
 class Receipts:
-    """Which deliveries of one channel are settled; that may happen in any order."""
+    """Tracks the settled deliveries of one channel, which may be settled in any order."""
 
     def __init__(self, in_order: bool = False) -> None:
         self.in_order = in_order
-        """Whether the source can only be told of a delivery with all that came before."""
+        """Whether the source supports only cumulative acks."""
         self._highest = 0
-        """The highest tag that is settled."""
+        """The highest settled delivery tag."""
         self._gaps: set[int] = set()
-        """Those below it that are not."""
+        """The unsettled tags below `_highest`."""
         self._to_ack: list[int] = []
 
     @property
     def settled(self) -> int:
-        """How many are."""
+        """The number of settled deliveries."""
         return self._highest - len(self._gaps)
 
     def add(self, tag: int, ack: bool = True) -> None:
-        """A delivery is settled; without `ack` the source knows that."""
+        """Record a delivery as settled. Pass `ack=False` if it was already rejected or requeued."""
         if tag > self._highest:
             if tag > self._highest + 1:
                 self._gaps.update(range(self._highest + 1, tag))
@@ -76,7 +78,12 @@ class Receipts:
             self._to_ack.append(tag)
 
     def take(self) -> tuple[int, list[int]]:
-        """What is to be acked: all up to a tag (0: nothing), and single ones behind it."""
+        """Remove and return the acks that can be sent now.
+
+        Returns:
+            The tag for a cumulative ack (0 if there is none), and the higher tags that must be
+            acked individually.
+        """
         if not self._to_ack:
             return 0, []
         gap = min(self._gaps, default=self._highest + 1)
@@ -86,12 +93,12 @@ class Receipts:
         return up_to, [] if self.in_order else single
 
     def outstanding(self, highest: int) -> list[int]:
-        """The tags that are not settled, up to the highest that there is."""
+        """Return the unsettled tags up to and including `highest`."""
         return [*sorted(self._gaps), *range(self._highest + 1, highest + 1)]
 
 
 class EndFailed(Exception):
-    """An end has to be opened again. `__cause__` is why."""
+    """The source or target must be reopened. `__cause__` is the underlying error."""
 
     def __init__(self, end: End, error: BaseException) -> None:
         reason = str(error) or type(error).__name__
@@ -104,34 +111,38 @@ class EndFailed(Exception):
 
 
 class TargetBusy(Exception):
-    """The target takes no messages at present, or not this one; the connection is fine."""
+    """The target is blocked or has nacked a message. The connection is still usable."""
 
 
 class UnfitMessage(Exception):
-    """What is to be published cannot be put in the target's terms."""
+    """The message cannot be encoded in the target's protocol."""
 
 
 class End(ABC):
-    """A connection with a channel, opened again as often as it takes."""
+    """The source or target of a link: a connection and channel that can be reopened repeatedly."""
 
     side: str
-    """`from` or `to`."""
+    """`"from"` for the source, `"to"` for the target."""
 
     def __init__(self, link: BridgeLink, connection: Connection) -> None:
         self._link = link
         self.connection = connection
         self.where = connection.as_uri()
-        """Its URL, without the password."""
+        """The connection URL, without the password."""
         self.raw: TransportChannel | None = None
         self._transport: TransportConnection | None = None
 
     @property
     def is_open(self) -> bool:
-        """Whether it was opened and did not fail since."""
+        """Whether this end has been opened and has not been closed since."""
         return self.raw is not None
 
     def open(self) -> None:
-        """Connect, once, and make there what is missing. Raises EndFailed."""
+        """Make one connection attempt, declare missing topology and open the channel.
+
+        Raises:
+            EndFailed: Any of these steps failed.
+        """
         try:
             self.connection.reconnect_once()
             if not is_end(self.connection.parameters.transport):
@@ -140,16 +151,17 @@ class End(ABC):
             self.where = self.connection.as_uri()
             self._transport = self.connection.link
             self.raw = self._open_channel(self._transport)
-        except (*ERRORS, ValueError, ImportError) as error:  # options are the transport's to check
+        # ValueError: the transport rejected an option
+        except (*ERRORS, ValueError, ImportError) as error:
             self.close()
             raise EndFailed(self, error) from error
 
     @abstractmethod
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
-        """Open the channel, and make it ready to be used."""
+        """Open the channel and prepare it for use."""
 
     def close(self) -> None:
-        """Close it: what was read and not acked goes back."""
+        """Close the connection. The broker requeues any unacked messages."""
         self.raw = self._transport = None
         try:
             self.connection.collect()
@@ -157,7 +169,7 @@ class End(ABC):
             logger.warning("bridge: %s %s: closing it: %s", self.side, self.where, error)
 
     def leave(self) -> None:
-        """Close it, and do not wait long for what is still on its way to somewhere else."""
+        """Close the connection, waiting at most `CLOSE_TIMEOUT` for a remote broker."""
         if self.connection.parameters.transport in {"memory", "file"}:
             self.close()
             return
@@ -166,21 +178,21 @@ class End(ABC):
         closing.join(LEAVING)
 
     def abort(self) -> None:
-        """End the connection at once, from any thread: whoever waits for it gets an error."""
+        """Abort the connection, so that calls blocked on it raise an error. Thread-safe."""
         abort = getattr(self._transport, "abort", None)
         if abort is not None:
             with suppress(*ERRORS):
                 abort()
 
     def _ask(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call the connection or its channel. Raises EndFailed when it refuses, or is lost."""
+        """Call a connection or channel method, converting its errors to `EndFailed`."""
         try:
             return function(*arguments)
         except ERRORS as error:
             raise EndFailed(self, error) from error
 
     def _wait_in(self, function: Callable[..., object], *arguments: Any) -> None:
-        """As `_ask`, for a call that ends with `TimeoutError` when nothing more comes."""
+        """Call a method that waits, ignoring `TimeoutError`. Other errors become `EndFailed`."""
         try:
             function(*arguments)
         except TimeoutError:
@@ -190,44 +202,44 @@ class End(ABC):
 
     @property
     def transport(self) -> TransportConnection:
-        """The connection. Raises EndFailed when it is not open."""
+        """The transport connection. Raises `EndFailed` if this end is not open."""
         if self._transport is None:
             raise EndFailed(self, ConnectionError("it is not open"))
         return self._transport
 
     @property
     def channel(self) -> TransportChannel:
-        """The channel. Raises EndFailed when it is not open."""
+        """The transport channel. Raises `EndFailed` if this end is not open."""
         if self.raw is None:
             raise EndFailed(self, ConnectionError("it is not open"))
         return self.raw
 
 
 class SourceEnd(End):
-    """Where messages are read, and deleted."""
+    """The end of a link that consumes and acks messages."""
 
     side = "from"
 
     def __init__(self, link: BridgeLink) -> None:
         super().__init__(link, link.source_connection())
         self.inbox: deque[Delivery] = deque()
-        """What came and was not looked at."""
+        """Deliveries that have been received but not processed yet."""
         self._side_channel: TransportChannel | None = None
         self._cancelled = False
         self._consumer: str | None = None
         self._receipts = Receipts()
         self._unread = False
-        """Whether more may have come than there was room for."""
+        """Whether the last read stopped at its limit, so that more deliveries may be pending."""
 
     @property
     def is_far(self) -> bool:
-        """Whether each question costs something."""
+        """Whether each request to the source needs a network round trip."""
         can = self.connection.capabilities
         return can.heartbeats or can.lease
 
     @property
     def _is_backed_up(self) -> bool:
-        """Whether deliveries may wait in the socket, before the answer to any question."""
+        """Whether unread deliveries may be in the socket, ahead of the reply to any request."""
         return self._unread and not hasattr(self._transport, "relieve")
 
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
@@ -235,7 +247,7 @@ class SourceEnd(End):
         self._cancelled = self._unread = False
         self._consumer = None
         can = self.connection.capabilities
-        # Questions go on a channel of their own: a refusal closes it.
+        # Queries use a separate channel, because an error closes the channel.
         self._side_channel = transport.channel(Listener())
         queue, arguments = self._link.queue, self._link.queue_arguments
         if arguments is None:
@@ -245,7 +257,7 @@ class SourceEnd(End):
                 QueueDeclare(queue, durable=True, arguments=table_of(arguments))
             )
         self.raw = transport.channel(Listener(cancelled=self._was_cancelled))
-        # MQTT acks in order, and keeps only what comes after a subscription.
+        # MQTT requires acks in order, and stores only messages published after the subscription.
         subscribes = not (can.delivery_count or can.lease)
         self._receipts = Receipts(in_order=subscribes)
         if subscribes:
@@ -253,7 +265,7 @@ class SourceEnd(End):
         return self.raw
 
     def consume(self) -> None:
-        """Have messages come, if they do not yet. Raises EndFailed."""
+        """Start the consumer unless it is already running. Raises `EndFailed` on failure."""
         if self._consumer is None:
             self._ask(self._consume, self.channel)
 
@@ -264,27 +276,36 @@ class SourceEnd(End):
         self._consumer = channel.consume(self._link.queue, self.inbox.append)
 
     def _grant(self, room: int) -> None:
-        """Let so many bytes come, where one can say that. Others wait in the socket."""
+        """Allow an in-process source to deliver `room` more bytes.
+
+        Other transports have no such limit. Their excess deliveries wait in the socket.
+        """
         relieve = getattr(self._transport, "relieve", None)
         if relieve is not None:
             relieve(room)
 
     def pause(self) -> None:
-        """Have no more messages come until `consume`. What was not looked at goes back, uncounted.
+        """Cancel the consumer until `consume` is called again. Does nothing for an MQTT source.
 
-        Raises EndFailed.
+        Prefetched messages are requeued, where possible without increasing their delivery count.
+
+        Raises:
+            EndFailed: The source failed, or was closed because its socket has a backlog.
         """
         consumer, channel = self._consumer, self.raw
         if consumer is None or channel is None or self._receipts.in_order:
             return
         if self._is_backed_up:
-            self.close()  # all that waits in the socket would have to be read
+            self.close()  # cancelling would require reading the whole backlog from the socket
             raise EndFailed(self, ConnectionError("closed until the target is back"))
         self._consumer = None
         self._give_back([each.tag for each in self._ask(channel.cancel, consumer)])
 
     def give_back(self) -> None:
-        """Return all that is not settled, without counting it as delivered. Raises EndFailed."""
+        """Cancel the consumer and requeue all unsettled messages. Does nothing for an MQTT source.
+
+        Where possible, their delivery count does not increase. Raises `EndFailed` on failure.
+        """
         if self._receipts.in_order:
             return
         self.pause()
@@ -299,7 +320,11 @@ class SourceEnd(End):
         self._cancelled = True
 
     def take(self, most: int, room: int) -> None:
-        """Have so many messages or bytes in the inbox, if they are there. Raises EndFailed."""
+        """Read deliveries into the inbox, up to the given limits, without blocking.
+
+        Raises:
+            EndFailed: The connection failed or the queue was deleted.
+        """
         inbox = self.inbox
         left = room
         drain = self.transport.drain
@@ -318,7 +343,7 @@ class SourceEnd(End):
         self._check_cancelled()
 
     def wait(self, seconds: float) -> None:
-        """Wait for a message. Raises EndFailed."""
+        """Wait up to `seconds` for a delivery. Raises `EndFailed` on failure."""
         self._wait_in(self.transport.drain, seconds)
         self._check_cancelled()
 
@@ -327,9 +352,13 @@ class SourceEnd(End):
             raise EndFailed(self, LookupError(f"queue {self._link.queue!r} was deleted"))
 
     def waiting(self) -> int | None:
-        """How many messages are not settled, of those in the queue and those that came here.
+        """Count the ready messages in the queue plus the deliveries that this link has not settled.
 
-        None: to know that all that came would have to be read first. Raises EndFailed.
+        Returns:
+            The count, or `None` if a backlog of deliveries would have to be read first.
+
+        Raises:
+            EndFailed: The source failed.
         """
         channel = self.channel
         assert self._side_channel is not None
@@ -340,11 +369,11 @@ class SourceEnd(End):
         return waiting
 
     def settle(self, tag: int) -> None:
-        """A message need not come again: `ack` says so."""
+        """Mark a delivery as settled. The next call to `ack` acknowledges it."""
         self._receipts.add(tag)
 
     def ack(self) -> bool:
-        """Delete what was settled; whether there was anything. Raises EndFailed."""
+        """Ack the settled deliveries and return whether there were any. May raise `EndFailed`."""
         up_to, single = self._receipts.take()
         if up_to:
             self._ask(self.channel.ack, up_to, True)
@@ -353,7 +382,11 @@ class SourceEnd(End):
         return bool(up_to or single)
 
     def dead_letter(self, tag: int) -> None:
-        """Give a message to the queue's dead-letter exchange. Raises EndFailed."""
+        """Reject a delivery, so that it goes to the queue's dead-letter exchange.
+
+        If the source does not support dead-lettering, the delivery is acked instead. Raises
+        `EndFailed` on failure.
+        """
         if not self.connection.capabilities.dead_letter:
             self.settle(tag)
             return
@@ -362,22 +395,23 @@ class SourceEnd(End):
 
 
 class TargetEnd(End):
-    """Where messages are published, and confirmed."""
+    """The end of a link that publishes messages and receives confirms."""
 
     side = "to"
 
     def __init__(self, link: BridgeLink, returned: Callable[[Returned], None]) -> None:
-        """`returned` is told of messages that no queue takes, before they are confirmed."""
+        """Create the target. `returned` is called for an unroutable message, before its confirm."""
         super().__init__(link, link.target_connection())
         self._exchange = link.exchange
         self._returned = returned
         self._mandatory = self.connection.capabilities.returns
         self._asked_at = 0.0
         self.distance = 0.0
-        """Seconds that it took to answer something small."""
+        """The duration of one small request, in seconds, measured when the channel was opened."""
 
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
-        # At once: a confirm that was read is settled even if nobody drains the connection again.
+        # Report returns immediately: a confirm that has been read is acted on even if the
+        # connection is never drained again.
         channel = transport.channel(Listener(self._returned, at_once=True))
         if self._exchange:
             channel.call(ExchangeDeclare(self._exchange, passive=True))
@@ -389,41 +423,51 @@ class TargetEnd(End):
 
     @property
     def has_own_patience(self) -> bool:
-        """Whether a call takes as long as the library for that system likes to wait."""
+        """Whether the target is a backend, whose client library decides how long a call blocks."""
         return self.connection.capabilities.lease
 
     @property
     def unconfirmed(self) -> int:
-        """How many publishes have no answer yet."""
+        """The number of publishes that the target has not acked or nacked yet."""
         return self.raw.unconfirmed if self.raw is not None else 0
 
     @property
     def answer(self) -> Callable[[int], bool | None]:
-        """`answer` of its channel; of one that is not open nothing is known."""
+        """A function that maps a publish sequence number to its confirm.
+
+        The function returns `True` for an ack, `False` for a nack, and `None` if there is no
+        confirm yet or the channel is not open.
+        """
         if self.raw is None:
             return lambda _: None
         return self._asked if self.connection.capabilities.lease else self.raw.answer
 
     def _asked(self, number: int) -> bool | None:
-        """The answer of a channel that sends first what it has collected, which may fail."""
+        """Return the confirm for a publish, or `None` if the channel raises an error.
+
+        A backend's channel first sends its pending batch, which may fail.
+        """
         try:
             return self.channel.answer(number)
         except ERRORS:
             return None
 
     def refusal(self, number: int) -> str | None:
-        """Why a publish that was refused will be refused for ever; None when that is not known.
+        """Return the reason why a nack is permanent, or `None` if it is not known to be permanent.
 
-        A channel that knows has a method of this name. It is asked once, after `answer`.
+        This calls the channel's optional `refusal` method. Call it once per nack, after `answer`.
         """
         says = getattr(self.raw, "refusal", None)
         reason: str | None = None if says is None else says(number)
         return reason
 
     def publish(self, outgoing: OutgoingMessage) -> None:
-        """Publish, and set the number by which it is answered.
+        """Publish a message and store its publish sequence number in `outgoing.number`.
 
-        Raises EndFailed, TargetBusy or UnfitMessage.
+        Raises:
+            EndFailed: The connection or channel failed.
+            TargetBusy: The target is blocking publishers.
+            UnfitMessage: The message cannot be encoded for the target.
         """
         channel = self.channel
         outgoing.number = ATTEMPTED
@@ -443,7 +487,7 @@ class TargetEnd(End):
             raise UnfitMessage(str(error)) from error
 
     def read_answers(self) -> None:
-        """Read the answers that are there. Raises EndFailed."""
+        """Process the pending confirms and returns without blocking. May raise `EndFailed`."""
         drain = self.transport.drain
         try:
             while True:
@@ -454,7 +498,7 @@ class TargetEnd(End):
             raise EndFailed(self, error) from error
 
     def check_alive(self) -> None:
-        """Ask the target something now and then, where no heartbeat does. Raises EndFailed."""
+        """Probe a backend target periodically, as it has no heartbeats. May raise `EndFailed`."""
         if not self.connection.capabilities.lease or time.monotonic() - self._asked_at < SILENCE:
             return
         there = ExchangeDeclare(self._exchange or "amq.direct", passive=True)
@@ -462,8 +506,9 @@ class TargetEnd(End):
         self._asked_at = time.monotonic()
 
     def wait(self, outstanding: int, seconds: float) -> None:
-        """Wait until no more answers than so many are missing, at most that long.
+        """Wait up to `seconds` until at most `outstanding` publishes are unconfirmed.
 
-        Raises EndFailed.
+        Raises:
+            EndFailed: The connection or channel failed. A timeout is not an error.
         """
         self._wait_in(self.channel.wait_for_answers, outstanding, seconds)

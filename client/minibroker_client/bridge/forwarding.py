@@ -1,7 +1,7 @@
-"""One link at work: reads, publishes, and deletes what is confirmed, in order, until it is stopped.
+"""The forwarding loop of one link: consume, publish, and ack once the target has confirmed.
 
-What is read stays unacked at the source until the target's confirm, in `UnsettledMessages`. Nothing
-is read before the target is there.
+A message stays unacked at the source until its confirm arrives, and `UnsettledMessages` tracks it
+in the meantime. The link does not start consuming until the target is connected.
 """
 
 from __future__ import annotations
@@ -30,30 +30,35 @@ from .window import SendWindow, TokenBucket
 
 logger = logging.getLogger("minibroker_client.bridge")
 TURN = 0.1
-"""Seconds that it waits at most before it looks whether it is to stop."""
+"""The longest wait, in seconds, between checks for a stop request."""
 PATIENCE = 2.5
-"""Seconds that the target has, at the end, to confirm what was published."""
+"""Seconds to wait for outstanding confirms, when stopping and after a nack."""
 GIVEN_UP = 3.2
-"""Seconds after which, at the end, no connection is waited for any more."""
+"""Seconds after a stop request at which the target connection is aborted."""
 MOMENT = 0.3
-"""Seconds that it then has to end by itself."""
+"""Seconds that the forwarding thread has to finish after the target connection was aborted."""
 TAKEN = 500
-"""Messages that are read before something else is done."""
+"""The maximum number of messages to read in one iteration."""
 OVERHEAD = 200
-"""Bytes that a message takes besides its body."""
+"""The estimated size of a message without its body, in bytes."""
 SLOWEST = 1 << 10
-"""Bytes a second that a link carries at least: what is under way has that much more time."""
+"""The lowest bandwidth to allow for, in bytes per second. The confirm timeout is extended by the
+time that the data in flight takes at this rate.
+"""
 SELDOM = 10.0
-"""Seconds between two looks at a source somewhere else where nothing was and nothing came."""
+"""The minimum interval, in seconds, between lag measurements of an idle remote source."""
 SILENT = 12.0
-"""Seconds in one call to the target after which it is said that there is no answer."""
+"""Seconds that a call to a backend target may block before `health` reports no answer."""
 SHORTEST, LONGEST = 0.01, 3600.0
-"""Seconds before another attempt with a message that the target never takes."""
+"""The bounds, in seconds, of the delay before an unfit message is retried."""
 NEVER = float("-inf")
 
 
 class Forwarder:
-    """Forwards for one link, in the thread that calls `run`. `health` and `stop` are for any."""
+    """Forwards the messages of one link, in the thread that calls `run`.
+
+    `health` and `stop` may be called from any thread.
+    """
 
     def __init__(self, link: BridgeLink, clock: Callable[[], float] = time.monotonic) -> None:
         self.link = link
@@ -72,19 +77,19 @@ class Forwarder:
         self._measured_at = NEVER
         self._last_turn = clock()
         self._leaving = 0
-        """How many forwarded messages leave with the next ack."""
+        """The number of confirmed messages that the next ack counts as forwarded."""
         self._logged: Literal["", "forwarding", "failure"] = ""
-        """What the log said last; each is said once."""
+        """The last state that was logged, so that each change is logged only once."""
         self._is_first = True
-        """Whether the next delivery is the first since the source was told to give some."""
+        """Whether the next delivery is the first since the consumer was started or resumed."""
         self._warned: str | None = None
         self.ended = threading.Event()
-        """Set when it has stopped: what it held is back at the source."""
+        """Set when the link has stopped and has released its unsettled messages to the source."""
         self._timer = threading.Timer(GIVEN_UP, self._abort)
         self._timer.daemon = True
 
     def health(self) -> Health:
-        """A copy of what it says of itself."""
+        """Return a snapshot of the link's health."""
         health = self._health.copy()
         silent = self._clock() - self._last_turn
         if health.state == "running" and silent > SILENT and self._target.has_own_patience:
@@ -93,17 +98,20 @@ class Forwarder:
         return health
 
     def stop(self) -> None:
-        """Have `run` return, once what is published is confirmed and deleted, or soon after."""
+        """Ask `run` to return, after a short wait for outstanding confirms. Does not block."""
         if not self._stopping.is_set():
             self._stopping.set()
             self._timer.start()
 
     def _abort(self) -> None:
-        """Stop waiting for an end that does not answer, or for a large message on a slow link."""
+        """Force the link to stop when an end is unresponsive or a large message is still being
+        sent.
+        """
         self._target.abort()
         if self.ended.wait(MOMENT):
             return
-        # A call to some other system cannot be ended: its thread finds that it is over.
+        # A call to a backend cannot be interrupted, so clean up from this thread. The forwarding
+        # thread sees the stop request when its call returns.
         with suppress(EndFailed):
             self._source.give_back()
         self._source.leave()
@@ -111,7 +119,7 @@ class Forwarder:
         self.ended.set()
 
     def run(self) -> None:
-        """Forward until stopped."""
+        """Forward messages until `stop` is called, reconnecting after failures."""
         try:
             while not self._stopping.is_set():
                 try:
@@ -149,15 +157,15 @@ class Forwarder:
             self._last_turn = self._clock()
             self._measure()
             target.read_answers()
-            settled = self._settle()  # before anything that is in the way of publishing
+            settled = self._settle()  # first, because publishing may block or fail
             self._check_confirms()
             if not self._publish() and not settled:
                 self._wait_for_work()
 
-    # -- forwarding
+    # -- Forwarding
 
     def _publish(self) -> bool:
-        """Publish what may be; whether there was anything."""
+        """Publish as many messages as the limits allow. Return whether any were processed."""
         target, held, window = self._target, self._held, self._window
         self._read_source()
         unsent, most = held.unsent, self.link.confirm_window
@@ -173,7 +181,7 @@ class Forwarder:
             if outgoing.expires is not None and not self._is_alive(outgoing, now):
                 continue
             before, outgoing.published = outgoing.published, True
-            held.sent.append(outgoing)  # also if it fails: it may have gone
+            held.sent.append(outgoing)  # even if the publish fails, the message may have been sent
             window.went(outgoing, now)
             try:
                 if outgoing.unfit is not None:
@@ -193,7 +201,7 @@ class Forwarder:
         return moved
 
     def _read_source(self) -> None:
-        """Read what there is, as far as there is room."""
+        """Move available deliveries to the unsent messages, within the `held_bytes` limit."""
         held, source = self._held, self._source
         now = self._clock()
         if held.aside:
@@ -219,10 +227,14 @@ class Forwarder:
             self._source_queue.note(outgoing, delivery, now)
             held.add(outgoing)
         if not len(held):
-            self._suspect.acquit(held)  # there is nothing to compare it with
+            self._suspect.acquit(held)  # no other message is left to test the target with
 
     def _is_alive(self, outgoing: OutgoingMessage, now: float) -> bool:
-        """Whether a message is still to be delivered; it takes along the time that it has left."""
+        """Set a message's `expiration` to its remaining TTL, or discard the message if it expired.
+
+        Returns:
+            Whether the message should still be published.
+        """
         assert outgoing.expires is not None
         if outgoing.expires <= now:
             self._held.settled(outgoing)
@@ -234,9 +246,10 @@ class Forwarder:
         return True
 
     def _settle(self) -> bool:
-        """Delete at the source what the target has confirmed; whether there was anything.
+        """Process the target's confirms and ack at the source. Return whether any acks were sent.
 
-        Raises TargetBusy when it has not taken one for now.
+        Raises:
+            TargetBusy: The target nacked a message, and the nack is not known to be permanent.
         """
         target, held = self._target, self._held
         refused: list[OutgoingMessage] = []
@@ -258,7 +271,9 @@ class Forwarder:
         return found
 
     def _taken(self, outgoing: OutgoingMessage) -> None:
-        """The target has a message."""
+        """Settle a message that the target has accepted, and reject any suspected
+        poison message.
+        """
         self._source.settle(outgoing.tag)
         self._leaving += 1
         self._held.passed(outgoing)
@@ -267,7 +282,7 @@ class Forwarder:
             self._refuse(*guilty, self.link.unfit)
 
     def _ack(self) -> bool:
-        """Delete at the source what is settled; whether there was anything."""
+        """Ack the settled deliveries and update the health. Return whether any acks were sent."""
         found = self._source.ack()
         leaving, self._leaving = self._leaving, 0
         if leaving:
@@ -281,7 +296,7 @@ class Forwarder:
         return found
 
     def _give_up(self, outgoing: OutgoingMessage, how: str) -> None:
-        """Settle a message that is not forwarded, and count it."""
+        """Settle a message without forwarding it, and increment the `Health` counter `outcome`."""
         if how in {DEAD_LETTERED, EXPIRED}:
             self._source.dead_letter(outgoing.tag)
         else:
@@ -289,7 +304,7 @@ class Forwarder:
         setattr(self._health, how, getattr(self._health, how) + 1)
 
     def _check_confirms(self) -> None:
-        """A confirm that does not come in time is a fault: raises EndFailed."""
+        """Raise `EndFailed` if the oldest unconfirmed message has exceeded the confirm timeout."""
         sent = self._held.sent
         if not sent:
             return
@@ -301,21 +316,22 @@ class Forwarder:
             raise EndFailed(self._target, TimeoutError(text))
 
     def _wait_for_work(self) -> None:
-        """Wait until something can be done."""
+        """Wait briefly for a confirm, a rate-limit token or a delivery, as the link needs."""
         missing = self._target.unconfirmed
         if missing:
             full = missing >= self.link.confirm_window or self._window.is_full
             self._target.wait(missing // 2 if full else missing - 1, TURN)
         elif self._held.unsent:
             self._stopping.wait(min(TURN, self._bucket.wait(self._clock())))
-        elif self._held.size >= self.link.held_bytes:  # and all of it lies aside
+        # and every held message is set aside for retry
+        elif self._held.size >= self.link.held_bytes:
             self._stopping.wait(TURN)
         else:
             self._target.check_alive()
             self._source.wait(TURN)
 
     def _measure(self) -> None:
-        """Look now and then how many messages wait."""
+        """Update `health.aside`, and `health.lag` if a measurement is due."""
         now, health = self._clock(), self._health
         health.aside = self._held.aside
         interval = self.link.lag_interval
@@ -329,17 +345,20 @@ class Forwarder:
             self._measured_at = now
             health.lag = waiting
 
-    # -- what is not taken
+    # -- Rejected messages and failures
 
     def _describe(self, outgoing: OutgoingMessage) -> str:
-        """What health and log call a message."""
+        """Return a description of a message for health reports and logs."""
         called = f"message {outgoing.values.get('message_id')!r}"
         return f"{called} (exchange {self.link.exchange!r}, routing key {outgoing.routing_key!r})"
 
     def _refuse(
         self, outgoing: OutgoingMessage, reason: str, policy: Policy, by_key: bool = False
     ) -> None:
-        """The target does not take a message: what the policy says, and the others go on."""
+        """Retry, drop or dead-letter a message that the target rejected, according to `policy`.
+
+        With `by_key`, a retry also holds back the other messages that have the same routing key.
+        """
         health, name = self._health, self.link.name
         text = f"to {self._target.where}: {self._describe(outgoing)}: {reason}"
         health.went_wrong(text)
@@ -358,13 +377,15 @@ class Forwarder:
         self._give_up(outgoing, over)
 
     def _put_back(self, refused: list[OutgoingMessage]) -> None:
-        """What was refused for now goes again, with what is behind it, one by one.
+        """Schedule nacked messages, and later unconfirmed ones, to be republished one at a time.
 
-        Raises TargetBusy.
+        Raises:
+            TargetBusy: In the normal case, so that the caller waits before retrying.
+            EndFailed: Other publishes were not confirmed in time.
         """
         target, held = self._target, self._held
         for outgoing in refused:
-            outgoing.number = 0  # its answer is taken: not asked again
+            outgoing.number = 0  # its confirm has been consumed; do not ask for it again
         text = f"it refused {self._describe(refused[0])} for now (nack)"
         target.wait(0, 0 if self._stopping.is_set() else PATIENCE)
         self._settle_confirmed()
@@ -376,11 +397,11 @@ class Forwarder:
         raise TargetBusy(f"to {target.where}: {text}")
 
     def _recover(self, error: Exception) -> None:
-        """Put everything back to where it can go on from, and wait."""
+        """Record a failure, close the end that failed, and wait before the next attempt."""
         idle = not len(self._held) and self._target.is_open
         errors = self._health.errors
         at_once = isinstance(error, EndFailed) and self._close_end(error)
-        if self._health.errors == errors:  # else it was said which message it was
+        if self._health.errors == errors:  # otherwise a more specific error was just recorded
             self._health.went_wrong(str(error))
         if at_once or self._stopping.is_set():
             return
@@ -391,9 +412,11 @@ class Forwarder:
         self._pause(next(self._waits))
 
     def _close_end(self, failed: EndFailed) -> bool:
-        """Close an end. What it had not answered is the other's to give again.
+        """Close a failed end, so that its unsettled messages are delivered or published again.
 
-        Whether to go on at once, because it may be for a message that the connection is lost.
+        Returns:
+            Whether to reconnect without a delay, because a single message may have caused the
+            failure.
         """
         if failed.end is self._target:
             return self._close_target(failed.__cause__)
@@ -434,20 +457,20 @@ class Forwarder:
         return self._suspect.lost_with(held, error, self._clock(), others_may_pass)
 
     def _settle_confirmed(self) -> None:
-        """What the target has taken must not wait until it is back."""
+        """Ack the messages that the target has already confirmed, without waiting for recovery."""
         held = self._held
         others = []
         for outgoing, ok in held.answered(self._target.answer, 0):
             if ok and outgoing.returned is None:
                 self._taken(outgoing)
             else:
-                outgoing.number = 0  # its answer is taken: not asked again
+                outgoing.number = 0  # its confirm has been consumed; do not ask for it again
                 others.append(outgoing)
         held.sent.extendleft(reversed(others))
         self._ack()
 
     def _pause(self, seconds: float) -> None:
-        """Wait, and go on telling how much is waiting."""
+        """Wait for `seconds` or until the link is stopped, while keeping the lag up to date."""
         while seconds > 0 and not self._stopping.is_set():
             if self._source.is_open:
                 try:
@@ -460,7 +483,7 @@ class Forwarder:
             seconds -= step
 
     def _finish(self) -> None:
-        """Delete what the target still confirms. Nothing more is published, the rest goes back."""
+        """Wait briefly for outstanding confirms, ack those messages, and requeue all others."""
         source, target = self._source, self._target
         with suppress(EndFailed, TargetBusy):
             if source.is_open and target.is_open:
@@ -477,8 +500,10 @@ class Forwarder:
 
 
 def _doubling_waits(seconds: float) -> Iterator[float]:
-    """Waits for what the target will hardly ever take: each attempt sends all of it, and may cost
-    the connection.
+    """Yield exponentially increasing retry delays for an unfit message.
+
+    The target is unlikely ever to accept such a message. Each attempt sends the whole message and
+    may cause the target to close the connection.
     """
     seconds = max(seconds, SHORTEST)
     while True:

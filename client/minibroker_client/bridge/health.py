@@ -1,6 +1,6 @@
-"""What a link says of itself: what it has done, what waits, what went wrong, since when.
+"""The health of a link: its state, counters, lag and last error.
 
-One thread writes it; whoever reads takes a copy.
+Only the link's thread updates the record. Readers receive a copy.
 """
 
 from __future__ import annotations
@@ -18,59 +18,77 @@ def _now() -> datetime:
 
 @dataclass(slots=True)
 class Health:
-    """The state of one link, and its numbers since it was started."""
+    """The state of one link, and its counters since the bridge was started.
+
+    `Bridge.health` returns one snapshot per link.
+    """
 
     name: str
-    """The link's."""
+    """The name of the link."""
     state: State = "starting"
-    """`retrying`: one side is away or refuses, and it is tried again. `failed`: ended by a bug."""
+    """`"starting"`, `"running"`, `"retrying"` (the source or target is unreachable or returned an
+    error), `"stopped"`, or `"failed"` (an unexpected exception ended the link).
+    """
     since: datetime = field(default_factory=_now)
-    """When it came into this state."""
+    """The time at which the link entered its current state, in UTC."""
     forwarded: int = 0
-    """Messages that the target has confirmed and that are deleted at the source."""
+    """The number of messages that were confirmed by the target and acked at the source."""
     lag: int | None = None
-    """Messages at the source that are not forwarded yet, as of the last look; None: never seen."""
+    """The number of messages at the source that have not been forwarded yet, as last measured.
+    `None` before the first measurement.
+    """
     last_error: str | None = None
-    """What went wrong last; it stays when all is well again: see `state`."""
+    """The most recent error message. It is not cleared on recovery, so check `state` as well."""
     last_error_at: datetime | None = None
-    """When that was."""
+    """The time of the most recent error, in UTC."""
     errors: int = 0
-    """How often something went wrong."""
+    """The number of errors."""
     repeated: int = 0
-    """Publishes of what had been published before, without a confirm: the target may have it twice,
-    with the same `message_id`."""
+    """The number of publishes that repeated an earlier, unconfirmed publish. The target may have
+    received these messages twice, with the same `message_id`.
+    """
     filtered: int = 0
-    """Messages that the header filter held back; they are deleted at the source."""
+    """The number of messages that did not match `match_headers` and were deleted at the source."""
     looped: int = 0
-    """Messages that had passed this link or its opposite before; they are deleted at the source."""
+    """The number of messages that had already passed through this link or an `opposite` link, and
+    were deleted at the source.
+    """
     dropped: int = 0
-    """Messages given up as `unroutable` or `unfit` say "drop"."""
+    """The number of messages that were deleted because `unroutable` or `unfit` is `"drop"`."""
     dead_lettered: int = 0
-    """The same for "dead-letter"."""
+    """The number of messages that were rejected at the source because `unroutable` or `unfit` is
+    `"dead-letter"`.
+    """
     expired: int = 0
-    """Messages whose time to live ended while the link had them; the source has dead-lettered them
-    if it does so."""
+    """The number of messages whose TTL expired while the link held them. The source dead-letters
+    them if it is configured to.
+    """
     aside: int = 0
-    """Messages that the target refuses at present, and that others pass by: they are tried again,
-    and stay at the source."""
+    """The number of messages that are currently set aside for retry because the target rejected
+    them. They stay unacked at the source.
+    """
 
     def now_in(self, state: State) -> None:
-        """Come into a state, or stay in it."""
+        """Set the state, and update `since` if the state changed."""
         if state != self.state:
             self.state, self.since = state, _now()
 
     def went_wrong(self, error: str) -> None:
-        """Note what went wrong."""
+        """Count an error and store its message and time."""
         self.errors += 1
         self.last_error = error
         self.last_error_at = _now()
 
     def copy(self) -> Health:
-        """As it is now."""
+        """Return a snapshot of this record."""
         return replace(self)
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON: times are ISO 8601."""
+        """Convert the record to a dictionary that can be serialized as JSON.
+
+        Returns:
+            The fields by name, with times as ISO 8601 strings.
+        """
         values = asdict(self)
         for name in ("since", "last_error_at"):
             when: datetime | None = values[name]

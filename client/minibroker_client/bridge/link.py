@@ -1,5 +1,6 @@
-"""The settings of a link: from where it forwards, to where, and how. They are checked without
-connecting, and may come from a TOML file with a table `[[link]]` for each link.
+"""The settings of a link, their validation, and loading them from TOML.
+
+Settings are validated without connecting. A TOML file has one `[[link]]` table for each link.
 """
 
 from __future__ import annotations
@@ -30,31 +31,37 @@ from .places import EndConnection, parameters_of
 
 SIDES = "from", "to"
 END = "bridge_end"
-"""The transport option that tells a transport for bridges only whose end it is: link and side."""
+"""The transport option that passes `(link, side)` to a bridge-only transport such as MQTT."""
 NOTES = "bridge_notes"
-"""The option with a dictionary, in which that transport keeps notes for its next connection."""
+"""The transport option with a dictionary in which such a transport keeps state across
+reconnects.
+"""
 HEARTBEAT = 6
-"""Seconds, unless the URL or an option says others: a silent network is noticed after two."""
+"""The default heartbeat interval, in seconds. A dead network is detected after two intervals."""
 FIRST_WAIT = 0.5
-"""The default of `interval_start`."""
+"""The default of `interval_start`, in seconds."""
 _SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.where.split())
-"""Schemes whose options are all known."""
+"""The URL schemes for which all transport options are known, and can be validated."""
 _OURS = frozenset({"file", "memory"})
-"""Schemes whose broker is in this process."""
+"""The URL schemes whose broker runs in this process."""
 Where = str | Sequence[str] | EmbeddedBroker
-"""A URL, several to fail over between, or a broker of this process."""
+"""A URL, a list of URLs for failover, or an in-process broker."""
 Policy = Literal["retry", "drop", "dead-letter"]
-"""What becomes of a message that cannot be delivered: it is tried until it can be, deleted, or
-dead-lettered at the source (by the source queue's own `x-dead-letter-exchange`)."""
+"""How to handle an undeliverable message: retry it indefinitely, delete it, or dead-letter it
+through the source queue's `x-dead-letter-exchange`.
+"""
 _CALLED = {"source": "from", "target": "to"}
-"""What two settings are called in a file, and on the command line: words that Python keeps."""
+"""The fields that have another name in TOML and on the command line. `from` is a Python keyword."""
 _ALSO = {**_CALLED, "from_options": "source_options", "to_options": "target_options"}
-"""Names that are easily taken for a setting's, and the setting's."""
+"""Likely mistakes in setting names, mapped to the name to suggest."""
 _REQUIRED = ("from", "queue", "to", "exchange")
 
 
 class LinkError(ValueError):
-    """A setting that cannot be used. The text names the link, the setting and its value."""
+    """The configuration of a link or bridge is invalid.
+
+    For an invalid setting, the message names the link, the setting and its value.
+    """
 
 
 def _is_text(value: object) -> bool:
@@ -114,78 +121,117 @@ _WANTED: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
     ),
     ("true, false or a list of 'from' and 'to'", _are_sides, ("declare",)),
 )
-"""What settings have to be, in the order in which that is looked at."""
+"""`(expected value, predicate, setting names)` triples, in the order in which they are checked."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BridgeLink:
-    """One link, checked when made: `LinkError` names what is wrong. Times are seconds."""
+    """The settings of one link, which forwards from a source queue to a target exchange.
+
+    Each attribute is a keyword argument of the constructor. The settings are validated when the
+    link is created, without connecting. Times are in seconds. Pass the link to `Bridge` to run it.
+
+    Raises:
+        LinkError: A setting is invalid, or two settings conflict.
+    """
 
     source: Where = field(repr=False)
-    """Where messages are taken from: a URL, several to fail over between, or a `Broker`. TLS is
-    said in the URL: `amqps://host/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key`."""
+    """The broker to consume from: a URL, a list of URLs for failover, or a `Broker`. Configure TLS
+    in the URL: `amqps://host/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key`.
+    """
     queue: str
-    """Read from; it is deleted from only when the target has confirmed."""
+    """The source queue, or the topic filter for MQTT. A forwarded message is removed from the queue
+    only after the target has confirmed it.
+    """
     target: Where = field(repr=False)
-    """Where they go, in the same form."""
+    """The broker to publish to: a URL, a list of URLs for failover, or a `Broker`."""
     exchange: str
-    """Published to; "" is the default exchange, where the routing key is a queue's name."""
+    """The target exchange. `""` is the default exchange, which routes by queue name."""
     name: str = ""
-    """Names it in health, logs, and the header that prevents loops, so it should be unique among
-    all bridges that messages may meet. By default made of queue, exchange and the two ends."""
+    """The name of the link in health reports, logs and the loop-prevention header. It should be
+    unique among all links that a message can pass through. The default is derived from the queue,
+    the exchange and both URLs.
+    """
     routing_key: str | None = None
-    """For all messages; None: as `routing_keys` say, or else each keeps its own."""
+    """The routing key for all forwarded messages. If unset, `routing_keys` applies, and a message
+    that matches no entry there keeps its routing key.
+    """
     routing_keys: Mapping[str, str] = field(default_factory=dict)
-    """From a routing key, or a pattern as topic exchanges know them, to the new key. The exact key
-    wins, then the first pattern that matches."""
+    """Maps routing keys or topic patterns to new routing keys. An exact match takes precedence,
+    followed by the first matching pattern.
+    """
     match_headers: Mapping[str, Any] = field(default_factory=dict)
-    """Only messages with these headers are forwarded; others are deleted at the source."""
+    """Forward only messages that have all of these header values. Other messages are deleted at the
+    source.
+    """
     allow_headers: Sequence[str] | None = None
-    """The headers that go along (None: all); names may have `*`, as in `x-app-*`."""
+    """The headers to forward. Names may contain `*`, as in `x-app-*`. If unset, all headers are
+    forwarded.
+    """
     deny_headers: Sequence[str] = ()
-    """Headers that do not."""
+    """The headers to remove. Names may contain `*`. Takes precedence over `allow_headers`."""
     opposite: Sequence[str] = ()
-    """Names of links that go the other way: what came by one of them does not go back."""
+    """The names of links in the opposite direction. A message that has passed through one of them
+    is deleted at the source instead of being sent back.
+    """
     queue_arguments: Mapping[str, Any] | None = None
-    """Declare the source queue, durable, with these arguments. Its `x-max-length-bytes` and
-    `x-overflow` are what bounds the disk, and says what gives way. None: others declare it."""
+    """Declare the source queue as durable, with these arguments. Use `x-max-length-bytes` to limit
+    disk usage, and `x-overflow` to choose which messages are discarded. If unset, the queue must
+    exist, unless `declare` or `bindings` creates it.
+    """
     bindings: Mapping[str, str | Sequence[str]] = field(default_factory=dict)
-    """Exchanges at the source with the binding key, or several, by which they lead to the queue.
-    All of it is declared, durable; an exchange that is not there becomes a topic exchange."""
+    """Bindings of the source queue, as a mapping from an exchange name to one binding key or a list
+    of keys. The queue and the exchanges are declared as durable if they are missing. A missing
+    exchange is created as a topic exchange.
+    """
     declare: bool | Sequence[str] | None = None
-    """Where to make what is missing, durable: `["from"]`, the queue; `["to"]`, the exchange, as a
-    topic exchange, or with "" the queues that `routing_key` and `routing_keys` name; True, both.
-    None: nowhere, but the command `minibroker bridge` does it in `file://` directories."""
+    """The sides on which to declare missing topology, as durable. `["from"]` declares the source
+    queue. `["to"]` declares the target exchange as a topic exchange or, for the default exchange,
+    the queues named in `routing_key` or `routing_keys`. `True` means both sides. If unset, neither
+    side is declared, except that `minibroker bridge` declares in `file://` data directories.
+    """
     confirm_window: int = 1000
-    """How many messages may wait for their confirm. 1 keeps the order even when the target refuses
-    one of them for a while."""
+    """The maximum number of unconfirmed messages. Set it to 1 to preserve the order even when the
+    target temporarily rejects a message.
+    """
     confirm_timeout: float = 30
-    """Seconds after which a confirm that does not come is a fault: the link connects again, and
-    repeats what has none. What is large, and slow to send, has more."""
+    """Seconds to wait for a confirm before the link reconnects and republishes the unconfirmed
+    messages. The timeout is extended for large messages, which take longer to send.
+    """
     held_bytes: int = 16 << 20
-    """How many bytes of messages the link may have read and not settled; one of any size may."""
+    """The maximum total size, in bytes, of the messages that the link has read but not settled. A
+    single message may exceed this limit.
+    """
     rate: float = inf
-    """Messages per second, at most."""
+    """The maximum number of messages to forward per second."""
     burst: float | None = None
-    """How many of them may go at once after a pause; by default what comes in a tenth second."""
+    """The number of messages that may be sent at once after an idle period, when `rate` is set. The
+    default is a tenth of `rate`, and at least 1.
+    """
     unroutable: Policy = "retry"
-    """What becomes of a message that no queue takes at the target."""
+    """How to handle a message that the target routes to no queue: `"retry"`, `"drop"` or
+    `"dead-letter"`.
+    """
     unfit: Policy = "retry"
-    """What becomes of a message that the target never takes, such as one that is too large."""
+    """How to handle a message that the target can never accept, such as an oversized one:
+    `"retry"`, `"drop"` or `"dead-letter"`.
+    """
     interval_start: float = FIRST_WAIT
-    """The first wait when a side is away or refuses."""
+    """Seconds to wait before the first retry, when the source or target is unreachable or returns
+    an error.
+    """
     interval_step: float = 1
-    """How much each further wait is longer."""
+    """Seconds added to the delay for each further retry."""
     interval_max: float = 30
-    """The longest wait."""
+    """The maximum delay between retries, in seconds."""
     jitter: float = 0.5
-    """The part of each wait, 0 to 1, that is random."""
+    """The fraction of each retry delay that is randomized, from 0 to 1."""
     lag_interval: float = 1
-    """Between two looks at how many messages wait."""
+    """Seconds between measurements of the lag, the number of messages waiting at the source."""
     source_options: Mapping[str, Any] = field(default_factory=dict)
-    """`transport_options` of the connection to the source."""
+    """The `transport_options` for the connection to the source."""
     target_options: Mapping[str, Any] = field(default_factory=dict)
-    """The same for the target."""
+    """The `transport_options` for the connection to the target."""
 
     def __post_init__(self) -> None:
         is_unnamed = not self.name
@@ -201,7 +247,11 @@ class BridgeLink:
             object.__setattr__(self, "name", f"{self.name}-{digest}")
 
     def _check_ends(self) -> str:
-        """What cannot be connected to must not wait for the first attempt. Returns a digest."""
+        """Validate both URLs and their options now, so that errors surface before connecting.
+
+        Returns:
+            A digest of the two URLs, for the default link name.
+        """
         digest = blake2b(digest_size=4)
         for side, make in (("from", self.source_connection), ("to", self.target_connection)):
             try:
@@ -214,11 +264,11 @@ class BridgeLink:
         return digest.hexdigest()
 
     def source_connection(self) -> Connection:
-        """A connection to the source, not connected."""
+        """Create an unopened connection to the source."""
         return self._connection("from", self.source, self.source_options)
 
     def target_connection(self) -> Connection:
-        """A connection to the target, not connected."""
+        """Create an unopened connection to the target."""
         return self._connection("to", self.target, self.target_options)
 
     def _connection(self, side: str, where: Where, options: Mapping[str, Any]) -> Connection:
@@ -233,25 +283,25 @@ class BridgeLink:
         return connection
 
     def retry_policy(self) -> RetryPolicy:
-        """How long to wait between attempts."""
+        """Return the retry policy that the `interval_*` and `jitter` settings describe."""
         return RetryPolicy(
             None, self.interval_start, self.interval_step, self.interval_max, jitter=self.jitter
         )
 
     def tokens(self) -> float:
-        """How many messages may go at once."""
+        """Return `burst`, or its default if it is unset."""
         return self.burst if self.burst is not None else max(1.0, self.rate / 10)
 
 
 def sides(link: BridgeLink) -> tuple[str, ...]:
-    """The ends at which a link makes what is missing."""
+    """Return the sides, `"from"` and `"to"`, that the link's `declare` setting selects."""
     if isinstance(link.declare, bool) or link.declare is None:
         return SIDES if link.declare else ()
     return tuple(link.declare)
 
 
 def _check_settings(link: BridgeLink) -> None:
-    """`ValueError` for the first setting that is wrong in itself."""
+    """Raise `ValueError` for the first setting that has an invalid type or value."""
     for wanted, is_it, settings in _WANTED:
         for setting in settings:
             value = getattr(link, setting)
@@ -264,9 +314,9 @@ def _check_settings(link: BridgeLink) -> None:
 
 
 def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
-    """`ValueError` for what is misspelled in the transport options of one end.
+    """Raise `ValueError` for an unknown transport option or TLS option.
 
-    What a transport that is not ours reads is not known.
+    Transport options of third-party transports are not checked, because their names are not known.
     """
     places = parameters_of(connection)
     families = {family_of(each.transport) for each in places}
@@ -283,7 +333,7 @@ def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
 
 
 def _check_together(link: BridgeLink) -> None:
-    """Settings that are each fine, and do not go together. `ValueError` names them."""
+    """Raise `ValueError` if settings conflict with each other, or `queue_arguments` is invalid."""
     if link.interval_start != FIRST_WAIT and link.interval_start > link.interval_max:
         raise ValueError(
             f"interval_start is {link.interval_start}, more than interval_max ({link.interval_max})"
@@ -319,14 +369,28 @@ def _check_arguments(link: BridgeLink) -> None:
         )
 
 
-BridgeLink.__init__ = spelled(BridgeLink.__init__)  # type: ignore[method-assign]  # of a dataclass
+BridgeLink.__init__ = spelled(BridgeLink.__init__)  # type: ignore[method-assign]  # generated
 
 
 def read_links(path: str | PathLike[str]) -> list[BridgeLink]:
-    """The links of a file. `LinkError` names what is wrong, `OSError` says it cannot be read."""
+    """Read links from a TOML file that has one `[[link]]` table per link.
+
+    The keys are the attributes of `BridgeLink`, except that `source` is `from` and `target` is
+    `to`.
+
+    Args:
+        path: The path of the file.
+
+    Returns:
+        The links, in the order of the file.
+
+    Raises:
+        LinkError: The file is not valid TOML, defines no links, or has an invalid setting.
+        OSError: The file cannot be read.
+    """
     try:
         read = tomllib.loads(read_text(path))
-    except ValueError as error:  # what is no TOML, and no text
+    except ValueError as error:  # invalid TOML, or invalid text encoding
         raise LinkError(f"{path}: {error}") from None
     unknown = sorted(set(read) - {"link"})
     if unknown:
@@ -343,7 +407,7 @@ def read_links(path: str | PathLike[str]) -> list[BridgeLink]:
 
 
 def link_from(table: Any) -> BridgeLink:
-    """A link from its settings as a file has them. `LinkError` names what is wrong."""
+    """Create a link from a `[[link]]` table. Raises `LinkError` if the table is invalid."""
     if not isinstance(table, Mapping):
         raise LinkError(f"a link is a table, not {table!r}")
     named = f"link {table['name']!r}" if "name" in table else "a link"

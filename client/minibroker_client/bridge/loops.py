@@ -1,6 +1,6 @@
-"""Keeps messages from going round in a circle.
+"""Detects links that would forward messages in a loop.
 
-What goes round is lost in the end: a link deletes a message that has passed it before.
+A loop loses messages, because a link deletes any message that has already passed through it.
 """
 
 from __future__ import annotations
@@ -23,13 +23,14 @@ from .transforms import key_map
 
 _THIS_PROCESS = secrets.token_hex(8)
 _BROKERS = frozenset({"amqp", "file", "memory", "minibroker"})
-"""Schemes with queues that belong to a connection."""
+"""The URL schemes that support exclusive queues."""
 
 
 def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
-    """The links, each with the names of those that lead from its target to its source.
+    """Return the links, with each link's reverse links added to its `opposite` setting.
 
-    Not within one broker: there a link passes messages on to the next.
+    A reverse link leads from the link's target to its source. Links within one broker get no
+    opposites, because they typically pass messages on to each other.
     """
     ways = [(one, _end(one.source_connection()), _end(one.target_connection())) for one in links]
     made: list[BridgeLink] = []
@@ -41,12 +42,17 @@ def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
 
 
 def _end(connection: Connection) -> set[tuple[object, str]]:
-    """Its places, each with the query: in MQTT that has the protocol, or a prefix."""
+    """Return a connection's locations, each paired with the URL query.
+
+    For MQTT, the query contains the protocol version or the prefix.
+    """
     return {(place, connection.parameters.query) for place in places_of(connection)}
 
 
 def refuse_circles(links: Sequence[BridgeLink]) -> None:
-    """`LinkError` when a message comes back into a queue that a link has taken it from."""
+    """Raise `LinkError` if the links would forward a message back into a queue that
+    it came from.
+    """
     targets = [(places_of(link.target_connection()), _feeds(link)) for link in links]
     ways: TopologicalSorter[int] = TopologicalSorter()
     for number, link in enumerate(links):
@@ -67,7 +73,10 @@ def refuse_circles(links: Sequence[BridgeLink]) -> None:
 
 
 def _feeds(link: BridgeLink) -> Callable[[BridgeLink], bool]:
-    """Whether what a link publishes comes into another one's queue, if the place is the same."""
+    """Return a predicate for whether `link` publishes into another link's source queue.
+
+    The predicate assumes that both links use the same broker.
+    """
     if _family(link.target_connection()) == "mqtt":
         keeps_keys = link.routing_key is None and not link.routing_keys
         return lambda _: keeps_keys and _family(link.source_connection()) == "mqtt"
@@ -81,9 +90,10 @@ def _family(connection: Connection) -> str:
 
 
 def refuse_own_queue(connection: TransportConnection, link: BridgeLink, side: str) -> None:
-    """`NotAllowed` when the target is the source under another address, which no URL shows.
+    """Raise `NotAllowed` if the target is the link's own source queue under a different address.
 
-    The source is marked with an exclusive queue, and the target is asked for that mark.
+    Comparing URLs cannot detect this. The source side therefore declares an exclusive marker queue,
+    and the target side checks whether that queue exists.
     """
     families = {_family(link.source_connection()), _family(link.target_connection())}
     if not (families <= _BROKERS and _feeds(link)(link)):
@@ -95,7 +105,7 @@ def refuse_own_queue(connection: TransportConnection, link: BridgeLink, side: st
     except NotFound:
         return
     except ChannelException:
-        pass  # at the source it may not be made, at the target it is another connection's
+        pass  # source: not permitted to declare it; target: another connection owns it
     else:
         channel.close()
     if side == "to":

@@ -1,6 +1,7 @@
-"""Where the ends of links are, whatever their URLs look like.
+"""Normalizes connection URLs to locations, to detect URLs that refer to the same broker.
 
-Connects to nothing, and asks no name server: two names of one host are two places here.
+This module opens no connections and does no DNS lookups, so two names for one host count as
+different locations.
 """
 
 from __future__ import annotations
@@ -18,26 +19,26 @@ from ..transport import get_end
 
 THIS_HOST = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
 _ONE_SERVER = {"minibroker": "amqp"}
-"""Schemes that one port serves, and so one broker."""
+"""Maps a scheme to another scheme that the same broker serves on the same port."""
 _TLS_PORTS = {"amqp": 5671, "mqtt": 8883}
 _PARTS = ("prefix", "region")
-"""Options that lead to another place at the same host."""
+"""The options that select a separate namespace on the same host."""
 
 
 class EndConnection(Connection):
-    """A connection to any transport, also to one that is for bridges only."""
+    """A connection that also accepts bridge-only transports, such as MQTT."""
 
     transport_of = staticmethod(get_end)
 
 
 def parameters_of(connection: Connection) -> list[Parameters]:
-    """Where a connection may go: one, or all that it fails over between."""
+    """Return the parameters of a connection's current URL and of all its failover URLs."""
     urls = [url for url in connection.alt if is_url(url)]
     return [connection.parameters, *(connection.base.with_url(url) for url in urls)]
 
 
 def places_of(connection: Connection) -> frozenset[tuple[object, ...]]:
-    """Equal for URLs of the same place, whoever logs in there, and however."""
+    """Return the normalized locations of a connection's URLs, ignoring credentials and TLS."""
     options = connection.transport_options
     return frozenset(
         (*_place(each), *({**dict(parse_qsl(each.query)), **options}.get(name) for name in _PARTS))

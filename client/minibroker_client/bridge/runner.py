@@ -1,4 +1,4 @@
-"""Several links at work in this process, a thread each."""
+"""`Bridge`, which runs one or more links in this process, each in its own thread."""
 
 from __future__ import annotations
 
@@ -13,11 +13,37 @@ from .loops import refuse_circles, with_opposites
 
 
 class Bridge:
-    """Forwards for its links from `start` until `stop`; `with` does both.
+    """Forwards messages along one or more links, each in its own background thread.
 
-    Links that go the other way between the same two brokers are each other's `opposite`, without
-    being told. `LinkError` when two have the same name, and when what a link takes from a queue
-    comes back into it. Its methods are for any thread.
+    Call `start` and `stop`, or use the bridge as a context manager. All methods may be called from
+    any thread.
+
+    Links that run in opposite directions between the same two brokers are automatically added to
+    each other's `opposite` setting.
+
+    Args:
+        *links: The links to run.
+
+    Raises:
+        LinkError: No link was given, two links have the same name, or the links would forward a
+            message back into a queue that it came from.
+
+    Example:
+        ```python
+        from minibroker_client import Connection
+        from minibroker_client.bridge import Bridge, BridgeLink
+
+        link = BridgeLink(
+            source="memory://edge", queue="readings", target="memory://central", exchange=""
+        )
+        with Connection("memory://edge") as edge, Connection("memory://central") as central:
+            outgoing, incoming = edge.SimpleQueue("readings"), central.SimpleQueue("readings")
+            outgoing.put({"celsius": 21})
+            with Bridge(link):
+                message = incoming.get(timeout=30)
+                message.ack()
+        assert message.payload == {"celsius": 21}
+        ```
     """
 
     def __init__(self, *links: BridgeLink) -> None:
@@ -33,7 +59,13 @@ class Bridge:
         self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
-        """Begin. A side that is away is waited for in the background; `RuntimeError` if begun."""
+        """Start the links and return immediately.
+
+        If a source or target is unreachable, its link keeps retrying in the background.
+
+        Raises:
+            RuntimeError: The bridge has already been started. A bridge cannot be restarted.
+        """
         if self._threads:
             raise RuntimeError("the bridge was started before")
         self._threads = [
@@ -44,16 +76,30 @@ class Bridge:
             thread.start()
 
     def stop(self, timeout: float | None = None) -> bool:
-        """End: what was published is confirmed and deleted at its source, or stays there.
+        """Stop all links and wait for them to finish.
 
-        Waits at most `timeout` seconds (None: until it is done); whether it has ended.
+        Each link waits briefly for outstanding confirms and acks the confirmed messages. All other
+        messages stay at the source.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits until all links have stopped.
+
+        Returns:
+            `True` if all links have stopped, or `False` if the timeout expired first.
         """
         for each in self._forwarders:
             each.stop()
         return self.join(timeout)
 
     def join(self, timeout: float | None = None) -> bool:
-        """Wait until it has ended, for at most so many seconds; whether it has."""
+        """Wait until all links have stopped or failed, without asking them to stop.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Returns:
+            `True` if no link is running, or `False` if the timeout expired first.
+        """
         end = None if timeout is None else time.monotonic() + timeout
         begun = self._forwarders if self._threads else []
         for each in begun:
@@ -61,7 +107,11 @@ class Bridge:
         return all(each.ended.is_set() for each in begun)
 
     def health(self) -> dict[str, Health]:
-        """What each link says of itself, by name: copies."""
+        """Report the state and counters of each link.
+
+        Returns:
+            A `Health` snapshot for each link, keyed by the link's name.
+        """
         return {each.link.name: each.health() for each in self._forwarders}
 
     def __enter__(self) -> Self:

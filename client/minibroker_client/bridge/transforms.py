@@ -1,5 +1,6 @@
-"""Makes of a delivery what is to be published: routing key, headers and message id, its priority
-and its time to live; or says that it is not to be forwarded.
+"""Converts a delivery into the message to publish, or decides that it must not be forwarded.
+
+The conversion covers the routing key, headers, message ID, priority and TTL.
 """
 
 from __future__ import annotations
@@ -18,33 +19,35 @@ from ..transport.base import Carried, Delivery, PropertyValues
 from .link import BridgeLink
 
 HIGH = 5
-"""From this priority on a quorum queue lets a message go before others."""
+"""The lowest priority that a quorum queue treats as high."""
 HOPS = "x-minibroker-bridge"
-"""The header with the names of the links that a message has passed, a list."""
+"""The header that lists the names of the links that a message has passed through."""
 _ID = "mbb-"
-"""How a message id begins that a link has made."""
+"""The prefix of the message IDs that a link generates."""
 _KEPT = tuple(name for name in FIELDS if name not in {"headers", "user_id"})
-"""Not `user_id`: the target checks it against its own login, which is the bridge's."""
+"""The properties that are copied unchanged. `user_id` is omitted, because the target would compare
+it with the bridge's login.
+"""
 _COUNTS = frozenset({"x-acquired-count", "x-delivery-count"})
-"""Headers that a queue changes each time that it delivers a message again."""
+"""The headers that a queue updates on each redelivery."""
 OFTEN = 10
-"""Returns of a message that are warned of: half of RabbitMQ 4's default delivery limit."""
+"""The delivery count that triggers a warning: half of RabbitMQ 4's default delivery limit."""
 DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
-"""Why a message is not forwarded; `Health` counts by these names."""
+"""The reasons for not forwarding a message. Each is the name of a `Health` counter."""
 
 
 class SourceQueue:
-    """What a link knows of the queue that it reads: what priorities and times to live do there."""
+    """The priority and TTL rules of the source queue, as far as the link can determine them."""
 
     def __init__(self, arguments: Mapping[str, Any] | None) -> None:
-        """`arguments` are those of the source queue, as far as they are known."""
+        """Derive the rules from the source queue's arguments, which are `None` if unknown."""
         known = arguments or {}
         self._top = int(known.get("x-max-priority") or 0)
         self._quorum = known.get("x-queue-type") == "quorum"
 
     def note(self, outgoing: OutgoingMessage, delivery: Delivery, now: float) -> None:
-        """Note the priority level of a message that came `now`, and when it expires."""
+        """Set the priority level and expiry times of a message that was received at `now`."""
         priority = outgoing.values.get("priority")
         queue: Any = getattr(delivery, "queue", None)
         level_of = getattr(getattr(queue, "ready", None), "level_of", None)
@@ -69,8 +72,10 @@ class SourceQueue:
 
 
 def danger_in(queue: str, delivery: Delivery) -> str | None:
-    """How a queue may lose messages, by the first one that it gives to a consumer: AMQP does not
-    tell its type.
+    """Return a warning if a consumer's first delivery suggests that messages may be lost.
+
+    AMQP does not report a queue's type, so the headers are the only evidence of a stream, or of a
+    quorum queue with a delivery limit. Returns `None` if there is no such evidence.
     """
     try:
         headers = delivery.message.properties.headers or {}
@@ -88,55 +93,63 @@ def danger_in(queue: str, delivery: Delivery) -> str | None:
 
 
 def _lives(own: int, queues: int | None, left: float) -> float:
-    """Seconds that a message has of its own time to live, of which it gave some to the queue."""
+    """Return the seconds that remain of a message's own TTL, after its time in the source queue.
+
+    `message_ttl` and `queue_ttl` are in milliseconds. `left` is the number of seconds until the
+    message expires in that queue.
+    """
     age = min(own, own if queues is None else queues) / 1000 - left
     return own / 1000 - max(0.0, age)
 
 
 @dataclass(slots=True, eq=False)
 class OutgoingMessage:
-    """A delivery that is not settled yet, and what is published for it."""
+    """An unsettled delivery, the message to publish for it, and its forwarding state."""
 
     tag: int
-    """Of the delivery."""
+    """The delivery tag at the source."""
     routing_key: str
     body: bytes
     values: dict[str, Any]
-    """The properties."""
+    """The message properties, by name."""
     skipped: str | None = None
-    """Why it is not to be published at all: `FILTERED` or `LOOPED`."""
+    """The reason for not publishing the message at all: `FILTERED` or `LOOPED`."""
     published: bool = False
-    """Whether it may have been published before."""
+    """Whether the message may have been published before."""
     number: int = 0
-    """Of its publish on the target's channel; 0: it has none."""
+    """The publish sequence number on the target's channel, or 0 if none is assigned."""
     returned: str | None = None
-    """What the target said when it came back."""
+    """The reason, if the target returned the message as unroutable."""
     unfit: str | None = None
-    """Why it can never be published."""
+    """The reason, if the message can never be published."""
     size: int = 0
-    """Bytes that it takes here and on its way."""
+    """The estimated size in memory and on the wire, in bytes."""
     level: int = 0
-    """Its priority in the source queue: it goes before those of a lower one."""
+    """The priority level in the source queue. Higher levels are published first."""
     expires: float | None = None
-    """When the source would give it up."""
+    """The time at which the message expires in the source queue."""
     lives: float | None = None
-    """Until when it may be delivered at the target: None for ever."""
+    """The time at which the message expires at the target, or `None` if it has no TTL
+    of its own.
+    """
     sent_at: float = 0.0
-    """When it was published last."""
+    """The time of the latest publish."""
     answered_then: int = 0
-    """Bytes that the target had confirmed by then."""
+    """The total bytes that the target had acked or nacked at the time of the latest publish."""
     losses: int = 0
-    """How often in a row the connection was lost while nothing but this was under way."""
+    """The number of consecutive connection losses while only this message was in flight."""
     doubted: bool = False
-    """Whether it was among several that were under way when the connection was lost."""
+    """Whether this was one of several messages in flight when a connection was lost."""
     late: int = 0
-    """How often its confirm did not come in time."""
+    """The number of times that the confirm for this message has timed out."""
     alone: bool = False
-    """Whether nothing else may be under way with it: it has cost a connection before."""
+    """Whether this must be the only message in flight, because it has broken a
+    connection before.
+    """
 
 
 class Transforms:
-    """What one link does to its messages."""
+    """Applies a link's filters, header rules and routing-key mapping to its deliveries."""
 
     def __init__(self, link: BridgeLink) -> None:
         self._name = link.name
@@ -147,7 +160,7 @@ class Transforms:
         self._key = key_map(link.routing_key, link.routing_keys)
 
     def outgoing(self, delivery: Delivery) -> OutgoingMessage:
-        """What is published for a delivery."""
+        """Build the message to publish for a delivery, or one that is marked skipped or unfit."""
         message = delivery.message
         try:
             properties = message.properties
@@ -156,7 +169,8 @@ class Transforms:
             return OutgoingMessage(delivery.tag, "", b"", {}, unfit=text)
         headers = properties.headers or {}
         hops = headers.get(HOPS, ())
-        if not isinstance(hops, (list, tuple)):  # a server of MQTT makes a text of a single one
+        # an MQTT server turns a one-item list into a string
+        if not isinstance(hops, (list, tuple)):
             hops = [hops] if isinstance(hops, str) else ()
         passed = [str(hop) for hop in hops]
         if not self._seen.isdisjoint(passed):
@@ -182,10 +196,10 @@ class Transforms:
     def _made_id(
         self, delivery: Delivery, message: Carried, properties: PropertyValues, body: bytes
     ) -> str:
-        """An id that is the same when the message is read again.
+        """Generate a message ID that stays the same when the message is redelivered.
 
-        A queue in this process has a number for each entry, `seq`, which outlives a restart. Where
-        there is none, equal messages get equal ids.
+        An in-process queue gives each entry a sequence number, `seq`, that survives a restart. If
+        the source provides no such number, identical messages get identical IDs.
         """
         headers = [each for each in (properties.headers or {}).items() if each[0] not in _COUNTS]
         parts = (
@@ -199,7 +213,7 @@ class Transforms:
 
 
 def _name_filter(allow: Iterable[str] | None, deny: Iterable[str]) -> Callable[[str], bool] | None:
-    """Whether a header goes along; None when all do."""
+    """Return a predicate for the header names to forward, or `None` if all are forwarded."""
     allowed = None if allow is None else re.compile("|".join(map(translate, allow)) or r"(?!)")
     denied = re.compile("|".join(map(translate, deny)) or r"(?!)")
     if allowed is None and not deny:
@@ -212,7 +226,7 @@ def _name_filter(allow: Iterable[str] | None, deny: Iterable[str]) -> Callable[[
 
 
 def key_map(fixed: str | None, keys: Mapping[str, str]) -> Callable[[str], str]:
-    """The routing key that a message gets, by the one that it has."""
+    """Return a function that maps a message's routing key to its routing key at the target."""
     if fixed is not None:
         return lambda _: fixed
     if not keys:
@@ -233,9 +247,9 @@ def key_map(fixed: str | None, keys: Mapping[str, str]) -> Callable[[str], str]:
 
 
 def topic_pattern(pattern: str) -> re.Pattern[str]:
-    """A pattern of a topic exchange, for a key with a dot before each word, also the first.
+    """Compile a topic-exchange pattern into a regex that matches `"." + routing_key`.
 
-    `*` is one word, `#` any number of them, also none.
+    `*` matches exactly one word, and `#` matches zero or more words.
     """
     signs = {"*": r"\.[^.]*", "#": r"(?:\.[^.]*)*"}
     words = pattern.split(".")

@@ -1,4 +1,4 @@
-"""The messages that a link has read and that are not settled, in the order in which they go."""
+"""Tracks the messages that a link has read but not settled, in publishing order."""
 
 from __future__ import annotations
 
@@ -21,54 +21,56 @@ from .transforms import OutgoingMessage
 
 _tag = attrgetter("tag")
 UNFIT = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid
-"""What a target ends a channel or a connection with because of one message."""
+"""The errors with which a target closes a channel or connection because of a single message."""
 TOPIC = "access to topic"
-"""So RabbitMQ refuses a routing key: the exchange may be open for others."""
+"""Identifies RabbitMQ's error for a forbidden routing key. Other keys may still be permitted."""
 STRIKES = 3
 SOON = 5.0
-"""Seconds within which a server closes a connection for what it got."""
+"""A connection loss within this many seconds of a publish may have been caused by that message."""
 
 
 @dataclass(slots=True, eq=False)
 class RefusedMessages:
-    """Messages that the target refuses. When their time comes the first is tried, for all."""
+    """A group of messages that the target rejects. Only the first is retried, as a
+    probe for all.
+    """
 
     messages: list[OutgoingMessage]
-    """In the order of the source."""
+    """The waiting messages, in delivery order."""
     waits: Iterator[float]
     due: float
-    """When it is tried again; infinite while it is."""
+    """The time of the next retry, or infinity while a retry is in progress."""
 
 
 class UnsettledMessages:
-    """First those that are sent, then those that are not; and what lies aside of them."""
+    """A link's unsettled messages: sent, unsent, and set aside for retry."""
 
     def __init__(self, in_order: bool = False) -> None:
-        """With `in_order` none passes by another that the target refuses."""
+        """Create an empty set. With `in_order`, a rejected message holds back all later ones."""
         self._in_order = in_order
         self.sent: deque[OutgoingMessage] = deque()
-        """Published and without an answer."""
+        """The messages that have been published and are waiting for a confirm."""
         self.unsent: deque[OutgoingMessage] = deque()
-        """To be published."""
+        """The messages that are waiting to be published."""
         self.size = 0
-        """Bytes of all."""
+        """The total size of all messages, in bytes."""
         self._aside: dict[str | int, RefusedMessages] = {}
-        """By `_kind`, where the target refuses all of one, or by delivery tag."""
+        """The messages set aside, by `_ordering_key` for a whole group, or else by delivery tag."""
         self._step: int | None = None
-        """How many may be under way at present; None: any number."""
+        """The current limit on messages in flight. `None` means no limit."""
         self._careful = 0
-        """How many more go one at a time."""
+        """The number of messages still to be sent one at a time before the limit starts to grow."""
 
     def __len__(self) -> int:
-        """How many there are to be published, or answered."""
+        """Return the number of sent and unsent messages, excluding messages set aside."""
         return len(self.sent) + len(self.unsent)
 
     def clear(self) -> None:
-        """The source is lost: it gives all of them again."""
-        self.__init__(self._in_order)  # type: ignore[misc]  # as it began
+        """Discard all state after the source was lost. The source redelivers the messages."""
+        self.__init__(self._in_order)  # type: ignore[misc]  # reset to the initial state
 
     def add(self, outgoing: OutgoingMessage) -> None:
-        """A message was read. It goes before those of a lower priority."""
+        """Add a newly read message, ahead of any unsent messages with a lower priority."""
         self.size += outgoing.size
         if self._aside and self._kind(outgoing) in self._aside:
             self._aside[self._kind(outgoing)].messages.append(outgoing)
@@ -80,11 +82,14 @@ class UnsettledMessages:
         unsent.insert(place, outgoing)
 
     def _kind(self, outgoing: OutgoingMessage) -> str:
-        """Names the group of messages that keep their order with this one."""
+        """Return the key of the group within which this message must keep its order."""
         return "" if self._in_order else outgoing.routing_key
 
     def settled(self, outgoing: OutgoingMessage) -> None:
-        """A message that was taken out is settled. If it was tried for a group, the next one is."""
+        """Account for a settled message that the caller has already removed.
+
+        If the message was the probe of a retry group, the group's next message becomes due.
+        """
         self.size -= outgoing.size
         if self._aside:
             for key in (self._kind(outgoing), outgoing.tag):
@@ -94,17 +99,17 @@ class UnsettledMessages:
                     if not aside.messages:
                         del self._aside[key]
 
-    # -- how many at a time
+    # -- Limit on messages in flight
 
     def may_go(self, under_way: int) -> bool:
-        """Whether the first of the unsent may be published while so many are under way."""
+        """Return whether the next unsent message may be published with `in_flight` unconfirmed."""
         if self._step is not None and under_way >= self._step:
             return False
         last = self.sent[-1] if self.sent else None
         return last is None or not (last.alone or self.unsent[0].alone)
 
     def one_by_one(self, count: int = 0) -> None:
-        """Go on with one at a time: so many, and then twice as many with each that is taken."""
+        """Send the next `count` messages one at a time, then double the limit with each confirm."""
         self._step, self._careful = 1, count
 
     def _go_faster(self) -> None:
@@ -113,13 +118,13 @@ class UnsettledMessages:
         elif self._step is not None:
             self._step = None if self._step > len(self) else 2 * self._step
 
-    # -- answers
+    # -- Confirms and returns
 
     def came_back(self, returned: Returned) -> None:
-        """No queue took a message at the target, which confirms it nevertheless."""
+        """Mark the matching sent message as unroutable. The target still confirms it afterwards."""
         message = returned.message
         named = message.properties.message_id, message.routing_key, message.body
-        for outgoing in tuple(self.sent):  # any thread that reads may be here
+        for outgoing in tuple(self.sent):  # a copy, because any thread that reads may call this
             is_it = outgoing.values.get("message_id"), outgoing.routing_key, outgoing.body
             if outgoing.returned is None and is_it == named:
                 where = f"exchange {message.exchange!r}, routing key {message.routing_key!r}"
@@ -129,7 +134,16 @@ class UnsettledMessages:
     def answered(
         self, answer: Callable[[int], bool | None], unanswered: int
     ) -> list[tuple[OutgoingMessage, bool]]:
-        """Take out of the sent ones what has its answer, all but so many."""
+        """Remove the sent messages that have been acked or nacked.
+
+        Args:
+            answer: Maps a publish sequence number to its confirm, or to `None` if it has none yet.
+            unanswered: The number of publishes known to be unconfirmed. The search stops when only
+                this many sent messages remain.
+
+        Returns:
+            `(message, acked)` pairs, in publishing order.
+        """
         sent = self.sent
         found: list[tuple[OutgoingMessage, bool]] = []
         waiting: list[OutgoingMessage] = []
@@ -145,7 +159,7 @@ class UnsettledMessages:
         return found
 
     def passed(self, outgoing: OutgoingMessage) -> None:
-        """The target has taken a message, so those that were refused like it may go, too."""
+        """Settle a message that the target accepted, and release its retry group, if any."""
         if self._aside:
             aside = self._aside.pop(self._kind(outgoing), None)
             if aside is not None:
@@ -154,7 +168,7 @@ class UnsettledMessages:
         self._go_faster()
 
     def take_back(self) -> list[OutgoingMessage]:
-        """All that is sent is to be published again, in order. Returns it."""
+        """Move all sent messages back to the front of `unsent`, in order, and return them."""
         unanswered = list(self.sent)
         for outgoing in unanswered:
             outgoing.number, outgoing.returned = 0, None
@@ -162,21 +176,27 @@ class UnsettledMessages:
         self.unsent.extendleft(reversed(unanswered))
         return unanswered
 
-    # -- what the target does not take
+    # -- Rejected messages
 
     @property
     def aside(self) -> int:
-        """How many lie aside, or are tried again from there."""
+        """The number of messages that are set aside, including any that are being retried."""
         groups = self._aside.values()
         return sum(len(each.messages) + (each.due == inf) for each in groups)
 
     def put_aside(
         self, outgoing: OutgoingMessage, by_key: bool, waits: Iterator[float], now: float
     ) -> bool:
-        """Let the others pass by a message that was taken out. Whether that is new.
+        """Set aside a rejected message, so that other messages can overtake it.
 
-        With `by_key` all of its routing key wait with it, in order. It is tried again after the
-        next of `waits`, which goes on where it was when it is refused again.
+        Args:
+            outgoing: The message, which the caller has already removed.
+            by_key: Hold back all messages with the same routing key as well, in order.
+            waits: The retry delays for a new retry group. An existing group continues its own.
+            now: The current time.
+
+        Returns:
+            Whether a new retry group was created.
         """
         kind = self._kind(outgoing)
         together = by_key or self._in_order or kind in self._aside
@@ -190,12 +210,12 @@ class UnsettledMessages:
         if key == kind:
             self._aside[key].messages += [each for each in self.unsent if self._kind(each) == kind]
             others = [each for each in self.unsent if self._kind(each) != kind]
-            self.unsent.clear()  # the deque stays the same: others may go through it
+            self.unsent.clear()  # modify in place: callers hold a reference to this deque
             self.unsent.extend(others)
         return True
 
     def retry_due(self, now: float) -> None:
-        """Have those tried again whose time has come."""
+        """Move the first message of each due retry group to the front of `unsent`."""
         for aside in self._aside.values():
             if aside.due <= now:
                 aside.due = inf
@@ -210,18 +230,19 @@ class UnsettledMessages:
 
 
 def is_for_one_message(error: BaseException | None) -> bool:
-    """Whether an error says that one message is at fault, though not which one."""
+    """Return whether an error was caused by a single message, even if it does not say which."""
     return isinstance(error, UNFIT) or (isinstance(error, AccessRefused) and TOPIC in str(error))
 
 
 class SuspectMessage:
-    """Whether it is a message that costs the connection to a target, or something else.
+    """Determines whether a particular message causes the target to close the connection.
 
-    A server that will not have a message may close the connection without a word, and so does a bad
-    network. So a message is suspected when the connection was lost soon after it went, several
-    times and with nothing else under way. The others go on then. When one of them is taken, the
-    suspect is guilty; when the next is lost like it, the target takes nothing at all, and both keep
-    their places.
+    A server may reject a message by closing the connection without an error, which looks the same
+    as a network failure. A message becomes the suspect if the connection is repeatedly lost soon
+    after it was published, with no other message in flight. The link then continues with the
+    following messages. If the target accepts one of them, the suspect is the cause. If the next
+    message fails in the same way, the target is accepting nothing at all, and both messages keep
+    their positions.
     """
 
     def __init__(self) -> None:
@@ -235,9 +256,11 @@ class SuspectMessage:
         now: float,
         others_may_pass: bool,
     ) -> bool:
-        """The connection was lost while only the first of the unsent was under way.
+        """Record a connection loss during which only the first unsent message was in flight.
 
-        Whether to go on at once: with it, or with the others.
+        Returns:
+            Whether to reconnect without a delay, to retry that message or to try the following
+            ones.
         """
         outgoing = held.unsent[0]
         if now - outgoing.sent_at > SOON:
@@ -255,12 +278,15 @@ class SuspectMessage:
         return True
 
     def acquit(self, held: UnsettledMessages) -> None:
-        """The suspect has its place again."""
+        """Move the suspect, if there is one, back to the front of the unsent messages."""
         if self._suspect is not None:
             held.unsent.appendleft(self._suspect)
             self._suspect = None
 
     def proven(self) -> tuple[OutgoingMessage, str] | None:
-        """Another message was taken: the suspect, if there is one, and what was said to it."""
+        """Remove and return the suspect and its error message, or `None` if there is no suspect.
+
+        If the target has just accepted another message, the suspect is proven to be the cause.
+        """
         suspect, self._suspect = self._suspect, None
         return None if suspect is None else (suspect, self._reason)

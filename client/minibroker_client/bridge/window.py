@@ -1,5 +1,7 @@
-"""How much may be under way to a target, so that what comes next does not wait long behind it; and
-how many messages a second may go there.
+"""Pacing for a link: an adaptive limit on the bytes in flight, and a message rate limit.
+
+Limiting the bytes in flight keeps a new message from waiting behind a long backlog on a slow
+network.
 """
 
 from __future__ import annotations
@@ -9,69 +11,73 @@ from math import inf
 from .transforms import OutgoingMessage
 
 SECONDS = 0.5
-"""What is under way takes so long, besides the time that a small message needs."""
+"""The time, in seconds, that the data in flight should take to send, beyond the round-trip time."""
 SMALL = 1 << 10
-"""Bytes of a message whose time says how far the target is, and not how fast the link."""
+"""The maximum size, in bytes, of a message whose confirm time measures latency, not bandwidth."""
 FARTHEST = 2.0
-"""Seconds to a target and back, at most."""
+"""The upper bound for the round-trip time estimate, in seconds."""
 MOMENT = 1e-3
-"""Seconds that are too short to be measured."""
+"""The shortest duration that can be measured reliably, in seconds."""
 FIRST, LEAST = 4 << 10, 2 << 10
-"""Bytes under way before anything is known of the link, and on the slowest one."""
+"""The initial and the minimum window size, in bytes."""
 
 
 class TokenBucket:
-    """Gives `rate` tokens a second, and up to `burst` at once after a pause. It starts full."""
+    """A rate limiter that gains `rate` tokens per second and holds at most `burst`."""
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
-        """`now` is the time in seconds, of the clock that the calls are given the time of."""
+        """Create a full bucket. `now` is in seconds, on the same clock as in calls to `wait`."""
         self.rate = rate
         self.burst = burst
         self._tokens = burst
         self._at = now
 
     def wait(self, now: float) -> float:
-        """Seconds until there is a token; 0 when there is one."""
+        """Return the seconds until a token is available, or 0 if one is available now."""
         if self.rate == inf:
             return 0.0
         self._tokens = min(self.burst, self._tokens + (now - self._at) * self.rate)
         self._at = now
-        # Not exactly 1: what is waited for must be there after the wait, rounded as it is.
+        # Allow for rounding errors, so that a token is always available after the returned wait.
         return 0.0 if self._tokens > 1 - 1e-6 else (1 - self._tokens) / self.rate
 
     def take(self) -> None:
-        """Use a token; `wait` said that there is one."""
+        """Consume a token. Call this only after `wait` has returned 0."""
         self._tokens -= 1
 
 
 class SendWindow:
-    """The window of one connection, in bytes: as many as the link carries in `SECONDS`.
+    """The limit on one connection's bytes in flight, adapted to the network's bandwidth.
 
-    The speed is what was confirmed while a message was under way, divided by that time. So the
-    window grows with each answer as long as the link is not full, and is right at once when it is.
+    The window is the amount of data that the network carries in one round trip plus `TARGET_DELAY`.
+    Bandwidth is estimated as the bytes confirmed while a message was in flight, divided by that
+    time. The window therefore grows with each confirm until the network is saturated, and then has
+    the right size immediately.
     """
 
     def __init__(self, distance: float = 0.0) -> None:
-        """`distance` is how long the target took to answer something small, in seconds."""
+        """Create a window. `round_trip_time` is the initial estimate in seconds, or 0
+        if unknown.
+        """
         self._distance = distance
         self._answered = 0
         self.under_way = 0
-        """Bytes that were published and not answered."""
+        """The bytes that have been published but not confirmed."""
         self.window: float = FIRST
 
     @property
     def is_full(self) -> bool:
-        """Whether nothing more is to be published. A message of any size may go alone."""
+        """Whether publishing must pause. An empty window admits one message of any size."""
         return self.under_way >= self.window
 
     def went(self, outgoing: OutgoingMessage, now: float) -> None:
-        """A message is published."""
+        """Record that a message was published at `now`."""
         outgoing.sent_at = now
         outgoing.answered_then = self._answered
         self.under_way += outgoing.size
 
     def answered(self, outgoing: OutgoingMessage, now: float) -> None:
-        """The target has answered for it."""
+        """Record an ack or nack for a message, and resize the window."""
         in_use = 2 * self.under_way >= self.window
         self.under_way -= outgoing.size
         self._answered += outgoing.size
@@ -81,6 +87,6 @@ class SendWindow:
         distance = min(self._distance, FARTHEST)
         speed = (self._answered - outgoing.answered_then) / took
         window = max(LEAST, speed * (distance + SECONDS))
-        if in_use and took < distance + SECONDS / 2:  # the link is far, and not full
+        if in_use and took < distance + SECONDS / 2:  # latency is the limit, not bandwidth
             window = max(window, self.window + outgoing.size)
         self.window = window

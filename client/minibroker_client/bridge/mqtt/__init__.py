@@ -1,6 +1,7 @@
-"""`mqtt://`, `mqtts://`: an end of a bridge. Not a transport for anything else.
+"""The `mqtt://` and `mqtts://` transport, which can only be the source or target of a bridge.
 
-MQTT gives no lease, takes nothing back and has no queues, so a link's other end keeps what waits.
+MQTT has no leases, no requeueing and no queues, so waiting messages are stored at the link's other
+end.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""MQTT as a transport: of a connection and a channel it has what the ends of a link use.
+"""Adapts `MqttClient` to the parts of the transport interface that a bridge uses.
 
-Everything else is refused by its name.
+Any other channel operation raises `NotSupported`, naming the operation.
 """
 
 from __future__ import annotations
@@ -30,25 +30,27 @@ from .settings import MQTT3, ONLY, Settings, settings_of, shortfalls
 
 logger = logging.getLogger("minibroker_client.bridge")
 PATIENT = 3
-"""So many connects without an answer, one after the other, are taken for a server that does not
-know the protocol: some close the connection then."""
+"""The number of consecutive unanswered MQTT 5 connection attempts before trying MQTT 3.1.1. Some
+servers close the connection without a reply if they do not support the protocol version.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """A message to be acked."""
+    """A received MQTT message, in the form of a transport delivery."""
 
     tag: int
     redelivered: bool
     message: Message
     seq: object
-    """What tells it from an equal one, of which message ids are made: the packet identifier, which
-    is the same when it comes again. What comes at most once has something new."""
+    """Distinguishes identical messages when a message ID is generated. This is the packet
+    identifier, which is unchanged on redelivery, or a random value for a QoS 0 message.
+    """
     consumer: None = None
 
 
 class MqttChannel:
-    """What a source and a target ask of a channel. A source acks in the order of arrival."""
+    """The channel operations that a link's source or target needs. Acks are sent in order."""
 
     channel_id = 1
 
@@ -62,17 +64,22 @@ class MqttChannel:
 
     @property
     def closed(self) -> bool:
-        """Whether the connection is."""
+        """Whether the connection is closed."""
         return self._client.closed
 
     def close(self) -> None:
-        """Nothing to do: there is no channel in MQTT."""
+        """Do nothing, because MQTT has no channels."""
 
     def call(self, method: MethodRecord) -> MethodRecord:
-        """How many wait at the server it does not tell: 0. Asking keeps the connection alive.
+        """Emulate the AMQP methods that a link calls.
 
-        A PUBACK is a confirm, the prefetch was said while connecting (`Settings.window`), and which
-        name may stand for an exchange was checked before.
+        A passive `queue.declare` keeps the connection alive and reports 0 messages, because MQTT
+        servers do not report their backlog. `confirm.select`, `basic.qos` and `exchange.declare` do
+        nothing: a PUBACK serves as the confirm, the prefetch limit was sent with CONNECT
+        (`Settings.window`), and the exchange name has already been validated.
+
+        Raises:
+            NotSupported: The method is any other.
         """
         if isinstance(method, (spec.BasicQos, spec.ConfirmSelect, spec.ExchangeDeclare)):
             return answer_to(method)
@@ -91,17 +98,17 @@ class MqttChannel:
     def _unknown(self, what: str) -> exceptions.NotSupported:
         return exceptions.NotSupported(f"{self._client.where}: no {what} here: mqtt:// {ONLY}")
 
-    # -- of a source
+    # -- Source operations
 
     def consume(self, queue: str, callback: Callable[[Any], None], **_: Any) -> str:
-        """Subscribe, and have the callback told each message from now on."""
+        """Subscribe to the link's topic filter and pass each message to `callback`."""
         self._callback = callback
         self._client.subscribe(self._settings.topic_filter, self._patience)
         self.hand_out()
         return "mqtt"
 
     def hand_out(self) -> None:
-        """Give the callback what came."""
+        """Pass all received messages to the consumer callback, if there is one."""
         messages, callback = self._client.messages, self._callback
         while messages and callback is not None:
             callback(self._delivery(messages.popleft()))
@@ -117,22 +124,22 @@ class MqttChannel:
         return Delivery(self.highest_tag, message.dup, carried, seq)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """Ack it and all before it, which is the only way here."""
+        """Ack the delivery and all earlier ones, regardless of `multiple`. MQTT acks in order."""
         unacked = self._unacked
         while unacked and unacked[0][0] <= tag:
             number = unacked.popleft()[1]
             if number:
                 self._client.ack(number)
 
-    # -- of a target
+    # -- Target operations
 
     @property
     def unconfirmed(self) -> int:
-        """How many publishes have no answer yet, as far as was read."""
+        """The number of publishes whose PUBACK has not been read yet."""
         return len(self._client.unanswered)
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
-        """The record to publish with. `TypeError` for an unknown name."""
+        """Build the properties for `publish`. Raises `TypeError` for an unknown property name."""
         return Properties(**values)
 
     def publish(
@@ -144,7 +151,11 @@ class MqttChannel:
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Publish. `ValueError` for what MQTT cannot carry."""
+        """Publish a message with QoS 1 and return its sequence number.
+
+        Raises:
+            ValueError: The message cannot be represented in MQTT, or is too large for the server.
+        """
         settings, client = self._settings, self._client
         topic = topic_of(routing_key, settings.prefix)
         fields = to_mqtt(properties, settings.prefix) if client.is_mqtt5 else {}
@@ -152,15 +163,21 @@ class MqttChannel:
         return client.publish(topic, body, retain, fields)
 
     def answer(self, number: int) -> bool | None:
-        """Whether a publish was taken; None while that is not known. It is told once."""
+        """Return whether the server accepted a publish, or `None` if it has not replied yet.
+
+        Each result is returned only once.
+        """
         return self._client.answers.pop(number, None)
 
     def refusal(self, number: int) -> str | None:
-        """Why a publish will never be taken; None when that is not so. It is told once."""
+        """Return the reason why a publish was rejected permanently, or `None` if it was not.
+
+        Each reason is returned only once.
+        """
         return self._client.refusals.pop(number, None)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
-        """Wait until no more than so many have no answer. `TimeoutError` after `timeout`."""
+        """Block until at most `outstanding` publishes are unconfirmed, or raise `TimeoutError`."""
         end = inf if timeout is None else time.monotonic() + timeout
         while self.unconfirmed > outstanding:
             left = end - time.monotonic()
@@ -171,22 +188,22 @@ class MqttChannel:
 
 @dataclass(slots=True)
 class ServerNotes:
-    """What an end has found out of a server, for its next connection there."""
+    """Information about one server that is kept across reconnects."""
 
     said: set[str] = field(default_factory=set)
     unanswered: int = 0
     is_older: bool = False
-    """Whether the server knows the older protocol only."""
+    """Whether the server supports only MQTT 3.1.1."""
     had_state: bool = False
-    """Whether the server should have kept something."""
+    """Whether an earlier connection created a session, which the server should still have."""
 
 
 class MqttConnection:
-    """The connection of one end of a link. For one thread at a time."""
+    """The MQTT connection of a link's source or target. Not thread-safe, except for `abort`."""
 
     def __init__(self, address: Address, settings: Settings) -> None:
         self._where = shown(address)
-        # Of this server alone: a link may fail over between several.
+        # Notes are kept per server, because a link may fail over between several.
         notes: dict[str, ServerNotes] = address.options.get(NOTES, {})
         self._notes = notes.setdefault(self._where, ServerNotes())
         self._settings = settings
@@ -243,18 +260,18 @@ class MqttConnection:
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
+        """Whether either side has closed the connection."""
         return self._client.closed
 
     def channel(self, listener: Listener) -> TransportChannel:
-        """The one channel that there is."""
+        """Return the connection's only channel."""
         return cast("TransportChannel", self._channel)
 
     def drain(self, timeout: float | None = None) -> None:
-        """Wait for something, and deal with all that is there. `TimeoutError` when nothing came."""
+        """Wait for a packet and dispatch all received messages, or raise `TimeoutError`."""
         seconds = inf if timeout is None else timeout
         client, end = self._client, time.monotonic() + seconds
-        # What came while somebody asked for something else is here already.
+        # Do not wait if messages were already received during another call.
         left = 0 if client.messages else seconds
         while not client.pump(left) and not client.messages:
             left = end - time.monotonic()
@@ -263,19 +280,19 @@ class MqttConnection:
         self._channel.hand_out()
 
     def heartbeat_check(self) -> None:
-        """Nothing to do: `drain` keeps it alive."""
+        """Do nothing, because `drain` keeps the connection alive."""
 
     def abort(self) -> None:
-        """End it at once, from any thread."""
+        """Abort the connection immediately. May be called from any thread."""
         self._client.abort()
 
     def close(self) -> None:
-        """Close it. Closing twice does nothing."""
+        """Close the connection. Does nothing if it is already closed."""
         self._client.close()
 
 
 class MqttTransport:
-    """Connects the ends of links, and nobody else."""
+    """The transport for `mqtt://` and `mqtts://` URLs. Only a bridge link can use it."""
 
     capabilities = Capabilities(
         exchange_types=frozenset({"topic"}), confirms=True, prefetch=True, wake_up=True
@@ -283,11 +300,11 @@ class MqttTransport:
     default_port: int | None = PORT
 
     def check(self, address: Address) -> None:
-        """`ValueError` for what cannot be used."""
+        """Validate the address and its options without connecting. Raises `ValueError`."""
         settings_of(address)
 
     def connect(self, address: Address) -> MqttConnection:
-        """Connect, or raise why not."""
+        """Open a connection to the MQTT server at `address`."""
         return MqttConnection(address, settings_of(address))
 
 

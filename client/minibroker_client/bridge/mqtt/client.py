@@ -1,6 +1,6 @@
-"""One connection to an MQTT server, without threads: everything happens in `pump`.
+"""A minimal MQTT client without threads. The caller drives it by calling `pump`.
 
-Source: MQTT 3.1.1 and MQTT 5, chapter 3; the reason codes are in MQTT 5 section 2.4.
+Source: MQTT 3.1.1 and MQTT 5, chapter 3. The reason codes are in MQTT 5 section 2.4.
 """
 
 from __future__ import annotations
@@ -24,73 +24,80 @@ from ...transport.nonblocking import AGAIN, Wire
 from .settings import MQTT5, Settings, refusal
 
 SOME = 128
-"""Bytes that have to arrive for a sign of life. The question itself has less, with TLS, too: the
-system of a server that hangs acknowledges it."""
+"""The number of bytes that the peer must acknowledge at the TCP level to count as activity. A ping
+is smaller, even with TLS. That matters because the kernel of a hung server still acknowledges it.
+"""
 KEEPALIVE = 600
-"""Seconds that the server is told it may go without a packet. A large one on a slow link counts
-when all of it is there, so this is long; `AnswerTimeout` asks much sooner."""
+"""The keepalive interval sent to the server, in seconds. It is long because a large packet on a
+slow network only counts once it has arrived completely. `LivenessMonitor` pings much sooner.
+"""
 INTERVAL = 6.0
-"""Seconds of silence after which it asks, unless the link has another heartbeat."""
+"""Seconds of inactivity before a ping, unless the connection specifies a heartbeat interval."""
 FAREWELL = 1.0
-"""Seconds that the server has to take the last acks."""
+"""Seconds to wait, when closing, for the server to receive the last acks."""
 BUFFER = 32768
-"""Bytes on their way at most, where the system does not tell how many are."""
+"""The socket's send buffer size, on platforms that do not report unacknowledged bytes."""
 PATIENCE = 5.0
-"""Seconds that it has for an answer while connecting."""
+"""The default timeout for connecting and subscribing, in seconds."""
 LEAST = 0.25
-"""Seconds of them that are left for the last answer at least."""
+"""The minimum time to wait for CONNACK, in seconds, even if the connect timeout is used up."""
 STEP = 0.5
-"""Seconds that `pump` waits at most before it looks whether it has to keep the connection alive."""
+"""The longest wait in `pump`, in seconds, between keepalive checks."""
 PORT, PORT_TLS = 1883, 8883
 PING, GOODBYE = mqtt.packet(mqtt.PINGREQ), mqtt.packet(mqtt.DISCONNECT)
 AS_IN_MQTT5 = {1: 0x84, 2: 0x85, 3: 0x88, 4: 0x86, 5: 0x87}
-"""Reason codes of an older server's answer to the connect."""
+"""Maps the CONNACK return codes of MQTT 3.1.1 to MQTT 5 reason codes."""
 FAILURE = Reason.UNSPECIFIED
-"""Reason codes from here on say no."""
+"""The lowest reason code that indicates a failure."""
 PAYLOAD_FORMAT_INVALID = 0x99
 FOR_GOOD = frozenset({Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, PAYLOAD_FORMAT_INVALID})
-"""Those of an answer to a publish that will be the same next time."""
+"""The PUBACK reason codes for which a retry would fail in the same way."""
 BY_A_MESSAGE: dict[int, type[Exception]] = {
     Reason.MALFORMED_PACKET: exceptions.FrameInvalid,
     Reason.PACKET_TOO_LARGE: exceptions.ContentTooLarge,
     **dict.fromkeys(FOR_GOOD, exceptions.PreconditionFailed),
 }
-"""Those with which a server ends a connection because of what was published."""
+"""The DISCONNECT reason codes that a published message can cause, and the exception for each."""
 
 
 try:
     from fcntl import ioctl
     from termios import TIOCOUTQ
-except ImportError:  # not on Windows
-    ioctl = None  # type: ignore[assignment]  # a function elsewhere
+except ImportError:  # not available on Windows
+    ioctl = None  # type: ignore[assignment]  # a function on other platforms
 
 
 class OlderServer(exceptions.NotSupported):
-    """The server does not know this version of the protocol."""
+    """The server does not support the requested MQTT version."""
 
 
 class ConnectUnanswered(exceptions.ConnectionLost):
-    """The connection was lost before the answer to the connect."""
+    """The connection was lost before the server sent CONNACK."""
 
 
 class AnswerTimeout:
-    """Says when a silent server is to be asked, and when it is lost. Times are seconds."""
+    """Decides when to ping an inactive server and when to consider it dead. Times are seconds."""
 
     def __init__(self, interval: float, now: float) -> None:
-        """`interval` is how long each may take: silence, and then the answer. 0: for ever."""
+        """Allow `interval` seconds of inactivity, and as long for the ping reply. 0
+        disables both.
+        """
         self._interval = interval
         self._heard = now
         self._asked: float | None = None
         self._unsent = 0
-        """Bytes that were on their way at most since some of them arrived."""
+        """The peak number of unacknowledged bytes since sending last made progress."""
 
     def heard(self, now: float) -> None:
-        """Something came, or could go."""
+        """Record that data was received or could be sent."""
         self._heard = now
         self._asked = None
 
     def look(self, now: float, unsent: int) -> Literal["", "ask", "lost"]:
-        """What to do now. `unsent` is how many bytes are on their way."""
+        """Return `"ask"` if a ping is due, `"lost"` if the server is dead, and otherwise `""`.
+
+        `unsent` is the number of bytes that the peer has not acknowledged at the TCP level.
+        """
         if unsent <= self._unsent - SOME:
             self.heard(now)
             self._unsent = unsent
@@ -103,50 +110,52 @@ class AnswerTimeout:
         return "lost" if now - self._asked >= self._interval else ""
 
     def lasted(self, now: float) -> float:
-        """Seconds since the last sign of life."""
+        """Return the seconds since the last activity."""
         return now - self._heard
 
 
 class MqttClient:
-    """A connection that stays lost once it is lost. For one thread at a time."""
+    """One connection to an MQTT server. It does not reconnect, and is for one thread at a time."""
 
     def __init__(self, address: Address, settings: Settings) -> None:
-        """Connects, or raises why not."""
+        """Connect to the server and wait for its CONNACK. Raises an error if that fails."""
         self._settings = settings
         self.where = shown(address)
         self.is_mqtt5 = settings.protocol == MQTT5
         self.messages: deque[mqtt.Publish] = deque()
-        """What came."""
+        """The received messages that have not been dispatched yet."""
         self.answers: dict[int, bool] = {}
-        """Whether publishes were taken, by their numbers; whoever looks takes them out."""
+        """Whether the server accepted each publish, by sequence number. The reader
+        removes entries.
+        """
         self.refusals: dict[int, str] = {}
-        """Why some of them never will be."""
+        """The reason for each permanent rejection, by sequence number."""
         self.unanswered: dict[int, tuple[int, str]] = {}
-        """Number and topic of the other publishes, by packet identifier."""
+        """The sequence number and topic of each unconfirmed publish, by packet identifier."""
         self.limits: dict[str, Any] = {}
-        """What the server grants, by the names of its properties; all else is without a limit."""
+        """The server's CONNACK properties, by name. A missing property means no limit."""
         self.kept = False
-        """Whether the server has kept what came while this client was away."""
+        """Whether the server resumed a stored session for this client ID."""
         self._connack: int | None = None
-        """The answer to the connect, 0 for yes."""
+        """The CONNACK reason code, where 0 means success."""
         self._suback: int | None = None
-        """The answer to the subscription: a level of service or a failure."""
+        """The SUBACK reason code: the granted QoS, or a failure."""
         self._last_reason = ""
-        """The reason of the last answer, in words."""
+        """A description of the most recent reason code."""
         self._events = 0
-        """How many packets came that say anything."""
+        """The number of packets received, not counting ping responses."""
         self._number = 0
         self._identifier = 0
         self._waiting: deque[bytes] = deque()
-        """Publishes that the server has no room for yet."""
+        """PUBLISH packets that are held back by the window or the server's Receive Maximum."""
         self._came = bytearray()
-        """What was received of the next packet."""
+        """The received bytes of an incomplete packet."""
         self._going: deque[memoryview] = deque()
-        """What the system has no room for yet."""
+        """Data that the socket has not accepted yet."""
         self._writing = threading.Lock()
-        """Another thread may say good-bye."""
+        """Serializes writes, because another thread may call `close`."""
         self._lost: Exception | None = None
-        """Why it is over."""
+        """The error that ended the connection."""
         interval = INTERVAL if address.heartbeat is None else address.heartbeat
         self.silence = AnswerTimeout(interval, time.monotonic())
         self._keepalive = 0 if address.heartbeat == 0 else KEEPALIVE
@@ -157,7 +166,8 @@ class MqttClient:
         tls = bool(settings.ssl)
         self._socket = dial(where, PORT_TLS if tls else PORT, tls)
         self._wire = Wire(self._socket)
-        if _unsent(self._socket) is None:  # then it shows by room that data gets through
+        # With a small buffer, a writable socket shows that data is getting through.
+        if _unsent(self._socket) is None:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER)
         try:
             self._connect(address, max(LEAST, begun + patience - time.monotonic()))
@@ -200,7 +210,7 @@ class MqttClient:
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, or lost."""
+        """Whether the connection has been closed or lost."""
         return self._lost is not None
 
     def _ensure_open(self) -> None:
@@ -208,9 +218,12 @@ class MqttClient:
             raise self._lost
 
     def pump(self, seconds: float) -> bool:
-        """Deal with what is there, or comes within so many seconds; whether there was anything.
+        """Wait up to `seconds` for I/O, process it, and keep the connection alive.
 
-        Raises why the connection is lost.
+        If the connection has been lost, this raises the error that ended it.
+
+        Returns:
+            Whether a packet other than a ping response was received.
         """
         self._ensure_open()
         before = self._events
@@ -247,7 +260,7 @@ class MqttClient:
             self._write()
 
     def _write(self) -> None:
-        """Give the system what it has room for."""
+        """Write as much buffered data as the socket accepts."""
         try:
             with self._writing:
                 while self._going and self._lost is None:
@@ -289,7 +302,7 @@ class MqttClient:
         del came[:at]
 
     def _take(self, kind: int, flags: int, packet: mqtt.Reader) -> None:
-        """Deal with what a packet says."""
+        """Process one received packet."""
         self._events += kind != mqtt.PINGRESP
         match kind:
             case mqtt.PUBLISH:
@@ -297,7 +310,7 @@ class MqttClient:
             case mqtt.PUBACK:
                 number, topic = self.unanswered.pop(packet.number(), (0, ""))
                 reason = self._reason(packet)
-                if number:  # else it answers nothing that is under way
+                if number:  # otherwise it matches no outstanding publish
                     self.answers[number] = reason < FAILURE
                     if reason in FOR_GOOD:
                         self.refusals[number] = f"topic {topic!r}: {self._last_reason}"
@@ -313,7 +326,10 @@ class MqttClient:
                 self._ended(self._reason(packet))
 
     def _reason(self, packet: mqtt.Reader) -> int:
-        """The reason code of an answer; the rest goes into `limits` and `_last_reason`."""
+        """Read and return a packet's reason code, and update `_last_reason`.
+
+        The properties of a CONNACK are stored in `limits`.
+        """
         code = packet.byte() if packet.left else 0
         code = AS_IN_MQTT5.get(code, code)
         said = packet.properties() if self.is_mqtt5 and packet.left else {}
@@ -323,7 +339,7 @@ class MqttClient:
         return code
 
     def _ended(self, code: int) -> None:
-        """The server has ended the connection."""
+        """Handle a DISCONNECT packet from the server."""
         if code in BY_A_MESSAGE:
             self._lose(BY_A_MESSAGE[code](f"{self.where}: {self._last_reason}"))
             return
@@ -333,8 +349,13 @@ class MqttClient:
         self._lose(exceptions.ConnectionForced(text))
 
     def until(self, condition: Callable[[], bool], seconds: float, otherwise: str = "") -> None:
-        """Pump until it holds. `TimeoutError` when nothing has come for so many seconds: an answer
-        stands behind all the messages that a server has sent before it.
+        """Call `pump` until `condition` returns true.
+
+        The timeout restarts with each received packet, because a reply arrives only after all the
+        messages that the server sent before it.
+
+        Raises:
+            TimeoutError: No packet arrived for `seconds`.
         """
         end = time.monotonic() + seconds
         while not condition():
@@ -345,12 +366,15 @@ class MqttClient:
                 end = time.monotonic() + seconds
 
     def subscribe(self, topic_filter: str, patience: float | None) -> None:
-        """Read what matches, at least once each. What is there already stays as it is.
+        """Subscribe to a topic filter with QoS 1, keeping the messages stored in the session.
 
-        `AccessRefused` or `NotSupported` when the server will not have it.
+        Raises:
+            AccessRefused: The server rejected the subscription.
+            NotSupported: The server granted only QoS 0.
+            TimeoutError: The server did not reply in time.
         """
         self._suback = None
-        # 0x18: retained messages say so, and come when the subscription is new, not each time.
+        # 0x18: keep the retain flag, and send retained messages only for a new subscription.
         how = 0x19 if self.is_mqtt5 else 1
         wanted = mqtt.text(topic_filter) + bytes((how,))
         contents = mqtt.number(self._free_identifier()) + self._properties({}) + wanted
@@ -370,9 +394,10 @@ class MqttClient:
                 return self._identifier
 
     def publish(self, topic: str, body: bytes, retain: bool, fields: mqtt.PropertyValues) -> int:
-        """Publish at least once; the number that names it in `answers`.
+        """Publish with QoS 1 and return the sequence number, which is the key in `answers`.
 
-        `ValueError` for what is too large.
+        Raises:
+            ValueError: The packet exceeds the server's maximum packet size.
         """
         self._ensure_open()
         identifier = self._free_identifier()
@@ -389,23 +414,23 @@ class MqttClient:
         return self._number
 
     def _publish_waiting(self) -> None:
-        """Publish what the server has room for."""
+        """Send held-back publishes, as far as the window and the server's Receive Maximum allow."""
         window = self._settings.window
         room = min(window, self.limits.get("receive_maximum", window))
         while self._waiting and len(self.unanswered) - len(self._waiting) < room:
             self._send(self._waiting.popleft())
 
     def ack(self, identifier: int) -> None:
-        """Say of a message that it need not come again."""
+        """Send a PUBACK for a received message."""
         self._ensure_open()
         self._send(mqtt.packet(mqtt.PUBACK, mqtt.number(identifier)))
 
     def abort(self) -> None:
-        """End it at once, from any thread: whoever waits for it is told that it is lost."""
+        """Abort the connection, so that calls blocked on it raise an error. Thread-safe."""
         self._wire.interrupt()
 
     def close(self) -> None:
-        """Say good-bye and close. The server keeps what the settings say."""
+        """Send DISCONNECT and close the socket. The server keeps a source's session."""
         if self._lost is None and self._connack is not None:
             end = time.monotonic() + FAREWELL
             self._send(GOODBYE)
@@ -421,13 +446,13 @@ class MqttClient:
         self._lose(exceptions.ConnectionLost(f"the connection to {self.where} was lost{more}"))
 
     def _lose(self, error: Exception) -> None:
-        """It is over, for this reason unless there was one before."""
+        """Close the socket and store `error` as the cause, unless a cause is already stored."""
         self._lost = self._lost or error
         self._wire.close()
 
 
 def _in_words(code: int, said: mqtt.PropertyValues) -> str:
-    """A reason code with its name, and what the server says besides."""
+    """Format a reason code with its name and the server's reason string, if there is one."""
     try:
         name = Reason(code).name.replace("_", " ").capitalize()
     except ValueError:
@@ -437,12 +462,12 @@ def _in_words(code: int, said: mqtt.PropertyValues) -> str:
 
 
 def _unsent(sock: socket.socket) -> int | None:
-    """Bytes that the other side has not acknowledged; None where the system does not tell."""
+    """Return the number of bytes that the TCP peer has not acknowledged, or `None` if unknown."""
     if ioctl is None:
         return None
     try:
-        asked = TIOCOUTQ  # pyright: ignore[reportPossiblyUnboundVariable]  # ioctl is there
+        asked = TIOCOUTQ  # pyright: ignore[reportPossiblyUnboundVariable]  # imported with ioctl
         answer = ioctl(sock.fileno(), asked, struct.pack("i", 0))
-    except (OSError, ValueError):  # also when another thread has closed it
+    except (OSError, ValueError):  # includes a socket that another thread has closed
         return None
     return int(struct.unpack("i", answer)[0])

@@ -1,11 +1,12 @@
-"""AMQP's properties in the terms of MQTT 5, and back.
+"""Converts AMQP properties and routing keys to MQTT 5, and back.
 
-What MQTT has no field for travels as user properties: headers by their own names, properties by
-those in `NAMED`. Source: MQTT 5 section 3.3.2.3 (PUBLISH properties).
+Values that have no MQTT field are sent as user properties: headers under their own names, and AMQP
+properties under the names in `USER_PROPERTY_NAMES`. Source: MQTT 5 section 3.3.2.3 (PUBLISH
+properties).
 
-Of routing keys and topics a dot and a slash change places, which is its own reverse: the topic
-`a/b.c/d` is the key `a.b/c.d`. Source: MQTT 5 sections 1.5.4 (texts) and 4.7 (topic names and topic
-filters).
+Routing keys and topics are converted by swapping dots and slashes, which works in both directions:
+the topic `a/b.c/d` is the routing key `a.b/c.d`. Source: MQTT 5 sections 1.5.4 (strings) and 4.7
+(topic names and topic filters).
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ NAMED = {
     "priority": "amqp-priority", "message_id": "amqp-message-id", "timestamp": "amqp-timestamp",
     "type": "amqp-type", "app_id": "amqp-app-id",
 }  # fmt: skip
-"""What properties are called as user properties."""
+"""The user property name for each AMQP property that has no MQTT field."""
 _PROPERTY = {called: name for name, called in NAMED.items()}
 RETAINED = "x-mqtt-retain"
-"""The header that says that the server is to keep a message for later subscribers, or has."""
+"""The header that corresponds to MQTT's retain flag, in both directions."""
 CORRELATION = "x-mqtt-correlation-data"
-"""The header with correlation data that is no text: bytes."""
+"""The header that carries correlation data as bytes, if the data is not valid UTF-8."""
 LONGEST = 65535
-"""Bytes of a text in UTF-8."""
+"""The maximum size of an MQTT string, in bytes of UTF-8."""
 SHORT = LONGEST // 4
-"""Characters that are no more than that in UTF-8."""
+"""A string with at most this many characters always fits in `MAX_STRING_SIZE` bytes."""
 FOREVER = 2**32 - 1
-"""Seconds, as MQTT 5 says that something never ends."""
+"""The expiry interval that means "never expires" in MQTT 5."""
 _NUMBERS = {"delivery_mode", "priority", "timestamp"}
 TRANSIENT, PERSISTENT = 1, 2
 _SWAPPED = str.maketrans("./", "/.")
@@ -49,17 +50,20 @@ _UNSAFE = re.compile(
     + "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))
     + "]"
 )
-"""Characters for which a server may end the connection: control characters, and what is none."""
+"""Matches control characters and Unicode noncharacters, for which a server may disconnect."""
 
 
 def is_retained(values: Properties) -> bool:
-    """Whether the headers ask for a message to be kept by the server."""
+    """Return whether a message's headers request MQTT's retain flag."""
     return (values.headers or {}).get(RETAINED) in (True, "true")
 
 
 def to_mqtt(values: Properties, prefix: str = "") -> dict[str, Any]:
-    """The properties of a PUBLISH by the names of `minibroker.wire.mqtt`;
-    `ValueError` for what MQTT cannot carry.
+    """Convert AMQP properties to PUBLISH properties, named as in `minibroker.wire.mqtt`.
+
+    Raises:
+        ValueError: A value cannot be represented in MQTT.
+        TypeError: A header has an unsupported type.
     """
     properties: dict[str, Any] = {}
     if values.content_type is not None:
@@ -84,7 +88,7 @@ def to_mqtt(values: Properties, prefix: str = "") -> dict[str, Any]:
 
 
 def _named(values: Properties) -> list[tuple[str, str]]:
-    """The properties that MQTT has no field for."""
+    """Return the AMQP properties that have no MQTT field, as user properties."""
     users = []
     for name, called in NAMED.items():
         value = getattr(values, name)
@@ -98,8 +102,9 @@ def _named(values: Properties) -> list[tuple[str, str]]:
 def to_amqp(
     properties: Mapping[str, Any], is_confirmed: bool, retain: bool, prefix: str = ""
 ) -> Properties:
-    """The properties of a PUBLISH in AMQP's terms. `is_confirmed`: whether it comes until it is
-    acked.
+    """Convert PUBLISH properties to AMQP properties.
+
+    `is_confirmed` is true for a QoS 1 message, which is persistent by default.
     """
     values: dict[str, Any] = {"delivery_mode": PERSISTENT if is_confirmed else TRANSIENT}
     headers: dict[str, Any] = {}
@@ -131,7 +136,7 @@ def to_amqp(
 
 
 def _property(name: str, text: str) -> Any:
-    """The value of a property among the user properties; None for what is a header."""
+    """Parse a user property as an AMQP property. Return `None` if it should stay a header."""
     if name not in _PROPERTY:
         return None
     if _PROPERTY[name] not in _NUMBERS:
@@ -148,7 +153,7 @@ def _property(name: str, text: str) -> Any:
 
 
 def _texts(value: object) -> list[str]:
-    """A header as one text, or several of the same name for a list."""
+    """Convert a header value to strings: one per item for a flat list, and otherwise just one."""
     if not isinstance(value, (list, tuple)) or not value:
         return [_text(value)]
     if any(isinstance(each, (list, tuple, Mapping)) for each in value):
@@ -175,22 +180,23 @@ def _text(value: object) -> str:
 
 
 def _escaped(text: str) -> str:
-    """A text among the user properties. One for which a server may end the connection, such as one
-    of several lines, goes as a text of JSON.
+    """Make a string safe for use in a user property.
+
+    A string for which a server may disconnect, such as one with line breaks, is encoded as JSON.
     """
     if text.isprintable() and len(text) <= SHORT and text[:1] != '"':
-        return text  # most of them, without a call
+        return text  # fast path for the common case
     _checked_text(text)
     return text if is_safe(text) and not _is_json(text) else _checked_text(json.dumps(text))
 
 
 def _unescaped(text: str) -> str:
-    """The reverse of `_escaped`."""
+    """Decode a string that `_escaped` encoded as JSON. Return any other string unchanged."""
     return str(json.loads(text)) if _is_json(text) else text
 
 
 def _is_json(text: str) -> bool:
-    """Whether a text is what `_escaped` makes of another one."""
+    """Return whether a string is the JSON encoding that `_escaped` produces for another string."""
     if text[:1] != '"' or "\\" not in text:
         return False
     try:
@@ -209,12 +215,12 @@ def _checked_text(text: str) -> str:
 
 
 def is_safe(text: str) -> bool:
-    """Whether all servers take the characters of a text."""
+    """Return whether a string contains only characters that all MQTT servers accept."""
     return text.isprintable() or _UNSAFE.search(text) is None
 
 
 def topic_of(key: str, prefix: str = "") -> str:
-    """The topic of a routing key, below a prefix. `ValueError` for what is no topic."""
+    """Convert a routing key to a topic under `prefix`. Raises `ValueError` if it is invalid."""
     topic = key.translate(_SWAPPED)
     if prefix:
         topic = f"{prefix}/{topic}" if topic else prefix
@@ -226,16 +232,20 @@ def topic_of(key: str, prefix: str = "") -> str:
 
 
 def key_of(topic: str, prefix: str = "") -> str:
-    """The routing key of a topic. One that is not below the prefix is taken as a whole."""
+    """Convert a topic to a routing key, removing `prefix` if the topic is under it."""
     if prefix and topic == prefix:
         return ""
     return topic.removeprefix(f"{prefix}/" if prefix else "").translate(_SWAPPED)
 
 
 def filter_of(queue: str, prefix: str = "") -> str:
-    """The topic filter that a link calls its queue, below a prefix. `ValueError` for a wrong one.
+    """Return the topic filter for a link's `queue` setting, under `prefix`.
 
-    `$share/…` is refused: what a group's member holds when it dies is stranded there, or lost.
+    Shared subscriptions (`$share/…`) are rejected, because the messages that a group member holds
+    when it dies are stranded in its session or lost.
+
+    Raises:
+        ValueError: The filter is invalid or is a shared subscription.
     """
     if queue.startswith(SHARED):
         raise ValueError(f"topic filter {queue!r}: a shared subscription can lose messages")

@@ -1,8 +1,8 @@
-"""What an end on MQTT is told: by its URL, its options and its link; and whether a server's limits
-are enough for that. Connects to nothing.
+"""The settings of an MQTT source or target, derived from its URL, its options and its link.
 
-Source: MQTT 5 section 3.2.2.3 (what a server grants by its CONNACK; what is missing there has the
-defaults that are used here).
+This module also checks the settings against a server's limits. It opens no connections.
+
+Source: MQTT 5 section 3.2.2.3 (CONNACK properties, and the defaults for missing ones).
 """
 
 from __future__ import annotations
@@ -26,41 +26,45 @@ from .conversion import FOREVER, filter_of, topic_of
 MQTT5, MQTT3 = "5", "3.1.1"
 ONLY = "is an end of a bridge only, see docs/bridges.md"
 MOST = 65535
-"""Messages that can be unacked, of either side."""
+"""The maximum number of unacked messages in each direction."""
 EXCHANGES = frozenset({"", "amq.topic"})
 OTHERS = frozenset({
     "callback", "connect_retries_timeout", "errback", "interval_max", "interval_start",
     "interval_step", "jitter", "max_retries", END, NOTES,
 })  # fmt: skip
-"""Options that are not this module's to read."""
+"""Transport options that are handled elsewhere and ignored here."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """How one end of a link connects and publishes."""
+    """The connection and publishing settings of an MQTT source or target."""
 
     side: str
-    """`from` or `to`."""
+    """`"from"` for a source, `"to"` for a target."""
     client_id: str
-    """What the server knows the end by; empty: any."""
+    """The MQTT client ID. If it is empty, the server assigns one."""
     topic_filter: str = ""
-    """What is read, at a source."""
+    """The topic filter that a source subscribes to."""
     prefix: str = ""
-    """The levels that all topics begin with; they are no part of routing keys."""
+    """The leading levels of all topics. They are not part of the routing keys."""
     protocol: str = MQTT5
     falls_back: bool = False
-    """Whether a server that does not know it is spoken to in the older one."""
+    """Whether to fall back to MQTT 3.1.1 if the server does not support MQTT 5."""
     retain: bool = False
-    """Whether the server keeps the last message of each topic for later subscribers."""
+    """Whether to set the retain flag on all published messages."""
     state_expiry: int = FOREVER
-    """Seconds that the server keeps messages for a source that is away. MQTT 5 only."""
+    """The session expiry interval of a source, in seconds. MQTT 5 only."""
     window: int = MOST
-    """Messages that may be unacked."""
+    """The maximum number of unacked messages."""
     ssl: bool | Mapping[str, Any] = field(default=False, repr=False)
 
 
 def settings_of(address: Address) -> Settings:
-    """All of it. `ValueError` for what cannot be used, and for whoever is not a link."""
+    """Build the settings from an address and the link that its options refer to.
+
+    Raises:
+        ValueError: A setting is invalid, or the connection does not belong to a link.
+    """
     if END not in address.options:
         raise ValueError(f"{address.transport}:// {ONLY}")
     link, side = address.options[END]
@@ -69,7 +73,8 @@ def settings_of(address: Address) -> Settings:
     given = {**dict(parse_qsl(address.query, keep_blank_values=True)), **address.options}
     unknown = sorted(set(given) - set(_READERS) - OTHERS)
     if unknown:
-        names = [*_READERS, *(f"ssl_{name}" for name in TLS_OPTIONS)]  # as in other URLs
+        # also suggest the `ssl_*` URL parameters
+        names = [*_READERS, *(f"ssl_{name}" for name in TLS_OPTIONS)]
         known = meant(unknown[0], names) or f" (there is: {', '.join(sorted(_READERS))})"
         raise ValueError(f"unknown option {unknown[0]!r} of mqtt://{known}")
     read: dict[str, Any] = {
@@ -121,7 +126,9 @@ def _refuse_older(link: BridgeLink) -> None:
 
 
 def _client_id(name: str, topic_filter: str) -> str:
-    """The same whenever the link starts. Some servers take letters, digits and dashes only."""
+    """Derive a stable client ID. It has only letters, digits and dashes, as some
+    servers require.
+    """
     digest = blake2b(f"{name}\0{topic_filter}".encode(), digest_size=6).hexdigest()
     return f"minibroker-{re.sub(r'[^A-Za-z0-9]+', '-', name)[:40].strip('-')}-{digest}"
 
@@ -165,7 +172,9 @@ _READERS = {
 
 
 def refusal(settings: Settings, limits: PropertyValues) -> str:
-    """Why a link cannot work with these limits; empty if it can."""
+    """Return the reason why the server's limits make the link impossible, or `""` if
+    they do not.
+    """
     if not limits.get("maximum_qos", 2):
         return "it takes and gives messages at most once (QoS 0), without a confirm"
     topic_filter = settings.topic_filter
@@ -175,7 +184,7 @@ def refusal(settings: Settings, limits: PropertyValues) -> str:
 
 
 def shortfalls(settings: Settings, limits: PropertyValues) -> Iterator[str]:
-    """What is less than a link asks for, and does not stop it."""
+    """Yield a warning for each server limit that restricts the link without preventing it."""
     expiry, asked = limits.get("session_expiry"), settings.state_expiry
     if settings.side == "from" and expiry is not None and expiry < asked:
         wanted = "for ever" if asked == FOREVER else f"{asked} seconds"
