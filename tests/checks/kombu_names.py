@@ -35,9 +35,9 @@ __all__ = ["PAGE", "page", "problems"]
 PAGE = "docs/kombu-names.md"
 ANSWERS = Path(__file__).with_name("kombu_names.toml")
 OURS = "minibroker_client"
-SAME = "the same"
-ABSENT = "not here"
-UNANSWERED = "nobody has looked at it yet"
+SAME = "same name"
+ABSENT = "not available"
+UNANSWERED = "not reviewed yet"
 RELEASE = re.compile(r"Kombu (\d+\.\d+)")
 
 
@@ -179,7 +179,7 @@ def page(kombu: Path, release: str, answers: Answers) -> str:
     for row in Comparison(kombu, answers).rows():
         grouped.setdefault((row.place, row.here, row.text), []).append(row.name)
     lines = [answers.introduction.format(release=release)]
-    lines.append("\n| Kombu | here | |\n| --- | --- | --- |\n")
+    lines.append("\n| Kombu | `minibroker_client` | Notes |\n| --- | --- | --- |\n")
     for (place, here, text), names in grouped.items():
         shown = " ".join(f"`{name}`" for name in names if name)
         owner = f"**{f'kombu.{place}'.rstrip('.')}** "
@@ -192,16 +192,16 @@ def problems(root: Path, kombu: Path | None = None, answers: Path = ANSWERS) -> 
     kombu = kombu or folder_of("kombu")
     written = root / PAGE
     if not written.is_file():
-        return [f"{PAGE}: there is no such page"]
+        return [f"{PAGE}: the page does not exist"]
     text = written.read_text(encoding="utf-8")
     release = RELEASE.search(text)
     if kombu is None or release is None or release[1] != _installed():
         return []
     known = Answers(answers)
-    found = [] if page(kombu, release[1], known) == text else ["stale, write it with `make names`"]
+    found = [] if page(kombu, release[1], known) == text else ["out of date; run `make names`"]
     found += [line.strip("| \n") for line in text.splitlines() if UNANSWERED in line]
     return [f"{PAGE}: {each}" for each in found] + [
-        f"{answers.name}: no name needs the answer for {name!r}" for name in known.unused()
+        f"{answers.name}: the entry {name!r} matches no name" for name in known.unused()
     ]
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def test_a_page_that_is_missing_or_stale_is_a_problem(tmp_path: Path, plant: Plant) -> None:
-    stale = [f"{PAGE}: stale, write it again with `make semantics`"]
+    stale = [f"{PAGE}: out of date; run `make semantics`"]
     assert problems(tmp_path) == stale
     plant(PAGE, page())
     assert problems(tmp_path) == []
@@ -54,8 +54,9 @@ def test_each_number_is_that_of_a_rule() -> None:
     "row",
     [
         "| `queue.purge` | `queue`, `nowait` | `message_count` | 39 |",
-        "| Whether AMQP 0-8 is spoken, too (1) | yes | yes | no | no |",
-        "| `NotFound` | 404 | channel | no such queue, exchange or virtual host |",
+        "| Whether AMQP 0-8 is also supported (1) | yes | yes | no | no |",
+        "| `NotFound` | 404 | channel | The queue, exchange or virtual host does not exist |",
+        "| `LogDamaged` |  |  | Alias of `LogCorrupt` |",
     ],
 )
 def test_the_page_says_what_the_tables_of_the_code_say(row: str) -> None:

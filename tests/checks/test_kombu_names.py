@@ -79,42 +79,38 @@ def test_public_names_are_read_without_an_import(kombu: Path) -> None:
 def test_each_name_has_a_row_with_its_answer(kombu: Path) -> None:
     text = rows(kombu)
     for row in (
-        "| **kombu.common** `maybe_declare` `QoS` | the same |  |",
-        "| **kombu.common** `uuid` | the same | 36 characters |",
+        "| **kombu.common** `maybe_declare` `QoS` | same name |  |",
+        "| **kombu.common** `uuid` | same name | 36 characters |",
         "| **kombu.common** `offered` | `common.given` |  |",
-        "| **kombu.common** `logger` | not here | its own |",
-        "| **kombu.common** `QoS(taste)` | not here | no taste |",
-        "| **kombu.common.QoS** `prev` `value` `set` | the same |  |",
-        "| **kombu.hub.loop** `Hub` | not here | no loop |",
+        "| **kombu.common** `logger` | not available | its own |",
+        "| **kombu.common** `QoS(taste)` | not available | no taste |",
+        "| **kombu.common.QoS** `prev` `value` `set` | same name |  |",
+        "| **kombu.hub.loop** `Hub` | not available | no loop |",
     ):
         assert row in text
     assert text[0] == "Names of Kombu 5.9."
 
 
 def test_what_is_new_in_another_kombu_gets_a_row_that_says_so(kombu: Path) -> None:
-    assert "| **kombu.common** `thing` | not here | nobody has looked at it yet |" in rows(kombu)
-    assert "| **kombu.common.QoS** `smell` | not here | nobody has looked at it yet |" in rows(
-        kombu
-    )
+    assert "| **kombu.common** `thing` | not available | not reviewed yet |" in rows(kombu)
+    assert "| **kombu.common.QoS** `smell` | not available | not reviewed yet |" in rows(kombu)
 
 
 def test_a_page_that_is_stale_or_has_open_questions_is_a_problem(
     tmp_path: Path, plant: Plant, kombu: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rules = tmp_path / "rules.toml"
-    assert problems(tmp_path, kombu, rules) == [f"{PAGE}: there is no such page"]
+    assert problems(tmp_path, kombu, rules) == [f"{PAGE}: the page does not exist"]
     plant(PAGE, "\n".join([*rows(kombu), ""]))
-    assert problems(tmp_path, kombu, rules) == []  # another Kombu is installed
+    assert problems(tmp_path, kombu, rules) == []  # a different Kombu version is installed
     monkeypatch.setattr("kombu_names.version", lambda _: "5.9.3")
     found = problems(tmp_path, kombu, rules)
-    assert [each for each in found if "stale" in each] == []
-    assert len([each for each in found if "nobody has looked" in each]) == 2
+    assert [each for each in found if "out of date" in each] == []
+    assert len([each for each in found if "not reviewed" in each]) == 2
     plant("rules.toml", f'{RULES}"common.gone" = "x"\n')
-    assert "rules.toml: no name needs the answer for 'common.gone'" in problems(
-        tmp_path, kombu, rules
-    )
+    assert "rules.toml: the entry 'common.gone' matches no name" in problems(tmp_path, kombu, rules)
     plant(PAGE, "\n".join([*rows(kombu)[:-1], ""]))
-    assert f"{PAGE}: stale, write it with `make names`" in problems(tmp_path, kombu, rules)
+    assert f"{PAGE}: out of date; run `make names`" in problems(tmp_path, kombu, rules)
 
 
 def test_the_installed_kombu_is_read() -> None:
