@@ -1,7 +1,8 @@
-"""Pages about modules, made of their public names, signatures and docstrings.
+"""Generates the API reference from public names, signatures and docstrings.
 
-What is public is in a module's `__all__`. A class has the public members that this project has
-written, also those that it inherits. Attributes have the text that stands below them.
+A name is public if it is in its module's `__all__`. A class lists the public members that this
+project defines, including inherited ones. An attribute is described by the docstring below its
+assignment.
 """
 
 from __future__ import annotations
@@ -14,28 +15,38 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
+from textwrap import dedent
 from typing import Any, ForwardRef
 
 __all__ = ["Api", "Contents", "attribute_texts", "cell"]
 
 OURS = "minibroker"
 WIDTH = 100
-SECTION = re.compile(r"(Args|Raises):")
-ITEM = re.compile(r"    (\*{0,2}\w+): (.*)")
+SECTION = re.compile(r"^([A-Z][a-z]+(?: Args)?):\n(    .*\n(?:    .*\n|\n)*)", re.MULTILINE)
+LISTS = frozenset({"Args", "Attributes", "Keyword Args", "Raises", "Warns"})
+ITEM = re.compile(r"^([*\w.]+): ", re.MULTILINE)
+GENERATED_DOCSTRING = re.compile(r"\w+\(")
+"""The signature that a dataclass or named tuple has in place of a missing docstring."""
+RETURNED = """
+## Related classes
+
+The API above returns instances of these classes or inherits from them. Do not instantiate them
+directly.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """What one page is about."""
+    """The title and scope of one API reference page."""
 
     title: str
     modules: tuple[str, ...]
-    """Those whose names it has, each where it comes first."""
+    """The modules to document. A name that several of them export is described under the first."""
     returned: tuple[str, ...] = ()
-    """Classes that nobody makes but whose objects one gets, as `module:name`."""
+    """Classes that users receive from the API but do not instantiate, as `module:name`."""
 
     def names(self) -> Iterator[tuple[str, str, Any]]:
-        """Module, name and value of everything."""
+        """Yield the module, name and value of each public object. `returned` has no module."""
         for module in self.modules:
             for name in sorted(import_module(module).__all__, key=str.lower):
                 value = getattr(import_module(module), name)
@@ -47,34 +58,41 @@ class Contents:
 
 
 def cell(text: str) -> str:
-    """A text as it stands in a table."""
+    """Format a string as a Markdown table cell."""
     return " ".join(text.split()).replace("|", "\\|")
 
 
 def summary(thing: object) -> str:
-    """The first paragraph of a docstring."""
+    """Return the first paragraph of an object's docstring, on one line."""
     return " ".join((inspect.getdoc(thing) or "").split("\n\n")[0].split())
 
 
 class Api:
-    """The texts about several pages of names, which refer to each other."""
+    """A renderer for a set of API reference pages that refer to each other."""
 
     def __init__(self, pages: Iterable[Contents], internal: Mapping[str, str]) -> None:
         self.internal = {name: set(names.split()) for name, names in internal.items()}
-        """By class, as `module.Class`: members that only this project calls; * for all."""
-        self.classes = {
-            value for page in pages for *_, value in page.names() if inspect.isclass(value)
+        """The internal members to omit, by `module.Class`. `*` omits all members."""
+        documented = [(name, value) for page in pages for _, name, value in page.names()]
+        self.classes = {value for _, value in documented if inspect.isclass(value)}
+        self.standard_names = {
+            id(value): name
+            for name, value in documented
+            if (inspect.isclass(value) or inspect.isfunction(value)) and value.__name__ == name
         }
+        """The name under which each class and function was defined, by `id`, if it is public."""
 
     def text_of(self, page: Contents) -> str:
-        """All but the head of a page."""
+        """Return the Markdown for a page, without its title."""
         parts, seen, last = [], set[int](), ""
         for module, name, value in page.names():
-            if module and module != last:
-                parts.append(f"\n## {module}\n\n{summary(import_module(module))}\n")
+            if module != last:
+                parts.append(
+                    f"\n## {module}\n\n{summary(import_module(module))}\n" if module else RETURNED
+                )
                 last = module
-            if inspect.isclass(value) and value.__name__ not in {name, f"_{name}"}:
-                parts.append(f"\n### {name}\n\nAnother name of `{value.__name__}`.\n")
+            if (standard := self.standard_names.get(id(value), name)) != name:
+                parts.append(f"\n### {name}\n\nAlias of `{standard}`.\n")
                 continue
             if id(value) not in seen:
                 parts.append(f"\n### {name}\n")
@@ -89,7 +107,7 @@ class Api:
         elif inspect.isroutine(value) or hasattr(value, "__wrapped__"):
             yield from _function(name, value)
         else:
-            yield f"\n{_text_of_constant(name, value) or f'A `{type(value).__name__}`.'}\n"
+            yield f"\n{_text_of_constant(name, value) or f'Type: `{type(value).__name__}`.'}\n"
 
     def _class(self, name: str, value: type) -> Iterator[str]:
         yield from _function(name, value)
@@ -100,7 +118,7 @@ class Api:
             if not any(each in other.__mro__[1:] for other in bases)
         ]
         if nearest:
-            yield f"\nIt inherits from {' and '.join(nearest)}.\n"
+            yield f"\nInherits from {' and '.join(nearest)}.\n"
         attributes, methods = [], []
         for member, found in self._members(value, bases).items():
             if isinstance(found, property):
@@ -110,11 +128,11 @@ class Api:
             elif text := attribute_texts(value).get(member, ""):
                 attributes.append(f"| `{member}` | {cell(text)} |\n")
         if attributes:
-            yield from ("\n| attribute | |\n| --- | --- |\n", *attributes)
+            yield from ("\n| Attribute | Description |\n| --- | --- |\n", *attributes)
         yield from methods
 
     def _members(self, owner: type, bases: Iterable[type]) -> dict[str, Any]:
-        """The public members of a class that are written here, without those of the bases."""
+        """Return the public members defined in this project, except those shown for `bases`."""
         found: dict[str, Any] = {}
         hidden = set[str]()
         told = {each for base in bases for each in base.__mro__}
@@ -128,28 +146,28 @@ class Api:
 
 
 def _plain(member: Any) -> Any:
-    """The function in a method of the class, or a static one."""
+    """Unwrap a `classmethod` or `staticmethod`. Other members are returned unchanged."""
     return member.__func__ if isinstance(member, classmethod | staticmethod) else member
 
 
 def _function(name: str, function: Any, *, is_method: bool = False) -> Iterator[str]:
-    """How to call something, and its docstring."""
-    if not getattr(function, "_is_protocol", False):  # nobody calls one
+    """Yield the Markdown for a callable's signature and docstring."""
+    if not getattr(function, "_is_protocol", False):  # a protocol cannot be instantiated
         yield f"\n```text\n{signature(name, function, is_method=is_method)}\n```\n"
     text = inspect.getdoc(function)
-    if text and not text.startswith(f"{name}("):  # what `dataclass` makes
+    if text and not GENERATED_DOCSTRING.match(text):
         yield f"\n{markdown(text)}\n"
 
 
 class _Written(str):
-    """An annotation as it stands in the source."""
+    """An annotation in source form, whose `repr` has no quotes."""
 
     __slots__ = ()
     __repr__ = str.__str__
 
 
 def signature(name: str, function: Any, *, is_method: bool = False) -> str:
-    """A call with its parameters, one a line where they are many."""
+    """Format a signature, with one parameter per line if it does not fit on a single line."""
     try:
         known = inspect.signature(function)
     except (TypeError, ValueError):
@@ -182,30 +200,25 @@ def _written(annotation: Any) -> Any:
 
 
 def _default(value: Any) -> Any:
-    """A default, without where it happens to lie in memory."""
+    """Replace a default value with `...` if its `repr` contains a memory address."""
     return _Written("...") if " at 0x" in repr(value) else value
 
 
 def markdown(text: str) -> str:
-    """A docstring, with its arguments as a list."""
-    lines: list[str] = []
-    in_section = False
-    for line in text.splitlines():
-        if SECTION.fullmatch(line):
-            in_section = True
-            continue
-        item = ITEM.fullmatch(line) if in_section else None
-        if item is not None:
-            lines.append(f"- `{item[1]}`: {item[2]}")
-            continue
-        in_section = in_section and (not line or line.startswith(" "))
-        lines.append(line[6:] if in_section and line.startswith("        ") else line)
-    return "\n".join(lines)
+    """Convert a Google-style docstring to Markdown."""
+    return SECTION.sub(_section, f"{text}\n").rstrip()
+
+
+def _section(found: re.Match[str]) -> str:
+    title, body = found[1], dedent(found[2])
+    if title in LISTS:
+        body = ITEM.sub(r"- `\1`: ", body).replace("\n    ", "\n  ")
+    return f"**{title}:**\n\n{body}"
 
 
 @cache
 def attribute_texts(owner: type) -> dict[str, str]:
-    """The texts below the attributes of a class, and below those that `__init__` gives itself."""
+    """Return the docstrings of a class's attributes, including those assigned in `__init__`."""
     tree = _classes(owner.__module__).get(owner.__qualname__)
     if tree is None:
         return {}
@@ -218,7 +231,7 @@ def attribute_texts(owner: type) -> dict[str, str]:
 
 @cache
 def _classes(module: str) -> dict[str, ast.ClassDef]:
-    """The classes of one of our modules, which `inspect` would read again for each."""
+    """Parse a project module's classes once; `inspect` would parse the module for each class."""
     if not module.startswith(OURS):
         return {}
     tree = ast.parse(inspect.getsource(import_module(module)))
@@ -226,7 +239,7 @@ def _classes(module: str) -> dict[str, ast.ClassDef]:
 
 
 def _texts(body: list[ast.stmt], prefix: str) -> Iterator[tuple[str, str]]:
-    """What is assigned in a block, with the text behind it."""
+    """Yield the name and docstring of each documented assignment whose target has `prefix`."""
     for node, after in zip(body, [*body[1:], None], strict=True):
         if isinstance(node, ast.Assign | ast.AnnAssign):
             target = node.targets[0] if isinstance(node, ast.Assign) else node.target
@@ -237,7 +250,7 @@ def _texts(body: list[ast.stmt], prefix: str) -> Iterator[tuple[str, str]]:
 
 
 def _text_of_constant(name: str, value: object) -> str:
-    """The text below a constant, in whichever of our modules it is defined."""
+    """Return a constant's docstring from the project module that defines it, or ""."""
     for key, module in sorted(sys.modules.items()):
         if key.startswith(OURS) and vars(module).get(name) is value:
             text = dict(_texts(ast.parse(inspect.getsource(module)).body, "")).get(name)

@@ -22,7 +22,7 @@ SHOP = '''
 It is open.
 """
 from __future__ import annotations
-__all__ = ["Shop", "Stall", "LIMIT", "open_all"]
+__all__ = ["Shop", "Stall", "LIMIT", "open_all", "Booth", "begin"]
 LIMIT = 3
 """How many there may be."""
 def open_all(names: list[str], *, until: float = 8) -> int:
@@ -51,6 +51,8 @@ class Shop:
 class Stall(Shop):
     """Without a door."""
     def move(self): ...
+Booth = Stall
+begin = open_all
 '''
 
 
@@ -63,16 +65,19 @@ def text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 def test_each_public_name_has_its_signature_and_docstring(text: str) -> None:
-    assert text.startswith(
-        "\n## minibroker_shop\n\nA shop.\n\n### LIMIT\n\nHow many there may be.\n"
-    )
+    assert text.startswith("\n## minibroker_shop\n\nA shop.\n\n### ")
+    assert "\n### LIMIT\n\nHow many there may be.\n" in text
     assert (
         "```text\nopen_all(names: list[str], *, until: float = 8) -> int\n```\n\nOpen | them."
         in text
     )
-    assert "- `names`: of those\n  that are closed.\n\nRaises ValueError.\n" in text
+    assert "**Args:**\n\n- `names`: of those\n  that are closed.\n\nRaises ValueError.\n" in text
     assert "```text\nShop(name: str)\n```" in text
     assert "```text\nawait Shop.close()\n```\n\nLock the door.\n" in text
+
+
+def test_an_alias_only_refers_to_its_standard_name(text: str) -> None:
+    assert "### begin\n\nAlias of `open_all`.\n\n### Booth\n\nAlias of `Stall`.\n\n### " in text
 
 
 def test_attributes_have_the_text_below_them(text: str) -> None:
@@ -84,7 +89,7 @@ def test_attributes_have_the_text_below_them(text: str) -> None:
 
 def test_what_a_base_has_or_only_the_project_calls_is_left_out(text: str) -> None:
     assert "sweep" not in text
-    assert "Without a door.\n\nIt inherits from `Shop`.\n\n```text\nStall.move()\n```" in text
+    assert "Without a door.\n\nInherits from `Shop`.\n\n```text\nStall.move()\n```" in text
 
 
 def test_a_long_signature_has_a_line_for_each_parameter() -> None:
@@ -105,6 +110,23 @@ def test_text_without_arguments_stays_as_it_is() -> None:
     assert markdown("One.\n\n    code()\n\nTwo.") == "One.\n\n    code()\n\nTwo."
 
 
+@pytest.mark.parametrize(
+    ("section", "expected"),
+    [
+        ("Args:\n    *names: One\n        two.", "**Args:**\n\n- `*names`: One\n  two."),
+        ("Raises:\n    amqp.NotFound: No queue.", "**Raises:**\n\n- `amqp.NotFound`: No queue."),
+        ("Returns:\n    count: not\n    a list.", "**Returns:**\n\ncount: not\na list."),
+        (
+            "Example:\n    ```python\n    x = 1\n\n    if x:\n        pass\n    ```",
+            "**Example:**\n\n```python\nx = 1\n\nif x:\n    pass\n```",
+        ),
+    ],
+)
+def test_docstring_sections_become_markdown(section: str, expected: str) -> None:
+    assert markdown(f"One.\n\n{section}") == f"One.\n\n{expected}"
+    assert markdown(f"One.\n\n{section}\n\nTwo.") == f"One.\n\n{expected}\n\nTwo."
+
+
 def test_the_pages_have_every_option_and_argument() -> None:
     made = pages()
     for option in OPTIONS:
@@ -120,7 +142,7 @@ def test_a_page_that_is_missing_or_stale_is_a_problem(tmp_path: Path) -> None:
     assert problems(tmp_path) == []
     (tmp_path / "docs/settings.md").write_text("old")
     (tmp_path / "docs/api/aio.md").unlink()
-    stale = "stale, write it with `make references`"
+    stale = "out of date; run `make references`"
     assert problems(tmp_path) == [f"docs/settings.md: {stale}", f"docs/api/aio.md: {stale}"]
 
 
