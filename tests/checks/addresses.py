@@ -74,10 +74,8 @@ def problems(root: Path) -> list[str]:
 def _in_line(line: str) -> list[str]:
     found = []
     if match := MACHINE_PATH.search(line):
-        found.append(f"a path of one machine: {line[match.start() :][:40].split(maxsplit=1)[0]}")
+        found.append(f"machine-specific path: {line[match.start() :][:40].split(maxsplit=1)[0]}")
     if INDEX_OPTION.search(line):
-        found.append("a package index: which one to use is the machine's business")
-    found += [
-        f"{host} is not in the list of hosts" for host in URL.findall(line) if host not in HOSTS
-    ]
+        found.append("package index option; configure the index on the machine instead")
+    found += [f"{host} is not an allowed host" for host in URL.findall(line) if host not in HOSTS]
     return found

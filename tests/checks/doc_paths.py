@@ -45,8 +45,8 @@ def problems(root: Path) -> list[str]:
             for quoted in QUOTED.findall(line):
                 path = SUFFIX.sub("", quoted)
                 if FILE.fullmatch(path) and not _exists(path, known):
-                    found.append(f"{name}:{number}: there is no {path}")
-            found += [f"{name}:{number}: dead link {link}" for link in _dead_links(page, line)]
+                    found.append(f"{name}:{number}: no such path: {path}")
+            found += [f"{name}:{number}: broken link: {link}" for link in _dead_links(page, line)]
     return [*found, *_named_in_code(root)]
 
 
@@ -104,4 +104,4 @@ def _named_in_code(root: Path) -> Iterator[str]:
         for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), start=1):
             for page in PAGE.findall(line):
                 if not (root / page).exists():
-                    yield f"{name_of(path, root)}:{number}: there is no {page}"
+                    yield f"{name_of(path, root)}:{number}: no such path: {page}"

@@ -64,6 +64,6 @@ def _comments(source: str) -> Iterator[tuple[int, str]]:
 def _in_comment(comment: str) -> Iterator[str]:
     for mark, form, shown in SUPPRESSIONS:
         if mark.search(comment) and not form.search(comment):
-            yield f"a suppression is written `{shown}`"
+            yield f"write a suppression as `{shown}`"
     if UNFINISHED.search(comment) and not WITH_ISSUE.search(comment):
-        yield "unfinished work is written `TODO(#issue): what`"
+        yield "mark unfinished work as `TODO(#issue): task`"

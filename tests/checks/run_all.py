@@ -26,7 +26,7 @@ CHECKS: dict[str, Callable[[Path], list[str]]] = {
     "AMQP coverage": amqp_coverage.problems,
     "doc paths": doc_paths.problems,
     "habits": habits.problems,
-    "Kombu's names": kombu_names.problems,
+    "Kombu names": kombu_names.problems,
     "references": references.problems,
     "semantics coverage": semantics_coverage.problems,
 }

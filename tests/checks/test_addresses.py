@@ -24,7 +24,7 @@ SCHEME = "https:" + "//"
 def test_a_path_of_one_machine_is_a_problem(tmp_path: Path, plant: Plant, text: str) -> None:
     plant("docs/a.md", f"first\n{text}\n")
     (problem,) = problems(tmp_path)
-    assert problem.startswith("docs/a.md:2: a path of one machine: /")
+    assert problem.startswith("docs/a.md:2: machine-specific path: /")
 
 
 @pytest.mark.parametrize(
@@ -41,12 +41,12 @@ def test_a_path_below_something_is_not(tmp_path: Path, plant: Plant, text: str) 
 def test_a_package_index_is_a_problem(tmp_path: Path, plant: Plant, option: str) -> None:
     plant("Makefile", f"pip install {option}\n")
     (problem,) = problems(tmp_path)
-    assert problem.startswith("Makefile:1: a package index")
+    assert problem.startswith("Makefile:1: package index option")
 
 
 def test_an_address_leads_to_a_listed_host(tmp_path: Path, plant: Plant) -> None:
     plant("docs/a.md", f"<{SCHEME}www.rabbitmq.com/docs> {SCHEME}elsewhere.net/x\n")
-    assert problems(tmp_path) == ["docs/a.md:1: elsewhere.net is not in the list of hosts"]
+    assert problems(tmp_path) == ["docs/a.md:1: elsewhere.net is not an allowed host"]
 
 
 def test_files_that_are_not_text_are_passed_over(tmp_path: Path) -> None:

@@ -42,14 +42,14 @@ def test_what_exists_may_be_named(tmp_path: Path, plant: Plant, text: str) -> No
 @pytest.mark.parametrize(
     ("text", "name"),
     [
-        ("`minibroker/queues/gone.py`", "there is no minibroker/queues/gone.py"),
-        ("`eady.py`", "there is no eady.py"),
-        ("`gone/`", "there is no gone/"),
-        ("`queues/*.md`", "there is no queues/*.md"),
-        ("`gone.py::test_it`", "there is no gone.py"),
-        ("[x](docs/gone.md#part)", "dead link docs/gone.md#part"),
-        ("```\n```\n[x](gone.md)", "dead link gone.md"),
-        ("[x](docs/flow.md#gone)", "dead link docs/flow.md#gone"),
+        ("`minibroker/queues/gone.py`", "no such path: minibroker/queues/gone.py"),
+        ("`eady.py`", "no such path: eady.py"),
+        ("`gone/`", "no such path: gone/"),
+        ("`queues/*.md`", "no such path: queues/*.md"),
+        ("`gone.py::test_it`", "no such path: gone.py"),
+        ("[x](docs/gone.md#part)", "broken link: docs/gone.md#part"),
+        ("```\n```\n[x](gone.md)", "broken link: gone.md"),
+        ("[x](docs/flow.md#gone)", "broken link: docs/flow.md#gone"),
     ],
 )
 def test_what_does_not_exist_is_a_problem(
@@ -62,7 +62,7 @@ def test_what_does_not_exist_is_a_problem(
 
 def test_a_link_is_relative_to_its_page(tmp_path: Path, plant: Plant) -> None:
     plant("docs/a.md", "[right](flow.md) [wrong](docs/flow.md)")
-    assert problems(tmp_path) == ["docs/a.md:1: dead link docs/flow.md"]
+    assert problems(tmp_path) == ["docs/a.md:1: broken link: docs/flow.md"]
 
 
 def test_pages_outside_the_docs_and_those_about_the_past_are_not_read(
@@ -75,4 +75,4 @@ def test_pages_outside_the_docs_and_those_about_the_past_are_not_read(
 
 def test_a_page_that_the_code_names_exists(tmp_path: Path, plant: Plant) -> None:
     plant("minibroker/a.py", "# see docs/flow.md\n# and docs/gone.md\n")
-    assert problems(tmp_path) == ["minibroker/a.py:2: there is no docs/gone.md"]
+    assert problems(tmp_path) == ["minibroker/a.py:2: no such path: docs/gone.md"]

@@ -37,7 +37,7 @@ def test_a_suppression_without_code_or_reason_is_a_problem(
 ) -> None:
     plant("minibroker/a.py", f"x = 1\ny = 2  {comment}\n")
     (problem, *_) = problems(tmp_path)
-    assert problem.startswith("minibroker/a.py:2: a suppression is written `# ")
+    assert problem.startswith("minibroker/a.py:2: write a suppression as `# ")
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_a_suppression_with_code_and_reason_is_fine(
 )
 def test_unfinished_work_names_its_issue(tmp_path: Path, plant: Plant, comment: str) -> None:
     plant("bench/a.py", f"y = 2  {comment}\n")
-    assert problems(tmp_path) == ["bench/a.py:1: unfinished work is written `TODO(#issue): what`"]
+    assert problems(tmp_path) == ["bench/a.py:1: mark unfinished work as `TODO(#issue): task`"]
 
 
 def test_what_a_string_says_is_no_comment(tmp_path: Path, plant: Plant) -> None:
