@@ -21,7 +21,7 @@ SCHEME = "https:" + "//"
 @pytest.mark.parametrize(
     "text", [f"see {HOME}ann/x", f'"{HOME}ann"', f"PATH={HOME}x", "`/ro" + "ot/.x`"]
 )
-def test_a_path_of_one_machine_is_a_problem(tmp_path: Path, plant: Plant, text: str) -> None:
+def test_a_machine_specific_path_is_reported(tmp_path: Path, plant: Plant, text: str) -> None:
     plant("docs/a.md", f"first\n{text}\n")
     (problem,) = problems(tmp_path)
     assert problem.startswith("docs/a.md:2: machine-specific path: /")
@@ -30,7 +30,9 @@ def test_a_path_of_one_machine_is_a_problem(tmp_path: Path, plant: Plant, text: 
 @pytest.mark.parametrize(
     "text", [f"client{HOME}x", f"~{HOME}x", f"$ROOT{HOME}x", '"/ho' + 'me"', "/ro" + "ot"]
 )
-def test_a_path_below_something_is_not(tmp_path: Path, plant: Plant, text: str) -> None:
+def test_relative_paths_and_bare_directory_names_are_allowed(
+    tmp_path: Path, plant: Plant, text: str
+) -> None:
     plant("docs/a.md", text)
     assert problems(tmp_path) == []
 
@@ -44,12 +46,12 @@ def test_a_package_index_is_a_problem(tmp_path: Path, plant: Plant, option: str)
     assert problem.startswith("Makefile:1: package index option")
 
 
-def test_an_address_leads_to_a_listed_host(tmp_path: Path, plant: Plant) -> None:
+def test_a_url_must_use_an_allowed_host(tmp_path: Path, plant: Plant) -> None:
     plant("docs/a.md", f"<{SCHEME}www.rabbitmq.com/docs> {SCHEME}elsewhere.net/x\n")
     assert problems(tmp_path) == ["docs/a.md:1: elsewhere.net is not an allowed host"]
 
 
-def test_files_that_are_not_text_are_passed_over(tmp_path: Path) -> None:
+def test_binary_files_are_skipped(tmp_path: Path) -> None:
     (tmp_path / "picture.png").write_bytes(b"\xff\xfe")
     assert problems(tmp_path) == []
 

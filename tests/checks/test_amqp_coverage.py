@@ -33,7 +33,7 @@ def test_a_page_that_is_missing_or_stale_is_a_problem(tmp_path: Path, plant: Pla
         ("direct_reply_to", "no rule for direct_reply_to in Capabilities"),
     ],
 )
-def test_what_the_code_knows_and_no_rule_is_about_is_a_problem(
+def test_an_implemented_name_without_a_rule_is_reported(
     tmp_path: Path, plant: Plant, gone: str, problem: str
 ) -> None:
     text = LINES.read_text(encoding="utf-8")
@@ -43,7 +43,7 @@ def test_what_the_code_knows_and_no_rule_is_about_is_a_problem(
     assert f"lines.toml: {problem}" in problems(tmp_path, tmp_path / "lines.toml")
 
 
-def test_each_number_is_that_of_a_rule() -> None:
+def test_each_rule_number_exists() -> None:
     rules = semantics_coverage.LINES.read_text(encoding="utf-8")
     sections = tomllib.loads(LINES.read_text(encoding="utf-8")).values()
     numbers = {number for names in sections for own in names.values() for number in own}
@@ -59,5 +59,5 @@ def test_each_number_is_that_of_a_rule() -> None:
         "| `LogDamaged` |  |  | Alias of `LogCorrupt` |",
     ],
 )
-def test_the_page_says_what_the_tables_of_the_code_say(row: str) -> None:
+def test_the_page_has_rows_from_the_source_tables(row: str) -> None:
     assert f"\n{row}\n" in page()

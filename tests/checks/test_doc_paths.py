@@ -34,7 +34,9 @@ def _tree(plant: Plant) -> None:
         "```\nno/such.py `no/such.py` [x](no.md)\n```",
     ],
 )
-def test_what_exists_may_be_named(tmp_path: Path, plant: Plant, text: str) -> None:
+def test_existing_paths_and_valid_links_are_accepted(
+    tmp_path: Path, plant: Plant, text: str
+) -> None:
     plant("README.md", text)
     assert problems(tmp_path) == []
 
@@ -52,7 +54,7 @@ def test_what_exists_may_be_named(tmp_path: Path, plant: Plant, text: str) -> No
         ("[x](docs/flow.md#gone)", "broken link: docs/flow.md#gone"),
     ],
 )
-def test_what_does_not_exist_is_a_problem(
+def test_missing_paths_and_broken_links_are_reported(
     tmp_path: Path, plant: Plant, text: str, name: str
 ) -> None:
     plant("README.md", text)
@@ -65,14 +67,12 @@ def test_a_link_is_relative_to_its_page(tmp_path: Path, plant: Plant) -> None:
     assert problems(tmp_path) == ["docs/a.md:1: broken link: docs/flow.md"]
 
 
-def test_pages_outside_the_docs_and_those_about_the_past_are_not_read(
-    tmp_path: Path, plant: Plant
-) -> None:
+def test_exempt_pages_and_pages_outside_the_docs_are_skipped(tmp_path: Path, plant: Plant) -> None:
     for name in ("tests/notes.md", *EXEMPT):
         plant(name, "`gone.py`")
     assert problems(tmp_path) == []
 
 
-def test_a_page_that_the_code_names_exists(tmp_path: Path, plant: Plant) -> None:
+def test_a_page_named_in_the_source_must_exist(tmp_path: Path, plant: Plant) -> None:
     plant("minibroker/a.py", "# see docs/flow.md\n# and docs/gone.md\n")
     assert problems(tmp_path) == ["minibroker/a.py:2: no such path: docs/gone.md"]

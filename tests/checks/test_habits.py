@@ -64,11 +64,11 @@ def test_a_suppression_with_code_and_reason_is_fine(
 @pytest.mark.parametrize(
     "comment", ["# TODO: later", "# TODO #12 later", "# FIXME", "# XXX(#1): no"]
 )
-def test_unfinished_work_names_its_issue(tmp_path: Path, plant: Plant, comment: str) -> None:
+def test_a_todo_must_refer_to_an_issue(tmp_path: Path, plant: Plant, comment: str) -> None:
     plant("bench/a.py", f"y = 2  {comment}\n")
     assert problems(tmp_path) == ["bench/a.py:1: mark unfinished work as `TODO(#issue): task`"]
 
 
-def test_what_a_string_says_is_no_comment(tmp_path: Path, plant: Plant) -> None:
+def test_string_literals_are_not_treated_as_comments(tmp_path: Path, plant: Plant) -> None:
     plant("minibroker/a.py", 'x = "# noqa and # TODO"\n')
     assert problems(tmp_path) == []

@@ -76,7 +76,7 @@ def test_public_names_are_read_without_an_import(kombu: Path) -> None:
     )  # fmt: skip
 
 
-def test_each_name_has_a_row_with_its_answer(kombu: Path) -> None:
+def test_each_name_has_a_row_with_its_equivalent(kombu: Path) -> None:
     text = rows(kombu)
     for row in (
         "| **kombu.common** `maybe_declare` `QoS` | same name |  |",
@@ -91,12 +91,12 @@ def test_each_name_has_a_row_with_its_answer(kombu: Path) -> None:
     assert text[0] == "Names of Kombu 5.9."
 
 
-def test_what_is_new_in_another_kombu_gets_a_row_that_says_so(kombu: Path) -> None:
+def test_a_new_kombu_name_is_marked_as_not_reviewed(kombu: Path) -> None:
     assert "| **kombu.common** `thing` | not available | not reviewed yet |" in rows(kombu)
     assert "| **kombu.common.QoS** `smell` | not available | not reviewed yet |" in rows(kombu)
 
 
-def test_a_page_that_is_stale_or_has_open_questions_is_a_problem(
+def test_an_outdated_page_or_unreviewed_name_is_reported(
     tmp_path: Path, plant: Plant, kombu: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rules = tmp_path / "rules.toml"

@@ -80,14 +80,14 @@ def test_an_alias_only_refers_to_its_standard_name(text: str) -> None:
     assert "### begin\n\nAlias of `open_all`.\n\n### Booth\n\nAlias of `Stall`.\n\n### " in text
 
 
-def test_attributes_have_the_text_below_them(text: str) -> None:
+def test_attributes_are_listed_with_their_docstrings(text: str) -> None:
     for row in ("| `size` | In metres. |", "| `name` | Over the door. |",
                 "| `full` | Whether nobody fits in. |"):  # fmt: skip
         assert text.count(row) == 1
     assert "_till" not in text
 
 
-def test_what_a_base_has_or_only_the_project_calls_is_left_out(text: str) -> None:
+def test_inherited_and_internal_members_are_omitted(text: str) -> None:
     assert "sweep" not in text
     assert "Without a door.\n\nInherits from `Shop`.\n\n```text\nStall.move()\n```" in text
 
@@ -106,7 +106,7 @@ def test_a_long_signature_has_a_line_for_each_parameter() -> None:
     )
 
 
-def test_text_without_arguments_stays_as_it_is() -> None:
+def test_a_docstring_without_sections_is_unchanged() -> None:
     assert markdown("One.\n\n    code()\n\nTwo.") == "One.\n\n    code()\n\nTwo."
 
 
@@ -146,7 +146,7 @@ def test_a_page_that_is_missing_or_stale_is_a_problem(tmp_path: Path) -> None:
     assert problems(tmp_path) == [f"docs/settings.md: {stale}", f"docs/api/aio.md: {stale}"]
 
 
-def test_what_is_left_out_of_the_pages_exists() -> None:
+def test_each_member_listed_as_internal_exists() -> None:
     """A renamed internal member would otherwise appear in the reference under its new name."""
     for place, names in INTERNAL.items():
         module, _, name = place.rpartition(".")

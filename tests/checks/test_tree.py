@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from planting import Plant
 
 
-def test_what_tools_make_is_not_part_of_the_tree(tmp_path: Path, plant: Plant) -> None:
+def test_generated_directories_are_skipped(tmp_path: Path, plant: Plant) -> None:
     for name in (
         "a.py",
         ".venv/b.py",
