@@ -1,4 +1,4 @@
-"""A small shop on any broker: `python examples/orders.py URL` prints the same for each URL.
+"""A small shop that runs on any broker and prints the same output for every URL.
 
     python examples/orders.py memory://
     python examples/orders.py file:///tmp/shop
@@ -6,8 +6,8 @@
     python examples/orders.py redis://localhost/0
     python examples/orders.py sqs://KEY:SECRET@localhost:4566/
 
-Orders go to an exchange; billing bills them and says so on the same exchange, shipping ships what
-is paid. What cannot be billed is dead-lettered, and a parcel that is dropped is tried again.
+Orders are published to an exchange. Billing charges each order and republishes it as paid, and
+shipping ships the paid orders. An invalid order is dead-lettered, and a failed shipment is retried.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from minibroker_client import Connection, Exchange, Message, Queue
 
 URL = sys.argv[1] if len(sys.argv) > 1 else "memory://"
 ORDERS = [("tea", 3), ("cups", 2), ("nothing", 0), ("kettle", 1), ("spoons", 12)]
-PATIENCE = 30
-"""Seconds that any step may take."""
+TIMEOUT = 30
+"""Maximum time for each step, in seconds."""
 
 shop = Exchange("shop", type="topic", durable=True)
 failed = Exchange("shop-failed", type="fanout", durable=True)
@@ -29,11 +29,11 @@ billing = Queue(
     queue_arguments={"x-dead-letter-exchange": failed.name},
 )  # fmt: skip
 shipping = Queue("shop-shipping", shop, routing_key="order.paid", durable=True)
-graves = Queue("shop-graves", failed, durable=True)
+dead_letters = Queue("shop-dead-letters", failed, durable=True)
 
 
 class Shop:
-    """Two consumers on one connection, and what they did."""
+    """Two consumers on one connection, with a record of the orders that they handled."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -43,7 +43,7 @@ class Shop:
         self.dropped: set[str] = set()
 
     def bill(self, order: dict[str, Any], message: Message) -> None:
-        """Bill an order, or reject one that is for nothing."""
+        """Bill an order, or reject it if its quantity is zero."""
         if order["number"] < 1:
             message.reject()
             return
@@ -68,29 +68,29 @@ class Shop:
             self.connection.Consumer([shipping], callbacks=[self.ship], prefetch_count=2),
         ):
             while len(self.shipped) < len(ORDERS) - 1:
-                self.connection.drain_events(timeout=PATIENCE)
+                self.connection.drain_events(timeout=TIMEOUT)
 
 
 def main() -> None:
-    """Open the shop, sell, and close it without leaving anything behind."""
+    """Declare the topology, process the orders, print a summary and delete the topology."""
     with Connection(URL) as connection:
         channel = connection.default_channel
-        for queue in (billing, shipping, graves):
+        for queue in (billing, shipping, dead_letters):
             queue(channel).declare()
-        sells = Shop(connection)
+        store = Shop(connection)
         for what, number in ORDERS:
             order = {"what": what, "number": number}
-            sells.producer.publish(order, routing_key="order.new", delivery_mode=2)
-        sells.run()
-        grave = connection.SimpleQueue(graves).get(timeout=PATIENCE)
-        grave.ack()
+            store.producer.publish(order, routing_key="order.new", delivery_mode=2)
+        store.run()
+        dead = connection.SimpleQueue(dead_letters).get(timeout=TIMEOUT)
+        dead.ack()
 
-        print("billed:", ", ".join(sorted(sells.billed)))
-        print("shipped:", ", ".join(sorted(sells.shipped)))
-        print("dropped once:", ", ".join(sells.dropped))
-        death = grave.headers["x-death"][0]
-        print("dead-lettered:", grave.payload["what"], "by", death["queue"], "as", death["reason"])
-        for queue in (billing, shipping, graves):
+        print("billed:", ", ".join(sorted(store.billed)))
+        print("shipped:", ", ".join(sorted(store.shipped)))
+        print("dropped once:", ", ".join(store.dropped))
+        death = dead.headers["x-death"][0]
+        print("dead-lettered:", dead.payload["what"], "by", death["queue"], "as", death["reason"])
+        for queue in (billing, shipping, dead_letters):
             queue(channel).delete()
         for exchange in (shop, failed):
             exchange(channel).delete()

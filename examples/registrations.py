@@ -1,10 +1,10 @@
-"""A service that takes what one queue has, checks it, and sends the result to another one.
+"""A service that validates the messages of one queue and publishes the results to another.
 
     python examples/registrations.py amqp://guest:guest@localhost/
 
-It is the first example of FastStream, written with `minibroker_client.aio`: `{"user": "Ann",
-"user_id": 7}` in the queue `in` becomes "User: 7 - Ann registered" in the queue `out`. Messages are
-acked when their result is confirmed. What is no user is refused, with the reason in the log.
+This is FastStream's introductory example, written with `minibroker_client.aio`. The message
+`{"user": "Ann", "user_id": 7}` in the queue `in` becomes "User: 7 - Ann registered" in the queue
+`out`. A message is acked once its result is confirmed. An invalid message is logged and rejected.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from typing import Any
 from minibroker_client import aio
 
 URL = sys.argv[1] if len(sys.argv) > 1 else "amqp://localhost/"
-AT_A_TIME = 10
+PREFETCH = 10
 
 
 def registered(data: Any) -> str:
-    """What is said of a user. `ValueError` when it is none."""
+    """Return the confirmation text for a user, or raise `ValueError` if the data is invalid."""
     match data:
         case {"user": str(user), "user_id": int(number)}:
             return f"User: {number} - {user} registered"
-    raise ValueError(f"{data!r} is no user")
+    raise ValueError(f"{data!r} is not a valid user")
 
 
 async def main() -> None:
-    """Serve, also after the broker was away, until the queue is deleted."""
+    """Process messages until the queue is deleted, reconnecting when necessary."""
     ended = asyncio.Event()
     async with aio.connect(URL, recover=True) as connection:
         channel = await connection.channel()
-        await channel.qos(AT_A_TIME)
+        await channel.qos(PREFETCH)
         users = await channel.declare_queue("in", durable=True)
         results = await channel.declare_queue("out", durable=True)
 

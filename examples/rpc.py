@@ -1,10 +1,10 @@
-"""Calls to a function in another process, with an answer for each.
+"""Remote procedure calls (RPC) over a queue.
 
-    python examples/rpc.py amqp://guest:guest@localhost/             answers
-    python examples/rpc.py amqp://guest:guest@localhost/ 10 20 30    asks
+    python examples/rpc.py amqp://guest:guest@localhost/             # the server
+    python examples/rpc.py amqp://guest:guest@localhost/ 10 20 30    # the client
 
-Both may be ended and started again, and so may the broker: a call stays in its queue until it is
-answered, and an answer waits a minute for a caller who is away.
+The server, the client and the broker may each be restarted. A request stays in its queue until it
+is answered, and replies are kept for one minute while their caller is disconnected.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from minibroker_client import aio
 
 URL = sys.argv[1] if len(sys.argv) > 1 else "amqp://localhost/"
 FUNCTION = "fibonacci"
-"""The queue of the calls."""
-AT_A_TIME = 2
-KEPT = 60_000
-"""Milliseconds that answers wait for a caller who is away."""
+"""The name of the request queue."""
+PREFETCH = 2
+REPLY_QUEUE_EXPIRY = 60_000
+"""How long the reply queue of a disconnected caller is kept, in milliseconds."""
 
 
 def fibonacci(number: int) -> int:
-    """The function that others call."""
+    """Return the Fibonacci number at the given index."""
     if number < 0:
         raise ValueError(f"{number} is less than 0")
     before, last = 0, 1
@@ -35,19 +35,19 @@ def fibonacci(number: int) -> int:
 
 
 async def serve(channel: aio.Channel) -> None:
-    """Answer calls, until their queue is deleted."""
+    """Answer requests until the request queue is deleted."""
     ended = asyncio.Event()
-    await channel.qos(AT_A_TIME)
+    await channel.qos(PREFETCH)
     calls = await channel.declare_queue(FUNCTION, durable=True)
 
     async def answer(message: aio.IncomingMessage) -> None:
         async with message.process():
             try:
-                said: dict[str, Any] = {"result": fibonacci(message.payload)}
+                reply: dict[str, Any] = {"result": fibonacci(message.payload)}
             except (TypeError, ValueError) as error:
-                said = {"error": str(error)}
+                reply = {"error": str(error)}
             await channel.default_exchange.publish(
-                said, message.reply_to, correlation_id=message.correlation_id
+                reply, message.reply_to, correlation_id=message.correlation_id
             )
 
     await calls.consume(answer, on_cancel=lambda _: ended.set())
@@ -56,44 +56,44 @@ async def serve(channel: aio.Channel) -> None:
 
 
 class Caller:
-    """Calls functions of others: `await caller("fibonacci", 10)`."""
+    """An RPC client: `await caller("fibonacci", 10)`."""
 
     def __init__(self, channel: aio.Channel) -> None:
         self.channel = channel
-        self._answers = f"answers-{uuid4()}"
-        self._asked: dict[str | None, asyncio.Future[Any]] = {}
+        self._reply_queue = f"answers-{uuid4()}"
+        self._pending: dict[str | None, asyncio.Future[Any]] = {}
 
     async def start(self) -> None:
-        """Make the queue of the answers, and listen to it."""
+        """Declare the reply queue and start consuming from it."""
         queue = await self.channel.declare_queue(
-            self._answers, durable=True, arguments={"x-expires": KEPT}
+            self._reply_queue, durable=True, arguments={"x-expires": REPLY_QUEUE_EXPIRY}
         )
-        await queue.consume(self._answered)
+        await queue.consume(self._on_reply)
 
-    def _answered(self, message: aio.IncomingMessage) -> None:
-        asked = self._asked.get(message.correlation_id)
-        if asked is not None and not asked.done():  # an answer may come twice
-            asked.set_result(message.payload)
+    def _on_reply(self, message: aio.IncomingMessage) -> None:
+        pending = self._pending.get(message.correlation_id)
+        if pending is not None and not pending.done():  # a reply may be delivered twice
+            pending.set_result(message.payload)
         message.ack()
 
     async def __call__(self, function: str, argument: Any) -> Any:
-        """What the function returns. `ValueError` with what it raised."""
+        """Call a remote function and return its result. Raise `ValueError` if it failed."""
         call = str(uuid4())
-        self._asked[call] = asyncio.get_running_loop().create_future()
+        self._pending[call] = asyncio.get_running_loop().create_future()
         try:
             await self.channel.default_exchange.publish(
-                argument, function, correlation_id=call, reply_to=self._answers
+                argument, function, correlation_id=call, reply_to=self._reply_queue
             )
-            answer = await self._asked[call]
+            answer = await self._pending[call]
         finally:
-            del self._asked[call]
+            del self._pending[call]
         if "error" in answer:
             raise ValueError(answer["error"])
         return answer["result"]
 
 
 async def ask(channel: aio.Channel, numbers: list[int]) -> None:
-    """Call the function for all numbers at once, and print what it says."""
+    """Call the function for all numbers at once, and print the results."""
     await channel.declare_queue(FUNCTION, durable=True)
     caller = Caller(channel)
     await caller.start()
@@ -103,7 +103,7 @@ async def ask(channel: aio.Channel, numbers: list[int]) -> None:
 
 
 async def main() -> None:
-    """Ask for the numbers that were given, or answer."""
+    """Run the client if numbers were given on the command line, otherwise the server."""
     async with aio.connect(URL, recover=True) as connection:
         channel = await connection.channel()
         numbers = [int(each) for each in sys.argv[2:]]

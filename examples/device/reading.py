@@ -1,4 +1,4 @@
-"""Publishes a reading to the broker of the device: `python reading.py [URL]`."""
+"""Publish one reading to the device's broker: `python reading.py [URL]`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from minibroker_client import Connection
 
 
 def main(url: str = "minibroker://localhost/") -> None:
-    """Returns when the reading is on the disk, whether there is a network or not."""
+    """Publish the CPU load and wait until it is stored on disk. This also works offline."""
     load = float(Path("/proc/loadavg").read_text(encoding="ascii").split()[0])
     with Connection(url, transport_options={"confirm_publish": True}) as connection:
         connection.Producer().publish({"load": load}, exchange="readings", routing_key="cpu.load")

@@ -1,4 +1,4 @@
-# MiniBroker in the place of rabbitmq:management: the same ports, environment, files and health check.
+# A replacement for rabbitmq:management with the same ports, environment, files and health check.
 # From the root of the repository: docker build -f examples/docker/Dockerfile -t minibroker .
 FROM python:3.13-slim
 COPY pyproject.toml README.md LICENSE /src/

@@ -1,5 +1,5 @@
-# Take this service in the place of your own with `image: rabbitmq:management`. What else you have
-# there stays: the environment, mounted files of /etc/rabbitmq, the volume, the health check.
+# Replace `image: rabbitmq:management` in your own service with this `build` section. Keep your
+# environment, the files mounted in /etc/rabbitmq, the volume and the health check.
 services:
   rabbitmq:
     build:
