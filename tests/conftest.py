@@ -1,13 +1,14 @@
-"""What all tests share: Hypothesis draws the same examples on each run and keeps no files.
+"""Shared test configuration: Hypothesis profiles, the `integration` mark and server fixtures.
 
-`pytest --hypothesis-profile=thorough` looks further, with new examples each time; `brief` is for a
-second run of the same code, installed or on another interpreter.
+By default Hypothesis draws the same examples on every run and stores no files. `pytest
+--hypothesis-profile=thorough` draws more examples, and new ones each time. The `brief` profile is
+for a repeat run on the installed wheel or on another interpreter.
 
-`make test` runs the tests without the mark `integration`, `make test-all` those with it, too. A
-test gets it here for its folder, for the server that it is parametrized with, or for a fixture that
-asks for `other_programs`; one that kills processes carries it itself.
+`make test` skips tests marked `integration`; `make test-all` includes them. This module adds the
+mark based on a test's folder, its server parameter, or a fixture that uses `other_programs`. Tests
+that kill processes set the mark themselves.
 
-`amqp_server` runs a test on MiniBroker and on RabbitMQ: what a test asks for must hold on both.
+The `amqp_server` fixture runs a test against both MiniBroker and RabbitMQ.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Python calls, counted: unlike seconds they do not depend on the machine."""
+"""Counting Python calls, a measure of cost that does not depend on the machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real forks, for tests of what a child process finds of its parent."""
+"""Helpers for tests of the state that a forked child inherits from its parent."""
 
 from __future__ import annotations
 

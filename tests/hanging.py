@@ -1,9 +1,9 @@
-"""Ends a test that hangs: it has failed, its threads are shown, and all others still run.
+"""A watchdog that fails a hung test, prints its stack traces and lets the run continue.
 
-Where pytest-xdist shares tests out, each of its processes has another one beside it that counts the
-seconds of a test. When they are too many it ends the process with a signal on which Python prints
-where each thread stands, whoever holds the interpreter's lock. pytest-xdist starts another process
-for the rest. A test that is run alone may stand still for as long as somebody looks at it.
+Under pytest-xdist, each worker has a watchdog process that times the current test. On a timeout it
+sends the worker a signal that makes Python print every thread's stack, even if the GIL is held.
+pytest-xdist then starts a new worker for the remaining tests. Without pytest-xdist there is no
+timeout, so a test can be debugged.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Values of every type that a field table has, and which of them a headers exchange takes for one.
+"""Values of every field table type, and the pairs that a headers exchange treats as equal.
 
-Found with RabbitMQ 3.10.8, 3.13.7 and 4.2.5; `tests/interop/test_header_values.py` compares them.
+Observed on RabbitMQ 3.10.8, 3.13.7 and 4.2.5; `tests/interop/test_header_values.py` verifies them.
 """
 
 from __future__ import annotations

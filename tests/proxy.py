@@ -1,4 +1,4 @@
-"""A TCP proxy that loses connections in every way there is."""
+"""A TCP proxy that simulates different kinds of connection loss."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an object keeps alive, counted: unlike bytes it depends on no other thread or test."""
+"""Counting the objects reachable from one object, a measure that other threads do not affect."""
 
 import gc
 from collections import Counter

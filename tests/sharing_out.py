@@ -1,11 +1,10 @@
-"""Shares work out among the processes of pytest-xdist.
+"""Load balancing between pytest-xdist workers.
 
-Each process reads all test files, and pytest compiles what no other has compiled before. So each
-reads them in another order: in the same one all would compile everything, side by side.
+Every worker collects all test files, and pytest compiles the files that are not yet cached. Each
+worker therefore collects in a different order, so that the workers do not compile the same files.
 
-With `--dist worksteal` each process gets one part of the tests and goes through it in order. What
-takes long comes first in each part: at the end one process would have it alone, and the others
-nothing.
+With `--dist worksteal`, each worker runs one share of the tests in order. Slow tests are moved to
+the start of each share, so that the run does not end with one busy worker.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A test that hangs is ended, and says where it stood."""
+"""The watchdog kills a hung test and prints its stack traces."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ def run(before: str, seconds: float | None) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="pipes cannot be waited for there")
-def test_a_process_whose_test_takes_too_long_is_ended_with_its_stacks() -> None:
+def test_a_hung_worker_is_killed_and_prints_its_stacks() -> None:
     ended = run("", None)
     assert ended.returncode == -signal.SIGABRT
     assert "it is ended after 1 s" in ended.stderr
     assert "in wait" in ended.stderr
 
 
-def test_a_test_that_says_so_may_take_long() -> None:
+def test_may_take_long_disables_the_timeout() -> None:
     assert run("may_take_long()", 1.5).returncode == 0

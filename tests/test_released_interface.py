@@ -1,7 +1,7 @@
-"""What programs use of a released version works in every later one, wherever it has moved.
+"""The released interface keeps working, even where its implementation has moved.
 
-`released_interface.txt` lists it. Each name has to be there, take each call that it took, and do
-its work on a broker in memory.
+`released_interface.txt` lists the interface. Each name must exist, accept its released arguments,
+and work on an in-memory broker.
 """
 
 from __future__ import annotations
@@ -256,7 +256,7 @@ def objects(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Objects
         yield objects
 
 
-def test_each_name_is_where_it_was(objects: Objects) -> None:
+def test_each_released_name_still_exists(objects: Objects) -> None:
     missing = []
     for released in RELEASED:
         try:
@@ -266,7 +266,7 @@ def test_each_name_is_where_it_was(objects: Objects) -> None:
     assert missing == []
 
 
-def test_each_error_is_caught_by_what_caught_it(objects: Objects) -> None:
+def test_each_error_keeps_its_base_classes(objects: Objects) -> None:
     escaping = [
         f"{released.path} is no {base}"
         for released in RELEASED
@@ -295,7 +295,7 @@ def changes(released: Released, today: inspect.Signature) -> Iterator[str]:
             yield f"{name} is {now.default!r} by default, not {was.default!r}"
 
 
-def test_each_function_takes_the_calls_that_it_took(objects: Objects) -> None:
+def test_each_function_accepts_its_released_arguments(objects: Objects) -> None:
     changed = {
         f"{released.path}: {change}"
         for released in RELEASED

@@ -1,4 +1,4 @@
-"""docs/index.md leads to every page."""
+"""docs/index.md links to every page."""
 
 from __future__ import annotations
 

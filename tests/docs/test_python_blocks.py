@@ -1,9 +1,9 @@
-"""Runs every ```python block of README.md and docs/.
+"""Runs every ```python block in README.md and docs/.
 
-A block has a namespace of its own; one that starts with `# continues` goes on in that of the block
-before it. After `<!-- not run: reason -->` a block is only compiled, after `<!-- served -->` it
-finds a broker at `amqp://localhost/` and `minibroker://localhost/`. The code runs in an empty
-folder, and what it prints is captured.
+Each block has its own namespace, unless it starts with `# continues` and shares the previous
+block's. A block after `<!-- not run: reason -->` is only compiled. A block after `<!-- served -->`
+can connect to a broker at `amqp://localhost/` and `minibroker://localhost/`. The code runs in an
+empty directory with its output captured.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Each message that docs/troubleshooting.md explains is one that the code says."""
+"""Every message in docs/troubleshooting.md exists in the source."""
 
 from __future__ import annotations
 
@@ -71,5 +71,5 @@ def has_all(text: str, parts: list[str]) -> bool:
 
 
 @pytest.mark.parametrize("message", MESSAGES)
-def test_the_code_says_what_the_page_explains(message: str, texts: list[str]) -> None:
+def test_each_documented_message_exists_in_the_source(message: str, texts: list[str]) -> None:
     assert any(has_all(text, parts_of(message)) for text in texts), message

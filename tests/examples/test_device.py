@@ -1,4 +1,4 @@
-"""The files of examples/device do what docs/bridges.md says of them."""
+"""The files in examples/device work as docs/bridges.md describes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def bridge(near: str, far: str, directory: Path) -> subprocess.Popen[str]:
     )  # fmt: skip
 
 
-def test_a_device_that_starts_without_a_network_delivers_when_there_is_one(
+def test_a_device_that_starts_offline_delivers_once_it_is_online(
     served: Served, tmp_path: Path
 ) -> None:
     (port,) = free_ports(1)

@@ -1,4 +1,4 @@
-"""The container of examples/docker, without Docker: its Dockerfile as a script in a directory."""
+"""The container in examples/docker, tested without Docker by running its Dockerfile as a script."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class Container:
 
 
 @pytest.mark.integration
-def test_the_container_takes_the_place_of_rabbitmqs(tmp_path: Path) -> None:
+def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
     needed_module("hatchling")
     service: dict[str, Any] = yaml.safe_load((DOCKER / "compose.yaml").read_text())["services"]
     said = service["rabbitmq"]["environment"]

@@ -1,4 +1,4 @@
-"""examples/orders.py prints the same on every URL."""
+"""examples/orders.py prints the same output on every URL."""
 
 from __future__ import annotations
 

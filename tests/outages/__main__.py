@@ -1,7 +1,7 @@
-"""Bridges from a directory to each system, through outages and kills at random.
+"""Run bridges from a data directory to each backend under random outages and kills.
 
-`python -m tests.outages --seconds 600 --pair redis`: each run prints its seed, and `--seed` has the
-same outages again. At the end there is a table with a row for each pair.
+Usage: `python -m tests.outages --seconds 600 --pair redis`. Each run prints its seed, and `--seed`
+repeats the same outages. A final table has one row per pair.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A device: it publishes numbered readings to a directory, and a bridge takes them from there.
+"""A simulated device that publishes numbered readings to a data directory and runs a bridge.
 
-The only argument is JSON: `link`, the settings of a `BridgeLink`; `first`, the number to begin
-with; `rate`, readings a second. A line on standard input ends the readings, a second one the
-bridge. It prints what is safe in the directory, how the bridge is, and how long its end took, in
-lines of JSON.
+Its one argument is a JSON object with `link` (the `BridgeLink` settings), `first` (the first
+number) and `rate` (readings per second). The first line on standard input stops the readings, and
+the second stops the bridge. It prints JSON lines with the readings that are safely stored, the
+bridge's health and the shutdown time.
 """
 
 from __future__ import annotations

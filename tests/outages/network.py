@@ -1,4 +1,4 @@
-"""A network that goes wrong in every way there is, between clients and one port on loopback."""
+"""An unreliable simulated network between clients and one loopback port."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Where the bridges lead: a server of each kind, a queue of its own for each run, and who reads it.
+"""Bridge targets: one server per backend, with a separate queue and a reader for each run.
 
-What comes there is read at once, and not through the bad network.
+The reader consumes messages as they arrive and bypasses the unreliable network.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One bridge from a directory to one system, through outages and kills, and what came of it all."""
+"""One bridge run from a data directory to a backend under outages and kills, and its result."""
 
 from __future__ import annotations
 

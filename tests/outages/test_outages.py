@@ -1,6 +1,6 @@
-"""A bridge to each system, through a network that goes wrong, in a process that is killed.
+"""A bridge to each backend survives network outages and being killed.
 
-`python -m tests.outages` goes on for longer, with other seeds.
+`python -m tests.outages` runs longer and uses other seeds.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SHORT = [name for name in OUTAGES if name != "forgotten"]
 
 
 @pytest.mark.parametrize("kind", ["amqp", "minibroker", "rabbitmq", *SYSTEMS.values()])
-def test_all_arrives_once_the_outages_are_over(kind, tmp_path, request):
+def test_every_message_arrives_after_the_outages(kind, tmp_path, request):
     may_take_long()  # each wait has an end
     # That one takes long to start.
     shared = request.getfixturevalue("amqp_servers")(kind) if kind == "rabbitmq" else None
@@ -28,7 +28,7 @@ def test_all_arrives_once_the_outages_are_over(kind, tmp_path, request):
     assert (counts.lost, counts.stuck, counts.unlike, counts.disordered) == (0, 0, 0, 0), counts
 
 
-def test_copies_losses_and_the_order_are_told_apart():
+def test_duplicates_losses_and_reordering_are_reported_separately():
     counts = Counts("", 0)
     arrived = [(1, "a"), (2, "b"), (1, "a"), (5, "e"), (4, "d"), (2, "x")]
     counts.judge({1, 2, 3, 4, 5, 6}, arrived, {4, 6})

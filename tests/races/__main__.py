@@ -1,7 +1,7 @@
-"""Threads, tasks and cut connections against the client, with Python switching threads at once.
+"""Stress the client with threads, tasks, lost connections and very frequent thread switches.
 
-`python -m tests.races --seconds 600 --on amqp`. A round that fails is printed with its seed. That
-repeats what is done, not who comes first: expect to run it again many times.
+Usage: `python -m tests.races --seconds 600 --on amqp`. A failed round prints its seed. The seed
+repeats the operations but not the thread schedule, so a failure may take many runs to reproduce.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A consumer leaves while messages arrive: what it has not acked is there for the next one."""
+"""A consumer is cancelled while messages arrive; its unacked messages reach the next consumer."""
 
 from __future__ import annotations
 

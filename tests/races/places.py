@@ -1,4 +1,4 @@
-"""Where a round takes place: a broker or a system of its own, and a proxy in front that is cut."""
+"""The target of one round: a private broker or backend behind a proxy that drops connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks share a channel, through cuts and errors: each publish gets its own answer, and arrives."""
+"""Tasks share a channel under failures; each publish gets its own confirm and is delivered."""
 
 from __future__ import annotations
 

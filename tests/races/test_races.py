@@ -1,4 +1,4 @@
-"""One round of each kind. `python -m tests.races` goes on for longer, with other seeds."""
+"""One round of each race. `python -m tests.races` runs longer and uses other seeds."""
 
 from __future__ import annotations
 
@@ -14,5 +14,5 @@ pytestmark = pytest.mark.integration
 
 @pytest.mark.parametrize("kind", BROKERS)
 @pytest.mark.parametrize("name", ROUNDS)
-def test_each_publish_gets_its_own_answer_and_no_message_stays_with_nobody(name, kind):
+def test_each_publish_gets_its_own_confirm_and_no_message_is_stranded(name, kind):
     ROUNDS[name](kind, Random(1))

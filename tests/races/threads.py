@@ -1,4 +1,4 @@
-"""Threads share a connection, which may be cut: each publish gets its own answer, and arrives."""
+"""Threads share a failing connection; each publish gets its own confirm and is delivered."""
 
 from __future__ import annotations
 
