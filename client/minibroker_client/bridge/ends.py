@@ -41,7 +41,9 @@ background.
 """
 SILENCE = 4.0
 """Seconds between liveness probes of a target that has no heartbeats."""
-SILENT = re.compile(r"time[sd]?[ -]?out|did not answer|nothing came", re.IGNORECASE)
+SILENT = re.compile(
+    r"time[sd]?[ -]?out|did not answer|no reply within|no data received", re.IGNORECASE
+)
 """Matches the error messages with which the transports and backends report a timeout."""
 MOST_AHEAD = 0xFFFF
 """The highest prefetch count that AMQP can encode."""
@@ -166,14 +168,19 @@ class End(ABC):
         try:
             self.connection.collect()
         except ERRORS as error:
-            logger.warning("bridge: %s %s: closing it: %s", self.side, self.where, error)
+            logger.warning(
+                "bridge: %s %s: error while closing the connection: %s",
+                self.side,
+                self.where,
+                error,
+            )
 
     def leave(self) -> None:
         """Close the connection, waiting at most `CLOSE_TIMEOUT` for a remote broker."""
         if self.connection.parameters.transport in {"memory", "file"}:
             self.close()
             return
-        closing = threading.Thread(target=self.close, name=f"closes {self.where}", daemon=True)
+        closing = threading.Thread(target=self.close, name=f"close {self.where}", daemon=True)
         closing.start()
         closing.join(LEAVING)
 
@@ -204,14 +211,14 @@ class End(ABC):
     def transport(self) -> TransportConnection:
         """The transport connection. Raises `EndFailed` if this end is not open."""
         if self._transport is None:
-            raise EndFailed(self, ConnectionError("it is not open"))
+            raise EndFailed(self, ConnectionError("the connection is not open"))
         return self._transport
 
     @property
     def channel(self) -> TransportChannel:
         """The transport channel. Raises `EndFailed` if this end is not open."""
         if self.raw is None:
-            raise EndFailed(self, ConnectionError("it is not open"))
+            raise EndFailed(self, ConnectionError("the connection is not open"))
         return self.raw
 
 
@@ -297,7 +304,9 @@ class SourceEnd(End):
             return
         if self._is_backed_up:
             self.close()  # cancelling would require reading the whole backlog from the socket
-            raise EndFailed(self, ConnectionError("closed until the target is back"))
+            raise EndFailed(
+                self, ConnectionError("disconnected until the target is reachable again")
+            )
         self._consumer = None
         self._give_back([each.tag for each in self._ask(channel.cancel, consumer)])
 
@@ -312,7 +321,7 @@ class SourceEnd(End):
         self._give_back(self._receipts.outstanding(self.channel.highest_tag))
 
     def _give_back(self, tags: list[int]) -> None:
-        self._ask(self.channel.give_back, tags)
+        self._ask(self.channel.requeue_unseen, tags)
         for tag in tags:
             self._receipts.add(tag, ack=False)
 

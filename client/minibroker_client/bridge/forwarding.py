@@ -152,7 +152,7 @@ class Forwarder:
             self._health.now_in("running")
             if self._logged == "failure":
                 self._logged = ""
-                logger.info("bridge %s: connected to %s again", self.link.name, target.where)
+                logger.info("bridge %s: reconnected to %s", self.link.name, target.where)
         while not self._stopping.is_set():
             self._last_turn = self._clock()
             self._measure()
@@ -312,7 +312,9 @@ class Forwarder:
         limit = self.link.confirm_timeout * 2**oldest.late + self._window.under_way / SLOWEST
         if self._clock() - oldest.sent_at > limit:
             oldest.late += 1
-            text = f"no answer: {self._describe(oldest)} is not confirmed after {limit:.0f} seconds"
+            text = (
+                f"no answer: {self._describe(oldest)} was not confirmed within {limit:.0f} seconds"
+            )
             raise EndFailed(self._target, TimeoutError(text))
 
     def _wait_for_work(self) -> None:
@@ -367,12 +369,12 @@ class Forwarder:
             seldom = _doubling_waits(self.link.interval_start)
             waits = self.link.retry_policy().intervals() if by_key else seldom
             if self._held.put_aside(outgoing, by_key, waits, self._clock()):
-                logger.warning("bridge %s: it is tried again, others go on: %s", name, text)
+                logger.warning("bridge %s: message set aside for retry: %s", name, text)
             if not self._leaving:
                 health.now_in("retrying")
             return
         over = DROPPED if policy == "drop" else DEAD_LETTERED
-        logger.warning("bridge %s: a message is %s: %s", name, over, text)
+        logger.warning("bridge %s: message %s: %s", name, over, text)
         self._held.settled(outgoing)
         self._give_up(outgoing, over)
 
@@ -386,12 +388,14 @@ class Forwarder:
         target, held = self._target, self._held
         for outgoing in refused:
             outgoing.number = 0  # its confirm has been consumed; do not ask for it again
-        text = f"it refused {self._describe(refused[0])} for now (nack)"
+        text = f"the target nacked {self._describe(refused[0])}"
         target.wait(0, 0 if self._stopping.is_set() else PATIENCE)
         self._settle_confirmed()
         held.sent.extendleft(reversed(refused))
         if target.unconfirmed:
-            raise EndFailed(target, TimeoutError(f"no answer for others after {text}"))
+            raise EndFailed(
+                target, TimeoutError(f"no answer to the remaining publishes after {text}")
+            )
         held.one_by_one(len(held.take_back()))
         self._window.under_way = 0
         raise TargetBusy(f"to {target.where}: {text}")
@@ -408,7 +412,7 @@ class Forwarder:
         self._health.now_in("retrying")
         if self._logged != "failure" and not idle:
             self._logged = "failure"
-            logger.warning("bridge %s: %s; it is tried again", self.link.name, error)
+            logger.warning("bridge %s: %s; retrying", self.link.name, error)
         self._pause(next(self._waits))
 
     def _close_end(self, failed: EndFailed) -> bool:

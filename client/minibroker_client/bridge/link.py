@@ -85,32 +85,32 @@ def _is_number(value: Any) -> bool:
 
 
 _WANTED: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
-    ("a text", _is_text, ("name",)),
-    ("a text", lambda value: value is None or _is_text(value), ("routing_key",)),
-    ("the name of a queue", lambda value: _is_text(value) and value != "", ("queue",)),
-    ("the name of an exchange", _is_text, ("exchange",)),
+    ("a string", _is_text, ("name",)),
+    ("a string", lambda value: value is None or _is_text(value), ("routing_key",)),
+    ("a queue name", lambda value: _is_text(value) and value != "", ("queue",)),
+    ("an exchange name", _is_text, ("exchange",)),
     ("a table", _is_table, ("routing_keys", "match_headers", "bindings")),
     ("a table", _is_table, ("source_options", "target_options")),
     ("a table", lambda value: value is None or _is_table(value), ("queue_arguments",)),
-    ("a table of texts", lambda value: _are_texts(value.values()), ("routing_keys",)),
+    ("a table of strings", lambda value: _are_texts(value.values()), ("routing_keys",)),
     (
-        "a table of texts, or of lists of them",
+        "a table of strings or lists of strings",
         lambda value: all(_is_text(each) or _are_texts(each) for each in value.values()),
         ("bindings",),
     ),
-    ("a list of texts", lambda value: value is None or _are_texts(value), ("allow_headers",)),
-    ("a list of texts", _are_texts, ("deny_headers", "opposite")),
-    ("a number of 0 or more", _is_number, ("interval_start", "interval_step", "interval_max")),
-    ("a number of 0 or more", _is_number, ("rate", "lag_interval", "confirm_timeout", "jitter")),
-    ("a number above 0", lambda value: value > 0, ("rate", "lag_interval", "confirm_timeout")),
-    ("a number from 0 to 1", lambda value: value <= 1, ("jitter",)),
+    ("a list of strings", lambda value: value is None or _are_texts(value), ("allow_headers",)),
+    ("a list of strings", _are_texts, ("deny_headers", "opposite")),
+    ("a non-negative number", _is_number, ("interval_start", "interval_step", "interval_max")),
+    ("a non-negative number", _is_number, ("rate", "lag_interval", "confirm_timeout", "jitter")),
+    ("greater than 0", lambda value: value > 0, ("rate", "lag_interval", "confirm_timeout")),
+    ("between 0 and 1", lambda value: value <= 1, ("jitter",)),
     (
-        "a number of 1 or more",
+        "a number of at least 1",
         lambda value: value is None or (_is_number(value) and value >= 1),
         ("burst",),
     ),
     (
-        "a whole number of 1 or more",
+        "an integer of at least 1",
         lambda value: _is_number(value) and isinstance(value, int) and value >= 1,
         ("confirm_window", "held_bytes"),
     ),
@@ -260,7 +260,10 @@ class BridgeLink:
                 raise ValueError(f"{side}: {error}") from None
             digest.update(connection.as_uri().encode())
             if side == "to" and not connection.capabilities.confirms:
-                raise ValueError(f"to: {connection.as_uri()} does not confirm what it takes")
+                raise ValueError(
+                    f"to: {connection.as_uri()} does not support publisher confirms, which a "
+                    "bridge requires"
+                )
         return digest.hexdigest()
 
     def source_connection(self) -> Connection:
@@ -306,11 +309,11 @@ def _check_settings(link: BridgeLink) -> None:
         for setting in settings:
             value = getattr(link, setting)
             if not is_it(value):
-                raise ValueError(f"{setting} is {value!r}, not {wanted}")
+                raise ValueError(f"{setting} must be {wanted}, got {value!r}")
     for side, where in (("from", link.source), ("to", link.target)):
         is_wrong_list = isinstance(where, (list, tuple)) and not _are_texts(where)
         if is_wrong_list or isinstance(where, (bool, int, float, Mapping)) or not where:
-            raise ValueError(f"{side} is {where!r}, not a URL")
+            raise ValueError(f"{side} must be a URL, got {where!r}")
 
 
 def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
@@ -328,7 +331,7 @@ def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
     for given in (options.get("ssl"), *(place.ssl for place in places)):
         for name in given if isinstance(given, Mapping) else ():
             if name not in TLS_OPTIONS:
-                known = meant(str(name), TLS_OPTIONS) or f" (there is: {sorted(TLS_OPTIONS)})"
+                known = meant(str(name), TLS_OPTIONS) or f" (valid options: {sorted(TLS_OPTIONS)})"
                 raise ValueError(f"unknown TLS option {name!r}{known}")
 
 
@@ -336,11 +339,12 @@ def _check_together(link: BridgeLink) -> None:
     """Raise `ValueError` if settings conflict with each other, or `queue_arguments` is invalid."""
     if link.interval_start != FIRST_WAIT and link.interval_start > link.interval_max:
         raise ValueError(
-            f"interval_start is {link.interval_start}, more than interval_max ({link.interval_max})"
+            f"interval_start ({link.interval_start}) must not exceed interval_max "
+            f"({link.interval_max})"
         )
     for setting in ("queue_arguments", "bindings"):
         if link.declare is False and getattr(link, setting):
-            raise ValueError(f"declare is false, and {setting} are to be declared")
+            raise ValueError(f"{setting} cannot be used with declare = false")
     _check_arguments(link)
 
 
@@ -351,9 +355,12 @@ def _check_arguments(link: BridgeLink) -> None:
     for name in arguments:
         like = "" if name in QUEUE_ARGUMENTS else meant(str(name), QUEUE_ARGUMENTS)
         if like:
-            raise ValueError(f"queue_arguments: no queue reads {name!r}{like}")
+            raise ValueError(f"queue_arguments: unknown argument {name!r}{like}")
     if arguments.get("x-queue-type") == "stream":
-        raise ValueError("queue_arguments: a stream keeps what is forwarded: take another queue")
+        raise ValueError(
+            "queue_arguments: a stream cannot be a source, because acks do not remove its "
+            "messages; use a classic or quorum queue"
+        )
     if link.source_connection().parameters.transport in _OURS:
         declared = QueueDeclaration(link.queue, durable=True, arguments=dict(arguments))
         try:
@@ -364,8 +371,8 @@ def _check_arguments(link: BridgeLink) -> None:
     again = arguments.get("x-dead-letter-routing-key", link.queue) == link.queue
     if rejects and again and arguments.get("x-dead-letter-exchange") == "":
         raise ValueError(
-            f"queue_arguments: dead letters come back into {link.queue!r}: "
-            "name another queue by 'x-dead-letter-routing-key'"
+            f"queue_arguments: dead-lettered messages would return to {link.queue!r}; set "
+            "'x-dead-letter-routing-key' to another queue"
         )
 
 
@@ -394,12 +401,12 @@ def read_links(path: str | PathLike[str]) -> list[BridgeLink]:
         raise LinkError(f"{path}: {error}") from None
     unknown = sorted(set(read) - {"link"})
     if unknown:
-        raise LinkError(f"{path}: unknown key {unknown[0]!r} (there is: [[link]])")
+        raise LinkError(f"{path}: unknown key {unknown[0]!r} (expected only [[link]] tables)")
     tables = read.get("link")
     if isinstance(tables, Mapping):
-        raise LinkError(f"{path}: [link] is to be written with two brackets: [[link]]")
+        raise LinkError(f"{path}: [link] must be written with double brackets: [[link]]")
     if not isinstance(tables, list) or not tables:
-        raise LinkError(f"{path}: no [[link]]")
+        raise LinkError(f"{path}: no [[link]] table found")
     try:
         return [link_from(table) for table in tables]
     except LinkError as error:
@@ -409,8 +416,8 @@ def read_links(path: str | PathLike[str]) -> list[BridgeLink]:
 def link_from(table: Any) -> BridgeLink:
     """Create a link from a `[[link]]` table. Raises `LinkError` if the table is invalid."""
     if not isinstance(table, Mapping):
-        raise LinkError(f"a link is a table, not {table!r}")
-    named = f"link {table['name']!r}" if "name" in table else "a link"
+        raise LinkError(f"a link must be a table, got {table!r}")
+    named = f"link {table['name']!r}" if "name" in table else "unnamed link"
     known = {_CALLED.get(each.name, each.name) for each in fields(BridgeLink)}
     for setting in sorted(table):
         if setting not in known:

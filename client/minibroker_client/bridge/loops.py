@@ -66,10 +66,12 @@ def refuse_circles(links: Sequence[BridgeLink]) -> None:
         first = circle[0]
         place = f"queue {first.queue!r} of {first.source_connection().as_uri()}"
         if len(circle) == 1:
-            text = f"link {first.name!r} leads"
+            text = f"link {first.name!r} forwards"
         else:
-            text = f"links {', '.join(repr(each.name) for each in circle)} lead in a circle,"
-        raise LinkError(f"{text} from {place} into the same queue") from None
+            text = (
+                f"links {', '.join(repr(each.name) for each in circle)} form a loop: they forward"
+            )
+        raise LinkError(f"{text} from {place} back into the same queue") from None
 
 
 def _feeds(link: BridgeLink) -> Callable[[BridgeLink], bool]:
@@ -109,4 +111,6 @@ def refuse_own_queue(connection: TransportConnection, link: BridgeLink, side: st
     else:
         channel.close()
     if side == "to":
-        raise NotAllowed(f"it is where the messages come from: they go back into {link.queue!r}")
+        raise NotAllowed(
+            f"the target is the source broker, so messages would loop back into {link.queue!r}"
+        )

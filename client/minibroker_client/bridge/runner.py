@@ -48,11 +48,11 @@ class Bridge:
 
     def __init__(self, *links: BridgeLink) -> None:
         if not links:
-            raise LinkError("a bridge needs a link")
+            raise LinkError("a bridge requires at least one link")
         names = [link.name for link in links]
         for name in names:
             if names.count(name) > 1:
-                raise LinkError(f"two links are called {name!r}: give them different names")
+                raise LinkError(f"two links are named {name!r}; give each link a unique name")
         made = with_opposites(links)
         refuse_circles(made)
         self._forwarders = [Forwarder(link) for link in made]
@@ -67,7 +67,7 @@ class Bridge:
             RuntimeError: The bridge has already been started. A bridge cannot be restarted.
         """
         if self._threads:
-            raise RuntimeError("the bridge was started before")
+            raise RuntimeError("the bridge has already been started")
         self._threads = [
             threading.Thread(target=each.run, name=f"bridge {each.link.name}", daemon=True)
             for each in self._forwarders

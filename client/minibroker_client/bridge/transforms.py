@@ -15,7 +15,7 @@ from typing import Any
 from minibroker.wire.properties import FIELDS, STREAM_OFFSET
 
 from ..exceptions import MiniBrokerClientError
-from ..transport.base import Carried, Delivery, PropertyValues
+from ..transport.base import Delivery, PropertyValues, PublishedMessage
 from .link import BridgeLink
 
 HIGH = 5
@@ -82,12 +82,15 @@ def danger_in(queue: str, delivery: Delivery) -> str | None:
     except MiniBrokerClientError:
         return None
     if STREAM_OFFSET in headers:
-        return f"if queue {queue!r} is a stream, all that comes while it is not read is skipped"
+        return (
+            f"if queue {queue!r} is a stream, messages published while the bridge is not "
+            "consuming are skipped"
+        )
     returns = headers.get("x-delivery-count")
     if delivery.redelivered and isinstance(returns, int) and returns >= OFTEN:
         return (
-            f"a message has come back {returns} times to queue {queue!r}, which gives it up at its "
-            "delivery limit (by default 20 from RabbitMQ 4 on)"
+            f"a message has been requeued {returns} times in queue {queue!r} and will be "
+            "dead-lettered or dropped at the delivery limit (20 by default since RabbitMQ 4)"
         )
     return None
 
@@ -165,7 +168,7 @@ class Transforms:
         try:
             properties = message.properties
         except MiniBrokerClientError as error:
-            text = f"the properties of a message cannot be read: {error}"
+            text = f"cannot decode the message properties: {error}"
             return OutgoingMessage(delivery.tag, "", b"", {}, unfit=text)
         headers = properties.headers or {}
         hops = headers.get(HOPS, ())
@@ -194,7 +197,7 @@ class Transforms:
         )
 
     def _made_id(
-        self, delivery: Delivery, message: Carried, properties: PropertyValues, body: bytes
+        self, delivery: Delivery, message: PublishedMessage, properties: PropertyValues, body: bytes
     ) -> str:
         """Generate a message ID that stays the same when the message is redelivered.
 

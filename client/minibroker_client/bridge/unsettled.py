@@ -118,7 +118,7 @@ class UnsettledMessages:
         elif self._step is not None:
             self._step = None if self._step > len(self) else 2 * self._step
 
-    # -- Confirms and returns
+    # -- Replies from the target
 
     def came_back(self, returned: Returned) -> None:
         """Mark the matching sent message as unroutable. The target still confirms it afterwards."""
@@ -128,7 +128,7 @@ class UnsettledMessages:
             is_it = outgoing.values.get("message_id"), outgoing.routing_key, outgoing.body
             if outgoing.returned is None and is_it == named:
                 where = f"exchange {message.exchange!r}, routing key {message.routing_key!r}"
-                outgoing.returned = f"no queue takes a message ({returned.reply_text}; {where})"
+                outgoing.returned = f"the message is unroutable ({returned.reply_text}; {where})"
                 return
 
     def answered(
@@ -224,9 +224,9 @@ class UnsettledMessages:
     def _check(self) -> None:
         aside = [each for group in self._aside.values() for each in group.messages]
         held = [*self.sent, *self.unsent, *aside]
-        assert len({each.tag for each in held}) == len(held), "a message is there twice"
-        assert self.size >= sum(each.size for each in held), "the size is off"
-        assert all(each.number for each in self.sent), "sent without a number"
+        assert len({each.tag for each in held}) == len(held), "a message is tracked twice"
+        assert self.size >= sum(each.size for each in held), "the tracked size is too small"
+        assert all(each.number for each in self.sent), "a sent message has no sequence number"
 
 
 def is_for_one_message(error: BaseException | None) -> bool:

@@ -60,5 +60,5 @@ def test_without_its_authority_a_target_is_not_trusted(
 ) -> None:
     near.publish(b"1")
     with Bridge(link(target=f"amqps://127.0.0.1:{port}/")) as bridge:
-        until(lambda: "no TLS connection" in str(bridge.health()["up"].last_error))
+        until(lambda: "TLS handshake with" in str(bridge.health()["up"].last_error))
     assert near.count() == 1

@@ -120,5 +120,5 @@ def test_a_queue_that_is_its_own_target_by_a_name_nobody_can_know_keeps_all() ->
         around = BridgeLink(name="up", source=broker, queue="q", target=server.url, exchange="")
         with Bridge(around) as bridge:
             until(lambda: bridge.health()["up"].state == "retrying")
-            assert "they go back into 'q'" in str(bridge.health()["up"].last_error)
+            assert "would loop back into 'q'" in str(bridge.health()["up"].last_error)
         assert raw.call(QueueDeclare("q", passive=True)).message_count == 2

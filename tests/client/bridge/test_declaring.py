@@ -76,9 +76,15 @@ def test_who_is_alone_makes_what_is_missing_in_directories(tmp_path: Path, link:
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
-        ({"declare": ["up"]}, "declare is ['up'], not true, false or a list of 'from' and 'to'"),
-        ({"bindings": {"e": 1}}, "bindings is {'e': 1}, not a table of texts"),
-        ({"bindings": "e"}, "bindings is 'e', not a table"),
+        (
+            {"declare": ["up"]},
+            "declare must be true, false or a list of 'from' and 'to', got ['up']",
+        ),
+        (
+            {"bindings": {"e": 1}},
+            "bindings must be a table of strings or lists of strings, got {'e': 1}",
+        ),
+        ({"bindings": "e"}, "bindings must be a table, got 'e'"),
     ],
 )
 def test_what_cannot_be_declared_is_named(link: MakeLink, settings: Any, said: str) -> None:

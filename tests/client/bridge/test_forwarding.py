@@ -203,7 +203,7 @@ def test_a_message_that_is_refused_is_tried_again_in_order(
     near.publish(*NUMBERS[:20])
     with running(link(routing_key="full", confirm_window=1)) as forwarder:
         taken = Taken(far)
-        until(lambda: "refused" in str(forwarder.health().last_error))
+        until(lambda: "nacked" in str(forwarder.health().last_error))
         assert forwarder.health().state == "retrying"
         until(lambda: len(taken.look()) == 20)
         until(lambda: forwarder.health().forwarded == 20)
@@ -260,7 +260,7 @@ def test_an_unroutable_message_is_tried_until_it_can_be_routed(
 ) -> None:
     near.publish(b"1")
     with running(link(routing_key="nowhere")) as forwarder:
-        until(lambda: "no queue takes a message" in str(forwarder.health().last_error))
+        until(lambda: "the message is unroutable" in str(forwarder.health().last_error))
         until(lambda: forwarder.health().lag == 1)
         far.raw.call(QueueDeclare("nowhere"))
         until(lambda: forwarder.health().forwarded == 1)
@@ -442,4 +442,4 @@ def test_a_source_that_has_counted_many_returns_is_warned_of(
         near.raw.reject(near.raw.get("counted").delivery.tag)
     with running(link(queue="counted", routing_key="q")):
         until(far.count)
-    assert caplog.text.count(f"has come back {returns} times") == warnings
+    assert caplog.text.count(f"has been requeued {returns} times") == warnings

@@ -173,4 +173,4 @@ def test_a_message_that_cannot_be_read_is_unfit() -> None:
     delivery = Delivered(Unreadable("x", "k", Properties(), b"b"), tag=5)
     made = Transforms(BridgeLink(**USUAL)).outgoing(delivery)
     assert (made.tag, made.skipped) == (5, None)
-    assert "cannot be read: (501) no such type" in str(made.unfit)
+    assert "cannot decode the message properties: (501) no such type" in str(made.unfit)

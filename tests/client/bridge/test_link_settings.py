@@ -40,43 +40,49 @@ def test_a_target_that_does_not_confirm_is_refused(monkeypatch: pytest.MonkeyPat
     monkeypatch.setitem(sys.modules, "unconfirming", sys.modules[__name__])
     register("unconfirming", "unconfirming")
     assert BridgeLink(**{**USUAL, "source": "unconfirming://a"}).queue == "q"
-    with pytest.raises(LinkError, match="to: unconfirming://a/+ does not confirm what it takes"):
+    with pytest.raises(
+        LinkError, match="to: unconfirming://a/+ does not support publisher confirms"
+    ):
         BridgeLink(**{**USUAL, "target": "unconfirming://a"})
 
 
 @pytest.mark.parametrize(
     ("setting", "value", "said"),
     [
-        ("name", 3, "name is 3, not a text"),
-        ("queue", "", "queue is '', not the name of a queue"),
-        ("queue", None, "queue is None"),
-        ("exchange", None, "exchange is None"),
-        ("routing_key", 5, "routing_key is 5"),
-        ("source", "", "from is '', not a URL"),
-        ("source", 7, "from is 7, not a URL"),
+        ("name", 3, "name must be a string, got 3"),
+        ("queue", "", "queue must be a queue name, got ''"),
+        ("queue", None, "queue must be a queue name, got None"),
+        ("exchange", None, "exchange must be an exchange name, got None"),
+        ("routing_key", 5, "routing_key must be a string, got 5"),
+        ("source", "", "from must be a URL, got ''"),
+        ("source", 7, "from must be a URL, got 7"),
         ("target", "nonsense://x", "to: no transport for URL scheme 'nonsense'"),
-        ("routing_keys", ["a"], "routing_keys is ['a'], not a table"),
-        ("routing_keys", {"a": 1}, "not a table of texts"),
-        ("match_headers", 1, "match_headers is 1, not a table"),
-        ("queue_arguments", 1, "queue_arguments is 1, not a table"),
-        ("deny_headers", "x-a", "deny_headers is 'x-a', not a list of texts"),
-        ("opposite", [1], "opposite is [1], not a list of texts"),
-        ("allow_headers", 5, "allow_headers is 5, not a list of texts"),
-        ("opposite", None, "opposite is None, not a list of texts"),
-        ("bindings", {"e": [1]}, "not a table of texts, or of lists of them"),
-        ("declare", 1, "declare is 1, not true, false or a list of 'from' and 'to'"),
-        ("source", [7], "from is [7], not a URL"),
-        ("rate", 0, "rate is 0, not a number above 0"),
-        ("rate", "fast", "rate is 'fast', not a number of 0 or more"),
-        ("lag_interval", 0, "lag_interval is 0"),
-        ("burst", 0.5, "burst is 0.5, not a number of 1 or more"),
-        ("confirm_window", 0, "confirm_window is 0"),
-        ("confirm_window", 1.5, "confirm_window is 1.5, not a whole number"),
-        ("interval_max", -1, "interval_max is -1"),
-        ("jitter", 2, "jitter is 2, not a number from 0 to 1"),
-        ("jitter", True, "jitter is True"),
-        ("unroutable", "burn", "unroutable is 'burn', not one of retry, drop, dead-letter"),
-        ("unfit", "", "unfit is ''"),
+        ("routing_keys", ["a"], "routing_keys must be a table, got ['a']"),
+        ("routing_keys", {"a": 1}, "routing_keys must be a table of strings, got {'a': 1}"),
+        ("match_headers", 1, "match_headers must be a table, got 1"),
+        ("queue_arguments", 1, "queue_arguments must be a table, got 1"),
+        ("deny_headers", "x-a", "deny_headers must be a list of strings, got 'x-a'"),
+        ("opposite", [1], "opposite must be a list of strings, got [1]"),
+        ("allow_headers", 5, "allow_headers must be a list of strings, got 5"),
+        ("opposite", None, "opposite must be a list of strings, got None"),
+        (
+            "bindings",
+            {"e": [1]},
+            "bindings must be a table of strings or lists of strings, got {'e': [1]}",
+        ),
+        ("declare", 1, "declare must be true, false or a list of 'from' and 'to', got 1"),
+        ("source", [7], "from must be a URL, got [7]"),
+        ("rate", 0, "rate must be greater than 0, got 0"),
+        ("rate", "fast", "rate must be a non-negative number, got 'fast'"),
+        ("lag_interval", 0, "lag_interval must be greater than 0, got 0"),
+        ("burst", 0.5, "burst must be a number of at least 1, got 0.5"),
+        ("confirm_window", 0, "confirm_window must be an integer of at least 1, got 0"),
+        ("confirm_window", 1.5, "confirm_window must be an integer of at least 1, got 1.5"),
+        ("interval_max", -1, "interval_max must be a non-negative number, got -1"),
+        ("jitter", 2, "jitter must be between 0 and 1, got 2"),
+        ("jitter", True, "jitter must be a non-negative number, got True"),
+        ("unroutable", "burn", "unroutable must be one of retry, drop, dead-letter, got 'burn'"),
+        ("unfit", "", "unfit must be one of retry, drop, dead-letter, got ''"),
     ],
 )
 def test_what_is_wrong_is_named_with_its_value(setting: str, value: object, said: str) -> None:
@@ -104,16 +110,19 @@ def test_the_waits_are_those_of_the_settings() -> None:
     [
         (
             {"interval_start": 9, "interval_max": 5},
-            "interval_start is 9, more than interval_max (5)",
+            "interval_start (9) must not exceed interval_max (5)",
         ),
-        ({"declare": False, "bindings": {"e": "k"}}, "declare is false, and bindings are to be"),
+        (
+            {"declare": False, "bindings": {"e": "k"}},
+            "bindings cannot be used with declare = false",
+        ),
         ({"queue_arguments": {"x-max-lenght": 1}}, "'x-max-lenght'; did you mean 'x-max-length'?"),
         ({"queue_arguments": {"max_length": 1}}, "'max_length'; did you mean 'x-max-length'?"),
         ({"queue_arguments": {"x-overflow": "reject"}}, "invalid arg 'x-overflow' for queue 'q'"),
-        ({"queue_arguments": {"x-queue-type": "stream"}}, "a stream keeps what is forwarded"),
+        ({"queue_arguments": {"x-queue-type": "stream"}}, "a stream cannot be a source"),
         (
             {"queue_arguments": {"x-dead-letter-exchange": ""}, "unfit": "dead-letter"},
-            "dead letters come back into 'q'",
+            "dead-lettered messages would return to 'q'",
         ),
         ({"target_options": {"sssl": True}}, "to: unknown option 'sssl'; did you"),
         ({"source_options": {"colour": 1}}, "from: unknown option 'colour'"),

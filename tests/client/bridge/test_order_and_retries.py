@@ -72,7 +72,7 @@ def test_what_came_back_is_known_by_its_id_and_is_published_again() -> None:
     state.came_back(returned("unknown"))
     assert [each.returned is not None for each in state.sent] == [False, True, False]
     assert state.sent[1].returned == (
-        "no queue takes a message (NO_ROUTE; exchange 'e', routing key 'k')"
+        "the message is unroutable (NO_ROUTE; exchange 'e', routing key 'k')"
     )
     assert [each.returned for each in state.take_back()] == [None, None, None]
 

@@ -126,7 +126,7 @@ def test_a_confirm_that_never_comes_is_a_fault_after_a_while(near: Side, link: M
         near.publish(*NUMBERS[:10])
         made = link(target=there.url, confirm_timeout=0.5)
         with running(made) as forwarder:
-            until(lambda: "is not confirmed after" in str(forwarder.health().last_error))
+            until(lambda: "was not confirmed within" in str(forwarder.health().last_error))
             assert "no answer" in str(forwarder.health().last_error)
             until(lambda: forwarder.health().forwarded == 10)
             until(lambda: forwarder.health().state == "running")
@@ -144,7 +144,9 @@ def test_what_is_refused_while_another_has_no_answer_goes_again(
         near.publish(*NUMBERS[:10])
         taken = set()
         with running(link(target=there.url)) as forwarder:
-            until(lambda: "no answer for others" in str(forwarder.health().last_error))
+            until(
+                lambda: "no answer to the remaining publishes" in str(forwarder.health().last_error)
+            )
             while len(taken) < 10:
                 fetched = raw.get("q", no_ack=True)
                 taken |= set() if fetched is None else {bytes(fetched.delivery.message.body)}

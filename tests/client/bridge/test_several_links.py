@@ -29,9 +29,9 @@ def test_brokers_that_are_given_as_objects_are_places_too(link: MakeLink) -> Non
 
 
 def test_two_links_of_one_name_are_refused(link: MakeLink) -> None:
-    with pytest.raises(LinkError, match="two links are called 'up'"):
+    with pytest.raises(LinkError, match="two links are named 'up'"):
         Bridge(link(), link())
-    with pytest.raises(LinkError, match="needs a link"):
+    with pytest.raises(LinkError, match="requires at least one link"):
         Bridge()
 
 
@@ -56,7 +56,7 @@ def test_a_bridge_starts_once_and_tells_when_it_has_ended(near: Side, link: Make
     bridge = Bridge(link(), link(name="second"))
     assert bridge.join(0)
     with bridge:
-        with pytest.raises(RuntimeError, match="started before"):
+        with pytest.raises(RuntimeError, match="already been started"):
             bridge.start()
         assert not bridge.join(0)
     assert bridge.stop(0)

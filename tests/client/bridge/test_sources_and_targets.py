@@ -195,7 +195,7 @@ def test_what_amqp_cannot_carry_is_unfit(far: Side, link: MakeLink) -> None:
     with far.where.listen() as server:
         target = TargetEnd(link(target=server.url), lambda _: None)
         target.open()
-        with pytest.raises(UnfitMessage, match="no AMQP field value"):
+        with pytest.raises(UnfitMessage, match="not an AMQP field value"):
             target.publish(outgoing(headers={"x": object()}))
         target.publish(outgoing())
         target.wait(0, 10)

@@ -96,7 +96,9 @@ class MqttChannel:
         raise self._unknown(name)
 
     def _unknown(self, what: str) -> exceptions.NotSupported:
-        return exceptions.NotSupported(f"{self._client.where}: no {what} here: mqtt:// {ONLY}")
+        return exceptions.NotSupported(
+            f"{self._client.where}: {what} is not supported: mqtt:// {ONLY}"
+        )
 
     # -- Source operations
 
@@ -182,7 +184,7 @@ class MqttChannel:
         while self.unconfirmed > outstanding:
             left = end - time.monotonic()
             if left <= 0:
-                raise TimeoutError(f"{self._client.where} does not confirm in time")
+                raise TimeoutError(f"{self._client.where} did not confirm in time")
             self._client.pump(left)
 
 
@@ -235,7 +237,7 @@ class MqttConnection:
             notes.unanswered = 0
             return client
         self._say_once(
-            f"it knows MQTT {MQTT3} only: topics and bodies pass, no properties and headers"
+            f"the server supports only MQTT {MQTT3}, so properties and headers are not forwarded"
         )
         return client
 
@@ -248,12 +250,12 @@ class MqttConnection:
         notes, client = self._notes, self._client
         if notes.had_state and not client.kept:
             logger.warning(
-                "bridge: from %s: the server has forgotten client id %s, and what came meanwhile",
+                "bridge: from %s: the server lost the session and messages of client ID %s",
                 client.where, self._settings.client_id,
             )  # fmt: skip
         elif not client.kept:
             logger.info(
-                "bridge: from %s: the server has nothing kept for client id %s, it begins now",
+                "bridge: from %s: the server has no session for client ID %s; starting one",
                 client.where, self._settings.client_id,
             )  # fmt: skip
         notes.had_state = True
@@ -276,7 +278,7 @@ class MqttConnection:
         while not client.pump(left) and not client.messages:
             left = end - time.monotonic()
             if left <= 0:
-                raise TimeoutError("nothing came")
+                raise TimeoutError("no packet was received in time")
         self._channel.hand_out()
 
     def heartbeat_check(self) -> None:

@@ -190,10 +190,10 @@ class MqttClient:
         more = self._properties({} if clean else asked)
         self._send(mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + version + more + named))
         try:
-            self.until(lambda: self._connack is not None, seconds, "does not answer the connect")
+            self.until(lambda: self._connack is not None, seconds, "did not reply to CONNECT")
         except exceptions.ConnectionLost as error:
             raise ConnectUnanswered(str(error)) from error
-        said = f"{self.where} refuses the connection: {self._last_reason}"
+        said = f"{self.where} refused the connection: {self._last_reason}"
         if self._connack == Reason.UNSUPPORTED_VERSION:
             raise OlderServer(f"{said} (protocol {settings.protocol})")
         if self._connack in {Reason.BAD_USER_NAME_OR_PASSWORD, Reason.NOT_AUTHORIZED}:
@@ -297,7 +297,7 @@ class MqttClient:
                 self._take(came[at] >> 4, came[at] & 15, packet)
                 at = end
         except mqtt.MQTTError as error:
-            text = f"{self.where} sent what is not MQTT: {error}"
+            text = f"{self.where} sent invalid MQTT data: {error}"
             self._lose(exceptions.FrameInvalid(text))
         del came[:at]
 
@@ -343,9 +343,9 @@ class MqttClient:
         if code in BY_A_MESSAGE:
             self._lose(BY_A_MESSAGE[code](f"{self.where}: {self._last_reason}"))
             return
-        text = f"{self.where} ended the connection: {self._last_reason}"
+        text = f"{self.where} closed the connection: {self._last_reason}"
         if code == Reason.SESSION_TAKEN_OVER:
-            text += f" (another client came as {self._settings.client_id!r})"
+            text += f" (another client connected with client ID {self._settings.client_id!r})"
         self._lose(exceptions.ConnectionForced(text))
 
     def until(self, condition: Callable[[], bool], seconds: float, otherwise: str = "") -> None:
@@ -380,12 +380,14 @@ class MqttClient:
         contents = mqtt.number(self._free_identifier()) + self._properties({}) + wanted
         self._send(mqtt.packet(mqtt.SUBSCRIBE, contents, 2))
         seconds = patience or PATIENCE
-        self.until(lambda: self._suback is not None, seconds, "does not answer the subscription")
+        self.until(lambda: self._suback is not None, seconds, "did not reply to SUBSCRIBE")
         said = f"{self.where}: subscription to {topic_filter!r}"
         if not self._suback:
-            raise exceptions.NotSupported(f"{said}: it gives messages at most once")
+            raise exceptions.NotSupported(
+                f"{said} was granted only QoS 0, but a bridge requires QoS 1"
+            )
         if self._suback >= FAILURE:
-            raise exceptions.AccessRefused(f"{said} is refused: {self._last_reason}")
+            raise exceptions.AccessRefused(f"{said} was rejected: {self._last_reason}")
 
     def _free_identifier(self) -> int:
         while True:
@@ -406,7 +408,9 @@ class MqttClient:
         packet = mqtt.publish(topic.encode(), body, identifier, more, retain=retain)
         most = self.limits.get("maximum_packet_size", LARGEST)
         if len(packet) > most:
-            raise ValueError(f"a packet of {len(packet)} bytes is too large: it takes {most}")
+            raise ValueError(
+                f"a packet of {len(packet)} bytes is too large: the server's limit is {most} bytes"
+            )
         self._number += 1
         self.unanswered[identifier] = self._number, topic
         self._waiting.append(packet)

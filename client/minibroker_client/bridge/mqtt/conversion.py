@@ -68,7 +68,10 @@ def to_mqtt(values: Properties, prefix: str = "") -> dict[str, Any]:
     properties: dict[str, Any] = {}
     if values.content_type is not None:
         if not is_safe(values.content_type):
-            raise ValueError(f"content type {values.content_type!r}: MQTT takes no such character")
+            raise ValueError(
+                f"content type {values.content_type!r} contains a character that MQTT does not "
+                "allow"
+            )
         properties["content_type"] = _checked_text(values.content_type)
     if values.reply_to:
         properties["response_topic"] = topic_of(values.reply_to, prefix)
@@ -176,7 +179,7 @@ def _text(value: object) -> str:
         return base64.b64encode(value).decode()
     if isinstance(value, (Mapping, list, tuple)):
         return json.dumps(value, default=_text)
-    raise TypeError(f"a header of MQTT cannot be {value!r}")
+    raise TypeError(f"header value {value!r} cannot be converted to MQTT")
 
 
 def _escaped(text: str) -> str:
@@ -208,9 +211,9 @@ def _is_json(text: str) -> bool:
 
 def _checked_text(text: str) -> str:
     if "\0" in text:
-        raise ValueError(f"{text!r}: a text of MQTT cannot have a null character")
+        raise ValueError(f"{text!r}: an MQTT string cannot contain a null character")
     if len(text.encode()) > LONGEST:
-        raise ValueError(f"{text[:40]!r}…: a text of MQTT has at most {LONGEST} bytes")
+        raise ValueError(f"{text[:40]!r}…: an MQTT string is limited to {LONGEST} bytes")
     return text
 
 
@@ -227,7 +230,7 @@ def topic_of(key: str, prefix: str = "") -> str:
     _check_topic(topic, f"routing key {key!r}")
     for sign in "+#":
         if sign in topic:
-            raise ValueError(f"routing key {key!r}: a topic of MQTT cannot have {sign!r}")
+            raise ValueError(f"routing key {key!r}: an MQTT topic cannot contain {sign!r}")
     return topic
 
 
@@ -248,24 +251,30 @@ def filter_of(queue: str, prefix: str = "") -> str:
         ValueError: The filter is invalid or is a shared subscription.
     """
     if queue.startswith(SHARED):
-        raise ValueError(f"topic filter {queue!r}: a shared subscription can lose messages")
+        raise ValueError(
+            f"topic filter {queue!r}: shared subscriptions are not supported, because they can "
+            "lose messages"
+        )
     topic_filter = f"{prefix}/{queue}" if prefix else queue
     _check_topic(topic_filter, f"topic filter {queue!r}")
     levels = topic_filter.split("/")
     for number, level in enumerate(levels, 1):
         if level == "#" and number < len(levels):
-            raise ValueError(f"topic filter {queue!r}: '#' is not its last level")
+            raise ValueError(f"topic filter {queue!r}: '#' must be the last level")
         if level not in {"+", "#"} and ("+" in level or "#" in level):
-            raise ValueError(f"topic filter {queue!r}: {level!r} is not a level, '+' and '#' are")
+            raise ValueError(
+                f"topic filter {queue!r}: invalid level {level!r}; '+' and '#' must fill a whole "
+                "level"
+            )
     return topic_filter
 
 
 def _check_topic(topic: str, what: str) -> None:
     if not topic:
-        raise ValueError(f"{what}: a topic of MQTT cannot be empty")
+        raise ValueError(f"{what}: an MQTT topic cannot be empty")
     if "\0" in topic:
-        raise ValueError(f"{what}: a topic of MQTT cannot have a null character")
+        raise ValueError(f"{what}: an MQTT topic cannot contain a null character")
     if not is_safe(topic):
-        raise ValueError(f"{what}: a topic of MQTT cannot have a control character")
+        raise ValueError(f"{what}: an MQTT topic cannot contain a control character")
     if len(topic.encode()) > LONGEST:
-        raise ValueError(f"{what[:80]}…: a topic of MQTT has at most {LONGEST} bytes")
+        raise ValueError(f"{what[:80]}…: an MQTT topic is limited to {LONGEST} bytes")

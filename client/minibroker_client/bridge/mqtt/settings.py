@@ -24,7 +24,7 @@ from ..link import END, NOTES, BridgeLink
 from .conversion import FOREVER, filter_of, topic_of
 
 MQTT5, MQTT3 = "5", "3.1.1"
-ONLY = "is an end of a bridge only, see docs/bridges.md"
+ONLY = "can only be the source or target of a bridge, see docs/bridges.md"
 MOST = 65535
 """The maximum number of unacked messages in each direction."""
 EXCHANGES = frozenset({"", "amq.topic"})
@@ -75,8 +75,8 @@ def settings_of(address: Address) -> Settings:
     if unknown:
         # also suggest the `ssl_*` URL parameters
         names = [*_READERS, *(f"ssl_{name}" for name in TLS_OPTIONS)]
-        known = meant(unknown[0], names) or f" (there is: {', '.join(sorted(_READERS))})"
-        raise ValueError(f"unknown option {unknown[0]!r} of mqtt://{known}")
+        known = meant(unknown[0], names) or f" (valid options: {', '.join(sorted(_READERS))})"
+        raise ValueError(f"unknown option {unknown[0]!r} for mqtt://{known}")
     read: dict[str, Any] = {
         name: _READERS[name](name, given[name]) for name in _READERS if name in given
     }
@@ -96,10 +96,14 @@ def _source(link: BridgeLink, read: dict[str, Any]) -> Settings:
     if link.queue_arguments is not None:
         raise ValueError("queue_arguments: MQTT has no queues to declare")
     if link.bindings:
-        raise ValueError("bindings: MQTT has no exchanges: the topic filter `queue` says it all")
+        raise ValueError(
+            "bindings: MQTT has no exchanges; select messages with the topic filter in `queue`"
+        )
     for setting in ("unroutable", "unfit"):
         if getattr(link, setting) == "dead-letter":
-            raise ValueError(f"{setting}: MQTT has no place for dead letters")
+            raise ValueError(
+                f"{setting}: an MQTT source does not support dead-lettering; use 'retry' or 'drop'"
+            )
     topic_filter = filter_of(link.queue, read.get("prefix", ""))
     made = _client_id(link.name, topic_filter)
     window = min(2 * link.confirm_window, MOST)
@@ -110,19 +114,22 @@ def _source(link: BridgeLink, read: dict[str, Any]) -> Settings:
 def _target(link: BridgeLink, read: dict[str, Any]) -> Settings:
     if link.exchange not in EXCHANGES:
         raise ValueError(
-            f"exchange {link.exchange!r}: MQTT has none, it is '' or 'amq.topic' (see `prefix`)"
+            f"exchange {link.exchange!r}: MQTT has no exchanges; use '' or 'amq.topic' (see "
+            "`prefix`)"
         )
     if link.confirm_window > MOST:
-        raise ValueError(f"confirm_window is {link.confirm_window}, of MQTT at most {MOST}")
+        raise ValueError(
+            f"confirm_window must be at most {MOST} for MQTT, got {link.confirm_window}"
+        )
     return Settings(side="to", window=link.confirm_window, **{"client_id": "", **read})
 
 
 def _refuse_older(link: BridgeLink) -> None:
     if link.opposite:
-        why = f"what passes a link and its opposite {link.opposite[0]!r} would go round for ever"
+        why = f"messages would loop forever between this link and its opposite {link.opposite[0]!r}"
     else:
-        why = "match_headers would let nothing pass, and delete all"
-    raise ValueError(f"MQTT {MQTT3} carries no headers, so {why}: use protocol 5")
+        why = "match_headers would filter out and delete every message"
+    raise ValueError(f"MQTT {MQTT3} has no headers, so {why}; use protocol 5")
 
 
 def _client_id(name: str, topic_filter: str) -> str:
@@ -135,7 +142,7 @@ def _client_id(name: str, topic_filter: str) -> str:
 
 def _text(name: str, value: object) -> str:
     if not isinstance(value, str):
-        raise ValueError(f"option {name} is {value!r}, not a text")
+        raise ValueError(f"option {name} must be a string, got {value!r}")
     return value
 
 
@@ -148,20 +155,22 @@ def _prefix(name: str, value: object) -> str:
 
 def _protocol(name: str, value: object) -> str:
     if str(value) not in {MQTT5, MQTT3}:
-        raise ValueError(f"option {name} is {value!r}, not one of {MQTT5!r}, {MQTT3!r}")
+        raise ValueError(f"option {name} must be {MQTT5!r} or {MQTT3!r}, got {value!r}")
     return str(value)
 
 
 def _seconds(name: str, value: object) -> int:
     text = str(value)
     if not (text.isascii() and text.isdecimal() and int(text) <= FOREVER):
-        raise ValueError(f"option {name} is {value!r}, not whole seconds up to {FOREVER}")
+        raise ValueError(
+            f"option {name} must be a whole number of seconds up to {FOREVER}, got {value!r}"
+        )
     return int(text)
 
 
 def _tls(name: str, value: object) -> bool | Mapping[str, Any]:
     if not isinstance(value, (bool, Mapping)):
-        raise ValueError(f"option {name} is {value!r}, not a table")
+        raise ValueError(f"option {name} must be a boolean or a table, got {value!r}")
     return value
 
 
@@ -176,10 +185,13 @@ def refusal(settings: Settings, limits: PropertyValues) -> str:
     they do not.
     """
     if not limits.get("maximum_qos", 2):
-        return "it takes and gives messages at most once (QoS 0), without a confirm"
+        return "the server supports only QoS 0, but a bridge requires QoS 1"
     topic_filter = settings.topic_filter
     if not limits.get("wildcards_available", True) and ("+" in topic_filter or "#" in topic_filter):
-        return f"it takes no subscription with wildcards, such as {topic_filter!r}: name the topic"
+        return (
+            f"the server does not support wildcard subscriptions such as {topic_filter!r}; use an "
+            "exact topic"
+        )
     return ""
 
 
@@ -187,7 +199,10 @@ def shortfalls(settings: Settings, limits: PropertyValues) -> Iterator[str]:
     """Yield a warning for each server limit that restricts the link without preventing it."""
     expiry, asked = limits.get("session_expiry"), settings.state_expiry
     if settings.side == "from" and expiry is not None and expiry < asked:
-        wanted = "for ever" if asked == FOREVER else f"{asked} seconds"
-        yield f"it keeps messages for {expiry} seconds while the bridge is away, not {wanted}"
+        wanted = "indefinitely" if asked == FOREVER else f"for {asked} seconds"
+        yield (
+            f"the server keeps messages for {expiry} seconds while the bridge is offline, not "
+            f"{wanted}"
+        )
     if settings.side == "to" and settings.retain and not limits.get("retain_available", True):
-        yield "it keeps no last message of a topic: the option retain has no effect"
+        yield "the server does not support retained messages, so the retain option has no effect"

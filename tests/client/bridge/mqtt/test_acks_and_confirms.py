@@ -115,7 +115,7 @@ def test_what_is_refused_for_good_is_told_once_with_topic_and_reason() -> None:
 def test_an_answer_that_does_not_come_is_told() -> None:
     with target(MqttServer(acks=0)) as channel:
         channel.publish("", "a", b"", channel.properties({}))
-        with pytest.raises(TimeoutError, match="does not confirm"):
+        with pytest.raises(TimeoutError, match="did not confirm"):
             channel.wait_for_answers(0, 0)
         channel.wait_for_answers(1, 0)
 
@@ -141,7 +141,7 @@ def test_a_message_is_retained_when_the_link_or_its_header_says_so(
 def test_what_mqtt_cannot_do_is_refused_by_its_name() -> None:
     channel, _, _ = source()
     for name in ("get", "nack"):
-        with pytest.raises(exceptions.NotSupported, match=f"no {name} here: mqtt:// is an end"):
+        with pytest.raises(exceptions.NotSupported, match=f"{name} is not supported: mqtt:// can"):
             getattr(channel, name)
     with pytest.raises(AttributeError):
         _ = channel.colour

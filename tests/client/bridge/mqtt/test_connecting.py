@@ -110,7 +110,7 @@ def test_a_wrong_password_is_refused(mosquitto: Roomy) -> None:
     mosquitto.restart()
     where = address(f"mqtt://me:secret@127.0.0.1:{mosquitto.port}/")
     for protocol in ("5", "3.1.1"):
-        with pytest.raises(exceptions.AccessRefused, match="refuses the connection") as caught:
+        with pytest.raises(exceptions.AccessRefused, match="refused the connection") as caught:
             MqttClient(where, Settings(side="to", client_id="", protocol=protocol))
         assert "secret" not in str(caught.value)
 
@@ -129,7 +129,7 @@ def test_a_server_with_tls_is_checked(mosquitto: Roomy, tmp_path: Path) -> None:
         wire.publish("a", b"x", False, {})
         answered(wire, 1)
         wire.close()
-    with pytest.raises(ssl.SSLError, match="no TLS connection to mqtts"):
+    with pytest.raises(ssl.SSLError, match="TLS handshake with mqtts"):
         MqttClient(where, Settings(side="to", client_id="", ssl=True))
 
 
@@ -166,7 +166,7 @@ def test_it_drains_until_nothing_comes(down: MakeLink, stranger: Stranger) -> No
     while len(inbox) < 2:
         connection.drain(SECONDS)
     assert [each.message.body for each in inbox] == [b"1", b"2"]
-    with pytest.raises(TimeoutError, match="nothing came"):
+    with pytest.raises(TimeoutError, match="no packet was received"):
         connection.drain(0)
     connection.heartbeat_check()
     connection.close()
@@ -188,11 +188,11 @@ def test_a_target_has_a_channel_that_confirms(up: MakeLink) -> None:
 
 def test_nobody_but_a_link_connects(mosquitto: Roomy) -> None:
     for use in (transport.connect, transport.check):
-        with pytest.raises(ValueError, match="is an end of a bridge only"):
+        with pytest.raises(ValueError, match="can only be the source or target of a bridge"):
             use(address(mosquitto.url))
 
 
-ONLY = r"mqtts?:// is an end of a bridge only, see docs/bridges\.md"
+ONLY = r"mqtts?:// can only be the source or target of a bridge, see docs/bridges\.md"
 
 
 @pytest.mark.parametrize("scheme", ["mqtt", "mqtts"])
@@ -221,5 +221,5 @@ def test_each_url_of_several_is_looked_at() -> None:
     urls = ["mqtt://127.0.0.1:1/", "mqtt://127.0.0.1:2/?retain=perhaps"]
     with pytest.raises(LinkError, match="to: .*perhaps"):
         BridgeLink(source="memory://a", queue="q", target=urls, exchange="")
-    with pytest.raises(LinkError, match="from: retain is"):
+    with pytest.raises(LinkError, match="from: retain must be"):
         BridgeLink(source=urls, queue="q", target="memory://b", exchange="")

@@ -94,7 +94,9 @@ def test_a_packet_may_be_as_large_as_the_server_says() -> None:
         wire.publish("a/b", b"x" * (200 - overhead), False, {})
         wire.until(lambda: len(wire.answers) == 1, SECONDS)
         assert server.came[0].size == 200
-        with pytest.raises(ValueError, match="a packet of 201 bytes is too large: it takes 200"):
+        with pytest.raises(
+            ValueError, match="a packet of 201 bytes is too large: the server's limit is 200"
+        ):
             wire.publish("a/b", b"x" * (201 - overhead), False, {})
         wire.close()
 
@@ -113,25 +115,30 @@ def test_less_than_was_asked_for_is_said_once(
             until(lambda: len(server.connects) >= 4)
         assert not server.came[0].retain
     told = [each.message for each in caplog.records]
-    kept = "it keeps messages for 3600 seconds while the bridge is away, not for ever"
-    for text in (kept, "it keeps no last message of a topic: the option retain has no effect"):
+    kept = (
+        "the server keeps messages for 3600 seconds while the bridge is offline, not indefinitely"
+    )
+    for text in (
+        kept,
+        "the server does not support retained messages, so the retain option has no effect",
+    ):
         assert sum(text in each for each in told) == 1
 
 
 def test_a_forgotten_session_is_told(far: Side, caplog: pytest.LogCaptureFixture) -> None:
     with MqttServer() as server, Bridge(down(far, server)):
         until(lambda: len(server.filters) == 1)
-        assert "has forgotten" not in caplog.text
+        assert "lost the session" not in caplog.text
         server.cut()
-        until(lambda: "the server has forgotten client id minibroker-down-" in caplog.text)
+        until(lambda: "lost the session and messages of client ID minibroker-down-" in caplog.text)
 
 
 @pytest.mark.parametrize(
     ("grants", "side", "said"),
     [
-        ({"maximum_qos": 0}, "to", "at most once"),
-        ({"maximum_qos": 0}, "from", "at most once"),
-        ({"wildcards": 0}, "from", "no subscription with wildcards, such as 's/#'"),
+        ({"maximum_qos": 0}, "to", "supports only QoS 0"),
+        ({"maximum_qos": 0}, "from", "supports only QoS 0"),
+        ({"wildcards": 0}, "from", "does not support wildcard subscriptions such as 's/#'"),
     ],
 )
 def test_a_link_that_cannot_work_with_the_limits_says_why(
@@ -145,9 +152,9 @@ def test_a_link_that_cannot_work_with_the_limits_says_why(
 def test_a_subscription_is_refused_with_its_reason() -> None:
     with MqttServer(subscriptions={"s/#": 0x87, "t": 0}) as server:
         wire = MqttClient(address(server.url), Settings(side="from", client_id="c"))
-        with pytest.raises(exceptions.AccessRefused, match=r"'s/#' is refused: Not authorized"):
+        with pytest.raises(exceptions.AccessRefused, match=r"'s/#' was rejected: Not authorized"):
             wire.subscribe("s/#", 5)
-        with pytest.raises(exceptions.NotSupported, match="at most once"):
+        with pytest.raises(exceptions.NotSupported, match="granted only QoS 0"):
             wire.subscribe("t", 5)
         wire.close()
 
@@ -161,7 +168,7 @@ def test_a_server_without_mqtt_5_is_spoken_to_in_the_older_one(
         with Bridge(up(near, server)) as bridge:
             until(lambda: bridge.health()["up"].forwarded == 1)
         assert server.connects == ([5, 4] if answers else [5, 5, 5, 4])
-    assert caplog.text.count("it knows MQTT 3.1.1 only") == 1
+    assert caplog.text.count("the server supports only MQTT 3.1.1") == 1
 
 
 def test_who_asks_for_mqtt_5_or_needs_it_gets_no_other(near: Side) -> None:
@@ -258,12 +265,16 @@ def test_no_subscription_begins_with_a_dollar(far: Side) -> None:
 @pytest.mark.parametrize(
     ("code", "error", "text"),
     [
-        (0x8E, exceptions.ConnectionForced, "taken over (0x8e) (another client came as 'c')"),
+        (
+            0x8E,
+            exceptions.ConnectionForced,
+            "taken over (0x8e) (another client connected with client ID 'c')",
+        ),
         (0x95, exceptions.ContentTooLarge, "Packet too large (0x95)"),
         (0x81, exceptions.FrameInvalid, "Malformed packet (0x81)"),
         (0x87, exceptions.PreconditionFailed, "Not authorized (0x87)"),
         (0x99, exceptions.PreconditionFailed, "reason (0x99)"),
-        (0x8B, exceptions.ConnectionForced, "ended the connection: Server shutting down (0x8b)"),
+        (0x8B, exceptions.ConnectionForced, "closed the connection: Server shutting down (0x8b)"),
     ],
 )
 def test_why_a_server_ends_a_connection_is_told(

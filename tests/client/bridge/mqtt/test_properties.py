@@ -144,5 +144,5 @@ def test_a_text_that_ends_the_connection_of_some_servers_goes_as_one_of_json() -
 
 
 def test_a_header_that_amqp_does_not_know_is_refused() -> None:
-    with pytest.raises(TypeError, match="a header of MQTT"):
+    with pytest.raises(TypeError, match="cannot be converted to MQTT"):
         to_mqtt(Properties(headers={"x": object()}))

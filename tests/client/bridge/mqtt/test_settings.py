@@ -66,12 +66,15 @@ def test_mqtts_is_with_tls() -> None:
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"protocol": 4}, "protocol is 4"),
-        ({"prefix": 7}, "prefix is 7, not a text"),
-        ({"prefix": "a/#"}, "cannot have '#'"),
-        ({"retain": "maybe"}, "retain is 'maybe'"),
-        ({"state_expiry": -1}, "state_expiry is -1"),
-        ({"ssl": "yes"}, "ssl is 'yes'"),
+        ({"protocol": 4}, "protocol must be '5' or '3.1.1', got 4"),
+        ({"prefix": 7}, "prefix must be a string, got 7"),
+        ({"prefix": "a/#"}, "cannot contain '#'"),
+        ({"retain": "maybe"}, "retain must be true or false, got 'maybe'"),
+        (
+            {"state_expiry": -1},
+            "state_expiry must be a whole number of seconds up to 4294967295, got -1",
+        ),
+        ({"ssl": "yes"}, "ssl must be a boolean or a table, got 'yes'"),
         ({"qos": 2}, "unknown option 'qos'"),
     ],
 )
@@ -89,19 +92,19 @@ def test_a_wrong_option_is_refused_before_anything_connects(
         ({"queue": "a/#/b"}, "topic filter"),
         ({"queue": "$share/g/a"}, "shared subscription"),
         ({"queue_arguments": {}}, "no queues to declare"),
-        ({"unfit": "dead-letter"}, "unfit: MQTT has no place for dead letters"),
-        ({"unroutable": "dead-letter"}, "unroutable: MQTT"),
+        ({"unfit": "dead-letter"}, "unfit: an MQTT source does not support dead-lettering"),
+        ({"unroutable": "dead-letter"}, "unroutable: an MQTT source"),
         ({"source": f"{URL}vhost"}, "no virtual hosts"),
         ({"source": f"{URL}?colour=red"}, "unknown option 'colour'"),
         (
             {"source": f"{URL}?ssl_ca_cert=x"},
-            "'ssl_ca_cert' of mqtt://; did you mean 'ssl_ca_certs'",
+            "'ssl_ca_cert' for mqtt://; did you mean 'ssl_ca_certs'",
         ),
         (
             {"source": f"{URL}?protocol=3.1.1", "match_headers": {"a": 1}},
-            "match_headers would let nothing pass",
+            "match_headers would filter out and delete every message",
         ),
-        ({"source": f"{URL}?retian=1"}, "'retian' of mqtt://; did you mean 'retain'"),
+        ({"source": f"{URL}?retian=1"}, "'retian' for mqtt://; did you mean 'retain'"),
     ],
 )
 def test_a_source_is_not_told_what_mqtt_does_not_have(settings: dict[str, Any], text: str) -> None:
@@ -112,7 +115,7 @@ def test_a_source_is_not_told_what_mqtt_does_not_have(settings: dict[str, Any], 
 @pytest.mark.parametrize(
     ("settings", "text"),
     [
-        ({"exchange": "logs"}, "exchange 'logs': MQTT has none"),
+        ({"exchange": "logs"}, "exchange 'logs': MQTT has no exchanges"),
         ({"confirm_window": 65536}, "at most 65535"),
     ],
 )
@@ -124,11 +127,11 @@ def test_a_target_is_not_told_what_mqtt_does_not_have(settings: dict[str, Any], 
 
 def test_both_ways_needs_the_protocol_that_carries_headers() -> None:
     url = f"{URL}?protocol=3.1.1"
-    with pytest.raises(LinkError, match="carries no headers"):
+    with pytest.raises(LinkError, match="has no headers"):
         Bridge(source(source=url), target(target=url))
     Bridge(source(source=url), target())
 
 
 def test_whoever_is_not_a_link_is_refused() -> None:
-    with pytest.raises(ValueError, match=r"end of a bridge only, see docs/bridges\.md"):
+    with pytest.raises(ValueError, match=r"source or target of a bridge, see docs/bridges\.md"):
         settings_of(address(URL))

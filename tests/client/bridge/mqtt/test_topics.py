@@ -40,7 +40,7 @@ def test_what_is_not_below_the_prefix_is_taken_as_a_whole() -> None:
 
 @pytest.mark.parametrize("key", ["", "c++", "a.#", "a\0b", "a\nb", "a\x7f", "\uffff", "x" * 65536])
 def test_a_key_that_is_no_topic_is_refused(key: str) -> None:
-    with pytest.raises(ValueError, match="topic of MQTT"):
+    with pytest.raises(ValueError, match="an MQTT topic"):
         topic_of(key)
 
 
