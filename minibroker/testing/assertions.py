@@ -315,7 +315,7 @@ class Assertions(ABC):
             The messages that match all given criteria.
 
         Raises:
-            ValueError: `reason` is a string other than those above.
+            ValueError: `reason` is an unknown string.
         """
         _warn_of(self._gap())
         return self._given_up_as(queue, reason, body, to)

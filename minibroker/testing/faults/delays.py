@@ -1,4 +1,4 @@
-"""Faults that hold something up: delayed publisher confirms and blocked publishers."""
+"""The state of two kinds of fault: delayed publisher confirms and blocked publishers."""
 
 from __future__ import annotations
 

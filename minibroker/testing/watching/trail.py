@@ -72,7 +72,7 @@ class Trail:
         return before + sum(step.what == what for step in self.steps)
 
     def family(self) -> Iterator[tuple[int, Trail]]:
-        """Yield this trail and those of all its dead letters, each with its
+        """Yield this trail and the trails of its dead letters, each with its
         dead-lettering depth.
         """
         waiting = [(0, self)]

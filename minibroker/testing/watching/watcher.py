@@ -191,7 +191,7 @@ class RecordingWatcher:
         self.recorder.add(trail, "entered", f"entered queue {queue.name!r}", queue.name)
 
     def handed(self, entry: Entry) -> None:
-        """Record a delivery by `basic.get`. Deliveries to consumers are recorded by `delivered`."""
+        """Record a delivery by `basic.get`. Deliveries to consumers are recorded elsewhere."""
         if self.getter is not None and entry.consumer is None:
             self._taken(self.getter, entry, "")
 
@@ -217,7 +217,7 @@ class RecordingWatcher:
     # -- leaving queues
 
     def settling(self, channel: Channel, settlement: Settlement) -> None:
-        """Record the start of a settlement, which lasts until `settled` is called.
+        """Record the start of a settlement, which lasts until `end_settlement` is called.
 
         Entries that are not requeued are recorded later, when their queue reports their removal.
         """
@@ -232,7 +232,7 @@ class RecordingWatcher:
                 self._note(entry, "requeued", f"{by}: requeued to queue {queue.name!r}")
 
     def settled(self) -> None:
-        """Mark the end of the settlement that `settling` started."""
+        """Mark the end of the settlement that `begin_settlement` started."""
         self._cause = self._by = ""
 
     def answered(self, channel: Channel, entry: Entry, cause: str) -> None:
@@ -271,7 +271,7 @@ class RecordingWatcher:
         elif consumer is None and self.getter is not None:
             self._taken(self.getter, entry, " (auto-ack)")
         elif consumer is not None and consumer.no_ack:
-            self.recorder.changed()  # `delivered` records the step
+            self.recorder.changed()  # the step is recorded on delivery
         elif queue.deleted and self._cause not in {"", "ack"}:
             text = f"{self._by}: dropped because queue {queue.name!r} was deleted"
             self._note(entry, "removed", text)
