@@ -1,4 +1,4 @@
-"""The test of docs/coming-from.md for FastStream, beside an application like the reader's."""
+"""Runs the FastStream example from docs/coming-from.md against a minimal application."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ asyncio_default_fixture_loop_scope = function
 
 
 @pytest.mark.integration
-def test_the_mocks_of_faststream_work_on_a_broker(pytester: pytest.Pytester) -> None:
+def test_faststream_mocks_work_with_a_test_broker(pytester: pytest.Pytester) -> None:
     check_installed([Requirement("faststream>=0.7")])
     (block,) = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     pytester.makefile(".ini", pytest=CONFIG)

@@ -1,4 +1,4 @@
-"""The projects of docs/examples: the tests of each pass, and each is in the index."""
+"""The projects in docs/examples: their tests pass, and the index lists each of them."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from ..interop.needed import missing
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 PROJECTS = sorted(path.parent.name for path in EXAMPLES.glob("*/pyproject.toml"))
 PLUGINS = {"minibroker": "minibroker.testing.plugin", "pytest-asyncio": "pytest_asyncio.plugin"}
-"""What pytest loads for whom has installed this and nothing else."""
+"""The pytest plugin that each of these packages provides."""
 PATIENCE = 100
-"""Seconds for the tests of a project, which take a few."""
+"""Timeout for one project's tests, in seconds. They normally take a few."""
 
 
 def requirements(folder: Path) -> list[Requirement]:
-    """What a project needs to run, and its tests."""
+    """Return a project's runtime and test requirements."""
     settings = tomllib.loads((folder / "pyproject.toml").read_text())
     texts = settings["project"]["dependencies"] + settings["dependency-groups"]["dev"]
     return [Requirement(text) for text in texts]
@@ -38,7 +38,7 @@ def is_installed(wanted: Requirement) -> bool:
 
 
 def check_installed(needed: list[Requirement]) -> None:
-    """Skip the test, or fail it, where something is missing."""
+    """Skip or fail the test if a requirement is not installed."""
     absent = [str(each) for each in needed if not is_installed(each)]
     if absent:
         missing(", ".join(absent))
@@ -46,7 +46,7 @@ def check_installed(needed: list[Requirement]) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("name", PROJECTS)
-def test_the_tests_of_a_project_pass(name: str) -> None:
+def test_example_project_tests_pass(name: str) -> None:
     folder = EXAMPLES / name
     needed = requirements(folder)
     check_installed(needed)
@@ -72,7 +72,7 @@ def test_the_tests_of_a_project_pass(name: str) -> None:
     assert int(passed[1]) >= written >= 2
 
 
-def test_the_index_has_every_project_and_no_other() -> None:
+def test_index_lists_exactly_the_existing_projects() -> None:
     index = (EXAMPLES / "README.md").read_text()
     assert re.findall(r"^\| \[(\S+)\]\(\1/\) \|", index, re.MULTILINE) == PROJECTS
     folders = sorted(path.name for path in EXAMPLES.glob("[a-z]*/"))

@@ -1,6 +1,7 @@
-"""Tests in README.md and docs/ that want fixtures are run by pytest, with the plugin.
+"""Runs the documentation's tests that need fixtures, in a pytest run with the plugin.
 
-`test_python_blocks` runs the code around them. A test that its page calls itself is not run again.
+`test_python_blocks` runs the surrounding code. A test that its page calls directly is not run
+again.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ WITH_FIXTURES = re.compile(r"^def (test_\w+)\([^)]", re.MULTILINE)
 
 
 def suites() -> dict[str, str]:
-    """The code of groups of blocks that have such tests, by a name for their module."""
+    """Return the code of each group of blocks that has such tests, by module name."""
     found = {}
     for path in pages():
         for group in blocks_of(path.name, path.read_text(encoding="utf-8")):
@@ -34,14 +35,14 @@ def suites() -> dict[str, str]:
 
 
 def wanted(code: str) -> list[str]:
-    """The tests that only pytest can run."""
+    """Return the names of the tests that need pytest's fixtures."""
     return [name for name in WITH_FIXTURES.findall(code) if code.count(name) == 1]
 
 
-def test_the_tests_of_the_documentation_pass(
+def test_documentation_tests_pass(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # they take long to load
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # other plugins are slow to load
     modules = suites()
     assert len(modules) > 5
     pytester.makefile(".ini", pytest=CONFIG)

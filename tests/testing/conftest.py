@@ -1,4 +1,4 @@
-"""A broker in memory, and runs of pytest with the plugin inside of the run that tests it."""
+"""Fixtures: an in-memory broker, and nested pytest runs that load the plugin."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker for tests: isolated, served on demand, saved and forked."""
+"""`TestBroker`: isolation, on-demand servers, snapshots and forks."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def pika_channel(url: str) -> tuple[pika.BlockingConnection, object]:
     return connection, connection.channel()
 
 
-def test_a_broker_for_tests_has_a_clock_that_stands_still() -> None:
+def test_default_clock_is_manual() -> None:
     with TestBroker() as broker:
         assert isinstance(broker.clock, ManualClock)
 
 
-def test_a_broker_for_tests_can_have_the_systems_clock() -> None:
+def test_system_clock_can_be_used() -> None:
     clock: Clock = SystemClock()
     with TestBroker(clock=clock) as broker:
         assert clock is broker.clock
@@ -40,7 +40,7 @@ class SetClock:
         return self.time
 
 
-def test_missed_heartbeats_end_a_connection_unless_the_clock_is_the_tests() -> None:
+def test_missed_heartbeats_close_a_connection_unless_the_clock_is_manual() -> None:
     for clock, is_gone in ((SetClock(), True), (ManualClock(), False)):
         with TestBroker(clock=clock) as broker:
             connection = pika.BlockingConnection(pika.URLParameters(f"{broker.url}?heartbeat=1"))
@@ -59,7 +59,7 @@ def test_missed_heartbeats_end_a_connection_unless_the_clock_is_the_tests() -> N
                 connection.close()
 
 
-def test_no_socket_is_open_before_somebody_asks_for_a_url() -> None:
+def test_no_socket_is_opened_until_a_url_is_requested() -> None:
     with TestBroker() as broker:
         assert broker.hosted == []
         first = broker.url
@@ -69,7 +69,7 @@ def test_no_socket_is_open_before_somebody_asks_for_a_url() -> None:
         assert broker.native_url.startswith("minibroker://guest:guest@127.0.0.1:")
 
 
-def test_pika_sees_a_ttl_of_30_minutes_expire_when_the_test_says_so() -> None:
+def test_pika_sees_a_30_minute_ttl_expire_when_the_clock_advances() -> None:
     with TestBroker() as broker:
         connection = pika.BlockingConnection(pika.URLParameters(broker.url))
         channel = connection.channel()
@@ -91,7 +91,7 @@ def test_pika_sees_a_ttl_of_30_minutes_expire_when_the_test_says_so() -> None:
         connection.close()
 
 
-def test_a_virtual_host_of_another_name_is_made_by_asking_for_it() -> None:
+def test_at_creates_the_virtual_host() -> None:
     with TestBroker() as broker, broker.at("shop") as shop:
         assert "shop" in broker.vhosts
         with shop.connect() as connection:
@@ -102,7 +102,7 @@ def test_a_virtual_host_of_another_name_is_made_by_asking_for_it() -> None:
     assert "shop" not in broker.vhosts
 
 
-def test_fresh_virtual_hosts_have_nothing_in_common() -> None:
+def test_fresh_virtual_hosts_are_isolated() -> None:
     with TestBroker() as broker, broker.fresh_vhost() as one, broker.fresh_vhost() as other:
         assert one.name != other.name
         connection, channel = pika_channel(one.url)
@@ -113,7 +113,7 @@ def test_fresh_virtual_hosts_have_nothing_in_common() -> None:
         connection.close()
 
 
-def test_reset_closes_connections_deletes_everything_and_forgets() -> None:
+def test_reset_closes_connections_and_clears_state_and_history() -> None:
     with TestBroker() as broker:
         broker.add_vhost("shop")
         connection = broker.connect()
@@ -134,7 +134,7 @@ def test_reset_closes_connections_deletes_everything_and_forgets() -> None:
         broker._check()
 
 
-def test_a_fork_has_everything_and_goes_its_own_way() -> None:
+def test_fork_is_a_complete_and_independent_copy() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -147,7 +147,7 @@ def test_a_fork_has_everything_and_goes_its_own_way() -> None:
         broker.assert_queue("q", ready=1)
 
 
-def test_a_broker_begins_with_what_another_one_has_saved() -> None:
+def test_broker_can_start_from_a_snapshot() -> None:
     with TestBroker(profile="rabbitmq-3.10") as broker, broker.connect() as connection:
         connection.channel().declare_queue("q")
         connection.channel().publish("", "q", b"1")
@@ -160,7 +160,7 @@ def test_a_broker_begins_with_what_another_one_has_saved() -> None:
             begun.connect().channel().purge_queue("q")
 
 
-def test_a_state_goes_with_neither_a_log_nor_another_profile(tmp_path: Path) -> None:
+def test_state_is_rejected_with_a_data_directory_or_another_profile(tmp_path: Path) -> None:
     with TestBroker() as broker:
         saved = broker.save()
     with pytest.raises(ValueError, match="state=... cannot be combined with a data directory"):
@@ -169,7 +169,7 @@ def test_a_state_goes_with_neither_a_log_nor_another_profile(tmp_path: Path) -> 
         TestBroker(state=saved, profile="rabbitmq-3.10")
 
 
-def test_what_was_saved_comes_back_as_often_as_wanted() -> None:
+def test_snapshot_can_be_restored_repeatedly() -> None:
     with TestBroker() as broker:
         broker.connect().channel().declare_queue("q")
         saved = broker.save()
@@ -180,7 +180,7 @@ def test_what_was_saved_comes_back_as_often_as_wanted() -> None:
             broker.assert_queue("q", ready=0)
 
 
-def test_a_client_that_does_not_say_goodbye_does_not_keep_a_broker_from_ending() -> None:
+def test_unresponsive_client_does_not_prevent_closing() -> None:
     broker = TestBroker()
     connection, _ = pika_channel(broker.url)
     broker.close()
@@ -189,7 +189,7 @@ def test_a_client_that_does_not_say_goodbye_does_not_keep_a_broker_from_ending()
     broker.close()  # again does nothing
 
 
-def test_a_client_that_is_left_open_costs_a_test_a_few_milliseconds() -> None:
+def test_open_client_delays_closing_by_only_milliseconds() -> None:
     def seconds_to_close() -> float:
         broker = TestBroker()
         connection, _ = pika_channel(broker.url)
@@ -204,9 +204,7 @@ def test_a_client_that_is_left_open_costs_a_test_a_few_milliseconds() -> None:
 
 
 @pytest.mark.parametrize(("heartbeat", "leap"), [(1, "1h"), (60, "2d")])
-def test_a_client_with_heartbeats_of_its_own_survives_a_leap_of_the_clock(
-    heartbeat: int, leap: str
-) -> None:
+def test_client_with_heartbeats_survives_a_clock_jump(heartbeat: int, leap: str) -> None:
     with TestBroker() as broker:
         parameters = pika.URLParameters(broker.url)
         parameters.heartbeat = heartbeat
@@ -220,7 +218,7 @@ def test_a_client_with_heartbeats_of_its_own_survives_a_leap_of_the_clock(
 # -- one virtual host of a broker under test
 
 
-def test_a_virtual_host_is_deleted_with_its_connections_and_what_was_seen_of_it() -> None:
+def test_closing_a_virtual_host_removes_its_connections_and_history() -> None:
     with TestBroker() as broker:
         vhost = broker.at("shop")
         connection = vhost.connect()
@@ -233,7 +231,7 @@ def test_a_virtual_host_is_deleted_with_its_connections_and_what_was_seen_of_it(
         vhost.close()  # again does nothing
 
 
-def test_the_url_of_a_virtual_host_carries_its_quoted_name() -> None:
+def test_virtual_host_url_contains_the_quoted_name() -> None:
     with TestBroker() as broker, broker.at("a/b") as vhost:
         assert vhost.url == f"{broker.url.removesuffix('%2F')}a%2Fb"
         assert repr(vhost) == "<TestVHost 'a/b'>"
@@ -243,7 +241,7 @@ def test_the_url_of_a_virtual_host_carries_its_quoted_name() -> None:
 # -- the names of the test kit, which are imported when they are wanted
 
 
-def test_every_public_name_is_there() -> None:
+def test_every_public_name_can_be_imported() -> None:
     for name in testing.__all__:
         assert getattr(testing, name).__module__.startswith("minibroker.testing.")
 
@@ -254,12 +252,12 @@ def test_released_names_remain_as_aliases() -> None:
     assert kit_vhost.Questions is kit_vhost.VHostInspector
 
 
-def test_a_name_that_there_is_not_is_refused_by_name() -> None:
+def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="has no attribute 'Borker'"):
         testing.Borker  # noqa: B018 -- the look itself is tested
 
 
-def test_a_fork_is_as_strict_as_its_broker() -> None:
+def test_fork_keeps_strict_and_plugins() -> None:
     plugins = {"rabbitmq_delayed_message_exchange"}
     with TestBroker(strict=True, plugins=plugins) as broker, broker.fork() as fork:
         assert (fork.strict, fork.plugins) == (True, plugins)

@@ -1,4 +1,4 @@
-"""Consumers that a test runs in threads, on a broker of its own and on a real one."""
+"""Background consumers, on a test broker and on a real broker."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def work(url: str) -> None:
                 connection.drain_events()
 
 
-def test_it_consumes_when_the_test_goes_on_and_is_stopped_at_its_end(
+def test_consumer_is_consuming_on_return_and_stopped_on_exit(
     broker: TestBroker | RealBroker,
 ) -> None:
     with broker.consumers() as run:
@@ -71,7 +71,7 @@ def test_it_consumes_when_the_test_goes_on_and_is_stopped_at_its_end(
     assert not consumer.is_alive()
 
 
-def test_what_it_raises_the_test_raises(broker: TestBroker | RealBroker) -> None:
+def test_consumer_exception_is_reraised_in_the_test(broker: TestBroker | RealBroker) -> None:
     test = ExitStack()
     consumer = test.enter_context(broker.consumers())(work, broker.url)
     place(broker, 0)
@@ -81,7 +81,7 @@ def test_what_it_raises_the_test_raises(broker: TestBroker | RealBroker) -> None
         test.close()
 
 
-def test_what_stop_has_raised_is_not_raised_again(broker: TestBroker | RealBroker) -> None:
+def test_exception_raised_by_stop_is_not_raised_again(broker: TestBroker | RealBroker) -> None:
     def fail() -> None:
         raise LookupError("no such thing")
 
@@ -91,7 +91,7 @@ def test_what_stop_has_raised_is_not_raised_again(broker: TestBroker | RealBroke
             consumer.stop()
 
 
-def test_one_that_ends_by_itself_is_waited_for(broker: TestBroker | RealBroker) -> None:
+def test_join_waits_for_a_consumer_that_returns(broker: TestBroker | RealBroker) -> None:
     go_on = threading.Event()
 
     def fail() -> None:
@@ -109,7 +109,7 @@ def test_one_that_ends_by_itself_is_waited_for(broker: TestBroker | RealBroker) 
             consumer.join()
 
 
-def test_one_that_ends_without_consuming_is_an_error(broker: TestBroker | RealBroker) -> None:
+def test_consumer_that_exits_without_consuming_is_an_error(broker: TestBroker | RealBroker) -> None:
     with (
         broker.consumers() as run,
         pytest.raises(RuntimeError, match="exited before it was seen consuming"),
@@ -117,14 +117,14 @@ def test_one_that_ends_without_consuming_is_an_error(broker: TestBroker | RealBr
         run(lambda: None)
 
 
-def test_a_text_where_queues_are_wanted_is_refused(broker: TestBroker | RealBroker) -> None:
+def test_single_string_for_consumes_is_rejected(broker: TestBroker | RealBroker) -> None:
     started: list[int] = []
     with broker.consumers() as run, pytest.raises(TypeError, match="consumes must be a list"):
         run(started.append, 1, consumes="orders")
     assert not started
 
 
-def test_it_is_told_how_to_stop(broker: TestBroker | RealBroker) -> None:
+def test_stop_function_is_called(broker: TestBroker | RealBroker) -> None:
     told = threading.Event()
     with broker.consumers() as run:
         run(told.wait, stop=told.set, consumes=False)
@@ -148,7 +148,7 @@ def test_a_coroutine_is_cancelled(broker: TestBroker | RealBroker) -> None:
         assert seen == [b"3"]
 
 
-def test_stopping_one_leaves_the_others_alone(broker: TestBroker | RealBroker) -> None:
+def test_stopping_one_consumer_does_not_affect_another(broker: TestBroker | RealBroker) -> None:
     with broker.consumers() as run:
         first, second = run(work, broker.url), run(work, broker.url)
         first.stop()
@@ -157,7 +157,7 @@ def test_stopping_one_leaves_the_others_alone(broker: TestBroker | RealBroker) -
 
 
 @pytest.mark.usefixtures("impatient")
-def test_one_that_does_not_consume_is_named(broker: TestBroker | RealBroker) -> None:
+def test_timeout_names_a_consumer_that_does_not_consume(broker: TestBroker | RealBroker) -> None:
     never = threading.Event()
 
     def dawdle() -> None:
@@ -172,7 +172,7 @@ def test_one_that_does_not_consume_is_named(broker: TestBroker | RealBroker) -> 
 
 
 @pytest.mark.usefixtures("impatient")
-def test_one_that_goes_on_is_named(broker: TestBroker | RealBroker) -> None:
+def test_timeout_names_a_consumer_that_does_not_stop(broker: TestBroker | RealBroker) -> None:
     never = threading.Event()
     with broker.consumers() as run:
         consumer = run(never.wait, consumes=False)
@@ -182,7 +182,7 @@ def test_one_that_goes_on_is_named(broker: TestBroker | RealBroker) -> None:
 
 
 @pytest.mark.parametrize("anew", [TestBroker.restart, lambda it: it.restore(it.save())])
-def test_one_is_run_also_after_the_broker_was_filled_anew(anew) -> None:
+def test_consumer_can_be_run_after_a_restart_or_restore(anew) -> None:
     with TestBroker() as broker, broker.consumers() as run:
         place(broker, 2)
         anew(broker)

@@ -1,4 +1,4 @@
-"""A broker that is emptied while an application stays connected."""
+"""`empty()`: clearing a broker while an application stays connected."""
 
 from __future__ import annotations
 
@@ -26,9 +26,7 @@ def application(broker: TestBroker) -> LocalConnection:
     return connection
 
 
-def test_messages_are_gone_and_nobody_remembers_them(
-    broker: TestBroker, application: LocalConnection
-) -> None:
+def test_messages_and_history_are_removed(broker: TestBroker, application: LocalConnection) -> None:
     channel = application.channel()
     for queue in ("wait", "log"):
         channel.publish("", queue, b"1")
@@ -42,9 +40,7 @@ def test_messages_are_gone_and_nobody_remembers_them(
     broker._check()
 
 
-def test_clients_consume_on_where_they_did(
-    broker: TestBroker, application: LocalConnection
-) -> None:
+def test_clients_keep_consuming(broker: TestBroker, application: LocalConnection) -> None:
     broker.empty()
     assert not application.closed
     with broker.connect() as test:
@@ -53,14 +49,16 @@ def test_clients_consume_on_where_they_did(
     broker.assert_queue("jobs", unacked=1, consumers=1)
 
 
-def test_who_does_not_finish_is_named(broker: TestBroker, application: LocalConnection) -> None:
+def test_timeout_names_the_unfinished_consumer(
+    broker: TestBroker, application: LocalConnection
+) -> None:
     with broker.connect() as test:
         test.channel().publish("", "jobs", b"4")
     with pytest.raises(NotSettled, match="holds 1 unacked from queue 'jobs': b'4'"):
         broker.empty(timeout=0.01)
 
 
-def test_other_virtual_hosts_are_left_alone(broker: TestBroker) -> None:
+def test_other_virtual_hosts_are_not_affected(broker: TestBroker) -> None:
     with broker.at("shop") as shop, broker.connect() as here, shop.connect() as there:
         for connection in (here, there):
             channel = connection.channel()
@@ -73,7 +71,7 @@ def test_other_virtual_hosts_are_left_alone(broker: TestBroker) -> None:
         broker.assert_published(times=1)
 
 
-def test_faults_are_taken_back(broker: TestBroker, application: LocalConnection) -> None:
+def test_faults_are_removed(broker: TestBroker, application: LocalConnection) -> None:
     broker.faults.on("publish").nack()
     with pytest.warns(UserWarning, match="never fired"):
         broker.empty()
@@ -83,7 +81,7 @@ def test_faults_are_taken_back(broker: TestBroker, application: LocalConnection)
     assert broker.faults.happened == []
 
 
-def test_what_happened_is_forgotten_under_the_lock_of_other_clients(broker, monkeypatch) -> None:
+def test_history_is_cleared_with_the_broker_lock_held(broker, monkeypatch) -> None:
     held = []
     holds = broker.settler.holds_lock
     monkeypatch.setattr(broker.recorder, "forget", lambda _: held.append(holds()))
@@ -92,7 +90,7 @@ def test_what_happened_is_forgotten_under_the_lock_of_other_clients(broker, monk
     assert held == [True, True]
 
 
-def test_what_faults_did_in_other_virtual_hosts_is_remembered(broker: TestBroker) -> None:
+def test_fault_history_of_other_virtual_hosts_is_kept(broker: TestBroker) -> None:
     broker.faults.on("publish").nack()
     with broker.at("shop") as shop, broker.connect() as here, shop.connect() as there:
         here.channel().publish("", "here", b"7")

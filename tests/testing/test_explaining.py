@@ -1,4 +1,4 @@
-"""Explanations against what is published: on any topology both come to the same queues."""
+"""Property test: on any topology, `explain` and a real publish reach the same queues."""
 
 from __future__ import annotations
 
@@ -143,7 +143,7 @@ def counts(vhost: VHost) -> Counter[str]:
     headers,
     st.none() | st.sampled_from(["m1", "m2"]),
 )
-def test_an_explanation_has_the_queues_that_a_publish_then_reaches_and_changes_nothing(
+def test_explanation_predicts_the_routed_queues_and_changes_nothing(
     made: list[Made],
     bound: list[Way],
     exchange: str,

@@ -1,4 +1,4 @@
-"""The test kit and clients of AMQP 1.0 and MQTT: each word of it holds for them, too."""
+"""The test kit's features with AMQP 1.0 and MQTT clients."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def sensor(broker: TestBroker) -> Device:
 # -- settle
 
 
-def test_settle_waits_for_a_client_of_amqp_1_0(broker: TestBroker, amqp: Client) -> None:
+def test_settle_waits_for_an_amqp_1_0_client(broker: TestBroker, amqp: Client) -> None:
     amqp.publish(b"1")
     with pytest.raises(NotSettled, match="holds 1 unacked from queue 'jobs'"):
         broker.settle(0.01)
@@ -85,7 +85,9 @@ def test_settle_waits_for_a_client_of_amqp_1_0(broker: TestBroker, amqp: Client)
     broker.assert_queue("jobs", ready=0, unacked=0)
 
 
-def test_settle_waits_for_a_device(broker: TestBroker, sensor: Device, display: Device) -> None:
+def test_settle_waits_for_an_mqtt_client(
+    broker: TestBroker, sensor: Device, display: Device
+) -> None:
     sensor.publish(TOPIC, b"21")
     with pytest.raises(NotSettled, match=f"\\(display\\) holds 1 unacked from queue '{SESSION}'"):
         broker.settle(0.01)
@@ -95,7 +97,7 @@ def test_settle_waits_for_a_device(broker: TestBroker, sensor: Device, display: 
 # -- the clock
 
 
-def test_the_clock_expires_a_message_of_amqp_1_0(broker: TestBroker, amqp: Client) -> None:
+def test_clock_expires_an_amqp_1_0_message(broker: TestBroker, amqp: Client) -> None:
     broker.connect().channel().declare_queue("later")
     amqp.sender("/queues/later", handle=2)
     amqp.publish(b"1", 2, before=Header(ttl=60_000).encoded())
@@ -104,9 +106,7 @@ def test_the_clock_expires_a_message_of_amqp_1_0(broker: TestBroker, amqp: Clien
     broker.assert_queue("later", ready=0)
 
 
-def test_the_clock_ends_a_session_of_mqtt(
-    broker: TestBroker, sensor: Device, display: Device
-) -> None:
+def test_clock_expires_an_mqtt_session(broker: TestBroker, sensor: Device, display: Device) -> None:
     display.leave()
     sensor.publish(TOPIC, b"21", message_expiry=60)
     broker.assert_queue(SESSION, ready=1)
@@ -119,7 +119,7 @@ def test_the_clock_ends_a_session_of_mqtt(
 # -- faults
 
 
-def test_a_publish_of_each_protocol_can_be_refused(
+def test_publish_can_be_nacked_in_each_protocol(
     broker: TestBroker, amqp: Client, sensor: Device, display: Device
 ) -> None:
     broker.faults.on("publish").nack()
@@ -130,7 +130,7 @@ def test_a_publish_of_each_protocol_can_be_refused(
     assert not display.hear()
 
 
-def test_an_ack_of_each_protocol_can_be_lost(
+def test_ack_can_be_lost_in_each_protocol(
     broker: TestBroker, amqp: Client, sensor: Device, display: Device
 ) -> None:
     broker.faults.on("ack").lose_ack()
@@ -144,7 +144,7 @@ def test_an_ack_of_each_protocol_can_be_lost(
     broker.assert_queue(SESSION, bodies=[b"21"])
 
 
-def test_what_is_acked_can_come_twice(
+def test_acked_message_can_be_delivered_twice(
     broker: TestBroker, amqp: Client, sensor: Device, display: Device
 ) -> None:
     broker.faults.on("delivery").deliver_twice()
@@ -158,7 +158,7 @@ def test_what_is_acked_can_come_twice(
     assert display.bodies() == [b"21", b"21"]
 
 
-def test_a_connection_of_each_protocol_can_be_closed(
+def test_connection_can_be_closed_in_each_protocol(
     broker: TestBroker, amqp: Client, sensor: Device
 ) -> None:
     broker.faults.on("publish").close_connection(320, "maintenance")
@@ -173,7 +173,7 @@ def test_a_connection_of_each_protocol_can_be_closed(
 # -- explain, journey and lint
 
 
-def test_what_became_of_a_message_is_told_by_client(
+def test_journey_names_the_clients(
     broker: TestBroker, amqp: Client, sensor: Device, display: Device
 ) -> None:
     amqp.publish(b"1", before=MessageProperties(message_id="A1").encoded())
@@ -185,12 +185,12 @@ def test_what_became_of_a_message_is_told_by_client(
     assert broker.journey(None, correlation_id="7").what == ["published", "entered", "delivered"]
 
 
-def test_explain_knows_subscriptions(broker: TestBroker, display: Device) -> None:
+def test_explain_includes_mqtt_subscriptions(broker: TestBroker, display: Device) -> None:
     assert broker.explain("amq.topic", KEY).queues == (SESSION,)
     assert "word 3 'hum' is not 'temp'" in str(broker.explain("amq.topic", "sensors.7.hum"))
 
 
-def test_lint_finds_what_clients_of_each_protocol_left(
+def test_lint_reports_leaks_of_each_protocol(
     broker: TestBroker, amqp: Client, sensor: Device
 ) -> None:
     amqp.sender("/exchanges/amq.fanout", handle=2)
@@ -233,7 +233,7 @@ def to_mqtt(broker: TestBroker) -> tuple[int, bytes]:
 
 
 @pytest.mark.parametrize("to", [to_amqp_1, to_mqtt])
-def test_what_was_sent_counts_as_there_and_no_client_is_late(
+def test_pending_data_is_read_and_a_clock_jump_disconnects_no_client(
     broker: TestBroker, to: Callable[[TestBroker], tuple[int, bytes]]
 ) -> None:
     port, said = to(broker)
@@ -251,7 +251,7 @@ def test_what_was_sent_counts_as_there_and_no_client_is_late(
 
 @pytest.mark.parametrize("delay", [0, 5])
 @pytest.mark.parametrize("how", ["reset", "restore"])
-def test_no_will_comes_into_a_broker_that_was_set_back(how, delay):
+def test_no_will_message_is_published_after_a_reset_or_restore(how, delay):
     with TestBroker() as broker:
         empty = broker.save()
         device = Device(broker, MQTT5)

@@ -1,4 +1,4 @@
-"""The pytest plugin, in runs of pytest inside of this one."""
+"""The pytest plugin, tested in nested pytest runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytest_plugins = ["pytester"]
 TWO_PROCESSES = ("-p", "xdist", "-n", "2")
 
 
-def test_each_test_has_a_broker_of_its_own_with_a_clock_that_it_moves(
+def test_each_test_gets_its_own_broker_and_clock(
     project: Project,
 ) -> None:
     result = project.run(
@@ -43,7 +43,7 @@ def test_each_test_has_a_broker_of_its_own_with_a_clock_that_it_moves(
     result.assert_outcomes(passed=3)
 
 
-def test_virtual_hosts_of_one_server_are_fresh_for_each_test(project: Project) -> None:
+def test_each_test_gets_a_fresh_virtual_host_on_the_shared_broker(project: Project) -> None:
     result = project.run(
         """
         import pika
@@ -65,7 +65,7 @@ def test_virtual_hosts_of_one_server_are_fresh_for_each_test(project: Project) -
     result.assert_outcomes(passed=3)
 
 
-def test_a_test_that_failed_shows_what_its_broker_saw(project: Project) -> None:
+def test_failed_test_report_shows_broker_activity(project: Project) -> None:
     result = project.run(
         """
         def test_fails(broker):
@@ -88,7 +88,7 @@ def test_a_test_that_failed_shows_what_its_broker_saw(project: Project) -> None:
     )
 
 
-def test_a_fixture_of_that_name_which_is_no_broker_is_left_alone(
+def test_unrelated_fixture_named_broker_is_ignored(
     project: Project,
 ) -> None:
     result = project.run(
@@ -107,7 +107,7 @@ def test_a_fixture_of_that_name_which_is_no_broker_is_left_alone(
     result.stdout.no_fnmatch_line("*INTERNALERROR*")
 
 
-def test_the_marker_sets_what_the_broker_is_like(project: Project) -> None:
+def test_marker_configures_the_broker(project: Project) -> None:
     result = project.run(
         """
         import pytest
@@ -142,9 +142,7 @@ def test_the_marker_sets_what_the_broker_is_like(project: Project) -> None:
         ("'rabbitmq-4.3'", "@pytest.mark.broker only accepts keyword arguments"),
     ],
 )
-def test_a_marker_that_is_wrong_is_refused_by_name(
-    project: Project, marker: str, said: str
-) -> None:
+def test_invalid_marker_is_rejected(project: Project, marker: str, said: str) -> None:
     result = project.run(
         f"""
         import pytest
@@ -158,13 +156,13 @@ def test_a_marker_that_is_wrong_is_refused_by_name(
     assert result.ret != 0
 
 
-def test_a_profile_that_there_is_not_is_refused_by_name(project: Project) -> None:
+def test_unknown_profile_is_rejected(project: Project) -> None:
     result = project.run("def test_it(broker): pass", "--minibroker-profile=rabbitmq-9")
     assert "--minibroker-profile: " in result.stdout.str() + result.stderr.str()
     assert "rabbitmq-9" in result.stdout.str() + result.stderr.str()
 
 
-def test_lint_fails_a_test_at_its_end_where_it_is_asked_for(project: Project) -> None:
+def test_lint_marker_fails_a_test_at_teardown(project: Project) -> None:
     result = project.run(
         """
         import pytest
@@ -193,7 +191,7 @@ def test_lint_fails_a_test_at_its_end_where_it_is_asked_for(project: Project) ->
     result.stdout.fnmatch_lines(["*unroutable-publish*"])
 
 
-def test_a_topology_is_declared_once_and_there_for_each_test(project: Project) -> None:
+def test_topology_is_declared_once_and_copied_to_each_test(project: Project) -> None:
     result = project.run(
         """
         import pika
@@ -234,7 +232,7 @@ def test_a_topology_is_declared_once_and_there_for_each_test(project: Project) -
     assert result.stdout.str().count("once\n") == 3
 
 
-def test_a_consumer_runs_in_a_thread_and_what_it_raises_is_an_error_of_the_test(
+def test_consumer_runs_in_a_thread_and_its_exception_fails_the_test(
     project: Project,
 ) -> None:
     result = project.run(
@@ -282,7 +280,7 @@ def test_a_consumer_runs_in_a_thread_and_what_it_raises_is_an_error_of_the_test(
     )
 
 
-def test_localhost_is_the_broker_where_a_test_asks_for_that(project: Project) -> None:
+def test_broker_localhost_redirects_localhost(project: Project) -> None:
     result = project.run(
         """
         import socket
@@ -319,7 +317,7 @@ def test_timeout_option_takes_precedence_over_its_alias(project: Project) -> Non
     assert "minibroker_timeout = long: " in result.stdout.str() + result.stderr.str()
 
 
-def test_a_marker_takes_back_the_log_that_one_further_out_asks_for(project: Project) -> None:
+def test_data_false_overrides_an_outer_marker(project: Project) -> None:
     tests = """
         import pytest
 
@@ -332,7 +330,7 @@ def test_a_marker_takes_back_the_log_that_one_further_out_asks_for(project: Proj
     project.run(tests).assert_outcomes(passed=1)
 
 
-def test_what_a_failed_test_left_behind_is_no_second_failure(project: Project) -> None:
+def test_failed_test_is_not_checked_again_at_teardown(project: Project) -> None:
     result = project.run(
         """
         import pytest
@@ -348,7 +346,7 @@ def test_what_a_failed_test_left_behind_is_no_second_failure(project: Project) -
     result.assert_outcomes(failed=1)
 
 
-def test_lint_by_an_option_is_for_all_tests(project: Project) -> None:
+def test_lint_option_applies_to_all_tests(project: Project) -> None:
     result = project.run(
         """
         def test_it(broker):
@@ -360,7 +358,7 @@ def test_lint_by_an_option_is_for_all_tests(project: Project) -> None:
     result.assert_outcomes(passed=1, errors=1)
 
 
-def test_the_configuration_says_what_the_lint_does_in_every_test(
+def test_ini_options_configure_lint_for_all_tests(
     project: Project,
 ) -> None:
     project.configure(
@@ -392,7 +390,7 @@ def test_the_configuration_says_what_the_lint_does_in_every_test(
 
 
 @pytest.mark.parametrize("how", ["option", "configuration"])
-def test_where_it_is_strict_a_plugin_has_to_be_named(project: Project, how: str) -> None:
+def test_strict_mode_requires_plugins_to_be_listed(project: Project, how: str) -> None:
     if how == "configuration":
         project.configure("minibroker_strict = true")
     result = project.run(
@@ -445,21 +443,24 @@ SILENT = """
 """
 
 
-def test_a_fault_that_never_happened_is_a_warning_of_its_test(project: Project) -> None:
+def test_unused_fault_is_a_warning(project: Project) -> None:
     result = project.run(SILENT)
     result.assert_outcomes(passed=2, skipped=1, warnings=2)
     result.stdout.fnmatch_lines(
-        ["*::test_typo", "*test_a_fault*.py:4: UsageWarning: *'ordres' (did you mean 'orders'?)"]
+        [
+            "*::test_typo",
+            "*test_unused_fault*.py:4: UsageWarning: *'ordres' (did you mean 'orders'?)",
+        ]
     )
 
 
-def test_where_it_is_strict_a_fault_has_to_happen(project: Project) -> None:
+def test_unused_fault_fails_the_test_in_strict_mode(project: Project) -> None:
     result = project.run(SILENT, "--minibroker-strict")
     result.assert_outcomes(passed=2, skipped=1, errors=2)
-    result.stdout.fnmatch_lines(["*test_where*.py:4: *'ordres' (did you mean 'orders'?)"])
+    result.stdout.fnmatch_lines(["*test_unused_fault*.py:4: *'ordres' (did you mean 'orders'?)"])
 
 
-def test_it_works_beside_pytest_asyncio(project: Project) -> None:
+def test_plugin_works_with_pytest_asyncio(project: Project) -> None:
     result = project.run_alone(
         """
         import aio_pika
@@ -485,7 +486,7 @@ def test_it_works_beside_pytest_asyncio(project: Project) -> None:
 
 
 @pytest.mark.integration  # three interpreters
-def test_each_process_of_pytest_xdist_has_a_server_of_its_own(project: Project) -> None:
+def test_each_xdist_worker_has_its_own_server(project: Project) -> None:
     result = project.run_alone(
         """
         import pika
@@ -502,7 +503,7 @@ def test_each_process_of_pytest_xdist_has_a_server_of_its_own(project: Project) 
     result.assert_outcomes(passed=8)
 
 
-def test_options_and_fixtures_are_told_of(project: Project) -> None:
+def test_options_and_fixtures_appear_in_help(project: Project) -> None:
     result = project.run("def test_it(): pass", "--help")
     result.stdout.fnmatch_lines(
         ["*--minibroker-profile=NAME*", "*--minibroker-lint*", "*--minibroker-real=URL*"]
@@ -512,7 +513,7 @@ def test_options_and_fixtures_are_told_of(project: Project) -> None:
         result.stdout.fnmatch_lines([f"{name}*-- *"])
 
 
-def test_collecting_imports_nothing_of_the_broker(tmp_path: Path) -> None:
+def test_collection_does_not_import_the_broker(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(
         "import sys\n"
         "def pytest_sessionfinish():\n"
@@ -526,7 +527,7 @@ def test_collecting_imports_nothing_of_the_broker(tmp_path: Path) -> None:
     assert str(loaded) in done.stdout.decode()
 
 
-def test_what_lint_cannot_take_is_told_at_the_test(project: Project) -> None:
+def test_invalid_lint_marker_warns_at_the_test(project: Project) -> None:
     result = project.run(
         """
         import pytest
@@ -546,7 +547,7 @@ def test_what_lint_cannot_take_is_told_at_the_test(project: Project) -> None:
     )
 
 
-def test_a_clock_that_is_not_the_brokers_does_not_pretend_to_move_it(project: Project) -> None:
+def test_advance_raises_with_the_system_clock(project: Project) -> None:
     result = project.run(
         """
         import pytest

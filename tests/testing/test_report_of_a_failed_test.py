@@ -1,4 +1,4 @@
-"""What a test that failed is shown of its broker."""
+"""The broker activity summary in the report of a failed test."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ in flight:
 the clock is stopped at 2026-01-01 00:00:00.000; call `broker.clock.advance` to move it"""
 
 
-def test_of_a_broker_in_which_nothing_happened_there_is_nothing_to_say(broker: TestBroker) -> None:
+def test_summary_is_empty_without_activity(broker: TestBroker) -> None:
     assert broker._summary() == ""
 
 
-def test_what_was_published_given_up_and_left_is_on_a_few_lines(
+def test_summary_lists_published_dropped_and_remaining_messages(
     broker: TestBroker, channel: Channel
 ) -> None:
     for name in ("jobs", "idle"):
@@ -46,7 +46,7 @@ def test_what_was_published_given_up_and_left_is_on_a_few_lines(
     assert broker._summary() == WHOLE
 
 
-def test_what_waits_for_a_clock_that_stands_is_told(broker: TestBroker, channel: Channel) -> None:
+def test_pending_deadline_mentions_the_stopped_clock(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("codes", arguments={"x-message-ttl": 1500})
     channel.publish("", "codes", b"1234")
     assert broker._summary().splitlines()[-2:] == [
@@ -56,14 +56,14 @@ def test_what_waits_for_a_clock_that_stands_is_told(broker: TestBroker, channel:
     ]
 
 
-def test_a_clock_that_goes_by_itself_is_not_mentioned() -> None:
+def test_system_clock_is_not_mentioned() -> None:
     with TestBroker(clock=SystemClock()) as broker, broker.connect() as connection:
         connection.channel().declare_queue("codes", arguments={"x-message-ttl": 60_000})
         connection.channel().publish("", "codes", b"1234")
         assert "the clock" not in broker._summary()
 
 
-def test_of_many_messages_the_latest_are_shown(broker: TestBroker, channel: Channel) -> None:
+def test_only_the_latest_messages_are_shown(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q")
     for number in range(12):
         channel.publish("", "q", b"%d" % number)
@@ -76,7 +76,7 @@ def test_of_many_messages_the_latest_are_shown(broker: TestBroker, channel: Chan
     assert lines[11].endswith("b'11' -> 'q'")
 
 
-def test_faults_of_the_test_are_shown(broker: TestBroker, channel: Channel) -> None:
+def test_injected_faults_are_shown(broker: TestBroker, channel: Channel) -> None:
     broker.faults.after(publish=1).drop_message()
     channel.publish("", "q", b"1")
     assert (
@@ -85,19 +85,19 @@ def test_faults_of_the_test_are_shown(broker: TestBroker, channel: Channel) -> N
     )
 
 
-def test_what_is_forgotten_is_said(broker: TestBroker, channel: Channel) -> None:
+def test_incomplete_history_is_mentioned(broker: TestBroker, channel: Channel) -> None:
     broker.recorder.limit = 1
     for _ in range(2):
         channel.publish("", "q", b"1")
     assert broker._summary().endswith(f"\n{broker.recorder.gap('/')}")
 
 
-def test_a_virtual_host_shows_its_own(broker: TestBroker, channel: Channel) -> None:
+def test_virtual_host_shows_only_its_own_activity(broker: TestBroker, channel: Channel) -> None:
     channel.publish("", "q", b"1")
     assert broker.at("other")._summary() == ""
 
 
-def test_of_a_virtual_host_that_is_gone_there_is_nothing_to_say(broker: TestBroker) -> None:
+def test_summary_of_a_deleted_virtual_host_is_empty(broker: TestBroker) -> None:
     with broker.fresh_vhost() as vhost:
         broker.reset()
         assert vhost._summary() == ""  # an error in its hook would end the run of pytest

@@ -1,4 +1,4 @@
-"""The test kit for unittest."""
+"""The `unittest` base classes."""
 
 from __future__ import annotations
 
@@ -47,17 +47,17 @@ def run(case: unittest.TestCase) -> unittest.TestResult:
     return result
 
 
-def test_a_test_case_has_a_broker_that_is_closed_behind_it() -> None:
+def test_broker_is_closed_after_the_test() -> None:
     Sample.brokers.clear()
     assert run(Sample("test_a_message_is_seen")).wasSuccessful()
     assert Sample.brokers[0].closed
 
 
-def test_an_assertion_that_does_not_hold_is_a_failure_and_no_error() -> None:
+def test_failed_assertion_counts_as_a_failure_and_not_an_error() -> None:
     result = run(Sample("test_what_is_asserted_fails"))
     assert not result.errors
     assert "no message was published with routing_key='nowhere'" in result.failures[0][1]
 
 
-def test_a_test_case_of_coroutines_has_one_too() -> None:
+def test_async_test_case_has_a_broker() -> None:
     assert run(AsyncSample("test_a_coroutine_waits")).wasSuccessful()

@@ -1,4 +1,4 @@
-"""Each question and assertion: that it holds, and what it says when it does not."""
+"""Queries and assertions: when they pass, and their messages when they fail."""
 
 from __future__ import annotations
 
@@ -61,21 +61,17 @@ class TestPublished:
             {"n": pytest.approx(2.0000000001)},
         ],
     )
-    def test_the_first_that_is_as_described_is_returned(
-        self, broker: TestBroker, body: object
-    ) -> None:
+    def test_first_matching_message_is_returned(self, broker: TestBroker, body: object) -> None:
         assert broker.assert_published(body=body).raw == b'{"n": 2}'
         assert [each.body for each in broker.published(body=body)] == [{"n": 2}]
 
-    def test_headers_that_are_not_named_do_not_count(self, broker: TestBroker) -> None:
+    def test_unnamed_headers_are_ignored(self, broker: TestBroker) -> None:
         broker.assert_published(headers={"b": True}, times=2)
         broker.assert_published("", "orders", ANY, {"a": ANY}, 2, correlation_id=IsStr())
         assert broker.published(headers={"b": 1}) == []
         assert broker.published(headers={"c": ANY}) == []
 
-    def test_what_was_published_instead_is_shown_with_where_it_differs(
-        self, broker: TestBroker
-    ) -> None:
+    def test_failure_lists_published_messages_with_diffs(self, broker: TestBroker) -> None:
         with pytest.raises(AssertionError) as failed:
             broker.assert_published(routing_key="orders", body={"n": 3})
         assert str(failed.value) == (
@@ -95,7 +91,7 @@ class TestPublished:
             "       ?       ^"
         )
 
-    def test_true_in_a_header_is_not_1_and_the_property_is_shown_too(
+    def test_header_true_differs_from_1_and_property_diff_is_shown(
         self, broker: TestBroker
     ) -> None:
         with pytest.raises(AssertionError) as failed:
@@ -118,7 +114,7 @@ class TestPublished:
             f"{differs}"
         )
 
-    def test_another_number_of_them_is_told(self, broker: TestBroker) -> None:
+    def test_wrong_count_is_reported(self, broker: TestBroker) -> None:
         with pytest.raises(AssertionError) as failed:
             broker.assert_published("", times=3)
         assert (
@@ -130,12 +126,12 @@ class TestPublished:
             f"1 message was published with body={{'n': 1}}, expected 2:\n{ONE}"
         )
 
-    def test_zero_times_is_not_at_all(self, broker: TestBroker) -> None:
+    def test_times_0_asserts_not_published(self, broker: TestBroker) -> None:
         assert broker.assert_published("invoices", times=0) is None
         with pytest.raises(AssertionError, match="^a message was unexpectedly published with body"):
             broker.assert_published(body={"n": 1}, times=0)
 
-    def test_what_should_not_have_been_published_is_shown(self, broker: TestBroker) -> None:
+    def test_unexpectedly_published_messages_are_listed(self, broker: TestBroker) -> None:
         broker.assert_not_published(body={"n": 3})
         with pytest.raises(AssertionError) as failed:
             broker.assert_not_published(body={"n": 1})
@@ -149,9 +145,7 @@ class TestPublished:
             f"2 messages were unexpectedly published with correlation_id='7':\n{TWO}"
         )
 
-    def test_a_property_that_there_is_not_is_a_mistake_of_the_test(
-        self, broker: TestBroker
-    ) -> None:
+    def test_unknown_property_raises_type_error(self, broker: TestBroker) -> None:
         said = "unknown message property 'corelation_id'; did you mean 'correlation_id'\\?"
         for ask in (broker.published, broker.assert_published, broker.assert_not_published):
             with pytest.raises(TypeError, match=said):
@@ -160,7 +154,7 @@ class TestPublished:
             broker.published(zzz=1)
 
 
-def test_where_nothing_happened_that_is_said(broker: TestBroker) -> None:
+def test_failure_messages_on_an_unused_broker(broker: TestBroker) -> None:
     broker.assert_not_published()
     with pytest.raises(
         AssertionError, match=r"^no message was published\nno messages were published at all$"
@@ -175,7 +169,7 @@ def test_where_nothing_happened_that_is_said(broker: TestBroker) -> None:
         broker.assert_queue("x")
 
 
-def test_whether_a_message_was_mandatory_is_asked_as_a_property(
+def test_mandatory_flag_can_be_matched_like_a_property(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.publish("", "nowhere", b"1", mandatory=True)
@@ -187,7 +181,7 @@ def test_whether_a_message_was_mandatory_is_asked_as_a_property(
 class TestQueues:
     """Questions of what is in the queues."""
 
-    def test_a_queue_is_as_expected(self, broker: TestBroker) -> None:
+    def test_assert_queue_passes_for_matching_state(self, broker: TestBroker) -> None:
         broker.assert_queue("orders")
         both = [{"n": 1}, b'{"n": 2}']
         broker.assert_queue("orders", ready=2, unacked=0, consumers=0, bodies=both)
@@ -216,7 +210,7 @@ class TestQueues:
         ],
         ids=["ready", "unacked", "consumers", "fewer", "another", "function"],
     )
-    def test_what_is_not_as_expected_is_shown(
+    def test_assert_queue_shows_each_mismatch(
         self, broker: TestBroker, asked: dict[str, object], said: str
     ) -> None:
         with pytest.raises(AssertionError) as failed:
@@ -225,9 +219,7 @@ class TestQueues:
             f"queue 'orders' is not as expected\n{said}\nready messages in 'orders' (2):\n{TWO}"
         )
 
-    def test_the_nearest_name_is_offered_for_a_queue_that_there_is_not(
-        self, broker: TestBroker
-    ) -> None:
+    def test_missing_queue_suggests_the_closest_name(self, broker: TestBroker) -> None:
         for ask in (broker.messages, broker.unacked, broker.assert_queue):
             with pytest.raises(AssertionError) as failed:
                 ask("order")
@@ -237,9 +229,7 @@ class TestQueues:
             )
 
 
-def test_what_a_consumer_holds_is_unacked_and_not_ready(
-    broker: TestBroker, orders: Channel
-) -> None:
+def test_delivered_message_is_unacked_and_not_ready(broker: TestBroker, orders: Channel) -> None:
     orders.qos(1)
     orders.consume("orders")
     broker.assert_queue("orders", ready=1, unacked=1, consumers=1, bodies=[{"n": 2}])
@@ -247,7 +237,7 @@ def test_what_a_consumer_holds_is_unacked_and_not_ready(
     assert broker.unacked("dead") == []
 
 
-def test_a_message_that_is_rejected_is_dead_lettered(broker: TestBroker, orders: Channel) -> None:
+def test_rejected_message_is_dead_lettered(broker: TestBroker, orders: Channel) -> None:
     assert orders.get("orders") is not None
     orders.reject(1, requeue=False)
     found = broker.assert_dead_lettered("orders", "rejected", {"n": 1}, to="dead", times=1)
@@ -268,7 +258,7 @@ def test_a_message_that_is_rejected_is_dead_lettered(broker: TestBroker, orders:
         broker.assert_dead_lettered("orders", times=0)
 
 
-def test_a_reason_that_there_is_not_is_an_error_and_no_answer(broker: TestBroker) -> None:
+def test_unknown_reason_raises_value_error(broker: TestBroker) -> None:
     with pytest.raises(
         ValueError, match="^unknown dead-letter reason 'expird'; expected one of 'expired', 'rej"
     ):
@@ -276,7 +266,7 @@ def test_a_reason_that_there_is_not_is_an_error_and_no_answer(broker: TestBroker
     assert broker.dead_letters(reason=lambda reason: "expird" in reason) == []
 
 
-def test_a_message_that_is_dropped_is_given_up_and_not_dead_lettered(
+def test_dropped_message_is_listed_but_does_not_count_as_dead_lettered(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.declare_queue("q")
@@ -293,7 +283,7 @@ def test_a_message_that_is_dropped_is_given_up_and_not_dead_lettered(
     )
 
 
-class TestForgotten:
+class TestIncompleteHistory:
     """Of three orders only the last two are known."""
 
     @pytest.fixture(autouse=True)
@@ -304,18 +294,16 @@ class TestForgotten:
         for number in range(3):
             channel.publish("", "orders", b"%d" % number)
 
-    def test_who_asks_is_warned(self, broker: TestBroker) -> None:
+    def test_queries_emit_a_warning(self, broker: TestBroker) -> None:
         with pytest.warns(UserWarning, match="oldest message has been discarded"):
             assert [each.raw for each in broker.published()] == [b"1", b"2"]
         with pytest.warns(UserWarning, match="oldest message has been discarded"):
             assert len(broker.dead_letters()) == 1
 
-    def test_what_is_found_was_published(self, broker: TestBroker) -> None:
+    def test_retained_message_is_still_found(self, broker: TestBroker) -> None:
         assert broker.assert_published(body=b"1").raw == b"1"
 
-    def test_what_may_be_forgotten_is_not_taken_for_never_published(
-        self, broker: TestBroker
-    ) -> None:
+    def test_assert_not_published_fails(self, broker: TestBroker) -> None:
         with pytest.raises(AssertionError) as caught:
             broker.assert_not_published(body=b"0")
         assert str(caught.value) == (
@@ -325,7 +313,7 @@ class TestForgotten:
             "fewer if they are large"
         )
 
-    def test_no_count_holds_and_the_text_says_why(self, broker: TestBroker) -> None:
+    def test_exact_count_fails_and_explains_why(self, broker: TestBroker) -> None:
         with pytest.raises(AssertionError) as caught:
             broker.assert_published(body=b"1", times=1)
         first, *_, last = str(caught.value).splitlines()
@@ -334,7 +322,7 @@ class TestForgotten:
             "the history of virtual host '/' is incomplete: the oldest message has been discarded"
         )
 
-    def test_what_is_missing_is_said_to_be_forgotten_perhaps(self, broker: TestBroker) -> None:
+    def test_failure_mentions_the_discarded_messages(self, broker: TestBroker) -> None:
         with pytest.raises(AssertionError, match="oldest message has been discarded"):
             broker.assert_published(body=b"0")
         with pytest.raises(AssertionError, match="oldest message has been discarded"):

@@ -1,4 +1,4 @@
-"""What the body of a message says."""
+"""Decoding of message bodies by content type."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_a_body_without_a_content_type_stays_bytes() -> None:
     assert decoded(b'{"a": 1}', PLAIN) == b'{"a": 1}'
 
 
-def test_a_body_of_a_content_type_that_is_not_known_stays_bytes() -> None:
+def test_body_with_an_unknown_content_type_stays_bytes() -> None:
     assert decoded(b"x", Properties(content_type="image/png")) == b"x"
 
 
@@ -39,7 +39,7 @@ def test_msgpack_is_decoded() -> None:
     assert decoded(msgpack.packb({"a": [1, "x"]}), properties) == {"a": [1, "x"]}
 
 
-def test_a_pickle_is_not_run() -> None:
+def test_pickled_body_is_not_decoded() -> None:
     body = pickle.dumps({"a": 1})
     properties = Properties(
         content_type="application/x-python-serialize", content_encoding="binary"
@@ -47,7 +47,7 @@ def test_a_pickle_is_not_run() -> None:
     assert decoded(body, properties) == body
 
 
-def test_what_kombu_compresses_with_zlib_is_decompressed() -> None:
+def test_kombu_zlib_body_is_decompressed() -> None:
     properties = Properties(
         content_type="application/json", headers={"compression": "application/x-gzip"}
     )
@@ -68,18 +68,16 @@ def test_what_kombu_compresses_with_zlib_is_decompressed() -> None:
         (b"a", Properties(headers={"compression": "no-such"})),
     ],
 )
-def test_a_body_that_is_not_what_it_says_it_is_stays_bytes(
-    body: bytes, properties: Properties
-) -> None:
+def test_undecodable_body_stays_bytes(body: bytes, properties: Properties) -> None:
     assert decoded(body, properties) == body
 
 
-def test_a_header_for_compression_that_is_no_text_is_ignored() -> None:
+def test_non_string_compression_header_is_ignored() -> None:
     properties = Properties(content_type="application/json", headers={"compression": 7})
     assert decoded(b"[1]", properties) == [1]
 
 
-def test_a_function_is_not_asked_about_bodies_of_other_messages(
+def test_body_predicate_is_not_called_for_unrelated_messages(
     broker: TestBroker, channel: Channel
 ) -> None:
     def is_seven(order) -> bool:
@@ -93,7 +91,7 @@ def test_a_function_is_not_asked_about_bodies_of_other_messages(
     broker.assert_published(content_type="application/json", body=is_seven, times=1)
 
 
-def test_json_without_a_content_type_does_not_pass_for_not_published(
+def test_assert_not_published_finds_json_without_a_content_type(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.publish("", "orders", b'{"id": 7}')
@@ -104,7 +102,7 @@ def test_json_without_a_content_type_does_not_pass_for_not_published(
         broker.assert_not_published(body={"id": 7})
 
 
-def test_json_without_a_content_type_does_not_pass_for_not_dead_lettered(
+def test_times_0_finds_dead_lettered_json_without_a_content_type(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.declare_queue("brief", arguments={"x-max-length": 0, "x-dead-letter-exchange": ""})

@@ -1,4 +1,4 @@
-"""The texts of failed assertions, and their hints at what a test has left out."""
+"""The messages of failed assertions, including hints about common mistakes."""
 
 from __future__ import annotations
 
@@ -40,18 +40,18 @@ def test_a_body_without_content_type_is_bytes(broker, channel):
     assert NEEDS not in failed(broker.assert_published, body=b"{}")
 
 
-def test_a_body_that_says_what_it_is_has_no_such_excuse(broker, channel):
+def test_no_content_type_hint_if_the_message_has_one(broker, channel):
     channel.publish("", "q", b'{"n": 1}', JSON)
     assert NEEDS not in failed(broker.assert_published, body={"n": 2})
 
 
-def test_a_property_that_was_not_set_is_missing_rather_than_different(broker, channel):
+def test_unset_property_is_reported_as_missing(broker, channel):
     channel.publish("", "q", b"7")
     text = failed(broker.assert_published, content_type="text/plain")
     assert "content_type is missing: the message was published without it" in text
 
 
-def test_one_text_is_no_list_of_them(broker, channel):
+def test_single_string_instead_of_a_list_is_reported(broker, channel):
     channel.publish("", "q", b"7", JSON)
     text = failed(broker.assert_queue, "q", bodies=b"7")
     assert "bodies must be a list, not a single body: bodies=[b'7']" in text
@@ -61,7 +61,7 @@ def test_one_text_is_no_list_of_them(broker, channel):
         broker.published(headers="a")
 
 
-def test_a_message_says_how_often_it_was_given_back(broker, channel):
+def test_requeue_count_is_shown(broker, channel):
     channel.publish("", "q", b"7")
     assert "requeued" not in broker._summary()
     for _ in range(3):
@@ -76,7 +76,7 @@ def test_a_message_says_how_often_it_was_given_back(broker, channel):
     )
 
 
-def test_a_task_of_celery_waits_for_its_own_clock_without_follow_clock(broker, channel):
+def test_celery_eta_task_suggests_follow_clock(broker, channel):
     eta = "2026-01-01T00:20:00+00:00"
     channel.publish("", "q", b"", Properties(headers={"task": "mail", "eta": eta, "id": "1"}))
     channel.consume("q", tag="celery")
@@ -96,46 +96,46 @@ def refuse(value: object) -> bool:
     return value is refuse
 
 
-def test_what_was_wanted_is_said_without_what_does_not_matter() -> None:
+def test_criteria_text_omits_unspecified_fields() -> None:
     assert wanted({}) == ""
     assert wanted({"exchange": ANYTHING}) == ""
     fields = {"exchange": "", "routing_key": ANYTHING, "body": [1]}
     assert wanted(fields) == " with exchange='' and body=[1]"
 
 
-def test_things_are_numbered_and_only_20_of_them_are_listed() -> None:
+def test_numbered_list_is_limited_to_20_items() -> None:
     assert listed([]) == []
     assert listed(["a", "b"], "") == ["1. a", "2. b"]
     assert len(listed(range(20))) == 20
     assert listed(range(22))[-2:] == ["  20. 19", "  ... and 2 more"]
 
 
-def test_a_queue_that_is_not_there_may_be_a_slip() -> None:
+def test_missing_queue_message_suggests_a_similar_name() -> None:
     assert no_queue("oders", ["orders", "dead"]) == (
         "queue 'oders' does not exist; did you mean 'orders'?\nexisting queues: 'dead', 'orders'"
     )
     assert no_queue("q", [], "these are") == "queue 'q' does not exist\nthese are: none"
 
 
-def test_a_difference_points_at_it() -> None:
+def test_diff_marks_the_differing_characters() -> None:
     assert difference("abc", "abd", "") == ["- 'abc'", "?    ^", "", "+ 'abd'", "?    ^", ""] or [
         line for line in difference("abc", "abd", "") if line
     ] == ["- 'abc'", "?    ^", "+ 'abd'", "?    ^"]
 
 
-def test_parts_that_match_are_no_difference() -> None:
+def test_matching_parts_do_not_appear_as_differences() -> None:
     lines = difference({"a": ANY, "b": [ANY, 1]}, {"a": 5, "b": [6, 2]}, "")
     assert lines[0] == "- {'a': 5, 'b': [6, 1]}"
     assert "+ {'a': 5, 'b': [6, 2]}" in lines
 
 
-def test_a_key_that_is_missing_or_too_much_is_a_difference() -> None:
+def test_missing_or_extra_key_is_a_difference() -> None:
     lines = difference({"a": 1}, {"b": 1}, "")
     assert "- {'a': 1}" in lines
     assert "+ {'b': 1}" in lines
 
 
-def test_values_that_look_the_same_are_said_not_to_be_equal() -> None:
+def test_unequal_values_with_the_same_repr_are_reported() -> None:
     class Odd:
         def __repr__(self) -> str:
             return "1"
@@ -143,11 +143,11 @@ def test_values_that_look_the_same_are_said_not_to_be_equal() -> None:
     assert difference(Odd(), 1) == ["     1 is not equal to 1"]
 
 
-def test_a_function_is_said_not_to_have_accepted_the_value() -> None:
+def test_failed_predicate_is_reported_with_the_value() -> None:
     assert difference(refuse, 3) == [f"     {refuse!r} did not accept 3"]
 
 
-def test_long_values_cost_no_more_than_their_length_and_show_where_they_differ() -> None:
+def test_diff_of_long_values_takes_linear_time() -> None:
     def orders(count: int, state: str) -> list[object]:
         return [{"order": number, "state": state} for number in range(count)]
 

@@ -1,4 +1,4 @@
-"""Whether a value is what a test expects."""
+"""Matching of actual values against expectations."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dirty_equals import IsPartialDict, IsPositive, IsStr
 from minibroker.testing.matching import ANYTHING, differs, matches
 
 
-def test_equal_values_match_and_others_do_not() -> None:
+def test_only_equal_values_match() -> None:
     assert matches("a", "a")
     assert matches(1, 1.0)
     assert matches(None, None)
@@ -36,7 +36,7 @@ def test_true_is_not_1_at_any_depth(expected: object, actual: object) -> None:
     assert not matches({"a": [{"b": expected}]}, {"a": [{"b": actual}]})
 
 
-def test_true_is_true() -> None:
+def test_booleans_match_themselves() -> None:
     assert matches(True, True)
     assert matches({"a": [False]}, {"a": [False]})
 
@@ -52,7 +52,7 @@ def test_true_is_true() -> None:
         (lambda value: value in {1, 2}, 2, 3),
     ],
 )
-def test_matchers_are_asked_alone_and_in_dicts_and_lists(
+def test_matchers_work_at_top_level_and_in_dicts_and_lists(
     expected: object, good: object, bad: object
 ) -> None:
     assert matches(expected, good)
@@ -63,18 +63,18 @@ def test_matchers_are_asked_alone_and_in_dicts_and_lists(
     assert not matches([{"x": expected}], [{"x": bad}])
 
 
-def test_any_of_mock_matches_booleans_and_what_is_inside() -> None:
+def test_mock_any_matches_booleans_and_nested_values() -> None:
     assert matches(ANY, True)
     assert matches({"a": ANY, "b": [ANY]}, {"a": True, "b": [None]})
 
 
-def test_a_mapping_has_the_same_keys_and_no_other() -> None:
+def test_mapping_must_have_exactly_the_same_keys() -> None:
     assert not matches({"a": 1}, {"a": 1, "b": 2})
     assert not matches({"a": ANY, "b": ANY}, {"a": 1})
     assert not matches({"a": 1}, [("a", 1)])
 
 
-def test_a_list_has_the_same_length_and_order() -> None:
+def test_list_must_have_the_same_length_and_order() -> None:
     assert matches([1, 2], (1, 2))
     assert not matches([1, 2], [2, 1])
     assert not matches([ANY], [])
@@ -86,7 +86,7 @@ def test_a_class_is_compared_and_not_called() -> None:
     assert matches(str, str)
 
 
-def test_what_differs_are_the_names_that_are_expected_while_others_may_be_there() -> None:
+def test_mismatched_keys_ignore_additional_actual_keys() -> None:
     actual = {"a": 1, "b": True, "c": "x"}
     assert differs({"a": 1, "c": IsStr()}, actual) == []
     assert differs({"a": 2, "b": 1, "d": ANYTHING}, actual) == ["a", "b", "d"]

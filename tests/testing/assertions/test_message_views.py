@@ -1,4 +1,4 @@
-"""Messages as a test sees them."""
+"""The views of published, queued and dead-lettered messages."""
 
 from __future__ import annotations
 
@@ -47,9 +47,7 @@ def given_up(broker: TestBroker) -> DeadMessage:
 
 
 class TestPublishedMessage:
-    def test_it_has_its_fields_and_its_body_as_a_value(
-        self, broker: TestBroker, channel: Channel
-    ) -> None:
+    def test_exposes_fields_and_decoded_body(self, broker: TestBroker, channel: Channel) -> None:
         channel.publish("", "orders", b'{"n": 1}', JSON)
         seen = published(broker)
         assert (seen.exchange, seen.routing_key) == ("", "orders")
@@ -59,15 +57,13 @@ class TestPublishedMessage:
         assert (seen.time, seen.by) == (1_000_000, "channel 1 of connection 1")
         assert (seen.queues, seen.unroutable, seen.mandatory) == (("orders",), False, False)
 
-    def test_without_properties_there_are_no_headers(
+    def test_headers_are_empty_without_properties(
         self, broker: TestBroker, channel: Channel
     ) -> None:
         channel.publish("", "orders", b"1")
         assert (published(broker).headers, published(broker).message_id) == ({}, None)
 
-    def test_it_says_that_no_queue_was_there_for_it(
-        self, broker: TestBroker, channel: Channel
-    ) -> None:
+    def test_unroutable_flag(self, broker: TestBroker, channel: Channel) -> None:
         channel.publish("amq.direct", "nowhere", b"1", mandatory=True)
         seen = published(broker)
         assert (seen.queues, seen.unroutable, seen.mandatory) == ((), True, True)
@@ -79,7 +75,7 @@ class TestPublishedMessage:
             ("amq.topic", "exchange 'amq.topic', routing key 'orders': b'1'"),
         ],
     )
-    def test_it_is_a_line_of_text(
+    def test_str_and_repr(
         self, broker: TestBroker, channel: Channel, exchange: str, text: str
     ) -> None:
         channel.publish(exchange, "orders", b"1")
@@ -87,7 +83,7 @@ class TestPublishedMessage:
         assert repr(published(broker)) == f"<PublishedMessage {text}>"
 
 
-def test_a_message_in_a_queue_says_when_it_expires_and_whether_it_came_back(
+def test_queued_message_has_expiration_and_redelivered_flag(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.publish("", "orders", b"1", Properties(expiration="5000"))
@@ -101,9 +97,7 @@ def test_a_message_in_a_queue_says_when_it_expires_and_whether_it_came_back(
     assert [each.redelivered for each in broker.messages("orders")] == [True, False]
 
 
-def test_a_message_of_a_quorum_queue_is_seen_as_it_was_published(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_quorum_queue_message_is_shown_as_published(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("quorum", durable=True, arguments={"x-queue-type": "quorum"})
     channel.publish("", "quorum", b"1", JSON)
     channel.get("quorum")
@@ -112,7 +106,7 @@ def test_a_message_of_a_quorum_queue_is_seen_as_it_was_published(
 
 
 class TestDeadMessage:
-    def test_it_says_why_and_where_it_came_to(self, broker: TestBroker, channel: Channel) -> None:
+    def test_shows_reason_and_target_queue(self, broker: TestBroker, channel: Channel) -> None:
         channel.publish("", "orders", b"1")
         channel.get("orders")
         channel.reject(1, requeue=False)
@@ -121,7 +115,7 @@ class TestDeadMessage:
         assert death.dead_lettered
         assert str(death) == "queue 'orders' (rejected, dead-lettered to 'dead'): b'1'"
 
-    def test_it_says_that_no_queue_took_it(self, broker: TestBroker, channel: Channel) -> None:
+    def test_shows_that_no_queue_received_it(self, broker: TestBroker, channel: Channel) -> None:
         channel.delete_queue("dead")
         channel.publish("", "orders", b"1", Properties(expiration="0"))
         assert str(given_up(broker)) == (
@@ -129,19 +123,19 @@ class TestDeadMessage:
             "'dead', but reached no queue): b'1'"
         )
 
-    def test_it_says_that_it_was_dropped(self, broker: TestBroker, channel: Channel) -> None:
+    def test_shows_that_it_was_dropped(self, broker: TestBroker, channel: Channel) -> None:
         channel.publish("", "dead", b"1", Properties(expiration="0"))
         death = given_up(broker)
         assert (death.dead_lettered, death.to) == (False, ())
         why = "dropped because there is no dead-letter exchange"
         assert str(death) == f"queue 'dead' (expired, {why}): b'1'"
 
-    def test_it_says_which_exchange_was_missing(self, broker: TestBroker, channel: Channel) -> None:
+    def test_shows_the_missing_exchange(self, broker: TestBroker, channel: Channel) -> None:
         channel.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
         channel.publish("", "q", b"1", Properties(expiration="0"))
         assert "(expired, dropped because there is no exchange 'dlx')" in str(given_up(broker))
 
 
-def test_a_long_value_is_cut_and_says_how_long_it_is() -> None:
+def test_long_value_is_truncated_with_its_length() -> None:
     assert shown(b"short") == "b'short'"
     assert shown("x" * 300, 10) == "'xxxxxxxxx... (302 characters)"

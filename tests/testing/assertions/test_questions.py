@@ -1,4 +1,4 @@
-"""Everything that a test asks of one virtual host, and where it hears it."""
+"""Queries about one virtual host, and their synchronization with clients."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ QUESTIONS: dict[str, Callable[[TestBroker], object]] = {
 
 
 @pytest.mark.parametrize("ask", QUESTIONS.values(), ids=QUESTIONS)
-def test_what_a_client_sent_before_the_question_is_in_the_answer(
+def test_query_sees_data_that_a_client_has_just_sent(
     ask: Callable[[TestBroker], object],
 ) -> None:
     dead = {"x-message-ttl": 1000, "x-dead-letter-exchange": ""}
@@ -44,7 +44,7 @@ def test_what_a_client_sent_before_the_question_is_in_the_answer(
         assert ask(broker) is not False
 
 
-def test_what_a_fault_calls_may_ask_and_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_query_in_a_fault_callback_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[int] = []
     with TestBroker() as broker:
         broker.faults.on("publish").call(lambda _: seen.append(len(broker.published())))
@@ -58,7 +58,7 @@ def test_what_a_fault_calls_may_ask_and_does_not_wait(monkeypatch: pytest.Monkey
     assert seen == [1, 2]
 
 
-def test_explaining_tells_of_each_binding_and_publishes_nothing() -> None:
+def test_explain_covers_each_binding_and_publishes_nothing() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -70,7 +70,7 @@ def test_explaining_tells_of_each_binding_and_publishes_nothing() -> None:
         assert broker.published() == []
 
 
-def test_lint_finds_what_is_wrong_and_is_told_what_to_ignore() -> None:
+def test_lint_reports_findings_and_honors_ignore() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         connection.channel().publish("", "nowhere", b"1")
         codes = {finding.code for finding in broker.lint()}
@@ -80,7 +80,7 @@ def test_lint_finds_what_is_wrong_and_is_told_what_to_ignore() -> None:
         }
 
 
-def test_a_journey_is_that_of_one_virtual_host() -> None:
+def test_journey_is_limited_to_one_virtual_host() -> None:
     with TestBroker() as broker, broker.at("shop") as shop:
         shop.connect().channel().publish("", "nowhere", b"1", Properties(message_id="7"))
         assert shop.journey("7").what == ["published"]
@@ -88,7 +88,7 @@ def test_a_journey_is_that_of_one_virtual_host() -> None:
             broker.journey("7")
 
 
-def test_messages_of_two_priorities_are_in_the_order_in_which_they_go_out(broker) -> None:
+def test_messages_of_two_priorities_are_listed_in_delivery_order(broker) -> None:
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     for number, priority in enumerate((0, 0, 0, 9, 9, 9, 9, 9, 9)):

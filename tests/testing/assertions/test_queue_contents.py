@@ -1,4 +1,4 @@
-"""What is in the queues of a virtual host."""
+"""Inspection of the ready and unacked messages in queues."""
 
 from __future__ import annotations
 
@@ -16,16 +16,14 @@ def bodies(broker: TestBroker, queue: str) -> list[object]:
     return [message.body for message in broker.messages(queue)]
 
 
-def test_looking_takes_nothing_out(broker: TestBroker, channel: Channel) -> None:
+def test_inspection_removes_no_messages(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q")
     channel.publish("", "q", b"1")
     assert bodies(broker, "q") == bodies(broker, "q") == [b"1"]
     assert [each.redelivered for each in broker.messages("q")] == [False]
 
 
-def test_a_priority_queue_shows_the_order_in_which_messages_go_out(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_priority_queue_is_listed_in_delivery_order(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q", arguments={"x-max-priority": 5})
     for body, priority in ((b"low", 1), (b"high", 5), (b"none", None), (b"high too", 5)):
         channel.publish("", "q", body, Properties(priority=priority))
@@ -35,7 +33,7 @@ def test_a_priority_queue_shows_the_order_in_which_messages_go_out(
     assert [got.entry.message.body for got in taken if got is not None] == seen
 
 
-def test_a_stream_shows_everything_that_it_has(broker: TestBroker, channel: Channel) -> None:
+def test_stream_lists_all_retained_messages(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     assert bodies(broker, "s") == []
     channel.publish("", "s", b"1")
@@ -47,13 +45,13 @@ def test_a_stream_shows_everything_that_it_has(broker: TestBroker, channel: Chan
     assert [each.body for each in broker.unacked("s")] == [b"1"]
 
 
-def test_a_quorum_queue_shows_what_is_ready(broker: TestBroker, channel: Channel) -> None:
+def test_quorum_queue_lists_ready_messages(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     channel.publish("", "q", b"1")
     assert bodies(broker, "q") == [b"1"]
 
 
-def test_what_comes_back_is_ready_in_its_old_place(broker: TestBroker, channel: Channel) -> None:
+def test_requeued_message_returns_to_its_position(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q")
     channel.publish("", "q", b"1")
     channel.publish("", "q", b"2")
@@ -64,9 +62,7 @@ def test_what_comes_back_is_ready_in_its_old_place(broker: TestBroker, channel: 
     assert [each.redelivered for each in broker.messages("q")] == [True, False]
 
 
-def test_unacked_are_those_of_one_queue_on_any_channel(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_unacked_covers_one_queue_across_all_channels(broker: TestBroker, channel: Channel) -> None:
     for name in ("a", "b"):
         channel.declare_queue(name)
         channel.publish("", name, name.encode())
@@ -81,7 +77,7 @@ def test_unacked_are_those_of_one_queue_on_any_channel(
     assert broker.unacked("b") == []
 
 
-def test_the_message_of_a_delivery_is_known_as_it_was_published(
+def test_original_message_is_recovered_from_a_delivery(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.declare_queue(

@@ -1,4 +1,4 @@
-"""A message that was refused is not in its queue, whoever refused it, and the report says so."""
+"""Messages that a full queue or a fault rejects are reported as not being in the queue."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ BY_FAULT = "by an injected fault before it entered queue 'orders'"
 
 @pytest.mark.parametrize("arguments", LIMITS.values(), ids=LIMITS)
 @pytest.mark.parametrize("mode", ["plain", "confirms", "transaction"])
-def test_a_full_queue_does_not_have_what_it_refused(broker, channel, arguments, mode):
+def test_message_rejected_by_a_full_queue_is_not_in_it(broker, channel, arguments, mode):
     channel.declare_queue("orders", durable=True, arguments=arguments)
     if mode == "confirms":
         channel.confirm_select()
@@ -36,7 +36,7 @@ def test_a_full_queue_does_not_have_what_it_refused(broker, channel, arguments, 
 
 @pytest.mark.parametrize(("action", "how"), [("nack", "nacked"), ("drop_message", "dropped")])
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_what_a_fault_refuses_is_in_no_queue(broker, channel, action, how, in_transaction):
+def test_message_discarded_by_a_fault_is_in_no_queue(broker, channel, action, how, in_transaction):
     channel.declare_queue("orders")
     getattr(broker.faults.on("publish"), action)()
     if in_transaction:
@@ -52,7 +52,7 @@ def test_what_a_fault_refuses_is_in_no_queue(broker, channel, action, how, in_tr
     assert f"-> {how} {BY_FAULT}" in broker._summary()
 
 
-def test_of_several_queues_those_that_took_it_have_it(broker, channel):
+def test_only_the_accepting_queues_are_listed(broker, channel):
     channel.declare_queue("orders", arguments=FULL)
     channel.declare_queue("audit")
     for name in ("orders", "audit"):
@@ -63,7 +63,7 @@ def test_of_several_queues_those_that_took_it_have_it(broker, channel):
     assert "-> 'audit'; rejected by queue 'orders', which is full" in broker._summary()
 
 
-def test_what_a_delayed_exchange_lets_go_may_be_refused_then(broker, channel):
+def test_delayed_message_can_be_rejected_on_release(broker, channel):
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.declare_queue("orders", arguments=FULL)
     channel.bind_queue("orders", "later")
@@ -74,7 +74,7 @@ def test_what_a_delayed_exchange_lets_go_may_be_refused_then(broker, channel):
     assert (seen.queues, seen.refused) == ((), ("orders",))
 
 
-def test_a_dead_letter_that_is_refused_did_not_come_to_its_queue(broker, channel):
+def test_rejected_dead_letter_is_not_in_its_target_queue(broker, channel):
     channel.declare_queue("dead", arguments=FULL)
     back = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("orders", arguments=back)
@@ -85,7 +85,7 @@ def test_a_dead_letter_that_is_refused_did_not_come_to_its_queue(broker, channel
     assert "reached no queue; rejected by queue 'dead', which is full" in str(death)
 
 
-def test_a_second_copy_that_is_refused_does_not_take_the_first_one_out(broker, channel):
+def test_rejected_duplicate_leaves_the_original_in_the_queue(broker, channel):
     channel.declare_queue("orders", arguments={**FULL, "x-max-length": 1})
     broker.faults.on("publish").deliver_twice()
     channel.publish("", "orders", b"7")

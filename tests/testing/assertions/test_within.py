@@ -1,4 +1,4 @@
-"""Assertions that may yet come true: for workers that poll, which nobody sees ending their work."""
+"""Assertions with `within`, for polling workers that `settle` cannot wait for."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def poll(url: str, stop: threading.Event) -> None:
             channel.basic_reject(method.delivery_tag, requeue=False)
 
 
-def test_an_assertion_holds_as_soon_as_it_is_so() -> None:
+def test_assertion_returns_as_soon_as_it_passes() -> None:
     stop = threading.Event()
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
@@ -43,7 +43,7 @@ def test_an_assertion_holds_as_soon_as_it_is_so() -> None:
             assert broker.assert_dead_lettered("bad", reason="rejected", times=1, within=20)
 
 
-def test_a_queue_may_still_be_declared() -> None:
+def test_queue_may_be_declared_during_the_wait() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         later = threading.Timer(0.05, lambda: connection.channel().declare_queue("late"))
         later.start()
@@ -51,14 +51,14 @@ def test_a_queue_may_still_be_declared() -> None:
         later.join()
 
 
-def test_one_that_does_not_come_true_says_what_there_is() -> None:
+def test_timeout_reports_the_actual_state() -> None:
     with TestBroker() as broker:
         broker.connect().channel().declare_queue("q")
         with pytest.raises(AssertionError, match="ready: 0, expected 1"):
             broker.assert_queue("q", ready=1, within=0.01)
 
 
-def test_that_there_is_none_is_nothing_to_wait_for() -> None:
+def test_within_is_rejected_for_negative_assertions() -> None:
     with TestBroker() as broker:
         for assertion in (broker.assert_published, broker.assert_dead_lettered):
             with pytest.raises(ValueError, match=r"times=0 .* within=2, .*: call settle\(\) first"):

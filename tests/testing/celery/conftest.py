@@ -1,4 +1,4 @@
-"""A Celery application on a broker whose clock the test moves, and workers in threads."""
+"""Fixtures: a Celery application on a broker with a manual clock, and workers in threads."""
 
 from __future__ import annotations
 

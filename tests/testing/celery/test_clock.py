@@ -1,4 +1,4 @@
-"""Celery by the clock of a broker under test."""
+"""Celery with `follow_clock`: countdowns, ETAs, retries and expiration use the broker's clock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
 
 @pytest.mark.parametrize("pool", ["solo", "threads"])
-def test_a_countdown_is_over_when_the_test_says_so(
+def test_countdown_ends_when_the_clock_is_advanced(
     application: Application, clock: ManualClock, pool: str
 ) -> None:
     broker = application.broker
@@ -54,7 +54,7 @@ def test_a_worker_without_an_event_loop_follows_the_clock_too(
 
 
 @pytest.mark.parametrize("application", ["in process"], indirect=True)
-def test_the_clock_may_show_a_time_before_the_machine_was_started(
+def test_clock_may_be_earlier_than_system_boot(
     application: Application,
 ) -> None:
     clock = ManualClock(0)
@@ -71,7 +71,7 @@ def test_the_clock_may_show_a_time_before_the_machine_was_started(
         assert [what for what, _ in application.done] == ["late"]
 
 
-def test_retries_come_on_time_however_far_the_clock_leaps(
+def test_retries_run_on_time_during_one_long_advance(
     application: Application, clock: ManualClock
 ) -> None:
     def flaky(task: Any) -> None:
@@ -86,9 +86,7 @@ def test_retries_come_on_time_however_far_the_clock_leaps(
     assert application.done == [(0, 0), (1, 60_000), (2, 660_000)]
 
 
-def test_tasks_begin_in_the_order_of_their_times(
-    application: Application, clock: ManualClock
-) -> None:
+def test_tasks_start_in_eta_order(application: Application, clock: ManualClock) -> None:
     with follow_clock(application.app, application.broker), application.worker():
         for seconds in (30, 10, 20):
             application.send(seconds, countdown=seconds)
@@ -96,9 +94,7 @@ def test_tasks_begin_in_the_order_of_their_times(
         assert application.done == [(10, 10), (20, 20), (30, 30)]
 
 
-def test_an_eta_is_a_time_of_the_brokers_clock(
-    application: Application, clock: ManualClock
-) -> None:
+def test_eta_uses_the_broker_clock(application: Application, clock: ManualClock) -> None:
     with follow_clock(application.app, application.broker), application.worker():
         assert application.app.now() == datetime(2030, 1, 1, tzinfo=UTC)
         application.send("aware", eta=datetime(2030, 1, 1, 0, 20, tzinfo=UTC))
@@ -114,7 +110,7 @@ def test_an_eta_is_a_time_of_the_brokers_clock(
         assert application.done[2:] == [("aware", 1200)]
 
 
-def test_a_worker_that_waits_for_longer_than_the_consumer_timeout_ends_as_with_rabbitmq(
+def test_countdown_beyond_the_consumer_timeout_fails_as_on_rabbitmq(
     application: Application, clock: ManualClock
 ) -> None:
     with follow_clock(application.app, application.broker), application.worker() as worker:
@@ -128,7 +124,7 @@ def test_a_worker_that_waits_for_longer_than_the_consumer_timeout_ends_as_with_r
         assert worker.blueprint is not None
 
 
-def test_what_expires_while_it_waits_for_its_time_is_not_done(
+def test_task_that_expires_before_its_eta_does_not_run(
     application: Application, clock: ManualClock
 ) -> None:
     with follow_clock(application.app, application.broker), application.worker():
@@ -140,7 +136,7 @@ def test_what_expires_while_it_waits_for_its_time_is_not_done(
         assert [what for what, _ in application.done] == ["in time"]
 
 
-def test_afterwards_celery_is_as_it_was(application: Application) -> None:
+def test_patches_are_removed_on_exit(application: Application) -> None:
     steps = set(application.app.steps["consumer"])
     requests: Any = pytest.importorskip("celery.worker.request")
     expire = requests.Request.maybe_expire
@@ -152,7 +148,7 @@ def test_afterwards_celery_is_as_it_was(application: Application) -> None:
     assert requests.Request.maybe_expire is expire
 
 
-def test_a_clock_that_nobody_moves_is_refused(application: Application) -> None:
+def test_system_clock_is_rejected(application: Application) -> None:
     with (
         TestBroker(clock=SystemClock()) as broker,
         pytest.raises(ValueError, match="^follow_clock[(][)] requires a broker with a ManualClock"),

@@ -1,4 +1,4 @@
-"""Waiting for tasks that workers of this process have begun."""
+"""Waiting for Celery tasks that are running in this process."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
 
-def test_settling_waits_for_tasks_that_were_acked_when_they_began(
+def test_settle_waits_for_tasks_that_were_acked_early(
     application: Application,
 ) -> None:
     started, gate = threading.Event(), threading.Event()
@@ -41,7 +41,7 @@ def test_settling_waits_for_tasks_that_were_acked_when_they_began(
         assert application.done == [("slow", 0)]
 
 
-def test_the_clock_says_for_which_task_it_waits_in_vain(
+def test_clock_timeout_names_the_stuck_task(
     application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     started, gate = threading.Event(), threading.Event()
@@ -70,7 +70,7 @@ def test_the_clock_says_for_which_task_it_waits_in_vain(
     )  # the server may be busy, too
 
 
-def test_the_clock_waits_for_what_a_task_sends_just_before_it_ends(
+def test_clock_waits_for_a_task_sent_just_before_another_ends(
     application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel = application.broker.connect().channel()

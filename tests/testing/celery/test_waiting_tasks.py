@@ -1,4 +1,4 @@
-"""Tasks that wait for their time."""
+"""The schedule of Celery tasks that wait for their ETA."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from minibroker import Broker, ManualClock, Properties
 from minibroker.testing.celery import Task, WaitingTasks
 
 
-def test_tasks_begin_at_their_times_and_those_of_one_time_in_their_order() -> None:
+def test_tasks_start_by_eta_and_then_in_insertion_order() -> None:
     clock, waiting = ManualClock(0), WaitingTasks()
     clock.attach(waiting)
     begun: list[tuple[str, int]] = []
@@ -25,7 +25,7 @@ def test_tasks_begin_at_their_times_and_those_of_one_time_in_their_order() -> No
     assert waiting.next_deadline() is None
 
 
-def test_what_was_given_up_does_not_begin_and_is_not_waited_for() -> None:
+def test_cancelled_task_does_not_start_and_has_no_deadline() -> None:
     waiting, begun, canceled = WaitingTasks(), [], False
     waiting.add(1, Task("a", lambda: begun.append("a"), lambda: canceled))
     waiting.add(2, Task("b", lambda: begun.append("b"), lambda: False))
@@ -35,7 +35,7 @@ def test_what_was_given_up_does_not_begin_and_is_not_waited_for() -> None:
     assert begun == ["b"]
 
 
-def test_the_delivery_of_a_task_is_known_by_its_id() -> None:
+def test_delivery_is_matched_to_its_task_by_id() -> None:
     waiting = WaitingTasks()
     with Broker() as broker, broker.connect() as connection:
         channel = connection.channel()
@@ -50,7 +50,7 @@ def test_the_delivery_of_a_task_is_known_by_its_id() -> None:
         assert [waiting.has(entry) for entry in entries] == [False, False]
 
 
-def test_to_know_one_delivery_no_other_task_is_looked_at() -> None:
+def test_matching_a_delivery_checks_no_other_tasks() -> None:
     waiting, asked = WaitingTasks(), []
     for name in map(str, range(100)):
         waiting.add(1, Task(name, lambda: None, lambda name=name: bool(asked.append(name))))

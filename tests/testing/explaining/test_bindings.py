@@ -1,4 +1,4 @@
-"""The sentence of each binding, for every exchange type."""
+"""The explanation of each binding, for every exchange type."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def sentence(channel: Channel, vhost: VHost) -> Callable[..., str]:
         ("topic", "a.y", "a.x", "- routing key 'a.x' does not match: word 2 'x' is not 'y'"),
     ],
 )
-def test_a_binding_by_keys_says_how_they_compare(
+def test_key_binding_explains_the_comparison(
     sentence: Callable[..., str], type: str, bound: str, key: str, said: str
 ) -> None:
     assert sentence(type, bound, key) == said
@@ -130,7 +130,7 @@ def test_a_binding_by_keys_says_how_they_compare(
         ),
     ],
 )
-def test_a_binding_by_headers_says_what_is_there_and_what_was_wanted(
+def test_headers_binding_shows_actual_and_expected_values(
     sentence: Callable[..., str],
     arguments: Table,
     headers: Table,
@@ -139,7 +139,7 @@ def test_a_binding_by_headers_says_what_is_there_and_what_was_wanted(
     assert sentence("headers", arguments=arguments, headers=headers) == said
 
 
-def test_a_binding_by_hash_says_who_has_the_bucket(channel: Channel, vhost: VHost) -> None:
+def test_hash_binding_names_the_owner_of_the_bucket(channel: Channel, vhost: VHost) -> None:
     channel.declare_queue("r")
     channel.declare_exchange("x", "x-consistent-hash")
     channel.bind_queue("q", "x", "2")
@@ -164,7 +164,7 @@ def test_a_binding_by_hash_says_who_has_the_bucket(channel: Channel, vhost: VHos
     assert vhost.queues[winner].message_count == 1
 
 
-def test_a_binding_says_whose_turn_it_is_and_asking_takes_none(
+def test_round_robin_binding_names_the_next_queue_without_advancing(
     channel: Channel, vhost: VHost
 ) -> None:
     channel.declare_queue("r")
@@ -195,7 +195,7 @@ def test_a_binding_says_whose_turn_it_is_and_asking_takes_none(
         ({"hash-property": "message_id"}, PLAIN, "property message_id, which is missing,"),
     ],
 )
-def test_what_is_hashed_is_named(
+def test_hashed_value_is_named(
     channel: Channel,
     vhost: VHost,
     arguments: Table,

@@ -1,4 +1,4 @@
-"""What a queue says it would do with a message, and then does."""
+"""Explanations of how a queue would handle a message, checked against a real publish."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def prepared(broker: TestBroker, arguments: Table, ready: int) -> Channel:
         ),
     ],
 )
-def test_a_queue_says_what_it_would_do_and_does_it(
+def test_queue_behaves_as_explained(
     arguments: Table,
     ready: int,
     expiration: str | None,
@@ -120,7 +120,7 @@ def test_a_queue_says_what_it_would_do_and_does_it(
         assert queue.message_count == len(after)
 
 
-def test_a_consumer_that_waits_gets_it_even_from_a_queue_that_keeps_nothing() -> None:
+def test_waiting_consumer_receives_a_message_that_the_queue_would_not_store() -> None:
     with TestBroker() as broker:
         channel = prepared(broker, {"x-max-length": 0, "x-message-ttl": 0}, 0)
         channel.consume("q")

@@ -1,4 +1,4 @@
-"""Names that were probably meant."""
+"""Suggestions for misspelled names."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from minibroker.model.explaining.hints import nearest, only_in, suggestion
         ("", ""),
     ],
 )
-def test_a_name_that_is_nearly_another_is_pointed_out(name: str, text: str) -> None:
+def test_similar_name_is_suggested(name: str, text: str) -> None:
     assert suggestion(name, ["mails", "jobs"]) == text
 
 
-def test_a_name_that_only_looks_different_comes_before_one_that_is_nearly_the_same() -> None:
+def test_case_or_whitespace_variant_is_preferred_to_a_similar_name() -> None:
     assert nearest("job s", ["jobss", "jobs"]) == "jobs"
 
 
-def test_equal_texts_and_different_ones_do_not_differ_only_in_looks() -> None:
+def test_no_case_or_whitespace_hint_for_equal_or_unrelated_strings() -> None:
     assert only_in("a", "a") == only_in("a", "b") == ""
     assert only_in("a", "A") == "; they differ only in case"

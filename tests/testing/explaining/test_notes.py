@@ -1,4 +1,4 @@
-"""What an explanation adds where somebody probably meant something else."""
+"""The notes that an explanation adds about likely mistakes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def channel(channel: Channel) -> Channel:
 
 
 @pytest.mark.usefixtures("channel")
-def test_a_queue_that_is_nearly_there_is_suggested(vhost: VHost) -> None:
+def test_similar_queue_name_is_suggested(vhost: VHost) -> None:
     told = explain(vhost, "", "jbos")
     assert told.unroutable
     assert told.hops[0].notes == ["there is no queue 'jbos'; did you mean 'jobs'?"]
@@ -31,7 +31,7 @@ def test_a_queue_that_is_nearly_there_is_suggested(vhost: VHost) -> None:
 
 
 @pytest.mark.usefixtures("channel")
-def test_an_exchange_as_a_key_of_the_default_exchange_is_told_from_a_queue(vhost: VHost) -> None:
+def test_exchange_name_used_as_a_default_exchange_key_is_noted(vhost: VHost) -> None:
     assert explain(vhost, "", "events").hops[0].notes == [
         "there is no queue 'events'",
         "'events' is an exchange; the default exchange routes only to queues",
@@ -39,7 +39,7 @@ def test_an_exchange_as_a_key_of_the_default_exchange_is_told_from_a_queue(vhost
 
 
 @pytest.mark.usefixtures("channel")
-def test_a_queue_as_an_exchange_is_told_from_one(vhost: VHost) -> None:
+def test_queue_name_used_as_an_exchange_is_noted(vhost: VHost) -> None:
     assert explain(vhost, "jobs", "k").notes == [
         "there is no exchange 'jobs'",
         "'jobs' is a queue: publish to the default exchange, '', with 'jobs' as the routing key "
@@ -48,7 +48,7 @@ def test_a_queue_as_an_exchange_is_told_from_one(vhost: VHost) -> None:
 
 
 @pytest.mark.usefixtures("channel")
-def test_a_queue_that_is_not_bound_is_named(vhost: VHost) -> None:
+def test_unbound_queue_named_by_the_routing_key_is_noted(vhost: VHost) -> None:
     assert explain(vhost, "events", "jobs").hops[0].notes == [
         "the exchange has no bindings",
         "queue 'jobs' exists but is not bound to this exchange; only the default exchange "
@@ -56,7 +56,7 @@ def test_a_queue_that_is_not_bound_is_named(vhost: VHost) -> None:
     ]
 
 
-def test_what_matched_needs_no_notes(channel: Channel, vhost: VHost) -> None:
+def test_no_notes_if_a_binding_matched(channel: Channel, vhost: VHost) -> None:
     channel.bind_queue("jobs", "events", "k")
     channel.declare_queue("k")
     assert explain(vhost, "events", "k").hops[0].notes == []
@@ -77,7 +77,7 @@ def test_what_matched_needs_no_notes(channel: Channel, vhost: VHost) -> None:
         ),
     ],
 )
-def test_a_delayed_exchange_says_why_it_does_not_hold(
+def test_delayed_exchange_explains_why_it_does_not_delay(
     channel: Channel, vhost: VHost, headers: Table, note: str
 ) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "topic"})

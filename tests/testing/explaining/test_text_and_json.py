@@ -1,4 +1,4 @@
-"""How an explanation reads, and what it is for JSON."""
+"""The text and JSON forms of an explanation."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def told(*hops: Hop) -> Explanation:
     return Explanation("x", "k", {}, ["routing key 'k'"], hops=list(hops))
 
 
-def test_queues_are_the_names_of_the_reports_and_none_is_unroutable() -> None:
+def test_queues_and_unroutable_are_derived_from_the_queue_reports() -> None:
     explanation = told()
     assert (explanation.queues, explanation.unroutable) == ((), True)
     explanation.reports.append(QueueReport("q", "classic", True, []))
@@ -24,7 +24,7 @@ def test_queues_are_the_names_of_the_reports_and_none_is_unroutable() -> None:
     assert not refused.unroutable
 
 
-def test_of_many_bindings_that_do_not_match_fifty_are_shown_and_all_are_in_the_table() -> None:
+def test_text_shows_50_unmatched_bindings_and_the_dict_has_all() -> None:
     hop = Hop("x", "direct", "where it is published")
     for number in range(60):
         hop.bindings.append(BindingReport(f"q{number}", "queue", "a", {}, False, "no"))
@@ -37,7 +37,7 @@ def test_of_many_bindings_that_do_not_match_fifty_are_shown_and_all_are_in_the_t
     assert len(table["hops"][0]["bindings"]) == 61  # type: ignore[index]  # as JSON has it
 
 
-def test_a_chain_of_a_thousand_exchanges_is_no_chain_of_calls() -> None:
+def test_chain_of_1000_exchanges_does_not_recurse() -> None:
     first = hop = Hop("x0", "fanout", "where it is published")
     hops = [hop]
     for number in range(1, 3000):

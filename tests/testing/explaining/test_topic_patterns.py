@@ -1,4 +1,4 @@
-"""Words of topic patterns: what wildcards take, and where a key leaves the pattern."""
+"""Explanations of topic patterns: wildcard matches and the first mismatch."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def exchange_takes(pattern: str, key: str) -> bool:
 
 
 @given(patterns, keys)
-def test_a_pattern_takes_what_the_exchange_takes_and_its_words_add_up(
+def test_explanation_agrees_with_the_exchange_and_covers_the_whole_key(
     pattern: str, key: str
 ) -> None:
     found = wildcards(pattern, key)
@@ -52,9 +52,7 @@ def test_a_pattern_takes_what_the_exchange_takes_and_its_words_add_up(
         ("#", "", "'#' matches nothing"),
     ],
 )
-def test_what_wildcards_take_is_said_in_their_order(
-    pattern: str, key: str, text: str | None
-) -> None:
+def test_wildcard_matches_are_listed_in_order(pattern: str, key: str, text: str | None) -> None:
     found = wildcards(pattern, key)
     assert (None if found is None else wildcards_text(found)) == text
 
@@ -74,6 +72,6 @@ def test_what_wildcards_take_is_said_in_their_order(
         ("b.#", "a.b", "word 1 'a' is not 'b'"),
     ],
 )
-def test_the_first_word_that_does_not_fit_is_named(pattern: str, key: str, text: str) -> None:
+def test_first_mismatching_word_is_named(pattern: str, key: str, text: str) -> None:
     assert wildcards(pattern, key) is None
     assert mismatch(pattern, key) == text

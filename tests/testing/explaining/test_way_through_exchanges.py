@@ -1,4 +1,7 @@
-"""The walk of a message; `tests/testing/test_explaining.py` compares it with the router."""
+"""Explanations of routes through exchanges.
+
+`tests/testing/test_explaining.py` compares them with the router.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ if TYPE_CHECKING:
     from minibroker.wire.fields import Table
 
 
-def test_a_way_over_exchanges_reads_as_a_tree(channel: Channel, vhost: VHost) -> None:
+def test_route_through_exchanges_is_shown_as_a_tree(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("orders", "topic", arguments={"alternate-exchange": "lost"})
     channel.declare_exchange("lost", "fanout")
     channel.declare_exchange("files", "headers")
@@ -40,9 +43,7 @@ def test_a_way_over_exchanges_reads_as_a_tree(channel: Channel, vhost: VHost) ->
     ]
 
 
-def test_the_alternate_exchange_is_taken_where_no_binding_matched(
-    channel: Channel, vhost: VHost
-) -> None:
+def test_alternate_exchange_is_used_if_no_binding_matched(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("orders", "direct", arguments={"alternate-exchange": "lost"})
     channel.declare_exchange("lost", "fanout")
     channel.declare_queue("found")
@@ -56,7 +57,7 @@ def test_the_alternate_exchange_is_taken_where_no_binding_matched(
     assert str(told.hops[1]) == "exchange 'lost' (fanout), the alternate of exchange 'orders'"
 
 
-def test_a_binding_to_an_exchange_that_leads_nowhere_keeps_the_alternate_away(
+def test_binding_to_an_unbound_exchange_prevents_the_alternate(
     channel: Channel, vhost: VHost
 ) -> None:
     channel.declare_exchange("orders", "fanout", arguments={"alternate-exchange": "lost"})
@@ -72,7 +73,7 @@ def test_a_binding_to_an_exchange_that_leads_nowhere_keeps_the_alternate_away(
     assert "goes to no queue: unroutable, returned if it is mandatory" in str(told)
 
 
-def test_an_alternate_exchange_that_there_is_not_is_named(channel: Channel, vhost: VHost) -> None:
+def test_missing_alternate_exchange_is_named(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("lost-orders", "fanout")
     channel.declare_exchange("orders", "fanout", arguments={"alternate-exchange": "lost_orders"})
     assert str(explain(vhost, "orders").hops[0].alternate) == (
@@ -81,9 +82,7 @@ def test_an_alternate_exchange_that_there_is_not_is_named(channel: Channel, vhos
     )
 
 
-def test_an_alternate_exchange_that_led_here_is_not_walked_again(
-    channel: Channel, vhost: VHost
-) -> None:
+def test_visited_alternate_exchange_is_not_visited_again(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("one", "direct", arguments={"alternate-exchange": "two"})
     channel.declare_exchange("two", "direct", arguments={"alternate-exchange": "one"})
     told = explain(vhost, "one", "k")
@@ -92,14 +91,14 @@ def test_an_alternate_exchange_that_led_here_is_not_walked_again(
     assert told.hops[1].alternate.because == "no binding matched; already visited"
 
 
-def test_a_circle_of_exchanges_is_walked_once(channel: Channel, vhost: VHost) -> None:
+def test_exchange_cycle_is_visited_once(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("one", "fanout")
     channel.bind_exchange("one", "one")
     (binding,) = explain(vhost, "one").hops[0].bindings
     assert binding.because == "fanout matches every message; already visited"
 
 
-def test_cc_and_bcc_are_further_keys_and_bcc_is_no_header_for_bindings(
+def test_cc_and_bcc_add_keys_and_bcc_is_hidden_from_header_bindings(
     channel: Channel, vhost: VHost
 ) -> None:
     channel.declare_exchange("x", "direct")
@@ -120,7 +119,7 @@ def test_cc_and_bcc_are_further_keys_and_bcc_is_no_header_for_bindings(
     assert told.hops[1].bindings[0].because == ("x-match defaults to all: header 'BCC' is missing")
 
 
-def test_a_held_message_is_explained_as_of_its_time(channel: Channel, vhost: VHost) -> None:
+def test_delayed_message_is_explained_for_its_release(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     channel.declare_queue("jobs")
     channel.bind_queue("jobs", "later", "k")
@@ -131,9 +130,7 @@ def test_a_held_message_is_explained_as_of_its_time(channel: Channel, vhost: VHo
     assert vhost.timers.next is None
 
 
-def test_an_exchange_that_there_is_not_is_a_404_with_a_suggestion(
-    channel: Channel, vhost: VHost
-) -> None:
+def test_missing_exchange_gives_404_with_a_suggestion(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("orders", "fanout")
     told = explain(vhost, "Orders", "k")
     assert told.refused == "404 NOT_FOUND - no exchange 'Orders' in vhost '/'"
@@ -163,7 +160,7 @@ def test_an_exchange_that_there_is_not_is_a_404_with_a_suggestion(
         ("", {}, "1x", None),
     ],
 )
-def test_what_a_channel_refuses_is_refused_in_the_same_words(
+def test_rejected_publish_is_explained_with_the_channel_error_text(
     channel: Channel,
     vhost: VHost,
     exchange: str,
@@ -182,7 +179,7 @@ def test_what_a_channel_refuses_is_refused_in_the_same_words(
 
 
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
-def test_a_direct_reply_to_address_is_told_from_a_queue(profile: str) -> None:
+def test_direct_reply_to_address_is_distinguished_from_a_queue(profile: str) -> None:
     with TestBroker(profile=profile) as broker:
         vhost = broker.vhosts["/"]
         channel = broker.connect().channel()
@@ -206,6 +203,6 @@ def test_a_direct_reply_to_address_is_told_from_a_queue(profile: str) -> None:
         ]
 
 
-def test_a_name_that_is_no_text_is_a_type_error(vhost: VHost) -> None:
+def test_non_string_name_raises_type_error(vhost: VHost) -> None:
     with pytest.raises(TypeError, match="routing key must be a str, not 1"):
         explain(vhost, "", 1)  # type: ignore[arg-type]  # what the test is about

@@ -1,4 +1,4 @@
-"""A broker on which something is to go wrong, and a channel to use it."""
+"""Fixtures for fault tests: a broker, its faults and a channel."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What lies in the outbox of a connection, for asserts."""
+"""Helpers that read a connection's delivery queue for assertions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each action does in the model, and what cannot be where."""
+"""The effect of each fault action on the model, and invalid trigger and action combinations."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_channel_is_closed_after_the_publish_and_before_its_confirm(
     assert confirms(channel) == []
 
 
-def test_a_connection_that_is_cut_is_gone_with_what_it_held(
+def test_abort_closes_the_connection_and_requeues_its_deliveries(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     publish(channel, b"1")
@@ -65,7 +65,7 @@ def test_a_connection_that_is_cut_is_gone_with_what_it_held(
         publish(channel, b"3")
 
 
-def test_an_end_can_be_at_everything_that_a_client_does(
+def test_close_faults_work_for_each_kind_of_client_request(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     publish(channel, b"1", b"2")
@@ -90,7 +90,7 @@ def test_an_end_can_be_at_everything_that_a_client_does(
     assert broker.connect() in broker.vhosts["/"].connections
 
 
-def test_a_delivery_is_taken_and_then_its_channel_or_connection_ends(
+def test_delivery_is_received_before_its_channel_or_connection_closes(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     publish(channel, b"1", b"2", b"3")
@@ -119,7 +119,7 @@ def test_a_delivery_is_taken_and_then_its_channel_or_connection_ends(
 # -- publishes
 
 
-def test_a_nack_says_the_truth_about_a_message_that_is_nowhere(
+def test_nack_discards_the_message_and_nacks_in_confirm_mode(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     faults.after(publish=2).nack()
@@ -132,7 +132,7 @@ def test_a_nack_says_the_truth_about_a_message_that_is_nowhere(
     assert (confirms(plain), len(bodies(broker))) == ([], 2)
 
 
-def test_a_message_that_is_dropped_is_confirmed_all_the_same(
+def test_dropped_message_is_still_confirmed(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     faults.after(publish=1).drop_message()
@@ -142,7 +142,7 @@ def test_a_message_that_is_dropped_is_confirmed_all_the_same(
     broker.assert_published(routing_key="q", times=2)
 
 
-def test_a_lost_confirm_never_comes(
+def test_lost_confirm_is_never_sent(
     broker: TestBroker, faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     faults.after(publish=2).lose_confirm()
@@ -154,7 +154,7 @@ def test_a_lost_confirm_never_comes(
     broker.settle(timeout=0)
 
 
-def test_a_delayed_confirm_comes_when_the_clock_says_so(
+def test_delayed_confirm_is_sent_when_the_clock_advances(
     broker: TestBroker, faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     faults.after(publish=1).delay_confirm("5s")
@@ -167,7 +167,7 @@ def test_a_delayed_confirm_comes_when_the_clock_says_so(
     assert confirms(channel) == [(1, True)]
 
 
-def test_a_confirm_without_a_time_waits_for_the_test(faults: Faults, channel: Channel) -> None:
+def test_confirm_without_a_duration_waits_for_release(faults: Faults, channel: Channel) -> None:
     faults.on("publish").times(2).delay_confirm()
     publish(channel, b"1", b"2", b"3")
     assert confirms(channel) == [(3, True)]
@@ -177,7 +177,7 @@ def test_a_confirm_without_a_time_waits_for_the_test(faults: Faults, channel: Ch
     assert confirms(channel) == []
 
 
-def test_a_delayed_nack_or_end_is_not_confirmed_at_all(faults: Faults, channel: Channel) -> None:
+def test_delayed_confirm_is_not_sent_on_a_closed_channel(faults: Faults, channel: Channel) -> None:
     faults.after(publish=1).delay_confirm("1s").close_channel(406)
     with pytest.raises(PreconditionFailed):
         publish(channel, b"1")
@@ -189,7 +189,7 @@ def test_a_delayed_nack_or_end_is_not_confirmed_at_all(faults: Faults, channel: 
 # -- deliveries
 
 
-def test_a_publish_that_is_delivered_twice_is_in_its_queues_twice(
+def test_deliver_twice_at_a_publish_enqueues_twice(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     channel.declare_queue("r")
@@ -203,7 +203,7 @@ def test_a_publish_that_is_delivered_twice_is_in_its_queues_twice(
 
 
 @pytest.mark.parametrize("multiple", [False, True])
-def test_a_delivery_comes_once_more_when_it_is_acked(
+def test_deliver_twice_at_a_delivery_redelivers_after_the_ack(
     broker: TestBroker, faults: Faults, channel: Channel, multiple: bool
 ) -> None:
     publish(channel, b"1", b"2")
@@ -223,7 +223,9 @@ def test_a_delivery_comes_once_more_when_it_is_acked(
     assert (deliveries(channel), bodies(broker), channel.unacked) == ([], [], {})
 
 
-def test_there_is_no_third_time(broker: TestBroker, faults: Faults, channel: Channel) -> None:
+def test_duplicate_is_not_duplicated_again(
+    broker: TestBroker, faults: Faults, channel: Channel
+) -> None:
     publish(channel, b"1")
     drained(channel)
     faults.on("delivery").deliver_twice()
@@ -234,7 +236,7 @@ def test_there_is_no_third_time(broker: TestBroker, faults: Faults, channel: Cha
     assert len(faults.happened) == 1
 
 
-def test_a_delivery_that_needs_no_ack_goes_into_its_queue_again(
+def test_deliver_twice_enqueues_an_auto_ack_delivery_again(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     faults.on("delivery").deliver_twice()
@@ -245,7 +247,7 @@ def test_a_delivery_that_needs_no_ack_goes_into_its_queue_again(
     assert bodies(broker) == []
 
 
-def test_an_ack_that_is_lost_leaves_the_delivery_unacked(
+def test_lost_ack_leaves_the_delivery_unacked(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     publish(channel, b"1", b"2")
@@ -260,7 +262,7 @@ def test_an_ack_that_is_lost_leaves_the_delivery_unacked(
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_what_goes_back_comes_in_another_order(
+def test_out_of_order_shuffles_requeued_messages(
     broker: TestBroker, faults: Faults, channel: Channel, kind: str
 ) -> None:
     def order(seed: int) -> list[bytes]:
@@ -287,7 +289,7 @@ def test_what_goes_back_comes_in_another_order(
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_a_single_one_that_goes_back_goes_behind_the_next_one(
+def test_out_of_order_moves_a_single_message_behind_the_next(
     broker: TestBroker, faults: Faults, channel: Channel, kind: str
 ) -> None:
     channel.declare_queue("o", durable=True, arguments={"x-queue-type": kind})
@@ -310,7 +312,7 @@ def test_a_single_one_that_goes_back_goes_behind_the_next_one(
 # -- the rest
 
 
-def test_blocking_tells_everybody_and_ends_with_the_clock(
+def test_block_notifies_publishers_and_ends_when_the_clock_advances(
     faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     faults.after(publish=1).block("5s")
@@ -324,7 +326,7 @@ def test_blocking_tells_everybody_and_ends_with_the_clock(
     assert told == [Blocked("low on memory"), Unblocked()]
 
 
-def test_a_socket_is_what_a_connection_in_this_process_does_not_have(
+def test_half_open_raises_for_an_in_process_connection(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     faults.after(publish=1).half_open()
@@ -335,7 +337,7 @@ def test_a_socket_is_what_a_connection_in_this_process_does_not_have(
     assert bodies(broker) == [b"1"]
 
 
-def test_a_function_is_called_with_what_was_hit(faults: Faults, channel: Channel) -> None:
+def test_call_passes_the_event_to_the_function(faults: Faults, channel: Channel) -> None:
     seen: list[Case] = []
     faults.after(publish=2).call(seen.append)
     publish(channel, b"1", b"2", b"3")
@@ -363,7 +365,7 @@ def actions(fault: Fault) -> list[str]:
     return [action.text for action in fault.actions]
 
 
-def test_what_cannot_be_at_a_trigger_is_refused_and_not_added(faults: Faults) -> None:
+def test_action_that_does_not_fit_its_trigger_is_rejected_and_not_added(faults: Faults) -> None:
     fault = faults.after(publish=1)
     with pytest.raises(
         ValueError, match=r"^lose_ack\(\) does not apply to publish events, only to: ack$"
@@ -390,7 +392,7 @@ def test_what_cannot_be_at_a_trigger_is_refused_and_not_added(faults: Faults) ->
         fault.times(0)
 
 
-def test_a_fault_is_readable(faults: Faults) -> None:
+def test_fault_repr(faults: Faults) -> None:
     fault = faults.after(publish=3).nack().close_channel(406)
     assert repr(fault) == "<Fault at publish 3: nack().close_channel(406)>"
     assert repr(faults.on("ack")) == "<Fault at ack 1: no actions>"
@@ -399,7 +401,7 @@ def test_a_fault_is_readable(faults: Faults) -> None:
 # -- what faults hit, in words, and what becomes of it
 
 
-def test_actions_come_before_and_after_what_happens(channel: Channel) -> None:
+def test_hooks_run_before_and_after_the_event(channel: Channel) -> None:
     done: list[str] = []
     actions = [
         Action("a()", lambda _: done.append("early a"), lambda _: done.append("late a")),
@@ -415,7 +417,7 @@ def test_actions_come_before_and_after_what_happens(channel: Channel) -> None:
 
 
 @pytest.mark.parametrize("error", [ConnectionForced("x"), PreconditionFailed("x")])
-def test_an_error_is_raised_to_whoever_asked_for_it(
+def test_error_is_raised_to_the_caller(
     channel: Channel, error: ConnectionForced | PreconditionFailed
 ) -> None:
     case = Case("get", channel.connection, channel, error=error)
@@ -425,7 +427,7 @@ def test_an_error_is_raised_to_whoever_asked_for_it(
     assert not channel.closed
 
 
-def test_at_a_delivery_the_broker_itself_closes_as_nobody_asked(channel: Channel) -> None:
+def test_error_at_a_delivery_closes_the_channel_or_connection_directly(channel: Channel) -> None:
     other = channel.connection.channel()
     Case("delivery", channel.connection, other, error=PreconditionFailed("x")).finish()
     assert other.closed
@@ -438,7 +440,7 @@ def test_at_a_delivery_the_broker_itself_closes_as_nobody_asked(channel: Channel
     assert channel.connection.ended_by().reply_code == 320
 
 
-def test_a_case_says_what_it_is(channel: Channel) -> None:
+def test_case_str(channel: Channel) -> None:
     connection = channel.connection
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
@@ -467,7 +469,7 @@ def test_a_case_says_what_it_is(channel: Channel) -> None:
 # -- reply codes, and what they close
 
 
-def test_a_code_makes_the_error_that_the_broker_itself_would_raise() -> None:
+def test_reply_code_gives_the_brokers_own_error_class() -> None:
     assert type(error_of("connection", 320)) is ConnectionForced
     assert type(error_of("channel", 406)) is PreconditionFailed
     assert error_of("connection", 320).reply_text == "CONNECTION_FORCED - an injected fault"
@@ -475,21 +477,21 @@ def test_a_code_makes_the_error_that_the_broker_itself_would_raise() -> None:
 
 
 @pytest.mark.parametrize("code", [311, 312, 313, 403, 404, 405, 406])
-def test_a_code_of_a_channel_closes_no_connection(code: int) -> None:
+def test_channel_reply_code_is_rejected_for_a_connection(code: int) -> None:
     assert error_of("channel", code).reply_code == code
     with pytest.raises(ValueError, match=rf"^{code} \w+ closes a channel, not a connection: use"):
         error_of("connection", code)
 
 
 @pytest.mark.parametrize("code", [320, 402, 501, 502, 503, 504, 505, 506, 530, 540, 541])
-def test_a_code_of_a_connection_closes_no_channel(code: int) -> None:
+def test_connection_reply_code_is_rejected_for_a_channel(code: int) -> None:
     assert error_of("connection", code).reply_code == code
     with pytest.raises(ValueError, match=rf"^{code} \w+ closes a connection, not a channel: use"):
         error_of("channel", code)
 
 
 @pytest.mark.parametrize("code", [0, 200, 321, 999])
-def test_a_code_that_there_is_not_is_named_with_those_that_there_are(code: int) -> None:
+def test_unknown_reply_code_error_lists_the_valid_codes(code: int) -> None:
     with pytest.raises(ValueError, match=rf"^{code} is not a reply code .* 320 CONNECTION_FORCED"):
         error_of("connection", code)
     with pytest.raises(ValueError, match=rf"^{code} is not a reply code .* 404 NOT_FOUND"):
@@ -499,7 +501,7 @@ def test_a_code_that_there_is_not_is_named_with_those_that_there_are(code: int) 
 # -- another order for what goes back, with places that stay consistent
 
 
-def test_entries_change_places_and_those_that_were_handed_out_stay_as_they_are(
+def test_reordering_copies_entries_and_leaves_the_originals_unchanged(
     channel: Channel,
 ) -> None:
     for number in range(4):
@@ -515,7 +517,7 @@ def test_entries_change_places_and_those_that_were_handed_out_stay_as_they_are(
     assert [(entry.seq, entry.tag, entry.message.body) for entry in entries] == before
 
 
-def test_a_single_one_changes_places_with_the_next_one(channel: Channel) -> None:
+def test_reordering_swaps_a_single_entry_with_the_next(channel: Channel) -> None:
     for number in range(3):
         channel.publish("", "q", b"%d" % number)
     got = channel.get("q")

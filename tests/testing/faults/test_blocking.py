@@ -1,4 +1,4 @@
-"""Publishers that wait because a test says so, beside the broker's own reasons."""
+"""`Faults.block`, alone and together with the broker's own alarms."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from minibroker.testing.faults import Faults
 
 
-def test_a_publisher_waits_and_is_told_why(faults: Faults, channel: Channel) -> None:
+def test_blocked_publisher_gets_the_reason(faults: Faults, channel: Channel) -> None:
     faults.block("1m")
     with pytest.raises(
         PublisherBlocked, match="low on memory: publishers are blocked by an injected fault"
@@ -25,7 +25,7 @@ def test_a_publisher_waits_and_is_told_why(faults: Faults, channel: Channel) -> 
     channel.publish("", "q", b"1", timeout=0)
 
 
-def test_blocking_again_counts_from_then_on(
+def test_blocking_again_restarts_the_duration(
     faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     faults.block("10s")
@@ -43,7 +43,7 @@ def test_blocking_again_counts_from_then_on(
     faults.release()
 
 
-def test_the_gate_stays_shut_when_the_broker_has_a_reason_of_its_own() -> None:
+def test_release_does_not_clear_a_real_memory_alarm() -> None:
     with TestBroker(memory_limit=10) as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -55,7 +55,7 @@ def test_the_gate_stays_shut_when_the_broker_has_a_reason_of_its_own() -> None:
         assert channel.gate.words == "low on memory"
 
 
-def test_nonsense_for_a_duration_blocks_nobody(faults: Faults, channel: Channel) -> None:
+def test_invalid_duration_does_not_block(faults: Faults, channel: Channel) -> None:
     with pytest.raises(ValueError, match="'soon' is not a duration"):
         faults.block("soon")
     assert not channel.gate.on

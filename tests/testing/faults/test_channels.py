@@ -1,4 +1,4 @@
-"""Faults at the confirms, transactions and deliveries of a channel."""
+"""Faults on a channel's confirms, transactions and deliveries."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .outboxes import bodies, confirms, drained
 PERSISTENT = Properties(delivery_mode=2)
 
 
-def test_without_faults_a_channel_is_as_it_is(broker: TestBroker, channel: Channel) -> None:
+def test_channel_behaves_normally_without_faults(broker: TestBroker, channel: Channel) -> None:
     assert isinstance(channel, FaultyChannel)
     assert [channel.publish("", "q", b"1") for _ in range(3)] == [1, 2, 3]
     assert confirms(channel) == [(1, True), (2, True), (3, True)]
@@ -30,7 +30,7 @@ def test_without_faults_a_channel_is_as_it_is(broker: TestBroker, channel: Chann
     assert broker.faults.happened == []
 
 
-def test_what_the_log_confirms_at_one_time_is_taken_apart(tmp_path: Path) -> None:
+def test_multiple_confirm_is_split_if_a_fault_affects_it(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.confirm_select()
@@ -49,7 +49,7 @@ def test_what_the_log_confirms_at_one_time_is_taken_apart(tmp_path: Path) -> Non
         assert bodies(broker) == [b"1", b"2", b"3", b"5", b"6"]
 
 
-def test_what_the_log_confirms_otherwise_stays_one_confirm(tmp_path: Path) -> None:
+def test_multiple_confirm_is_unchanged_without_a_fault(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.confirm_select()
@@ -66,7 +66,7 @@ def test_what_the_log_confirms_otherwise_stays_one_confirm(tmp_path: Path) -> No
         assert confirms(channel) == [(5, True)]
 
 
-def test_a_get_that_finds_nothing_and_an_ack_for_nothing_do_not_count(
+def test_empty_get_and_ack_without_a_delivery_do_not_count(
     faults: Faults, channel: Channel
 ) -> None:
     faults.after(get=1).close_connection(320)
@@ -84,9 +84,7 @@ def test_a_get_that_finds_nothing_and_an_ack_for_nothing_do_not_count(
     assert not channel.unacked
 
 
-def test_a_journey_tells_of_the_faults_on_its_way(
-    broker: TestBroker, faults: Faults, channel: Channel
-) -> None:
+def test_journey_includes_faults(broker: TestBroker, faults: Faults, channel: Channel) -> None:
     faults.after(publish=1).drop_message()
     channel.publish("", "q", b"1", Properties(message_id="1"))
     assert broker.journey("1").what == ["published", "fault", "lost"]
@@ -102,7 +100,7 @@ def test_a_journey_tells_of_the_faults_on_its_way(
     ]  # fmt: skip
 
 
-def test_what_goes_back_to_several_queues_counts_for_each(faults: Faults, channel: Channel) -> None:
+def test_requeue_to_several_queues_counts_once_per_queue(faults: Faults, channel: Channel) -> None:
     channel.declare_queue("r")
     for queue in ("q", "r", "q"):
         channel.publish("", queue, queue.encode())
@@ -113,7 +111,7 @@ def test_what_goes_back_to_several_queues_counts_for_each(faults: Faults, channe
     assert seen == [("q",), ("r",)]
 
 
-def test_a_transaction_is_hit_when_it_is_committed(broker: TestBroker, faults: Faults) -> None:
+def test_publish_in_a_transaction_triggers_at_commit(broker: TestBroker, faults: Faults) -> None:
     channel = broker.connect().channel()
     channel.declare_queue("q")
     channel.tx_select()
@@ -139,7 +137,9 @@ def test_a_transaction_is_hit_when_it_is_committed(broker: TestBroker, faults: F
 # -- deliveries that are hit, and when what happens happens
 
 
-def test_what_is_at_a_delivery_happens_when_it_is_taken(faults: Faults, channel: Channel) -> None:
+def test_delivery_fault_takes_effect_when_the_delivery_is_popped(
+    faults: Faults, channel: Channel
+) -> None:
     done: list[str] = []
     faults.after(delivery=1).call(lambda case: done.append(str(case)))
     channel.consume("q", tag="c")
@@ -151,7 +151,7 @@ def test_what_is_at_a_delivery_happens_when_it_is_taken(faults: Faults, channel:
     assert done == ["delivery from queue 'q' to consumer 'c' on channel 1 of connection 1"]
 
 
-def test_a_delivery_that_is_put_back_is_hit_once(faults: Faults, channel: Channel) -> None:
+def test_delivery_popped_twice_triggers_only_once(faults: Faults, channel: Channel) -> None:
     done: list[object] = []
     faults.on("delivery").call(done.append)
     channel.consume("q")
@@ -162,7 +162,7 @@ def test_a_delivery_that_is_put_back_is_hit_once(faults: Faults, channel: Channe
     assert len(done) == 1
 
 
-def test_a_connection_within_this_process_is_told_at_its_next_wait(
+def test_in_process_connection_gets_the_error_at_its_next_wait(
     broker: TestBroker, faults: Faults
 ) -> None:
     with broker.connect() as connection:
@@ -178,6 +178,6 @@ def test_a_connection_within_this_process_is_told_at_its_next_wait(
         broker.assert_queue("q", ready=1)
 
 
-def test_an_empty_one_says_so_as_a_deque_does(channel: Channel) -> None:
+def test_empty_delivery_queue_raises_index_error(channel: Channel) -> None:
     with pytest.raises(IndexError):
         channel.connection.outbox.popleft()

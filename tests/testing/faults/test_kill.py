@@ -1,4 +1,4 @@
-"""The end of a broker in the middle of everything, and its start, as real clients see them."""
+"""Killing and restarting a broker, as real clients see it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from .outboxes import bodies
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
-def test_clients_are_cut_and_refused_until_it_is_there_again_on_the_same_port(
+def test_clients_are_dropped_and_refused_until_the_restart_on_the_same_port(
     broker: TestBroker, dial: Callable[..., Any]
 ) -> None:
     connection, url = dial(), broker.url
@@ -43,7 +43,9 @@ def test_clients_are_cut_and_refused_until_it_is_there_again_on_the_same_port(
 
 
 @pytest.mark.parametrize("where", ["unix", "localhost", "native"])
-def test_every_address_is_there_again(broker: TestBroker, where: str, tmp_path: Path) -> None:
+def test_restart_listens_on_every_address_again(
+    broker: TestBroker, where: str, tmp_path: Path
+) -> None:
     unix = str(tmp_path / "socket") if where == "unix" else None
     server = broker.listen("localhost", unix=unix)
     for url in server.native_urls if where == "native" else server.urls:
@@ -57,7 +59,7 @@ def test_every_address_is_there_again(broker: TestBroker, where: str, tmp_path: 
     assert len(bodies(broker)) == 2 * len(server.urls)
 
 
-def test_what_was_confirmed_is_there_however_often_it_is_killed_meanwhile(tmp_path: Path) -> None:
+def test_confirmed_messages_survive_repeated_kills(tmp_path: Path) -> None:
     """By a thread that does not ask the publishers, and with a log that has a thread, too."""
     with TestBroker(data=tmp_path, clock=SystemClock()) as broker:
         url = pika.URLParameters(broker.url)
@@ -98,7 +100,7 @@ def test_what_was_confirmed_is_there_however_often_it_is_killed_meanwhile(tmp_pa
         assert set(confirmed) <= set(bodies(broker))
 
 
-def test_nobody_else_gets_its_port_meanwhile(broker: TestBroker) -> None:
+def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None:
     port = urlsplit(broker.url).port or 0
     broker.kill()
     with socket.socket() as other, pytest.raises(OSError, match="in use"):
@@ -107,7 +109,7 @@ def test_nobody_else_gets_its_port_meanwhile(broker: TestBroker) -> None:
         other.connect(("127.0.0.1", port))
 
 
-def test_it_stays_killed_when_somebody_listens_where_it_did(broker: TestBroker) -> None:
+def test_broker_stays_killed_if_its_port_is_taken(broker: TestBroker) -> None:
     port = urlsplit(broker.url).port or 0
     broker.kill()
     with socket.socket() as other:
@@ -121,7 +123,7 @@ def test_it_stays_killed_when_somebody_listens_where_it_did(broker: TestBroker) 
     assert not broker.killed
 
 
-def test_a_journey_goes_on_after_a_kill_or_ends_there(tmp_path: Path) -> None:
+def test_journey_continues_or_ends_at_a_kill(tmp_path: Path) -> None:
     for data in (None, tmp_path):
         with TestBroker(data=data) as broker:
             channel = broker.connect().channel()
@@ -138,7 +140,7 @@ def test_a_journey_goes_on_after_a_kill_or_ends_there(tmp_path: Path) -> None:
             assert "the broker was killed by the test" in str(broker.journey("lost"))
 
 
-def test_faults_do_not_happen_to_those_who_are_cut_by_a_kill(broker: TestBroker) -> None:
+def test_faults_do_not_fire_for_connections_dropped_by_a_kill(broker: TestBroker) -> None:
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
     for number in range(5):
@@ -150,7 +152,7 @@ def test_faults_do_not_happen_to_those_who_are_cut_by_a_kill(broker: TestBroker)
     assert [each.what for each in broker.faults.happened] == ["kill"]
 
 
-def test_a_server_that_was_closed_before_stays_closed(broker: TestBroker) -> None:
+def test_closed_server_stays_closed_after_a_restart(broker: TestBroker) -> None:
     closed = broker.listen()
     url = pika.URLParameters(broker.listen().url)
     closed.close()
@@ -161,7 +163,7 @@ def test_a_server_that_was_closed_before_stays_closed(broker: TestBroker) -> Non
         pika.BlockingConnection(pika.URLParameters(closed.url))
 
 
-def test_the_broker_is_killed_in_the_middle_of_something(
+def test_fault_kills_the_broker_during_an_operation(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     channel.declare_queue("transient")
@@ -180,7 +182,7 @@ def test_the_broker_is_killed_in_the_middle_of_something(
     assert not broker.vhosts["/"].queues
 
 
-def test_with_a_log_the_rest_of_a_kill_is_done_by_the_restart(tmp_path: Path) -> None:
+def test_restart_completes_a_triggered_kill_with_a_data_directory(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
@@ -196,15 +198,13 @@ def test_with_a_log_the_rest_of_a_kill_is_done_by_the_restart(tmp_path: Path) ->
 # -- a broker that can be killed, and what it says to those who come then
 
 
-def test_everybody_gets_a_connection_on_which_faults_happen(broker: TestBroker) -> None:
+def test_every_connection_supports_faults(broker: TestBroker) -> None:
     for connection in (broker.connect(), broker.attach("/", "guest")):
         assert isinstance(connection.outbox, FaultyOutbox)
         assert isinstance(connection.channel(), FaultyChannel)
 
 
-def test_a_killed_broker_can_be_looked_at_and_not_used(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_killed_broker_can_be_inspected_but_not_used(broker: TestBroker, channel: Channel) -> None:
     channel.publish("", "q", b"1", Properties(delivery_mode=2))
     channel.publish("", "q", b"2")
     assert not broker.killed
@@ -221,7 +221,7 @@ def test_a_killed_broker_can_be_looked_at_and_not_used(
     assert broker.connect().channel().get("q") is not None
 
 
-def test_a_restart_kills_what_was_not_killed(broker: TestBroker, channel: Channel) -> None:
+def test_restart_kills_a_running_broker_first(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("transient")
     broker.restart()
     assert channel.connection.closed
@@ -229,7 +229,7 @@ def test_a_restart_kills_what_was_not_killed(broker: TestBroker, channel: Channe
     assert [each.what for each in broker.faults.happened] == ["kill", "restart"]
 
 
-def test_without_its_data_nothing_is_left_but_virtual_hosts_and_users(
+def test_keep_false_leaves_only_virtual_hosts_and_users(
     broker: TestBroker, channel: Channel
 ) -> None:
     broker.add_vhost("shop")
@@ -240,7 +240,7 @@ def test_without_its_data_nothing_is_left_but_virtual_hosts_and_users(
     assert str(broker.faults).endswith("killed the broker, discarding its data")
 
 
-def test_a_log_cannot_be_forgotten(tmp_path: Path) -> None:
+def test_keep_false_is_rejected_with_a_data_directory(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
         with pytest.raises(
             ValueError, match=r"kill\(keep=False\) is not supported with a data directory"
@@ -253,14 +253,14 @@ def test_a_log_cannot_be_forgotten(tmp_path: Path) -> None:
         assert not broker.killed
 
 
-def test_a_reset_starts_it_again(broker: TestBroker, channel: Channel) -> None:
+def test_reset_restarts_a_killed_broker(broker: TestBroker, channel: Channel) -> None:
     broker.kill()
     broker.reset()
     assert not broker.killed
     assert not broker.vhosts["/"].queues
 
 
-def test_a_function_that_a_fault_calls_cannot_kill_it(
+def test_kill_is_rejected_in_a_fault_callback(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     for function in (broker.kill, broker.restart):
@@ -273,7 +273,7 @@ def test_a_function_that_a_fault_calls_cannot_kill_it(
 
 
 @pytest.mark.parametrize("logged", [False, True])
-def test_a_protected_virtual_host_outlives_a_kill_and_not_a_reset(logged, tmp_path) -> None:
+def test_protected_virtual_host_survives_a_kill_but_not_a_reset(logged, tmp_path) -> None:
     with TestBroker(data=tmp_path if logged else None) as broker:
         shop = broker.at("shop")
         broker.describe_vhost("shop", protected=True)

@@ -1,4 +1,4 @@
-"""Confirms that come late, and who is told of them."""
+"""Delayed publisher confirms."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from minibroker.testing.faults import Faults
 
 
-def test_a_test_is_not_settled_before_they_have_come(
+def test_settle_waits_for_delayed_confirms(
     broker: TestBroker, faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     faults.after(publish=1).delay_confirm("90s")
@@ -36,7 +36,7 @@ def test_a_test_is_not_settled_before_they_have_come(
     broker.settle(timeout=0)
 
 
-def test_they_come_in_the_order_of_time_or_of_their_publishes(
+def test_confirms_are_sent_in_due_or_publish_order(
     faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     faults.after(publish=1).delay_confirm("3s")
@@ -52,7 +52,7 @@ def test_they_come_in_the_order_of_time_or_of_their_publishes(
     assert confirms(channel) == []
 
 
-def test_nobody_is_told_whose_channel_is_gone(
+def test_no_confirm_is_sent_on_a_closed_channel(
     broker: TestBroker, faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     faults.on("publish").delay_confirm("1s")

@@ -1,4 +1,4 @@
-"""Connections that are closed, cut or left half open."""
+"""Faults that close connections, abort them or leave them half-open."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from minibroker_client import Connection as Client
 from minibroker_client.exceptions import ConnectionLost
 
 
-def test_a_broker_under_test_has_sockets_that_fail(broker: TestBroker, dial: Any) -> None:
+def test_server_uses_faulty_sockets(broker: TestBroker, dial: Any) -> None:
     connection = dial()
     (made,) = broker.server.ask(lambda server: list(server.connections))
     assert isinstance(made, FaultySocket)
@@ -29,7 +29,7 @@ def test_a_broker_under_test_has_sockets_that_fail(broker: TestBroker, dial: Any
     assert broker.server.ask(lambda server: len(server.connections)) == 0
 
 
-def test_nothing_that_comes_through_a_half_open_socket_is_read(
+def test_half_open_socket_is_not_read(
     broker: TestBroker, faults: Faults, dial: Callable[..., Any]
 ) -> None:
     channel = dial("silent").channel()
@@ -55,7 +55,7 @@ def greeted(url: str) -> bytes:
             return b""
 
 
-def test_who_comes_while_there_is_no_broker_is_cut(broker: TestBroker) -> None:
+def test_client_that_connects_to_a_killed_broker_is_dropped(broker: TestBroker) -> None:
     url = broker.url
     assert greeted(url) == b"\x01"
     broker.faults.clients.down = True  # as between the end of a broker and that of its listeners
@@ -64,7 +64,7 @@ def test_who_comes_while_there_is_no_broker_is_cut(broker: TestBroker) -> None:
     assert greeted(url) == b"\x01"
 
 
-def test_a_server_in_the_loop_of_a_test_cuts_its_clients_as_well(broker: TestBroker) -> None:
+def test_server_in_the_tests_event_loop_also_drops_its_clients(broker: TestBroker) -> None:
     async def ask(server: Server) -> bytes:
         return await asyncio.to_thread(greeted, server.url)
 
@@ -88,7 +88,7 @@ def test_a_server_in_the_loop_of_a_test_cuts_its_clients_as_well(broker: TestBro
 # -- which socket a connection has, and how it is lost
 
 
-def test_a_connection_is_found_by_its_socket_from_the_first_moment_on(
+def test_socket_is_known_when_a_connect_fault_fires(
     broker: TestBroker, faults: Faults, dial: Callable[..., Any]
 ) -> None:
     found: list[object] = []
@@ -102,9 +102,7 @@ def test_a_connection_is_found_by_its_socket_from_the_first_moment_on(
     assert [socket_of(each) for each in (here.protocol.model, local)] == [here, None]
 
 
-def test_a_client_of_the_native_protocol_has_a_socket_as_well(
-    broker: TestBroker, faults: Faults
-) -> None:
+def test_native_protocol_clients_use_faulty_sockets(broker: TestBroker, faults: Faults) -> None:
     with Client(broker.server.native_url) as connection:
         connection.connect()
         (model,) = broker.vhosts["/"].connections
@@ -114,7 +112,7 @@ def test_a_client_of_the_native_protocol_has_a_socket_as_well(
             connection.SimpleQueue("q").get(timeout=20)
 
 
-def test_a_connection_that_is_cut_is_lost_on_both_sides(
+def test_aborted_connection_is_lost_on_both_sides(
     broker: TestBroker, faults: Faults, dial: Callable[..., Any]
 ) -> None:
     connection = dial()
@@ -130,7 +128,7 @@ def test_a_connection_that_is_cut_is_lost_on_both_sides(
     assert local.closed
 
 
-def test_those_who_cannot_be_told_are_cut_by_a_reset(
+def test_reset_aborts_half_open_connections(
     broker: TestBroker, faults: Faults, dial: Callable[..., Any]
 ) -> None:
     silent, other = dial("silent"), dial()
@@ -145,7 +143,7 @@ def test_those_who_cannot_be_told_are_cut_by_a_reset(
 # -- what is done to connections at once
 
 
-def test_those_that_are_meant_are_closed_and_no_others(broker: TestBroker, faults: Faults) -> None:
+def test_now_closes_only_the_selected_connections(broker: TestBroker, faults: Faults) -> None:
     first, second, third = (broker.connect() for _ in range(3))
     third.name += " (orders)"
     faults.now(first).close_connection(541, "sorry")
@@ -162,13 +160,13 @@ def test_those_that_are_meant_are_closed_and_no_others(broker: TestBroker, fault
     ]
 
 
-def test_those_of_all_virtual_hosts_are_meant(broker: TestBroker, faults: Faults) -> None:
+def test_now_selects_connections_of_all_virtual_hosts(broker: TestBroker, faults: Faults) -> None:
     connections = [broker.connect(), broker.at("other").connect()]
     faults.now().abort()
     assert all(connection.closed for connection in connections)
 
 
-def test_a_name_that_nobody_has_is_named_with_those_that_there_are(
+def test_unknown_connection_error_lists_the_open_connections(
     broker: TestBroker, faults: Faults
 ) -> None:
     with pytest.raises(

@@ -1,4 +1,4 @@
-"""The wire between a server and a client, on real sockets: pieces, and silence."""
+"""`FaultyTransport` on real sockets: split writes and frozen transports."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def wired(split: Split | None = None) -> AsyncIterator[tuple[FaultyTranspo
         await protocol.lost.wait()
 
 
-def test_a_piece_has_its_size_or_one_that_the_seed_says() -> None:
+def test_pieces_have_a_fixed_or_seeded_random_size() -> None:
     data = bytes(range(100))
     assert list(Split(3, None).pieces(b"12345678", Random(0))) == [b"123", b"456", b"78"]
     pieces = list(Split(None, 7).pieces(data, Random(7)))
@@ -78,12 +78,12 @@ async def written(split: Split | None, *some: bytes) -> list[bytes]:
         return await far.pieces(sum(map(len, some)))
 
 
-def test_each_piece_is_sent_in_a_turn_of_its_own() -> None:
+def test_each_piece_is_sent_in_its_own_loop_iteration() -> None:
     assert asyncio.run(written(None, b"one", b"two")) == [b"onetwo"]
     assert asyncio.run(written(Split(2, None), b"one", b"two")) == [b"on", b"e", b"tw", b"o"]
 
 
-def test_who_closes_a_wire_has_said_everything_before() -> None:
+def test_close_sends_pending_pieces_first() -> None:
     async def closed() -> None:
         async with wired(Split(1, None)) as (wire, near, far):
             wire.writelines([b"good", b"bye"])
@@ -97,7 +97,7 @@ def test_who_closes_a_wire_has_said_everything_before() -> None:
     asyncio.run(closed())
 
 
-def test_a_dead_wire_lets_nothing_through_and_stays_open() -> None:
+def test_frozen_transport_passes_nothing_and_stays_open() -> None:
     async def dead() -> None:
         async with wired() as (wire, near, far):
             wire.die()
@@ -115,7 +115,7 @@ def test_a_dead_wire_lets_nothing_through_and_stays_open() -> None:
     asyncio.run(dead())
 
 
-def test_a_wire_that_dies_or_is_cut_with_pieces_unsent_forgets_them(monkeypatch) -> None:
+def test_freeze_or_abort_discards_unsent_pieces(monkeypatch) -> None:
     async def forgotten(end: str) -> None:
         async with wired(Split(1, None)) as (wire, _, far):
             wire.write(b"123456")
@@ -132,7 +132,7 @@ def test_a_wire_that_dies_or_is_cut_with_pieces_unsent_forgets_them(monkeypatch)
     asyncio.run(forgotten("abort"))
 
 
-def test_pieces_for_a_client_that_is_gone_are_forgotten() -> None:
+def test_pieces_for_a_disconnected_client_are_discarded() -> None:
     async def gone() -> None:
         async with wired(Split(1, None)) as (wire, near, far):
             wire.write(bytes(100_000))

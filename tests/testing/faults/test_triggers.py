@@ -1,4 +1,4 @@
-"""When faults happen, which things count, and what is remembered of them."""
+"""Triggers, filters and the history of faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from minibroker.testing.faults.trigger import Filters, Trigger, checked_kind, is
 from .outboxes import bodies, confirms, deliveries
 
 
-def test_only_what_happens_from_now_on_counts(faults: Faults, channel: Channel) -> None:
+def test_trigger_counts_only_later_events(faults: Faults, channel: Channel) -> None:
     channel.publish("", "q", b"1")
     faults.after(publish=2).lose_confirm()
     channel.publish("", "q", b"2")
@@ -31,7 +31,9 @@ def test_only_what_happens_from_now_on_counts(faults: Faults, channel: Channel) 
     assert confirms(channel) == [(1, True), (2, True)]
 
 
-def test_filters_say_what_counts(broker: TestBroker, faults: Faults, channel: Channel) -> None:
+def test_filters_select_the_events_that_count(
+    broker: TestBroker, faults: Faults, channel: Channel
+) -> None:
     channel.declare_queue("r")
     other = broker.connect().channel()
     other.confirm_select()
@@ -44,7 +46,7 @@ def test_filters_say_what_counts(broker: TestBroker, faults: Faults, channel: Ch
     assert confirms(other) == []
 
 
-def test_every_k_th_is_hit_and_so_many_in_a_row(faults: Faults, channel: Channel) -> None:
+def test_every_and_times_repeat_a_fault(faults: Faults, channel: Channel) -> None:
     faults.after(publish=3, every=True).nack()
     for _ in range(9):
         channel.publish("", "q", b"1")
@@ -56,7 +58,7 @@ def test_every_k_th_is_hit_and_so_many_in_a_row(faults: Faults, channel: Channel
     assert [tag for tag, ok in confirms(channel) if not ok] == [11, 12, 13]
 
 
-def test_the_same_seed_hits_the_same_ones(clock: ManualClock) -> None:
+def test_same_seed_selects_the_same_events(clock: ManualClock) -> None:
     def nacked(seed: int) -> list[int]:
         with TestBroker(clock=clock) as broker, broker.connect() as connection:
             channel = connection.channel()
@@ -71,7 +73,7 @@ def test_the_same_seed_hits_the_same_ones(clock: ManualClock) -> None:
     assert 20 < len(nacked(7)) < 60
 
 
-def test_several_faults_can_hit_the_same_thing(
+def test_several_faults_can_fire_at_one_event(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     faults.after(publish=1).deliver_twice()
@@ -80,14 +82,14 @@ def test_several_faults_can_hit_the_same_thing(
     assert (bodies(broker), confirms(channel)) == ([b"1", b"1"], [])
 
 
-def test_what_is_over_costs_nothing_any_more(faults: Faults, channel: Channel) -> None:
+def test_exhausted_fault_is_removed(faults: Faults, channel: Channel) -> None:
     faults.after(publish=1).lose_confirm()
     assert len(faults.at["publish"]) == 1
     channel.publish("", "q", b"1")
     assert faults.at["publish"] == []
 
 
-def test_logins_are_refused_so_often_and_for_whom(broker: TestBroker, faults: Faults) -> None:
+def test_refuse_logins_honors_times_and_user(broker: TestBroker, faults: Faults) -> None:
     faults.refuse_logins(times=2, user="guest")
     for _ in range(2):
         with pytest.raises(
@@ -104,7 +106,7 @@ def test_logins_are_refused_so_often_and_for_whom(broker: TestBroker, faults: Fa
     assert [each.what for each in faults.happened] == ["refuse_logins"] * 5
 
 
-def test_what_happened_is_there_for_asserts_and_for_reading(
+def test_history_is_available_as_records_and_as_text(
     faults: Faults, channel: Channel, clock: ManualClock
 ) -> None:
     assert str(faults) == "no fault has fired"
@@ -122,7 +124,7 @@ def test_what_happened_is_there_for_asserts_and_for_reading(
     )
 
 
-def test_only_so_much_of_what_happened_is_remembered(
+def test_history_is_bounded(
     faults: Faults, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(faults, "_happened", deque(maxlen=2))
@@ -138,7 +140,7 @@ def test_only_so_much_of_what_happened_is_remembered(
     assert str(faults) == "no fault has fired"
 
 
-def test_tests_that_share_a_broker_have_faults_of_their_own(
+def test_vhost_filter_isolates_tests_on_a_shared_broker(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     broker.add_vhost("theirs")
@@ -153,7 +155,7 @@ def test_tests_that_share_a_broker_have_faults_of_their_own(
     assert confirms(other) == []
 
 
-def test_taking_back_releases_what_is_held(faults: Faults, channel: Channel) -> None:
+def test_clear_releases_confirms_and_publishers(faults: Faults, channel: Channel) -> None:
     faults.on("publish").delay_confirm()
     faults.split_writes(size=1)
     channel.publish("", "q", b"1")
@@ -169,7 +171,7 @@ def test_taking_back_releases_what_is_held(faults: Faults, channel: Channel) -> 
     assert faults.happened == []
 
 
-def test_a_reset_takes_everything_back(broker: TestBroker, channel: Channel) -> None:
+def test_reset_removes_all_faults(broker: TestBroker, channel: Channel) -> None:
     broker.faults.on("publish").nack()
     channel.publish("", "q", b"1")
     broker.reset()
@@ -177,7 +179,7 @@ def test_a_reset_takes_everything_back(broker: TestBroker, channel: Channel) -> 
     assert not any(broker.faults.at.values())
 
 
-def test_writes_are_split_by_one_rule(faults: Faults) -> None:
+def test_split_writes_validates_its_arguments(faults: Faults) -> None:
     faults.split_writes(size=3)
     assert faults.clients.split == Split(3, None)
     faults.split_writes(seed=0)
@@ -191,7 +193,7 @@ def test_writes_are_split_by_one_rule(faults: Faults) -> None:
         faults.split_writes(size=0)
 
 
-def test_a_trigger_is_one_of_a_kind(faults: Faults) -> None:
+def test_invalid_trigger_arguments_are_rejected(faults: Faults) -> None:
     with pytest.raises(
         ValueError, match=r"^after\(\): specify exactly one of publish, delivery, ack"
     ):
@@ -211,7 +213,7 @@ def test_a_trigger_is_one_of_a_kind(faults: Faults) -> None:
     assert not any(faults.at.values())
 
 
-def test_another_order_needs_a_broker_in_memory(tmp_path: Path) -> None:
+def test_out_of_order_requires_an_in_memory_broker(tmp_path: Path) -> None:
     with (
         TestBroker(data=tmp_path) as broker,
         pytest.raises(ValueError, match=r"out_of_order\(\) is not supported with a data directory"),
@@ -219,7 +221,7 @@ def test_another_order_needs_a_broker_in_memory(tmp_path: Path) -> None:
         broker.faults.on("requeue").optional().out_of_order()
 
 
-def test_many_threads_are_hit_so_often_as_was_asked_for(
+def test_fault_count_is_exact_with_many_threads(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     faults.on("publish").drop_message().times(100)
@@ -258,7 +260,7 @@ def hits(trigger: Trigger, case: Case, count: int = 10) -> list[int]:
     return [number for number in range(1, count + 1) if trigger.hits(case)]
 
 
-def test_a_trigger_is_hit_at_the_first_or_from_it_on_or_every_so_often(case: Case) -> None:
+def test_trigger_fires_once_continuously_or_periodically(case: Case) -> None:
     filters = Filters()
     assert hits(Trigger("publish", filters), case) == [1]
     assert hits(Trigger("publish", filters, first=3), case) == [3]
@@ -268,7 +270,7 @@ def test_a_trigger_is_hit_at_the_first_or_from_it_on_or_every_so_often(case: Cas
     assert hits(Trigger("publish", filters, first=2, every=4, left=2), case) == [2, 6]
 
 
-def test_chances_are_the_same_for_the_same_seed(case: Case) -> None:
+def test_random_trigger_is_deterministic_for_a_seed(case: Case) -> None:
     def some(seed: int) -> list[int]:
         trigger = Trigger("publish", Filters(), every=1, chance=0.3, generator=Random(seed))
         return hits(trigger, case, 1000)
@@ -293,7 +295,7 @@ def test_chances_are_the_same_for_the_same_seed(case: Case) -> None:
         Filters(exchange=ANY, queue=ANY, routing_key=ANY, connection=ANY, vhost=ANY),
     ],
 )
-def test_a_filter_accepts_what_is_as_described(filters: Filters, case: Case) -> None:
+def test_filter_accepts_matching_events(filters: Filters, case: Case) -> None:
     assert not filters.misses(case)
 
 
@@ -309,19 +311,21 @@ def test_a_filter_accepts_what_is_as_described(filters: Filters, case: Case) -> 
         Filters(vhost="other"),
     ],
 )
-def test_a_filter_leaves_the_rest_alone_and_uncounted(filters: Filters, case: Case) -> None:
+def test_non_matching_events_are_not_counted(filters: Filters, case: Case) -> None:
     assert filters.misses(case)
     trigger = Trigger("publish", filters)
     assert hits(trigger, case) == []
     assert trigger.seen == 0
 
 
-def test_a_connection_is_itself_and_no_other(broker: TestBroker, connection: Connection) -> None:
+def test_connection_object_filter_matches_by_identity(
+    broker: TestBroker, connection: Connection
+) -> None:
     assert is_of(connection, connection)
     assert not is_of(broker.connect(), connection)
 
 
-def test_a_filter_by_what_a_thing_does_not_have_is_refused() -> None:
+def test_filter_that_does_not_apply_to_the_kind_is_rejected() -> None:
     with pytest.raises(ValueError, match="the queue filter does not apply to connect events"):
         Filters(queue="q").check("connect")
     with pytest.raises(ValueError, match="the routing_key filter does not apply to declare events"):
@@ -331,7 +335,7 @@ def test_a_filter_by_what_a_thing_does_not_have_is_refused() -> None:
     Filters("x", "q", "key", "connection 1").check("publish")
 
 
-def test_only_what_there_is_can_be_waited_for() -> None:
+def test_unknown_kind_of_event_is_rejected() -> None:
     assert checked_kind("publish") == "publish"
     with pytest.raises(
         ValueError, match=r"^unknown kind of event 'publishes'; .* publish, delivery, ack"
@@ -342,7 +346,7 @@ def test_only_what_there_is_can_be_waited_for() -> None:
 # -- what faults did, for asserts and for reading
 
 
-def test_what_a_fault_did_is_a_line_with_its_time() -> None:
+def test_fault_record_str_includes_the_time() -> None:
     made = FaultRecord(1_704_067_201_500, "nack", "nack() at publish to exchange 'x'")
     assert str(made) == "2024-01-01 00:00:01.500  nack() at publish to exchange 'x'"
     assert made == FaultRecord(1_704_067_201_500, "nack", "nack() at publish to exchange 'x'")
@@ -351,7 +355,7 @@ def test_what_a_fault_did_is_a_line_with_its_time() -> None:
 # -- logins that are refused although everything is right
 
 
-def test_whoever_is_refused_has_the_wrong_password_however_right_it_is() -> None:
+def test_refused_user_fails_verification_with_the_correct_password() -> None:
     asked: list[str] = []
 
     def refuses(name: str) -> bool:
@@ -366,7 +370,7 @@ def test_whoever_is_refused_has_the_wrong_password_however_right_it_is() -> None
     assert users.knows("guest")
 
 
-def test_a_delivery_cannot_be_taken_before_it_is_known_whether_it_is_hit(
+def test_delivery_is_not_visible_until_its_faults_are_matched(
     faults: Faults, channel: Channel
 ) -> None:
     taken, hit = [], []
@@ -382,7 +386,7 @@ def test_a_delivery_cannot_be_taken_before_it_is_known_whether_it_is_hit(
     assert [case.entry for case in hit] == taken != []
 
 
-def test_a_fault_counts_from_when_it_is_told_what_to_do(faults: Faults, channel: Channel) -> None:
+def test_trigger_starts_counting_when_it_gets_an_action(faults: Faults, channel: Channel) -> None:
     fault = faults.after(publish=1)
     channel.publish("", "q", b"1")  # by another thread
     fault.nack()
@@ -391,7 +395,7 @@ def test_a_fault_counts_from_when_it_is_told_what_to_do(faults: Faults, channel:
 
 
 @pytest.mark.parametrize("end", ["close", "empty"])
-def test_the_end_of_a_test_leaves_the_faults_of_other_virtual_hosts(
+def test_cleaning_up_a_virtual_host_keeps_the_faults_of_other_ones(
     broker: TestBroker, faults: Faults, channel: Channel, end: str
 ) -> None:
     theirs = broker.at("theirs")

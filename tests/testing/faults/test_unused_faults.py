@@ -1,4 +1,4 @@
-"""Faults that were asked for and never happened: nobody takes them for proof."""
+"""Warnings and failures for faults that never fired."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def only(broker):
     return text
 
 
-def test_what_came_nearest_is_named(broker):
+def test_warning_names_the_closest_event(broker):
     broker.faults.on("publish", queue="ordres").nack()
     assert only(broker) == (
         "faults.on('publish', queue='ordres').nack() never fired: there was no publish"
@@ -38,7 +38,7 @@ def test_what_came_nearest_is_named(broker):
     )
 
 
-def test_a_queue_that_there_is_explains_a_name_also_where_nothing_came(broker):
+def test_similar_queue_is_suggested_even_without_events(broker):
     broker.connect().channel().declare_queue("orders")
     broker.faults.on("delivery", queue="Orders").abort()
     assert only(broker).endswith(
@@ -46,7 +46,7 @@ def test_a_queue_that_there_is_explains_a_name_also_where_nothing_came(broker):
     )
 
 
-def test_the_things_that_miss_by_the_fewest_filters_are_nearest(broker):
+def test_closest_events_are_those_that_fail_the_fewest_filters(broker):
     broker.faults.on("publish", queue="a", routing_key=lambda key: key == "x").nack()
     for name in ("a", "b"):
         publish(broker, name)
@@ -54,7 +54,7 @@ def test_the_things_that_miss_by_the_fewest_filters_are_nearest(broker):
     assert only(broker).endswith(" (seen: 'a')")
 
 
-def test_one_that_was_to_be_at_a_later_one_says_how_many_came(broker):
+def test_warning_gives_the_count_if_too_few_events_occurred(broker):
     broker.faults.after(publish=3, queue="orders").abort()
     publish(broker, count=2)
     assert only(broker) == (
@@ -63,13 +63,13 @@ def test_one_that_was_to_be_at_a_later_one_says_how_many_came(broker):
     )
 
 
-def test_one_that_does_nothing_is_told_even_if_it_was_hit(broker):
+def test_fault_without_an_action_is_reported(broker):
     broker.faults.on("publish")
     publish(broker)
     assert only(broker) == ("faults.on('publish') has no action: add one, such as .abort()")
 
 
-def test_a_confirm_that_nobody_waits_for_is_not_lost(broker):
+def test_lose_confirm_without_confirm_mode_is_reported(broker):
     broker.faults.on("publish").lose_confirm()
     publish(broker)
     assert only(broker) == (
@@ -82,7 +82,7 @@ def test_a_confirm_that_nobody_waits_for_is_not_lost(broker):
     assert broker.faults.not_happened == []
 
 
-def test_a_login_that_was_to_be_refused_has_to_come(broker):
+def test_unused_refuse_logins_is_reported(broker):
     broker.faults.refuse_logins(user="ann")
     publish(broker)
     assert only(broker) == (
@@ -95,7 +95,7 @@ def test_a_login_that_was_to_be_refused_has_to_come(broker):
 
 
 @pytest.mark.parametrize("taken_back", [False, True])
-def test_one_that_happened_once_is_no_matter_any_more(broker, taken_back):
+def test_fired_random_and_optional_faults_are_not_reported(broker, taken_back):
     broker.faults.on("publish", queue="orders").nack().times(5)
     broker.faults.randomly("publish", chance=0.001, seed=1).nack()
     broker.faults.on("get").abort().optional()
@@ -105,7 +105,7 @@ def test_one_that_happened_once_is_no_matter_any_more(broker, taken_back):
     assert broker.faults.not_happened == []
 
 
-def test_taking_a_fault_back_does_not_make_it_happen(broker):
+def test_cleared_fault_is_still_reported(broker):
     broker.faults.on("publish").nack()
     broker.faults.clear()
     assert "never fired" in only(broker)
@@ -113,7 +113,7 @@ def test_taking_a_fault_back_does_not_make_it_happen(broker):
 
 
 @pytest.mark.parametrize("end", ["close", "reset"])
-def test_the_end_of_a_broker_warns_at_the_line_that_asked(end):
+def test_close_warns_at_the_line_that_created_the_fault(end):
     broker = TestBroker()
     broker.faults.on("publish").nack()
     with pytest.warns(UsageWarning, match="there was no publish") as told:
@@ -122,7 +122,7 @@ def test_the_end_of_a_broker_warns_at_the_line_that_asked(end):
     broker.close()
 
 
-def test_where_warnings_are_errors_it_is_a_warning_all_the_same():
+def test_warning_stays_a_warning_under_the_error_filter():
     with warnings.catch_warnings(record=True) as told:
         warnings.simplefilter("error")
         with TestBroker() as broker:
@@ -130,7 +130,7 @@ def test_where_warnings_are_errors_it_is_a_warning_all_the_same():
     assert [each.category for each in told] == [UsageWarning]
 
 
-def test_a_strict_broker_fails_after_it_is_closed():
+def test_strict_broker_raises_after_closing():
     broker = TestBroker(strict=True)
     broker.faults.on("publish").nack()
     with pytest.raises(AssertionError, match=r"never fired(.|\n)*\.optional\(\)"):
@@ -138,7 +138,7 @@ def test_a_strict_broker_fails_after_it_is_closed():
     assert broker.closed
 
 
-def test_an_error_on_the_way_is_not_hidden_by_it():
+def test_unused_fault_does_not_mask_another_exception():
     def fail():
         with TestBroker(strict=True) as broker:
             broker.faults.on("publish").nack()
@@ -148,7 +148,7 @@ def test_an_error_on_the_way_is_not_hidden_by_it():
         fail()
 
 
-def test_an_assert_that_fails_in_the_thread_of_a_server_is_told(broker):
+def test_callback_failure_in_a_server_thread_is_reported(broker):
     def check(case):
         assert case.routing_key == "orders", "the key"
 

@@ -1,4 +1,4 @@
-"""What a broker in memory has left after it was killed: what one with a log has."""
+"""After a kill, an in-memory broker has the same state as one with a data directory."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def after_a_kill(broker: TestBroker, clock: ManualClock) -> list[dict[str, Any]]
         return found
 
 
-def test_the_same_is_left_in_memory_as_in_a_log(tmp_path: Path) -> None:
+def test_state_in_memory_equals_state_from_a_data_directory(tmp_path: Path) -> None:
     clocks = ManualClock(), ManualClock()
     in_memory = after_a_kill(TestBroker(clock=clocks[0], memory_limit=1 << 30), clocks[0])
     in_a_log = after_a_kill(
@@ -115,7 +115,7 @@ def test_the_same_is_left_in_memory_as_in_a_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("keep", [True, False])
-def test_what_a_process_leaves_has_virtual_hosts_and_users_in_any_case(keep: bool) -> None:
+def test_virtual_hosts_and_users_survive_regardless_of_keep(keep: bool) -> None:
     with TestBroker() as broker, TestBroker() as other:
         fill(broker)
         before = broker.save()
@@ -131,7 +131,7 @@ def test_what_a_process_leaves_has_virtual_hosts_and_users_in_any_case(keep: boo
 
 @given(profile=st.sampled_from(sorted(PROFILES)), steps=STEPS)
 @settings(max_examples=10)
-def test_whatever_happened_before_a_kill_leaves_the_same_as_with_a_log(
+def test_any_history_leaves_the_same_state_as_with_a_data_directory(
     profile: str, steps: list[Step]
 ) -> None:
     left = []
@@ -147,9 +147,7 @@ def test_whatever_happened_before_a_kill_leaves_the_same_as_with_a_log(
     assert left[0] == left[1]
 
 
-def test_the_time_for_which_a_queue_was_unused_counts_anew_after_a_kill(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_queue_expiry_restarts_after_a_kill(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("unused", durable=True, arguments={"x-expires": 60_000})
     broker.clock.advance("50s")
     broker.restart()
@@ -159,7 +157,7 @@ def test_the_time_for_which_a_queue_was_unused_counts_anew_after_a_kill(
     assert "unused" not in broker.vhosts["/"].queues
 
 
-def test_the_journey_of_a_delayed_message_goes_on_after_a_kill(
+def test_journey_of_a_delayed_message_continues_after_a_kill(
     broker: TestBroker, channel: Channel
 ) -> None:
     arguments = {"x-delayed-type": "fanout"}

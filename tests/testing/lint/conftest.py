@@ -1,4 +1,4 @@
-"""What is wrong in a broker in memory."""
+"""Fixtures for running lint rules on an in-memory broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Declarations that do not do what one might think."""
+"""Lint rules for declarations with surprising effects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     Found = Callable[..., list[str]]
 
 
-def test_a_full_queue_with_priorities_drops_the_most_important_message_and_is_found(
+def test_priority_queue_with_drop_head_is_reported(
     broker: TestBroker, channel: Channel, found: Found
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-priority": 9, "x-max-length": 1})
@@ -43,14 +43,14 @@ def test_a_full_queue_with_priorities_drops_the_most_important_message_and_is_fo
         {"x-max-priority": 9, "x-max-length": 1, "x-overflow": "reject-publish"},
     ],
 )
-def test_priorities_or_a_limit_alone_are_no_finding(
+def test_priorities_or_a_length_limit_alone_are_not_reported(
     channel: Channel, found: Found, arguments: Table
 ) -> None:
     channel.declare_queue("q", arguments=arguments)
     assert found("priority-with-max-length") == []
 
 
-def test_an_alternate_exchange_that_there_is_not_is_found(channel: Channel, found: Found) -> None:
+def test_missing_alternate_exchange_is_reported(channel: Channel, found: Found) -> None:
     channel.declare_exchange("x", "fanout", arguments={"alternate-exchange": "lots"})
     channel.declare_exchange("lost", "fanout")
     assert found("alternate-exchange-missing") == [
@@ -68,7 +68,7 @@ def test_an_alternate_exchange_that_there_is_not_is_found(channel: Channel, foun
         ("x-consistent-hash", {}, "rabbitmq_consistent_hash_exchange"),
     ],
 )
-def test_an_exchange_that_a_rabbitmq_has_only_with_a_plugin_is_found(
+def test_exchange_type_that_requires_a_plugin_is_reported(
     broker: TestBroker, channel: Channel, kind: str, arguments: Table, plugin: str
 ) -> None:
     channel.declare_exchange("later", kind, arguments=arguments)
@@ -82,7 +82,7 @@ def test_an_exchange_that_a_rabbitmq_has_only_with_a_plugin_is_found(
         assert "needs-plugin" not in {each.code for each in other.lint()}
 
 
-def test_a_name_that_many_exchanges_miss_is_searched_for_once(broker, channel) -> None:
+def test_suggestion_for_a_shared_missing_name_is_computed_once(broker, channel) -> None:
     for number in range(5):
         channel.declare_exchange(f"x{number}", arguments={"alternate-exchange": "strays"})
     assert calls(broker.lint).count("suggestion") == 1

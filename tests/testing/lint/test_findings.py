@@ -1,4 +1,4 @@
-"""The run through the rules: what is silenced, and how findings read."""
+"""Running the lint rules: silencing and formatting of findings."""
 
 from __future__ import annotations
 
@@ -41,22 +41,18 @@ def test_a_rule_is_silenced_by_its_code_for_all_or_for_some_names(
 
 
 @pytest.mark.parametrize("where", ["ignore", "also"])
-def test_a_code_that_there_is_not_is_refused_with_those_that_there_are(
-    broker: TestBroker, where: str
-) -> None:
+def test_unknown_rule_error_lists_the_valid_rules(broker: TestBroker, where: str) -> None:
     with pytest.raises(ValueError, match="unknown lint rule 'unread'; valid rules: unread-queue, "):
         lint(broker.vhosts["/"], broker.recorder, **{where: ["unread"]})
 
 
 @pytest.mark.parametrize("where", ["ignore", "also"])
-def test_a_text_in_place_of_a_list_is_refused(broker: TestBroker, where: str) -> None:
+def test_single_string_instead_of_a_list_is_rejected(broker: TestBroker, where: str) -> None:
     with pytest.raises(TypeError, match=rf"{where} must be a list, .*{where}=\['unread-queue'\]"):
         broker.lint(**{where: "unread-queue"})
 
 
-def test_an_optional_rule_runs_only_where_it_is_asked_for(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_optional_rule_runs_only_when_enabled(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", b"")
     asked = (broker.vhosts["/"], broker.recorder, ["unread-queue", "leaked-connection"])
@@ -65,18 +61,14 @@ def test_an_optional_rule_runs_only_where_it_is_asked_for(
     assert finding.code == "transient-in-durable"
 
 
-def test_looking_for_mistakes_changes_nothing_and_finds_the_same_again(
-    broker: TestBroker, channel: Channel, found: Found
-) -> None:
+def test_lint_has_no_side_effects(broker: TestBroker, channel: Channel, found: Found) -> None:
     unread(channel)
     changes = broker.recorder.changes
     assert found() == found()
     assert broker.recorder.changes == changes
 
 
-def test_nothing_is_wrong_with_a_broker_that_was_used_well(
-    broker: TestBroker, found: Found
-) -> None:
+def test_correct_usage_has_no_findings(broker: TestBroker, found: Found) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         channel.declare_exchange("x", "topic")
@@ -89,7 +81,7 @@ def test_nothing_is_wrong_with_a_broker_that_was_used_well(
     assert found() == []
 
 
-def test_findings_read_as_a_numbered_list_with_how_to_silence_them() -> None:
+def test_findings_are_numbered_with_instructions_for_silencing() -> None:
     findings = [
         Finding("unread-queue", "jobs", "queue 'jobs' has 1 message"),
         Finding("unread-queue", "mails", "queue 'mails' has 2 messages"),
@@ -109,14 +101,14 @@ def test_findings_read_as_a_numbered_list_with_how_to_silence_them() -> None:
     assert describe([]) == ""
 
 
-def test_every_rule_says_what_it_finds() -> None:
+def test_every_rule_has_a_description() -> None:
     assert all(code == rule.code and rule.about and rule.remedy for code, rule in RULES.items())
 
 
 # -- what a rule looks at: only what happened in its own virtual host
 
 
-def test_a_rule_sees_what_happened_in_its_virtual_host_alone(broker: TestBroker) -> None:
+def test_rules_see_only_their_own_virtual_host(broker: TestBroker) -> None:
     for place in (broker, broker.at("other")):
         channel = place.connect().channel()
         channel.declare_queue("q")
@@ -131,7 +123,7 @@ def test_a_rule_sees_what_happened_in_its_virtual_host_alone(broker: TestBroker)
     assert usage.was_read(broker.vhosts["other"].queues["q"])
 
 
-def test_numbers_come_with_the_right_word() -> None:
+def test_counts_are_pluralized() -> None:
     assert counted(1, "message") == "1 message"
     assert counted([], "delivery", "deliveries") == "0 deliveries"
     assert str(Finding("a", "b", "c")) == "a: c"

@@ -1,4 +1,4 @@
-"""What is still there at the end of a test."""
+"""Lint rules for resources that are left behind at the end of a test."""
 
 from __future__ import annotations
 
@@ -12,9 +12,7 @@ if TYPE_CHECKING:
     Found = Callable[..., list[str]]
 
 
-def test_a_connection_that_is_open_is_found_and_a_closed_one_not(
-    broker: TestBroker, found: Found
-) -> None:
+def test_only_open_connections_are_reported(broker: TestBroker, found: Found) -> None:
     connection = broker.connect()
     channel = connection.channel()
     channel.declare_queue("q")
@@ -26,14 +24,14 @@ def test_a_connection_that_is_open_is_found_and_a_closed_one_not(
     assert found("leaked-connection") == []
 
 
-def test_a_connection_of_another_virtual_host_is_not_found_here(
+def test_connection_of_another_virtual_host_is_not_reported(
     broker: TestBroker, found: Found
 ) -> None:
     broker.at("other").connect()
     assert found("leaked-connection") == []
 
 
-def test_deliveries_that_are_never_acked_are_found_by_channel_and_queue(
+def test_unacked_deliveries_are_reported_by_channel_and_queue(
     channel: Channel, found: Found
 ) -> None:
     channel.declare_queue("q")
@@ -49,7 +47,9 @@ def test_deliveries_that_are_never_acked_are_found_by_channel_and_queue(
     assert found("leaked-unacked") == []
 
 
-def test_an_auto_delete_queue_without_a_consumer_stays(channel: Channel, found: Found) -> None:
+def test_auto_delete_queue_that_never_had_a_consumer_is_reported(
+    channel: Channel, found: Found
+) -> None:
     channel.declare_queue("q", auto_delete=True)
     assert found("leaked-queue") == [
         "leaked-queue: auto-delete queue 'q' never had a consumer, so it was not deleted; "
@@ -59,7 +59,7 @@ def test_an_auto_delete_queue_without_a_consumer_stays(channel: Channel, found: 
     assert found("leaked-queue") == []
 
 
-def test_a_queue_that_the_broker_named_is_left_behind(channel: Channel, found: Found) -> None:
+def test_leftover_server_named_queue_is_reported(channel: Channel, found: Found) -> None:
     name = channel.declare_queue("").queue
     assert found("leaked-queue") == [
         f"leaked-queue: server-named queue '{name}' was left behind; make it exclusive or "
@@ -67,18 +67,14 @@ def test_a_queue_that_the_broker_named_is_left_behind(channel: Channel, found: F
     ]
 
 
-def test_queues_that_end_by_themselves_or_were_named_are_no_leaks(
-    channel: Channel, found: Found
-) -> None:
+def test_self_deleting_and_named_queues_are_not_reported(channel: Channel, found: Found) -> None:
     channel.declare_queue("named")
     channel.declare_queue("", exclusive=True)
     channel.declare_queue("", auto_delete=True, arguments={"x-expires": 1000})
     assert found("leaked-queue") == []
 
 
-def test_a_prefetch_without_acks_is_found_where_that_is_asked_for(
-    channel: Channel, found: Found
-) -> None:
+def test_prefetch_with_auto_ack_is_reported_when_enabled(channel: Channel, found: Found) -> None:
     channel.declare_queue("q")
     channel.qos(5)
     channel.consume("q", tag="t", no_ack=True)

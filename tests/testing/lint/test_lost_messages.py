@@ -1,4 +1,4 @@
-"""Messages that a queue gave up, and that are gone."""
+"""Lint rules for messages that queues dropped."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_reject_with_requeue_or_a_dead_letter_exchange_loses_nothing(
 
 
 @pytest.mark.parametrize("flag", ["auto_delete", "exclusive"])
-def test_a_queue_that_ends_with_its_clients_may_let_messages_expire(
+def test_expiration_in_a_temporary_queue_is_not_reported(
     channel: Channel, found: Found, clock: ManualClock, flag: str
 ) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 10}, **{flag: True})
@@ -62,7 +62,7 @@ def test_a_queue_that_ends_with_its_clients_may_let_messages_expire(
 
 
 @pytest.mark.parametrize(("arguments", "passing"), [({}, False), ({"x-expires": 60_000}, True)])
-def test_what_expires_is_lost_unless_the_queue_goes_away_by_itself(
+def test_expired_message_is_reported_unless_the_queue_is_temporary(
     channel: Channel, found: Found, clock: ManualClock, arguments: Table, passing: bool
 ) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 10, **arguments})
@@ -75,7 +75,7 @@ def test_what_expires_is_lost_unless_the_queue_goes_away_by_itself(
     assert found("expired-without-dlx") == ([] if passing else wanted)
 
 
-def test_what_a_full_queue_drops_is_lost(channel: Channel, found: Found) -> None:
+def test_message_dropped_by_a_full_queue_is_reported(channel: Channel, found: Found) -> None:
     channel.declare_queue("q", arguments={"x-max-length": 1})
     for _ in range(3):
         channel.publish("", "q", b"")
@@ -85,7 +85,7 @@ def test_what_a_full_queue_drops_is_lost(channel: Channel, found: Found) -> None
     ]
 
 
-def test_what_comes_back_too_often_is_lost(channel: Channel, found: Found) -> None:
+def test_message_over_the_delivery_limit_is_reported(channel: Channel, found: Found) -> None:
     channel.declare_queue(
         "q", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 1}
     )
@@ -98,7 +98,7 @@ def test_what_comes_back_too_often_is_lost(channel: Channel, found: Found) -> No
     ]
 
 
-def test_a_dead_letter_exchange_that_there_is_not_is_found_before_anything_is_lost(
+def test_missing_dead_letter_exchange_is_reported_before_any_loss(
     channel: Channel, found: Found
 ) -> None:
     channel.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
@@ -113,7 +113,7 @@ def test_a_dead_letter_exchange_that_there_is_not_is_found_before_anything_is_lo
     ]
 
 
-def test_a_dead_letter_that_no_queue_took_is_lost(channel: Channel, found: Found) -> None:
+def test_unroutable_dead_letter_is_reported(channel: Channel, found: Found) -> None:
     channel.declare_exchange("dlx", "direct")
     channel.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
     channel.publish("", "q", b"")
@@ -124,9 +124,7 @@ def test_a_dead_letter_that_no_queue_took_is_lost(channel: Channel, found: Found
     ]
 
 
-def test_a_dead_letter_that_a_delayed_exchange_holds_is_not_lost(
-    channel: Channel, found: Found
-) -> None:
+def test_delayed_dead_letter_is_not_reported(channel: Channel, found: Found) -> None:
     channel.declare_exchange("way", "fanout")
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.bind_exchange("later", "way")
@@ -136,7 +134,7 @@ def test_a_dead_letter_that_a_delayed_exchange_holds_is_not_lost(
     assert found("dead-letter-unroutable") == []
 
 
-def test_a_dead_letter_that_an_exchange_held_and_no_queue_took_is_lost(
+def test_delayed_dead_letter_that_is_unroutable_on_release_is_reported(
     channel: Channel, found: Found, clock: ManualClock
 ) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -150,9 +148,7 @@ def test_a_dead_letter_that_an_exchange_held_and_no_queue_took_is_lost(
     ]
 
 
-def test_dead_letters_that_would_go_round_are_lost_for_that_reason(
-    channel: Channel, found: Found, clock: ManualClock
-) -> None:
+def test_dead_letter_cycle_is_reported(channel: Channel, found: Found, clock: ManualClock) -> None:
     arguments: Table = {"x-dead-letter-exchange": "", "x-message-ttl": 5}
     channel.declare_queue("q", arguments={**arguments})
     channel.publish("", "q", b"")
@@ -164,7 +160,7 @@ def test_dead_letters_that_would_go_round_are_lost_for_that_reason(
     ]
 
 
-def test_a_message_that_comes_back_ten_times_is_a_loop(channel: Channel, found: Found) -> None:
+def test_ten_requeues_are_reported_as_a_loop(channel: Channel, found: Found) -> None:
     channel.declare_queue("q")
     channel.publish("", "q", b"", Properties(message_id="m1"))
     for _ in range(9):
@@ -177,7 +173,7 @@ def test_a_message_that_comes_back_ten_times_is_a_loop(channel: Channel, found: 
     ]
 
 
-def test_a_dead_letter_that_was_deleted_with_its_exchange_is_held_no_more(broker, channel) -> None:
+def test_delayed_dead_letter_deleted_with_its_exchange_is_reported(broker, channel) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.declare_queue("q", arguments={"x-dead-letter-exchange": "later", "x-max-length": 0})
     channel.publish("", "q", b"1", Properties(headers={"x-delay": 1000}))

@@ -1,4 +1,4 @@
-"""Messages that were published and reached nobody."""
+"""Lint rules for published messages that reached no consumer."""
 
 from __future__ import annotations
 
@@ -26,9 +26,7 @@ def read(channel: Channel, queue: str) -> None:
 
 
 class TestUnreadQueue:
-    def test_a_queue_with_messages_that_nobody_read_is_found(
-        self, channel: Channel, found: Found
-    ) -> None:
+    def test_unread_queue_with_messages_is_reported(self, channel: Channel, found: Found) -> None:
         channel.declare_queue("q")
         assert found("unread-queue") == []
         channel.publish("", "q", b"")
@@ -37,9 +35,7 @@ class TestUnreadQueue:
             "unread-queue: queue 'q' has 2 messages, but no client has read from it"
         ]
 
-    def test_one_get_or_delivery_makes_it_a_queue_that_is_read(
-        self, channel: Channel, found: Found
-    ) -> None:
+    def test_one_get_or_delivery_counts_as_read(self, channel: Channel, found: Found) -> None:
         for name in ("got", "consumed"):
             channel.declare_queue(name)
             channel.publish("", name, b"")
@@ -49,7 +45,7 @@ class TestUnreadQueue:
         channel.consume("consumed")
         assert found("unread-queue") == []
 
-    def test_messages_may_wait_until_they_go_on_to_a_dead_letter_exchange(
+    def test_messages_waiting_to_expire_into_a_dlx_are_exempt(
         self, channel: Channel, found: Found
     ) -> None:
         back = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
@@ -72,7 +68,7 @@ class TestUnreadQueue:
             lambda broker: broker.unacked("q"),
         ],
     )
-    def test_what_the_test_itself_looked_at_is_no_surprise(
+    def test_queue_inspected_by_the_test_is_exempt(
         self, broker: TestBroker, channel: Channel, found: Found, look: Callable[..., object]
     ) -> None:
         channel.declare_queue("q")
@@ -81,9 +77,7 @@ class TestUnreadQueue:
         look(broker)
         assert found("unread-queue") == []
 
-    def test_dead_letters_may_lie_where_nobody_reads_them(
-        self, channel: Channel, found: Found
-    ) -> None:
+    def test_parked_dead_letters_are_exempt(self, channel: Channel, found: Found) -> None:
         channel.declare_queue("dead")
         channel.declare_queue(
             "q",
@@ -98,7 +92,7 @@ class TestUnreadQueue:
         ]
 
     @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-    def test_what_an_exchange_held_waits_to_be_read_in_a_queue_of_any_kind(
+    def test_released_delayed_message_counts_as_unread_in_any_queue_type(
         self, broker: TestBroker, channel: Channel, found: Found, kind: str
     ) -> None:
         channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
@@ -115,7 +109,7 @@ class TestUnreadQueue:
 
 class TestUnroutablePublish:
     @pytest.mark.parametrize("mandatory", [False, True])
-    def test_a_message_that_no_queue_took_is_found_with_the_reason_unless_it_came_back(
+    def test_unroutable_message_is_reported_unless_it_was_returned(
         self, channel: Channel, found: Found, mandatory: bool
     ) -> None:
         channel.declare_queue("jobs")
@@ -133,7 +127,7 @@ class TestUnroutablePublish:
         ]
         assert found("unroutable-publish") == ([] if mandatory else wanted)
 
-    def test_a_binding_that_came_too_late_is_named(self, channel: Channel, found: Found) -> None:
+    def test_late_binding_is_named(self, channel: Channel, found: Found) -> None:
         channel.declare_exchange("x", "fanout")
         channel.publish("x", "", b"")
         channel.declare_queue("q")
@@ -144,14 +138,14 @@ class TestUnroutablePublish:
             "too late"
         )
 
-    def test_an_exchange_that_is_gone_is_said_to_be(self, channel: Channel, found: Found) -> None:
+    def test_deleted_exchange_is_named(self, channel: Channel, found: Found) -> None:
         channel.declare_exchange("x", "fanout")
         channel.publish("x", "", b"")
         channel.delete_exchange("x")
         (text,) = found("unroutable-publish")
         assert text.endswith("no queue received it: the exchange has since been deleted")
 
-    def test_of_many_bindings_that_did_not_match_three_are_told(
+    def test_only_three_unmatched_bindings_are_explained(
         self, channel: Channel, found: Found
     ) -> None:
         channel.declare_queue("q")
@@ -162,7 +156,7 @@ class TestUnroutablePublish:
         (text,) = found("unroutable-publish")
         assert text.endswith("; routing key 'k' is not 'k2'; and 2 more bindings")
 
-    def test_a_binding_to_an_exchange_that_leads_nowhere_is_the_reason(
+    def test_binding_to_a_dead_end_exchange_is_explained(
         self, channel: Channel, found: Found
     ) -> None:
         channel.declare_exchange("x", "fanout")
@@ -174,7 +168,7 @@ class TestUnroutablePublish:
         (text,) = found("unroutable-publish")
         assert text.endswith("no queue received it: routing key 'b' is not 'a'")
 
-    def test_what_is_held_or_taken_by_an_alternate_exchange_is_no_finding(
+    def test_delayed_or_alternate_routed_message_is_not_reported(
         self, channel: Channel, found: Found
     ) -> None:
         channel.declare_queue("q")
@@ -186,7 +180,7 @@ class TestUnroutablePublish:
         channel.publish("d", "", b"", Properties(headers={"x-delay": 5}))
         assert found("unroutable-publish") == found("unbound-exchange") == []
 
-    def test_of_many_routing_keys_ten_are_explained_and_the_others_counted(
+    def test_ten_routing_keys_are_explained_and_the_rest_counted(
         self, channel: Channel, found: Found
     ) -> None:
         for number in range(12):
@@ -199,9 +193,7 @@ class TestUnroutablePublish:
             "other routing keys"
         )
 
-    def test_an_alternate_exchange_that_leads_nowhere_is_in_the_reason(
-        self, channel: Channel, found: Found
-    ) -> None:
+    def test_unbound_alternate_exchange_is_explained(self, channel: Channel, found: Found) -> None:
         channel.declare_exchange("x", "fanout", arguments={"alternate-exchange": "ae"})
         channel.declare_exchange("ae", "fanout")
         channel.publish("x", "", b"")
@@ -213,7 +205,7 @@ class TestUnroutablePublish:
         assert found("unbound-exchange") == []
 
     @pytest.mark.parametrize("mandatory", [False, True])
-    def test_a_delayed_message_that_no_queue_took_in_the_end_is_found_with_the_reason(
+    def test_delayed_message_that_is_unroutable_on_release_is_reported(
         self, broker: TestBroker, channel: Channel, found: Found, mandatory: bool
     ) -> None:
         channel.declare_queue("q")
@@ -230,9 +222,7 @@ class TestUnroutablePublish:
         (text,) = found("unroutable-publish")
         assert text.endswith("it would now be routed to 'q', so the binding was created too late")
 
-    def test_a_reply_to_an_address_alive_or_dead_is_no_finding(
-        self, channel: Channel, found: Found
-    ) -> None:
+    def test_direct_reply_is_never_reported(self, channel: Channel, found: Found) -> None:
         channel.declare_queue("asked")
         channel.consume("amq.rabbitmq.reply-to", no_ack=True)
         channel.publish("", "asked", b"", Properties(reply_to="amq.rabbitmq.reply-to"))
@@ -248,9 +238,7 @@ class TestUnroutablePublish:
 
 
 class TestUnboundExchange:
-    def test_it_is_found_once_and_not_for_each_message(
-        self, channel: Channel, found: Found
-    ) -> None:
+    def test_reported_once_per_exchange(self, channel: Channel, found: Found) -> None:
         channel.declare_exchange("events", "topic")
         assert found("unbound-exchange") == []
         channel.publish("events", "a", b"")
@@ -261,7 +249,7 @@ class TestUnboundExchange:
         ]
         assert found("unroutable-publish") == []
 
-    def test_an_exchange_whose_queues_are_gone_by_now_did_lead_somewhere(
+    def test_exchange_whose_queues_were_deleted_is_not_reported(
         self, channel: Channel, found: Found
     ) -> None:
         channel.declare_exchange("events", "fanout")
@@ -273,7 +261,7 @@ class TestUnboundExchange:
 
 
 @pytest.mark.parametrize("confirms", [False, True])
-def test_what_a_full_queue_refused_is_lost_unless_there_are_confirms(
+def test_overflow_rejection_is_reported_unless_confirms_are_enabled(
     channel: Channel, found: Found, confirms: bool
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -289,7 +277,7 @@ def test_what_a_full_queue_refused_is_lost_unless_there_are_confirms(
 
 
 @pytest.mark.parametrize("mode", ["plain", "confirms", "transaction"])
-def test_a_persistent_message_without_confirms_is_found_where_that_is_asked_for(
+def test_unconfirmed_persistent_message_is_reported_when_enabled(
     channel: Channel, found: Found, mode: str
 ) -> None:
     channel.declare_queue("q", durable=True)
@@ -308,7 +296,7 @@ def test_a_persistent_message_without_confirms_is_found_where_that_is_asked_for(
     assert not [text for text in found() if text.startswith("unconfirmed-publish")]
 
 
-def test_a_transient_message_in_a_durable_classic_queue_is_found_where_that_is_asked_for(
+def test_transient_message_in_a_durable_classic_queue_is_reported_when_enabled(
     channel: Channel, found: Found, broker: TestBroker
 ) -> None:
     channel.declare_queue("q", durable=True)

@@ -1,4 +1,4 @@
-"""Mistakes of a real client, found at the end of what it did."""
+"""Lint findings after running a real pika client."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def findings(broker: TestBroker) -> list[Finding]:
         return lint(vhost, broker.recorder)
 
 
-def test_what_a_pika_worker_leaves_behind_is_found_with_its_name(broker: TestBroker) -> None:
+def test_findings_name_the_pika_connection(broker: TestBroker) -> None:
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     channel = connection.channel()
     channel.queue_declare("jobs")
@@ -36,7 +36,7 @@ def test_what_a_pika_worker_leaves_behind_is_found_with_its_name(broker: TestBro
     assert [each.code for each in findings(broker)] == ["unroutable-publish"]
 
 
-def test_what_a_client_sent_without_waiting_for_an_answer_is_not_left_behind(
+def test_pending_client_data_is_read_before_linting(
     broker: TestBroker,
 ) -> None:
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
@@ -54,7 +54,7 @@ def test_what_a_client_sent_without_waiting_for_an_answer_is_not_left_behind(
     connection.close()
 
 
-def test_a_pika_worker_that_does_all_well_leaves_nothing_to_find(broker: TestBroker) -> None:
+def test_correct_pika_worker_has_no_findings(broker: TestBroker) -> None:
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         channel = connection.channel()
         channel.confirm_delivery()

@@ -1,6 +1,6 @@
-"""Code with an address in it, which a test leads to its broker.
+"""Redirecting hard-coded broker addresses to a test broker.
 
-The addresses are those of sockets that the tests made themselves, or names that there are not.
+The tests only use addresses of sockets that they opened themselves, or names that do not exist.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ CLIENTS = [by_pika, by_pika_in_a_thread, by_py_amqp, by_our_client, by_aio_pika,
 
 @pytest.mark.parametrize("declare", CLIENTS)
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "rabbitmq.invalid"])
-def test_the_broker_of_the_test_answers_and_nobody_else_hears_of_it(
+def test_connection_reaches_the_test_broker_and_not_the_original_address(
     taken: socket.socket, declare: Callable[[str], None], host: str
 ) -> None:
     url = f"amqp://{host}:{port_of(taken)}/"
@@ -91,14 +91,14 @@ def test_the_broker_of_the_test_answers_and_nobody_else_hears_of_it(
     assert nobody_came(taken)
 
 
-def test_afterwards_the_address_is_what_it_was(taken: socket.socket) -> None:
+def test_redirect_ends_with_the_context(taken: socket.socket) -> None:
     with TestBroker() as broker, broker.instead_of(f"amqp://localhost:{port_of(taken)}"):
         pass
     with socket.create_connection(("localhost", port_of(taken))):
         assert not nobody_came(taken)
 
 
-def test_other_addresses_are_left_alone(taken: socket.socket) -> None:
+def test_other_addresses_are_not_redirected(taken: socket.socket) -> None:
     with (
         TestBroker() as broker,
         broker.instead_of("amqp://rabbitmq.invalid"),
@@ -107,7 +107,7 @@ def test_other_addresses_are_left_alone(taken: socket.socket) -> None:
         assert not nobody_came(taken)
 
 
-def test_what_a_test_leaves_behind_reaches_nobody(taken: socket.socket) -> None:
+def test_leftover_thread_is_refused(taken: socket.socket) -> None:
     """A worker that connects again and again, each time from a new thread."""
     ended, told = threading.Event(), []
 
@@ -132,7 +132,7 @@ def test_what_a_test_leaves_behind_reaches_nobody(taken: socket.socket) -> None:
     assert "was redirected to the broker of a test that has finished" in told[0]
 
 
-def test_the_virtual_host_and_the_user_of_the_url_are_there() -> None:
+def test_virtual_host_and_user_of_the_url_are_created() -> None:
     url = "amqp://shop:secret@rabbitmq.invalid/orders"
     with TestBroker() as broker, broker.instead_of(url):
         by_pika(url)
@@ -141,7 +141,7 @@ def test_the_virtual_host_and_the_user_of_the_url_are_there() -> None:
         by_pika(broker.url)
 
 
-def test_a_thread_of_a_later_test_reaches_who_has_the_port_of_an_ended_one() -> None:
+def test_thread_of_a_later_test_can_use_a_formerly_redirected_port() -> None:
     with TestBroker() as later:
         url = later.url
         with TestBroker() as ended, ended.instead_of(url):
@@ -151,7 +151,7 @@ def test_a_thread_of_a_later_test_reaches_who_has_the_port_of_an_ended_one() -> 
         later.assert_queue("q", ready=0)
 
 
-def test_the_last_one_that_asks_for_an_address_has_it() -> None:
+def test_latest_redirect_of_an_address_wins() -> None:
     url = "amqp://rabbitmq.invalid/"
     with TestBroker() as first, first.instead_of(url):
         with TestBroker() as second, second.instead_of(url):
@@ -161,7 +161,7 @@ def test_the_last_one_that_asks_for_an_address_has_it() -> None:
         first.assert_queue("q", ready=0)
 
 
-def test_an_address_with_tls_is_refused_by_name() -> None:
+def test_amqps_url_is_rejected() -> None:
     with (
         TestBroker() as broker,
         pytest.raises(ValueError, match="'amqps'"),
@@ -184,11 +184,11 @@ with socket.create_server(free) as other, socket.create_server(free) as ours:
 """
 
 
-def test_connections_are_led_also_where_another_library_has_wrapped_the_start_of_threads() -> None:
+def test_redirect_works_if_another_library_wraps_thread_start() -> None:
     subprocess.run([sys.executable, "-c", WRAPPED], check=True)
 
 
-def test_a_user_that_is_known_may_enter_a_virtual_host_that_is_new() -> None:
+def test_existing_user_gets_access_to_a_recreated_virtual_host() -> None:
     url = "amqp://shop:secret@rabbitmq.invalid/orders"
     with TestBroker() as broker:
         for _ in range(2):

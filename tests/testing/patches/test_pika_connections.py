@@ -1,4 +1,4 @@
-"""`pika.Connection`, which sends from a thread of its own, in tests."""
+"""The test kit's handling of `pika.Connection`, which sends from its own thread."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def connect(broker: TestBroker) -> pika.Connection:
     return pika.Connection(pika.URLParameters(broker.url))
 
 
-def test_what_it_was_told_to_send_is_there_when_the_test_asks() -> None:
+def test_query_waits_for_pending_sends() -> None:
     with TestBroker() as broker, connect(broker) as connection:
         channel = connection.channel()
         channel.queue_declare("q")
@@ -33,7 +33,7 @@ def test_what_it_was_told_to_send_is_there_when_the_test_asks() -> None:
             broker.assert_published(times=number)
 
 
-def test_settling_begins_with_what_it_was_told_to_send() -> None:
+def test_settle_waits_for_pending_sends() -> None:
     with TestBroker() as broker, connect(broker) as connection:
         channel, done = connection.channel(), []
 
@@ -49,7 +49,7 @@ def test_settling_begins_with_what_it_was_told_to_send() -> None:
             assert len(done) == number
 
 
-def test_a_callback_may_ask_the_broker() -> None:
+def test_callback_can_query_the_broker() -> None:
     asked: list[int] = []
     heard = threading.Event()
     with TestBroker() as broker, connect(broker) as connection:
@@ -67,7 +67,7 @@ def test_a_callback_may_ask_the_broker() -> None:
 
 
 @pytest.mark.parametrize("closed_by", ["its context", "nobody"])
-def test_it_leaves_nothing_to_the_collector(closed_by: str) -> None:
+def test_no_sockets_are_left_to_the_garbage_collector(closed_by: str) -> None:
     with TestBroker() as broker:
         connection = connect(broker)
         if closed_by == "its context":

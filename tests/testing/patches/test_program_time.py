@@ -1,4 +1,4 @@
-"""One time for a broker and for the program that is tested."""
+"""Sharing the broker's clock with the code under test."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ def test_the_real_time_is_back():
 """
 
 
-def test_with_either_library_the_program_has_the_time_of_the_broker(project) -> None:
+def test_program_sees_the_broker_time_with_either_library(project) -> None:
     project.run_alone(PROGRAM).assert_outcomes(passed=4)
 
 
-def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_error_names_the_missing_libraries(monkeypatch: pytest.MonkeyPatch) -> None:
     real: Callable[[str], ModuleSpec | None] = importlib.util.find_spec
     missing = {"time_machine", "freezegun"}
     monkeypatch.setattr(

@@ -1,4 +1,4 @@
-"""A broker in memory, and forks of it, whose clocks show another time."""
+"""Fixtures: an in-memory broker, and forks of it whose clocks show a different time."""
 
 from __future__ import annotations
 

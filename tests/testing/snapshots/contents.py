@@ -1,4 +1,4 @@
-"""Everything that is in a broker, as plain values by which two brokers can be compared."""
+"""Converts a broker's state to plain values, so that two brokers can be compared."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Steps that Hypothesis draws, and what takes them on a broker: the same on any that is alike."""
+"""Hypothesis strategies for broker operations, and a deterministic runner for them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A fork of any broker is what is left when all connections are lost, and goes on the same way."""
+"""Property test: a fork behaves like the original broker after it has lost all connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is left when all connections are lost: in a fork it is what the broker would have."""
+"""A fork has the state that the broker would have after losing all connections."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def publish(channel: Channel, *bodies: bytes, queue: str = "q") -> None:
         channel.publish("", queue, body)
 
 
-def test_what_is_unacked_is_ready_again_in_its_place_and_redelivered(
+def test_unacked_messages_are_requeued_in_place_as_redelivered(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
@@ -47,7 +47,7 @@ def test_what_is_unacked_is_ready_again_in_its_place_and_redelivered(
     assert made.vhosts["/"].queues["q"].unacked == 0
 
 
-def test_what_a_transaction_acked_or_published_is_not_done_in_a_fork(
+def test_uncommitted_acks_and_publishes_are_not_in_a_fork(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
@@ -61,9 +61,7 @@ def test_what_a_transaction_acked_or_published_is_not_done_in_a_fork(
     assert flags(fork()) == [(b"1", True), (b"2", True)]
 
 
-def test_a_quorum_queue_counts_that_it_came_back(
-    channel: Channel, fork: Callable[..., Broker]
-) -> None:
+def test_quorum_queue_counts_the_requeue(channel: Channel, fork: Callable[..., Broker]) -> None:
     channel.declare_queue("q", durable=True, arguments=QUORUM)
     publish(channel, b"1", b"2")
     channel.consume("q")
@@ -76,7 +74,7 @@ def test_a_quorum_queue_counts_that_it_came_back(
         channel.recover()
 
 
-def test_what_came_back_too_often_is_dead_lettered_in_a_fork_and_not_in_the_broker(
+def test_delivery_limit_applies_in_the_fork_but_not_in_the_broker(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -89,7 +87,7 @@ def test_what_came_back_too_often_is_dead_lettered_in_a_fork_and_not_in_the_brok
     assert (bodies(broker, "q"), bodies(broker, "dead")) == ([b"2"], [])
 
 
-def test_what_a_quorum_queue_holds_back_is_ready_when_its_time_has_come(
+def test_delayed_retry_in_a_quorum_queue_becomes_ready_on_time(
     make: Callable[..., Broker], clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
     original = make(profile="rabbitmq-4.3")
@@ -109,7 +107,7 @@ def test_what_a_quorum_queue_holds_back_is_ready_when_its_time_has_come(
     assert flags(made) == [(b"1", True)]
 
 
-def test_what_is_too_much_when_it_comes_back_is_dropped(
+def test_requeued_messages_over_the_length_limit_are_dropped(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-length": 2})
@@ -119,7 +117,7 @@ def test_what_is_too_much_when_it_comes_back_is_dropped(
     assert flags(fork()) == [(b"2", False), (b"3", False)]
 
 
-def test_exclusive_queues_are_not_in_a_fork_nor_what_ends_with_them(
+def test_exclusive_queues_and_their_dependents_are_not_in_a_fork(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("mine", exclusive=True)
@@ -143,7 +141,7 @@ def test_exclusive_queues_are_not_in_a_fork_nor_what_ends_with_them(
 
 
 @pytest.mark.parametrize("consumed", [True, False])
-def test_an_auto_delete_queue_goes_with_its_consumers_and_stays_if_it_had_none(
+def test_auto_delete_queue_is_deleted_only_if_it_had_consumers(
     channel: Channel, fork: Callable[..., Broker], consumed: bool
 ) -> None:
     channel.declare_queue("q", auto_delete=True)
@@ -152,7 +150,7 @@ def test_an_auto_delete_queue_goes_with_its_consumers_and_stays_if_it_had_none(
     assert ("q" in fork().vhosts["/"].queues) is not consumed
 
 
-def test_a_queue_that_is_consumed_from_begins_to_be_unused(
+def test_queue_expiry_starts_when_consumers_are_lost(
     channel: Channel, clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", arguments={"x-expires": 1000})
@@ -166,7 +164,7 @@ def test_a_queue_that_is_consumed_from_begins_to_be_unused(
     assert "q" not in made.vhosts["/"].queues
 
 
-def test_of_several_connections_the_order_is_that_of_what_they_hold(
+def test_connections_requeue_in_the_order_of_their_unacked_messages(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=QUORUM)
@@ -177,7 +175,7 @@ def test_of_several_connections_the_order_is_that_of_what_they_hold(
     assert bodies(fork(), "q") == [b"%d" % number for number in range(6)]
 
 
-def test_deliveries_that_nobody_looked_at_come_back_and_those_without_ack_are_gone(
+def test_undrained_deliveries_are_requeued_unless_auto_ack(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
@@ -192,7 +190,7 @@ def test_deliveries_that_nobody_looked_at_come_back_and_those_without_ack_are_go
     assert sum(isinstance(each, Entry) for each in channel.connection.outbox) == 3
 
 
-def test_a_fork_is_what_the_broker_becomes_without_connections(
+def test_fork_equals_the_broker_after_its_connections_close(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     other = channel.connection.channel()
@@ -208,7 +206,7 @@ def test_a_fork_is_what_the_broker_becomes_without_connections(
     assert contents(made) == contents(broker)
 
 
-def test_a_queue_begins_to_be_unused_after_what_it_waited_for_already(
+def test_queue_expiry_runs_after_earlier_timers_with_the_same_deadline(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -224,7 +222,7 @@ def test_a_queue_begins_to_be_unused_after_what_it_waited_for_already(
     assert bodies(made, "dead") == [b"1", b"2"]
 
 
-def test_a_queue_that_only_loses_a_consumer_looks_at_its_head(
+def test_queue_that_only_loses_a_consumer_checks_its_head(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("other")
@@ -241,7 +239,7 @@ def test_a_queue_that_only_loses_a_consumer_looks_at_its_head(
     assert bodies(made, "q") == [b"low"]
 
 
-def test_what_a_transaction_acked_of_a_quorum_queue_comes_back_in_the_order_of_its_deliveries(
+def test_uncommitted_quorum_acks_are_requeued_in_delivery_order(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=QUORUM)

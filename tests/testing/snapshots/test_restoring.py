@@ -1,4 +1,4 @@
-"""A broker becomes what a snapshot is, as often as one likes, and only where it fits."""
+"""Loading a snapshot into a broker: repeatability and compatibility checks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def publish(broker: Broker, *bodies: bytes, queue: str = "q") -> None:
             connection.channel().publish("", queue, body)
 
 
-def test_forks_of_one_snapshot_and_the_broker_know_nothing_of_each_other(
+def test_forks_and_the_original_are_independent(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-priority": 3})
@@ -48,7 +48,7 @@ def test_forks_of_one_snapshot_and_the_broker_know_nothing_of_each_other(
     assert bodies(fork(snapshot), "q") == [b"1", b"2"]
 
 
-def test_what_a_broker_has_seen_before_does_not_hide_the_bindings_that_it_gets(
+def test_cached_routes_do_not_hide_restored_bindings(
     broker: Broker, channel: Channel, make: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
@@ -66,7 +66,7 @@ def test_what_a_broker_has_seen_before_does_not_hide_the_bindings_that_it_gets(
     assert not used.vhosts["/"].exchanges["amq.topic"].is_bound
 
 
-def test_a_broker_is_set_back_to_what_it_was_and_its_connections_are_closed(
+def test_restore_replaces_the_state_and_closes_connections(
     broker: Broker, channel: Channel
 ) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 5000})
@@ -93,7 +93,7 @@ def test_a_broker_is_set_back_to_what_it_was_and_its_connections_are_closed(
     assert bodies(broker, "q") == [b"1"]
 
 
-def test_a_client_on_a_socket_is_told_and_can_come_back(broker: Broker) -> None:
+def test_network_client_is_notified_and_can_reconnect(broker: Broker) -> None:
     pika = pytest.importorskip("pika")
     with broker.listen("127.0.0.1") as server:
         parameters = pika.URLParameters(server.url)
@@ -111,7 +111,7 @@ def test_a_client_on_a_socket_is_told_and_can_come_back(broker: Broker) -> None:
             again.channel().queue_declare("q", passive=True)
 
 
-def test_time_that_is_over_goes_on_from_the_clock_of_the_broker(
+def test_remaining_ttl_continues_from_the_restore(
     make: Callable[..., Broker], clock: ManualClock
 ) -> None:
     broker = make()
@@ -128,7 +128,7 @@ def test_time_that_is_over_goes_on_from_the_clock_of_the_broker(
     assert bodies(broker, "q") == []
 
 
-def test_another_profile_is_refused_and_nothing_changed(
+def test_different_profile_is_rejected_without_changes(
     broker: Broker, channel: Channel, make: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
@@ -143,7 +143,7 @@ def test_another_profile_is_refused_and_nothing_changed(
     assert not open_one.closed
 
 
-def test_a_broker_with_a_log_is_refused_and_nothing_changed(
+def test_broker_with_a_data_directory_is_rejected_without_changes(
     broker: Broker, make: Callable[..., Broker], tmp_path: Path
 ) -> None:
     logged = make(data=tmp_path)
@@ -155,14 +155,14 @@ def test_a_broker_with_a_log_is_refused_and_nothing_changed(
     assert list(logged.vhosts["/"].queues) == ["q"]
 
 
-def test_a_closed_broker_is_refused(broker: Broker, make: Callable[..., Broker]) -> None:
+def test_closed_broker_is_rejected(broker: Broker, make: Callable[..., Broker]) -> None:
     closed = make()
     closed.close()
     with pytest.raises(ConnectionForced, match="the broker is closed"):
         apply(closed, take(broker))
 
 
-def test_the_memory_limit_of_a_fork_counts_what_it_was_given(
+def test_restored_messages_count_toward_the_memory_limit(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     for name, kind in (("q", "classic"), ("r", "quorum"), ("s", "stream")):
@@ -184,7 +184,7 @@ def test_the_memory_limit_of_a_fork_counts_what_it_was_given(
     assert not full.model.alarm.on
 
 
-def test_a_system_clock_wakes_for_what_falls_due_in_a_fork(
+def test_restored_deadlines_fire_with_the_system_clock(
     broker: Broker, channel: Channel, make: Callable[..., Broker]
 ) -> None:
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -199,9 +199,7 @@ def test_a_system_clock_wakes_for_what_falls_due_in_a_fork(
     assert delivered.message.body == b"1"
 
 
-def test_who_watches_a_test_hears_of_no_publishing_in_a_fork(
-    broker: Broker, channel: Channel
-) -> None:
+def test_restored_messages_are_not_recorded_as_published(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 1000, "x-dead-letter-exchange": "x"})
     publish(broker, b"1", b"2")
     with TestBroker() as made:
@@ -213,7 +211,7 @@ def test_who_watches_a_test_hears_of_no_publishing_in_a_fork(
         made._check()
 
 
-def test_what_is_administered_in_one_fork_is_not_in_another(
+def test_administrative_changes_in_one_fork_do_not_affect_another(
     broker: Broker, fork: Callable[..., Broker]
 ) -> None:
     broker.add_user("ann")
@@ -229,7 +227,7 @@ def test_what_is_administered_in_one_fork_is_not_in_another(
     assert contents(fork(snapshot)) == before == contents(broker)
 
 
-def test_what_waits_for_its_retry_counts_for_the_memory_limit(
+def test_delayed_retries_count_toward_the_memory_limit(
     make: Callable[..., Broker], fork: Callable[..., Broker]
 ) -> None:
     original = make(profile="rabbitmq-4.3")
@@ -247,7 +245,7 @@ def test_what_waits_for_its_retry_counts_for_the_memory_limit(
 
 
 @pytest.mark.parametrize("enabled", [True, False])
-def test_the_garbage_collector_is_afterwards_as_it_was(
+def test_garbage_collector_state_is_preserved(
     broker: Broker, fork: Callable[..., Broker], enabled: bool
 ) -> None:
     before = gc.isenabled()

@@ -1,4 +1,4 @@
-"""What a snapshot has of each kind of thing: everything but connections, and the broker stays."""
+"""A snapshot contains every kind of object except connections, and does not change the broker."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_predeclared_exchanges_have_their_bindings(
     assert bodies(made, "q") == [b"m"]
 
 
-def test_what_a_delayed_exchange_holds_is_released_when_its_time_has_come(
+def test_delayed_messages_are_released_on_time(
     channel: Channel, clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -91,7 +91,7 @@ def test_what_a_delayed_exchange_holds_is_released_when_its_time_has_come(
     assert bodies(made, "q") == [b"2a", b"2b", b"3"]
 
 
-def test_priorities_and_numbers_keep_their_order(
+def test_priority_and_sequence_order_is_preserved(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-priority": 5})
@@ -103,7 +103,7 @@ def test_priorities_and_numbers_keep_their_order(
     assert bodies(made, "q") == [b"1", b"3", b"4", b"new", b"0", b"2"]
 
 
-def test_messages_have_as_long_to_live_as_they_had(
+def test_remaining_message_ttl_is_preserved(
     channel: Channel, clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 10_000})
@@ -120,7 +120,7 @@ def test_messages_have_as_long_to_live_as_they_had(
     assert bodies(made, "q") == []
 
 
-def test_a_queue_that_nobody_uses_has_as_long_to_live_as_it_had(
+def test_remaining_queue_expiry_is_preserved(
     channel: Channel, clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", arguments={"x-expires": 10_000})
@@ -132,7 +132,7 @@ def test_a_queue_that_nobody_uses_has_as_long_to_live_as_it_had(
     assert "q" not in made.vhosts["/"].queues
 
 
-def test_a_stream_has_its_offsets_and_the_age_of_its_entries(
+def test_stream_offsets_and_entry_ages_are_preserved(
     channel: Channel, clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
     arguments: dict[str, Any] = {"x-queue-type": "stream", "x-max-length-bytes": 3}
@@ -156,7 +156,7 @@ def test_a_stream_has_its_offsets_and_the_age_of_its_entries(
     assert bodies(made, "old") == [b"b"]
 
 
-def test_dead_letters_keep_their_history_and_go_on_counting(
+def test_dead_letters_keep_their_history_and_continue_counting(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -182,7 +182,7 @@ def _get(channel: Channel, queue: str) -> Any:
     return got.entry
 
 
-def test_policies_apply_in_a_fork_and_can_be_taken_away_there(
+def test_policies_apply_in_a_fork_and_can_be_deleted_there(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     broker.set_policy("limit", "^q", {"max-length": 2, "alternate-exchange": "other"})
@@ -202,7 +202,7 @@ def test_policies_apply_in_a_fork_and_can_be_taken_away_there(
     assert broker.vhosts["/"].queues["q"].settings.max_length == 1
 
 
-def test_users_permissions_passwords_limits_and_virtual_hosts_are_there(
+def test_users_permissions_passwords_limits_and_virtual_hosts_are_preserved(
     broker: Broker, fork: Callable[..., Broker]
 ) -> None:
     broker.add_vhost("mine")
@@ -221,15 +221,13 @@ def test_users_permissions_passwords_limits_and_virtual_hosts_are_there(
     assert broker.vhosts["mine"].limits.queues == 1
 
 
-def test_a_virtual_host_that_was_deleted_is_not_there(
-    broker: Broker, fork: Callable[..., Broker]
-) -> None:
+def test_deleted_virtual_host_is_not_in_a_fork(broker: Broker, fork: Callable[..., Broker]) -> None:
     broker.add_vhost("mine")
     broker.delete_vhost("/")
     assert list(fork().vhosts) == ["mine"]
 
 
-def test_what_falls_due_at_one_time_does_so_in_the_same_order(
+def test_simultaneous_deadlines_keep_their_order(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -242,7 +240,7 @@ def test_what_falls_due_at_one_time_does_so_in_the_same_order(
     assert bodies(made, "dead") == [b"second", b"third", b"first"]
 
 
-def test_taking_changes_nothing_and_what_happens_afterwards_changes_no_snapshot(
+def test_snapshot_and_broker_do_not_affect_each_other(
     broker: Broker, channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q", arguments={"x-queue-type": "quorum"}, durable=True)
@@ -270,7 +268,7 @@ def test_taking_changes_nothing_and_what_happens_afterwards_changes_no_snapshot(
     assert contents(made)["vhost /"] == before["vhost /"]
 
 
-def test_a_broker_with_a_log_can_be_taken_and_its_pages_stay_pages(
+def test_snapshot_of_a_durable_broker_leaves_its_pages_on_disk(
     clock: ManualClock, make: Callable[..., Broker]
 ) -> None:
     world = Restarts(clock)
@@ -295,7 +293,7 @@ def test_a_broker_with_a_log_can_be_taken_and_its_pages_stay_pages(
     world.close()
 
 
-def test_what_came_back_before_is_in_front_and_redelivered(
+def test_requeued_messages_stay_in_front_as_redelivered(
     channel: Channel, fork: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
@@ -311,7 +309,7 @@ def test_what_came_back_before_is_in_front_and_redelivered(
     assert found == [(b"2", True), (b"3", False)]
 
 
-def test_a_quorum_queue_of_two_levels_goes_on_with_its_turns(
+def test_quorum_queue_continues_its_priority_cycle(
     make: Callable[..., Broker], fork: Callable[..., Broker]
 ) -> None:
     original = make(profile="rabbitmq-4.2")
@@ -324,7 +322,7 @@ def test_a_quorum_queue_of_two_levels_goes_on_with_its_turns(
     assert [_get(there, "q").message.body for _ in range(4)] == [b"2", b"0", b"3", b"4"]
 
 
-def test_a_message_that_expires_with_its_queue_is_dead_lettered_if_it_was_before_the_queue(
+def test_message_expiring_with_its_queue_is_dead_lettered_if_its_timer_was_first(
     channel: Channel, clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
     arguments: dict[str, Any] = {
@@ -346,18 +344,18 @@ def test_a_message_that_expires_with_its_queue_is_dead_lettered_if_it_was_before
 # -- a snapshot by itself
 
 
-def test_a_snapshot_says_how_much_there_is(broker: Broker, channel: Channel) -> None:
+def test_snapshot_repr_shows_counts(broker: Broker, channel: Channel) -> None:
     broker.add_vhost("more")
     channel.declare_queue("q")
     assert repr(take(broker)) == "<Snapshot of 2 virtual hosts with 1 queues>"
 
 
-def test_a_snapshot_tells_when_it_was_taken(broker: Broker, clock: ManualClock) -> None:
+def test_snapshot_has_its_creation_time(broker: Broker, clock: ManualClock) -> None:
     clock.advance("1m")
     assert take(broker).time == clock.now()
 
 
-def test_a_snapshot_keeps_no_broker_alive() -> None:
+def test_snapshot_does_not_keep_the_broker_alive() -> None:
     broker = Broker(clock=ManualClock())
     channel = broker.connect().channel()
     channel.declare_exchange("x", "x-delayed-message", arguments={"x-delayed-type": "topic"})

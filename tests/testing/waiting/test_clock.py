@@ -1,4 +1,4 @@
-"""The clock waits for those who work by it, and for nobody else."""
+"""The clock waits for consumers that are working, and for nothing else."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def broker() -> Iterator[TestBroker]:
         yield made
 
 
-def test_each_retry_is_made_at_its_time(broker: TestBroker) -> None:
+def test_each_retry_happens_on_time(broker: TestBroker) -> None:
     start, tries = broker.clock.now(), []
 
     def fail(channel: Any, method: Any, _: bytes) -> None:
@@ -83,7 +83,7 @@ def test_each_retry_is_made_at_its_time(broker: TestBroker) -> None:
     assert tries == list(range(11))
 
 
-def test_a_consumer_that_need_not_ack_has_its_time_too(broker: TestBroker) -> None:
+def test_auto_ack_consumer_is_waited_for(broker: TestBroker) -> None:
     tries = []
 
     def fail(channel: Any, _: Any, body: bytes) -> None:
@@ -96,7 +96,7 @@ def test_a_consumer_that_need_not_ack_has_its_time_too(broker: TestBroker) -> No
     assert len(tries) == 11
 
 
-def test_a_consumer_that_sleeps_at_its_work_is_waited_for(broker: TestBroker) -> None:
+def test_consumer_that_sleeps_while_working_is_waited_for(broker: TestBroker) -> None:
     tries = []
 
     def fail(channel: Any, method: Any, body: bytes) -> None:
@@ -110,7 +110,7 @@ def test_a_consumer_that_sleeps_at_its_work_is_waited_for(broker: TestBroker) ->
     assert len(tries) == 6
 
 
-def test_a_coroutine_in_another_thread_that_awaits_is_waited_for(broker: TestBroker) -> None:
+def test_awaiting_coroutine_in_another_thread_is_waited_for(broker: TestBroker) -> None:
     tries: list[bytes] = []
     ready, done = threading.Event(), threading.Event()
 
@@ -140,7 +140,7 @@ def test_a_coroutine_in_another_thread_that_awaits_is_waited_for(broker: TestBro
     assert len(tries) == 6
 
 
-def test_a_consumer_in_the_thread_of_the_test_is_driven(broker: TestBroker) -> None:
+def test_consumer_in_the_test_thread_is_driven(broker: TestBroker) -> None:
     tries = []
 
     def fail(channel: Any, method: Any, _: Any, body: bytes) -> None:
@@ -154,7 +154,7 @@ def test_a_consumer_in_the_thread_of_the_test_is_driven(broker: TestBroker) -> N
     assert len(tries) == 6
 
 
-def test_what_fell_due_is_in_the_socket_of_its_consumer_afterwards(broker: TestBroker) -> None:
+def test_due_messages_are_in_the_consumer_socket_after_advance(broker: TestBroker) -> None:
     came: list[bytes] = []
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         connection.channel().basic_consume("jobs", lambda *given: came.append(given[3]), True)
@@ -165,7 +165,7 @@ def test_what_fell_due_is_in_the_socket_of_its_consumer_afterwards(broker: TestB
             assert len(came) == number
 
 
-def test_consumers_in_the_event_loop_of_the_test_work_while_it_awaits(broker: TestBroker) -> None:
+def test_advance_async_lets_consumers_in_the_same_loop_work(broker: TestBroker) -> None:
     tries = []
 
     async def run() -> None:
@@ -188,7 +188,7 @@ def test_consumers_in_the_event_loop_of_the_test_work_while_it_awaits(broker: Te
 @pytest.mark.parametrize(
     ("seconds", "named"), [(60, False), (61, True)], ids=["at the last moment", "on the way"]
 )
-def test_a_consumer_whose_event_loop_stands_while_time_goes_on_is_named(
+def test_warning_names_a_consumer_whose_event_loop_is_blocked(
     broker: TestBroker, recwarn: pytest.WarningsRecorder, seconds: int, named: bool
 ) -> None:
     async def handle(message: aio_pika.abc.AbstractIncomingMessage) -> None:
@@ -209,7 +209,7 @@ def test_a_consumer_whose_event_loop_stands_while_time_goes_on_is_named(
     )
 
 
-def test_a_consumer_that_has_read_its_delivery_and_had_no_turn_is_named(
+def test_warning_names_a_consumer_whose_handler_has_not_started(
     broker: TestBroker,
 ) -> None:
     async def handle(message: aio_pika.abc.AbstractIncomingMessage) -> None:
@@ -227,7 +227,7 @@ def test_a_consumer_that_has_read_its_delivery_and_had_no_turn_is_named(
     asyncio.run(run())
 
 
-def test_a_coroutine_that_holds_a_delivery_while_it_moves_the_clock_is_not_named(
+def test_no_warning_for_a_coroutine_that_holds_a_delivery_and_advances(
     broker: TestBroker, recwarn: pytest.WarningsRecorder
 ) -> None:
     async def run() -> None:
@@ -258,7 +258,7 @@ channel.start_consuming()
 """
 
 
-def test_a_consumer_in_another_process_gets_a_moment(
+def test_consumer_in_another_process_gets_a_grace_period(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     worker = subprocess.Popen([sys.executable, "-W", "ignore", "-c", OUTSIDE, broker.url])
@@ -278,7 +278,7 @@ def test_a_consumer_in_another_process_gets_a_moment(
         worker.wait()
 
 
-def test_consumers_of_several_brokers_on_one_clock_work_in_order_of_time() -> None:
+def test_consumers_of_brokers_that_share_a_clock_work_in_time_order() -> None:
     clock = ManualClock()
     with TestBroker(clock=clock) as one, TestBroker(clock=clock) as other:
         declare_retries(one)
@@ -310,7 +310,7 @@ def waits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
 
 
 @pytest.mark.usefixtures("waits")
-def test_who_only_holds_a_delivery_is_not_waited_for(broker: TestBroker) -> None:
+def test_consumer_that_only_holds_a_delivery_is_not_waited_for(broker: TestBroker) -> None:
     """In this thread, in another one that is back at its socket, or for ever until told."""
     told = threading.Event()
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as own:
@@ -329,7 +329,7 @@ def test_who_only_holds_a_delivery_is_not_waited_for(broker: TestBroker) -> None
         told.set()
 
 
-def test_who_is_at_work_for_too_long_is_named_and_waited_for_once(
+def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deadline, "_patience", [0.05])
@@ -353,7 +353,7 @@ def test_who_is_at_work_for_too_long_is_named_and_waited_for_once(
 
 
 @pytest.mark.usefixtures("waits")
-def test_a_consumer_may_ask_the_broker_and_move_the_clock(
+def test_consumer_can_query_the_broker_and_advance_the_clock(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What it adds to the time comes after the call that waits for it."""
@@ -373,7 +373,7 @@ def test_a_consumer_may_ask_the_broker_and_move_the_clock(
     assert seen == [6]
 
 
-def test_a_thread_that_never_rests_does_not_hold_up_time(broker: TestBroker) -> None:
+def test_permanently_busy_thread_does_not_block_the_clock(broker: TestBroker) -> None:
     done = threading.Event()
 
     def spin() -> None:
@@ -398,7 +398,7 @@ def test_a_thread_that_never_rests_does_not_hold_up_time(broker: TestBroker) -> 
     assert len(tries) == 6
 
 
-def test_what_another_thread_is_about_to_send_is_there_when_a_test_asks(broker: TestBroker) -> None:
+def test_query_waits_for_a_thread_that_is_about_to_send(broker: TestBroker) -> None:
     with pika.Connection(pika.URLParameters(broker.url)) as connection:
         channel = connection.channel()
         for number in range(1, 21):
@@ -406,7 +406,9 @@ def test_what_another_thread_is_about_to_send_is_there_when_a_test_asks(broker: 
             broker.assert_queue("jobs", ready=number)
 
 
-def test_who_takes_one_message_at_a_time_is_driven_without_pauses(broker: TestBroker) -> None:
+def test_consumer_that_takes_one_message_at_a_time_is_driven_without_pauses(
+    broker: TestBroker,
+) -> None:
     connection = broker.connect()
     channel = connection.channel()
     channel.consume("jobs")

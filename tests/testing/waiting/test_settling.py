@@ -1,4 +1,4 @@
-"""Waiting until nothing is in flight, and who holds what when that does not come."""
+"""`settle`: waiting until nothing is in flight, and the error if that does not happen."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from minibroker.testing.waiting import settling
 from ...counting import calls
 
 
-def test_a_broker_in_which_nothing_happens_is_settled() -> None:
+def test_idle_broker_is_settled() -> None:
     with TestBroker() as broker:
         broker.settle(timeout=0)
 
 
-def test_messages_that_no_consumer_can_take_are_settled() -> None:
+def test_messages_without_an_available_consumer_are_settled() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -29,7 +29,7 @@ def test_messages_that_no_consumer_can_take_are_settled() -> None:
         broker.settle(timeout=0)
 
 
-def test_an_unacked_delivery_is_named_with_who_holds_it() -> None:
+def test_error_names_an_unacked_delivery_and_its_consumer() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -48,7 +48,7 @@ def test_an_unacked_delivery_is_named_with_who_holds_it() -> None:
         )
 
 
-def test_a_delivery_that_need_not_be_acked_is_in_flight_until_it_is_drained() -> None:
+def test_auto_ack_delivery_is_in_flight_until_it_is_drained() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -62,7 +62,7 @@ def test_a_delivery_that_need_not_be_acked_is_in_flight_until_it_is_drained() ->
         broker.settle(timeout=0)
 
 
-def test_what_is_got_and_what_a_transaction_holds_are_in_flight() -> None:
+def test_fetched_messages_and_open_transactions_are_in_flight() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -80,7 +80,7 @@ def test_what_is_got_and_what_a_transaction_holds_are_in_flight() -> None:
         broker.settle(timeout=0)
 
 
-def test_who_waits_in_a_coroutine_is_told_how_to() -> None:
+def test_settle_in_a_coroutine_suggests_settle_async() -> None:
     async def wait(broker: TestBroker) -> None:
         broker.settle(timeout=0)
 
@@ -97,12 +97,12 @@ def test_who_waits_in_a_coroutine_is_told_how_to() -> None:
         assert "coroutine" not in str(caught.value)
 
 
-def test_not_settled_is_a_failed_assertion_and_a_timeout() -> None:
+def test_not_settled_is_an_assertion_error_and_a_timeout_error() -> None:
     assert issubclass(NotSettled, AssertionError)
     assert issubclass(NotSettled, TimeoutError)
 
 
-def test_a_consumer_in_this_thread_is_driven_meanwhile() -> None:
+def test_consumer_in_the_calling_thread_is_driven() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -117,7 +117,7 @@ def test_a_consumer_in_this_thread_is_driven_meanwhile() -> None:
         broker.assert_queue("q", ready=0, unacked=0)
 
 
-def test_a_worker_of_pika_in_a_thread_is_waited_for() -> None:
+def test_pika_worker_in_a_thread_is_waited_for() -> None:
     with TestBroker() as broker:
         publisher = pika.BlockingConnection(pika.URLParameters(broker.url))
         channel = publisher.channel()
@@ -149,7 +149,7 @@ def test_a_worker_of_pika_in_a_thread_is_waited_for() -> None:
         publisher.close()
 
 
-def test_a_coroutine_waits_while_its_consumers_go_on() -> None:
+def test_settle_async_lets_consumers_continue() -> None:
     async def run(broker: TestBroker) -> list[bytes]:
         done: list[bytes] = []
         connection = await aio_pika.connect(broker.url)
@@ -174,7 +174,7 @@ def test_a_coroutine_waits_while_its_consumers_go_on() -> None:
         assert len(asyncio.run(run(broker))) == 20
 
 
-def test_a_coroutine_hears_who_holds_what() -> None:
+def test_settle_async_error_names_unacked_deliveries() -> None:
     with TestBroker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -184,7 +184,7 @@ def test_a_coroutine_hears_who_holds_what() -> None:
             asyncio.run(broker.settle_async(timeout=0))
 
 
-def test_a_queue_that_nobody_consumes_yet_can_be_waited_for() -> None:
+def test_consumed_waits_for_a_consumer() -> None:
     with TestBroker() as broker:
         with pytest.raises(NotSettled) as failed:
             broker.settle(timeout=0, consumed=["orders", "letters"])
@@ -203,7 +203,7 @@ def test_a_queue_that_nobody_consumes_yet_can_be_waited_for() -> None:
         assert len(channel.consumers) == 1
 
 
-def test_a_consumer_may_take_deliveries_while_they_are_looked_at(broker: TestBroker) -> None:
+def test_deliveries_can_be_drained_during_a_check(broker: TestBroker) -> None:
     connection = broker.connect()
     channel = connection.channel()
     channel.declare_queue("q")
@@ -223,7 +223,9 @@ def test_a_consumer_may_take_deliveries_while_they_are_looked_at(broker: TestBro
 
 
 @pytest.mark.parametrize("no_ack", [False, True])
-def test_a_look_costs_the_same_however_much_is_in_flight(broker: TestBroker, no_ack: bool) -> None:
+def test_cost_of_a_check_does_not_grow_with_deliveries_in_flight(
+    broker: TestBroker, no_ack: bool
+) -> None:
     connection = broker.connect()
     channel = connection.channel()
     channel.declare_queue("q")
@@ -242,7 +244,7 @@ def test_a_look_costs_the_same_however_much_is_in_flight(broker: TestBroker, no_
     assert cost(200) < 2.2 * cost(100)
 
 
-def test_sockets_are_looked_at_after_all_work_has_ended(broker: TestBroker, monkeypatch) -> None:
+def test_sockets_are_checked_after_running_work(broker: TestBroker, monkeypatch) -> None:
     looks = []
     monkeypatch.setattr(settling, "unread_by", lambda _: looks.append("sockets"))
     with broker.settler.knowing(lambda _: False, lambda: looks.append("work") or []):

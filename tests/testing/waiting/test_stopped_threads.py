@@ -1,7 +1,7 @@
-"""No thread of a test waits for good for one that stands still within the kit.
+"""No thread deadlocks on another thread that is suspended inside the test kit.
 
-It may be interrupted there by a signal or a garbage collection, whose code comes the same way, or
-be in the parent of a forked process, which has a copy of every lock that was held.
+A thread can be suspended there by a signal handler or garbage collection that re-enters the same
+code. A forked process has the same problem, because it inherits every lock that was held.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def close_loops() -> None:
 
 
 @pytest.mark.parametrize("call", [look_up, lead_elsewhere, close_loops, current_frames])
-def test_nobody_waits_for_a_thread_that_stands_still_in_the_kit(call) -> None:
+def test_suspended_thread_does_not_block_another_at_any_line(call) -> None:
     lead_elsewhere()
     for line in count():
         with standing(call, line) as stands:
@@ -91,7 +91,7 @@ def test_nobody_waits_for_a_thread_that_stands_still_in_the_kit(call) -> None:
     assert line > 2
 
 
-def test_the_collector_works_again_however_many_look_at_the_threads() -> None:
+def test_garbage_collection_is_reenabled_after_concurrent_stack_inspection() -> None:
     for line in range(8):
         with standing(current_frames, line):
             second = standing(current_frames, 4)
@@ -100,7 +100,7 @@ def test_the_collector_works_again_however_many_look_at_the_threads() -> None:
         assert gc.isenabled()
 
 
-def test_an_endpoint_that_is_closed_before_its_thread_has_begun_ends(monkeypatch) -> None:
+def test_endpoint_closed_before_its_thread_starts_shuts_down(monkeypatch) -> None:
     begin, run = threading.Event(), Endpoint._run
     monkeypatch.setattr(Endpoint, "_run", lambda self: begin.wait(LONG) and run(self))
     endpoint = Endpoint(lambda *_: None)
@@ -108,7 +108,7 @@ def test_an_endpoint_that_is_closed_before_its_thread_has_begun_ends(monkeypatch
     assert ends(endpoint.close)
 
 
-def test_who_holds_the_brokers_lock_waits_for_its_server_no_longer_than_told(monkeypatch) -> None:
+def test_wait_for_a_server_times_out_while_holding_the_broker_lock(monkeypatch) -> None:
     monkeypatch.setattr("minibroker.testing.waiting.unread_bytes.ANSWER", 0.01)
     monkeypatch.setattr("minibroker.testing.faults.kill.ANSWER", 0.01)
     with TestBroker() as broker:
@@ -123,7 +123,7 @@ def test_who_holds_the_brokers_lock_waits_for_its_server_no_longer_than_told(mon
             assert time.monotonic() - began < LONG
 
 
-def test_long_work_goes_on_however_late_its_lock_comes(monkeypatch) -> None:
+def test_incremental_work_progresses_even_if_the_lock_is_slow(monkeypatch) -> None:
     now = [0.0]
 
     class LateLock:
@@ -151,7 +151,7 @@ def collecting(request: pytest.FixtureRequest) -> bool:
 
 
 @pytest.mark.parametrize("collecting", [True, False], indirect=True)
-def test_nothing_is_collected_while_python_lists_its_threads(monkeypatch, collecting: bool) -> None:
+def test_garbage_collection_is_disabled_while_listing_frames(monkeypatch, collecting: bool) -> None:
     seen = []
     frames = sys._current_frames
     monkeypatch.setattr(sys, "_current_frames", lambda: (seen.append(gc.isenabled()), frames())[1])

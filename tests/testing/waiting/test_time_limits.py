@@ -1,4 +1,4 @@
-"""How long the kit waits, and that neither a frozen clock nor a debugger ends it wrongly."""
+"""The test kit's timeouts, including with a frozen clock and in a debugger."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _setting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deadline_module, "_patience", [5.0])
 
 
-def test_one_setting_is_for_all_waits_that_are_not_told_how_long() -> None:
+def test_default_timeout_applies_to_waits_without_a_timeout() -> None:
     set_default_timeout(60)
     assert 50 < Deadline(None).left <= 60
     assert 2 < Deadline(3).left <= 3
@@ -30,7 +30,7 @@ def test_one_setting_is_for_all_waits_that_are_not_told_how_long() -> None:
         set_default_timeout(-1)
 
 
-def test_a_wait_has_no_end_while_somebody_debugs_unless_it_was_told_one() -> None:
+def test_only_the_default_timeout_is_disabled_in_a_debugger() -> None:
     set_default_timeout(0)
     assert Deadline(None).left == 0
     debugger = bdb.Bdb()
@@ -45,7 +45,7 @@ def test_a_wait_has_no_end_while_somebody_debugs_unless_it_was_told_one() -> Non
         sys.settrace(before)
 
 
-def test_who_had_no_processor_until_the_time_was_over_looks_once_more(
+def test_wait_checks_once_more_after_the_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now, looks = [0.0], iter([False, True])
@@ -60,7 +60,7 @@ def test_who_had_no_processor_until_the_time_was_over_looks_once_more(
         broker.assert_queue("q", bodies=look, within=5)
 
 
-def test_settle_gives_up_and_a_broker_ends_where_a_test_has_frozen_the_time(
+def test_settle_times_out_and_the_broker_closes_with_frozen_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("minibroker.server.hosting.new_event_loop", lambda _: new_event_loop())
@@ -79,7 +79,7 @@ def test_settle_gives_up_and_a_broker_ends_where_a_test_has_frozen_the_time(
         connection.process_data_events(time_limit=5)
 
 
-def test_no_wait_of_the_kit_goes_by_a_clock_that_a_test_can_freeze() -> None:
+def test_no_wait_uses_a_clock_that_a_test_can_freeze() -> None:
     kit = Path(deadline_module.__file__).parents[1]
     asked = re.compile(r"time\.monotonic|from time import .*monotonic")
     files = [*kit.rglob("*.py"), *(kit.parent / "common").glob("t*.py")]
@@ -87,7 +87,7 @@ def test_no_wait_of_the_kit_goes_by_a_clock_that_a_test_can_freeze() -> None:
 
 
 @pytest.mark.parametrize("text", ["2s", "2"])
-def test_how_long_to_wait_is_a_number_and_else_refused_by_what_it_is(text: str) -> None:
+def test_non_numeric_timeout_is_rejected(text: str) -> None:
     with TestBroker() as broker:
         for wait in (broker.settle, lambda within: broker.assert_published(within=within)):
             with pytest.raises(TypeError, match=f"a number of seconds .real time., not '{text}'"):

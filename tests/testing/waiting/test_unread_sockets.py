@@ -1,4 +1,4 @@
-"""What clients had sent is read, and nothing else is waited for."""
+"""Pending client data is read before a query or fault, and nothing else is waited for."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from minibroker.testing.waiting.unread_bytes import has_unread, wait_until_read
 Publish = Callable[[bytes], None]
 
 
-def test_what_was_sent_without_an_answer_is_there_afterwards(broker: TestBroker) -> None:
+def test_methods_without_a_reply_are_processed(broker: TestBroker) -> None:
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         channel = connection.channel()
         channel.queue_declare("q")
@@ -30,7 +30,7 @@ def test_what_was_sent_without_an_answer_is_there_afterwards(broker: TestBroker)
             assert broker.vhosts["/"].queues["q"].message_count == number
 
 
-def test_a_client_that_hung_up_is_gone_afterwards(broker: TestBroker) -> None:
+def test_client_disconnect_is_processed(broker: TestBroker) -> None:
     address = broker.server.url.partition("://")[2].partition("/")[0].split(":")
     for _ in range(20):
         client = socket.create_connection((address[0], int(address[1])))
@@ -53,7 +53,7 @@ def test_an_unacked_delivery_is_not_waited_for(broker: TestBroker) -> None:
         broker.assert_queue("q", unacked=1)
 
 
-def test_a_client_that_nothing_is_read_from_is_passed_over(broker: TestBroker) -> None:
+def test_client_with_paused_reading_is_skipped(broker: TestBroker) -> None:
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     channel = connection.channel()
     channel.queue_declare("q")
@@ -68,7 +68,7 @@ def test_a_client_that_nothing_is_read_from_is_passed_over(broker: TestBroker) -
         connection.process_data_events(time_limit=5)
 
 
-def test_who_holds_the_lock_of_the_broker_does_not_wait_for_ever(broker: TestBroker) -> None:
+def test_wait_times_out_while_holding_the_broker_lock(broker: TestBroker) -> None:
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         channel = connection.channel()
         channel.queue_declare("q")
@@ -78,12 +78,12 @@ def test_who_holds_the_lock_of_the_broker_does_not_wait_for_ever(broker: TestBro
         broker.assert_queue("q", ready=1)
 
 
-def test_servers_that_are_closed_have_nothing_to_hear(broker: TestBroker) -> None:
+def test_closed_servers_are_skipped(broker: TestBroker) -> None:
     broker.server.close()
     wait_until_read(broker.hosted)
 
 
-def test_a_client_that_nobody_has_let_in_yet_is_waited_for(broker: TestBroker) -> None:
+def test_client_that_is_not_yet_accepted_is_waited_for(broker: TestBroker) -> None:
     def connect(server: Server) -> bool:  # in the loop, which lets nobody in meanwhile
         clients.append(socket.create_connection(("127.0.0.1", urlsplit(server.urls[0]).port)))
         return has_unread(server)
@@ -120,7 +120,7 @@ def publish_unread(broker: TestBroker, monkeypatch: pytest.MonkeyPatch) -> Itera
         connection.close()
 
 
-def test_a_fault_does_not_hit_what_was_sent_before_it(
+def test_fault_does_not_affect_data_sent_before_it(
     broker: TestBroker, publish_unread: Publish
 ) -> None:
     publish_unread(b"before")
@@ -140,7 +140,7 @@ def test_a_fault_does_not_hit_what_was_sent_before_it(
     ],
     ids=["happened", "not_happened", "take_unused", "str", "clear"],
 )
-def test_a_fault_has_happened_to_what_was_sent_after_it(
+def test_fault_history_includes_data_sent_after_the_fault(
     broker: TestBroker, publish_unread: Publish, has_happened: Callable[[Faults], bool]
 ) -> None:
     broker.faults.after(publish=1).drop_message()
@@ -153,7 +153,7 @@ def test_a_fault_has_happened_to_what_was_sent_after_it(
     [TestBroker.kill, lambda it: it.faults.now().abort(), lambda it: it.faults.block()],
     ids=["kill", "abort", "block"],
 )
-def test_what_was_sent_is_there_before_something_goes_wrong_at_once(
+def test_pending_data_is_read_before_an_immediate_fault(
     broker: TestBroker, publish_unread: Publish, go_wrong: Callable[[TestBroker], None]
 ) -> None:
     publish_unread(b"1")

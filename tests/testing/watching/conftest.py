@@ -1,4 +1,4 @@
-"""A broker in memory that remembers, and a channel to use it."""
+"""Fixtures: the recorder of an in-memory broker, and a channel."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The errors that clients got, and whether they did anything about them."""
+"""Recording of the errors sent to clients, and of whether the clients recovered."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def remote(broker):
         connection.close()
 
 
-def test_what_a_call_in_process_is_refused_is_known(broker, channel):
+def test_error_of_an_in_process_call_is_recorded(broker, channel):
     with pytest.raises(AMQPError):
         channel.declare_queue("nothing", passive=True)
     (error,) = broker.errors(404)
@@ -40,7 +40,7 @@ def test_what_a_call_in_process_is_refused_is_known(broker, channel):
     assert f"404 {error.text}" in broker._summary()
 
 
-def test_what_a_server_sends_is_known_once(broker, remote):
+def test_error_sent_by_a_server_is_recorded_once(broker, remote):
     with pytest.raises(pika.exceptions.ChannelClosedByBroker):
         remote.queue_declare("nothing", passive=True)
     assert got(broker) == [(404, True)]
@@ -48,7 +48,7 @@ def test_what_a_server_sends_is_known_once(broker, remote):
 
 
 @pytest.mark.parametrize("wrong", ["publish", "ack"])
-def test_an_error_for_which_nobody_waits_is_found_until_the_client_goes_on(broker, remote, wrong):
+def test_asynchronous_error_is_a_finding_until_the_client_recovers(broker, remote, wrong):
     if wrong == "publish":
         remote.basic_publish("nowhere", "", b"7")
     else:
@@ -61,7 +61,7 @@ def test_an_error_for_which_nobody_waits_is_found_until_the_client_goes_on(broke
     assert findings(broker) == []
 
 
-def test_who_connects_anew_after_an_error_has_handled_it(broker, remote):
+def test_reconnecting_counts_as_handling_an_error(broker, remote):
     remote.basic_ack(7)
     broker.settle()
     with pika.BlockingConnection(pika.URLParameters(broker.url)):
@@ -72,7 +72,7 @@ def test_who_connects_anew_after_an_error_has_handled_it(broker, remote):
         assert findings(broker) == []
 
 
-def test_a_publish_with_confirms_waits_for_its_error(broker, remote):
+def test_publish_error_in_confirm_mode_counts_as_awaited(broker, remote):
     remote.confirm_delivery()
     with pytest.raises(pika.exceptions.ChannelClosedByBroker):
         remote.basic_publish("nowhere", "", b"7")
@@ -81,7 +81,7 @@ def test_a_publish_with_confirms_waits_for_its_error(broker, remote):
     assert findings(broker, "swallowed-error") == ["swallowed-error"]
 
 
-def test_a_consumer_that_does_not_ack_in_time_is_told_and_found(broker, channel):
+def test_consumer_timeout_is_recorded_and_reported(broker, channel):
     channel.declare_queue("q")
     channel.publish("", "q", b"7")
     channel.consume("q")
@@ -94,7 +94,7 @@ def test_a_consumer_that_does_not_ack_in_time_is_told_and_found(broker, channel)
     assert findings(broker) == []
 
 
-def test_a_newer_broker_cancels_such_a_consumer():
+def test_consumer_timeout_cancels_the_consumer_in_a_newer_profile():
     with TestBroker(profile="rabbitmq-4.3") as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
@@ -108,14 +108,14 @@ def test_a_newer_broker_cancels_such_a_consumer():
 @pytest.mark.parametrize(
     ("url", "code"), [("guest:wrong@{}", 403), ("guest:guest@{}/elsewhere", 530)]
 )
-def test_who_is_not_let_in_is_told_so(broker, url, code):
+def test_failed_login_is_recorded(broker, url, code):
     place = broker.server.url.removeprefix("amqp://")
     with pytest.raises(pika.exceptions.AMQPConnectionError):
         pika.BlockingConnection(pika.URLParameters("amqp://" + url.format(place)))
     assert got(broker) == [(code, True)]
 
 
-def test_what_a_fault_does_is_no_fault_of_the_client(broker, channel):
+def test_injected_error_is_not_a_finding(broker, channel):
     broker.faults.after(publish=1).close_channel(406)
     with pytest.raises(AMQPError):
         channel.publish("", "q", b"7")
@@ -123,7 +123,7 @@ def test_what_a_fault_does_is_no_fault_of_the_client(broker, channel):
     assert findings(broker, "swallowed-error") == ["unroutable-publish"]
 
 
-def test_who_is_cut_off_gets_no_error(broker, remote):
+def test_aborted_connection_records_no_error(broker, remote):
     broker.faults.after(publish=1).abort()
     remote.basic_publish("", "q", b"7")
     with pytest.raises(pika.exceptions.AMQPError):
@@ -131,7 +131,7 @@ def test_who_is_cut_off_gets_no_error(broker, remote):
     assert broker.errors() == []
 
 
-def test_other_virtual_hosts_and_what_was_before_a_reset_are_another_matter(broker):
+def test_errors_of_other_virtual_hosts_or_before_a_reset_are_excluded(broker):
     other = broker.at("other")
     for place in (broker, other):
         with pytest.raises(AMQPError):
@@ -143,7 +143,7 @@ def test_other_virtual_hosts_and_what_was_before_a_reset_are_another_matter(brok
     assert broker.errors() == []
 
 
-def test_an_error_does_not_keep_all_connections_that_come_after_it(broker):
+def test_error_does_not_retain_all_later_connections(broker):
     with broker.connect() as failed:
         failed.name += " (worker)"
         with pytest.raises(AMQPError):

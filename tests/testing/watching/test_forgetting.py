@@ -1,4 +1,4 @@
-"""What a broker remembers of its messages, and what it forgets."""
+"""The limits of the recorded message history, and eviction from it."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def requeue(channel: Channel) -> None:
     channel.reject(got.entry.tag)
 
 
-def test_whoever_waits_for_changes_is_told_of_each(
+def test_every_change_notifies_waiting_threads(
     channel: Channel, recorder: Recorder, monkeypatch
 ) -> None:
     seen: list[int] = []
@@ -48,15 +48,15 @@ def test_whoever_waits_for_changes_is_told_of_each(
 # -- the limits
 
 
-def test_the_oldest_messages_are_forgotten_beyond_the_limit(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_oldest_messages_are_evicted_beyond_the_limit(channel: Channel, recorder: Recorder) -> None:
     recorder.limit = 3
     publish(channel, 5)
     assert [each.body for each in recorder.trails] == bodies(recorder) == [b"2", b"3", b"4"]
 
 
-def test_a_death_is_forgotten_with_its_message(channel: Channel, recorder: Recorder) -> None:
+def test_dead_letter_record_is_evicted_with_its_message(
+    channel: Channel, recorder: Recorder
+) -> None:
     recorder.limit = 3
     channel.declare_queue("short", arguments={"x-max-length": 1})
     for number in range(5):
@@ -64,7 +64,7 @@ def test_a_death_is_forgotten_with_its_message(channel: Channel, recorder: Recor
     assert [each.message.body for each in recorder.dead_letters("/")] == [b"2", b"3"]
 
 
-def test_large_messages_are_forgotten_earlier(channel: Channel, recorder: Recorder) -> None:
+def test_large_messages_are_evicted_earlier(channel: Channel, recorder: Recorder) -> None:
     recorder.most_bytes = 1_000_000
     publish(channel, 20, bytes(100_000))
     assert len(recorder.publications("/")) == 9
@@ -73,7 +73,7 @@ def test_large_messages_are_forgotten_earlier(channel: Channel, recorder: Record
     assert bodies(recorder) == [bytes(2_000_000)]  # the last one always stays
 
 
-def test_a_message_that_goes_round_without_end_keeps_both_ends_of_its_way(
+def test_endlessly_requeued_message_keeps_both_ends_of_its_trail(
     channel: Channel, recorder: Recorder
 ) -> None:
     publish(channel, 1)
@@ -87,7 +87,7 @@ def test_a_message_that_goes_round_without_end_keeps_both_ends_of_its_way(
     assert recorder.size < 100_000
 
 
-def test_dead_letters_that_go_round_without_end_do_not_keep_each_other(
+def test_endlessly_cycling_dead_letters_do_not_retain_each_other(
     channel: Channel, recorder: Recorder
 ) -> None:
     recorder.limit = 10
@@ -102,9 +102,7 @@ def test_dead_letters_that_go_round_without_end_do_not_keep_each_other(
     assert len(recorder.trails) == len(list(oldest.family())) == 10
 
 
-def test_no_more_queues_than_messages_are_known_as_read(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_set_of_read_queues_is_bounded_by_the_limit(channel: Channel, recorder: Recorder) -> None:
     recorder.limit = 2
     for name in ("a", "b", "c"):
         channel.declare_queue(name)
@@ -113,7 +111,7 @@ def test_no_more_queues_than_messages_are_known_as_read(
     assert list(recorder.read) == [("/", "b"), ("/", "c")]
 
 
-def test_what_is_forgotten_leaves_nothing_behind(broker: TestBroker, recorder: Recorder) -> None:
+def test_eviction_leaves_nothing_behind(broker: TestBroker, recorder: Recorder) -> None:
     recorder.limit = 5
     channel = broker.connect().channel()
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -132,7 +130,7 @@ def test_what_is_forgotten_leaves_nothing_behind(broker: TestBroker, recorder: R
 # -- what is said of it
 
 
-def test_what_is_forgotten_of_a_virtual_host_is_said(
+def test_history_gap_is_described_per_virtual_host(
     broker: TestBroker, channel: Channel, recorder: Recorder
 ) -> None:
     recorder.limit = 3
@@ -152,7 +150,7 @@ def test_what_is_forgotten_of_a_virtual_host_is_said(
 # -- forgetting on purpose
 
 
-def test_what_happened_in_one_virtual_host_is_forgotten_alone(
+def test_forget_clears_only_one_virtual_host(
     broker: TestBroker, channel: Channel, recorder: Recorder
 ) -> None:
     other = broker.at("other").connect().channel()
@@ -169,7 +167,7 @@ def test_what_happened_in_one_virtual_host_is_forgotten_alone(
     assert {each.vhost for each in recorder.trails.values()} == {"/"}
 
 
-def test_all_is_forgotten_at_once(channel: Channel, recorder: Recorder) -> None:
+def test_clear_discards_the_entire_history(channel: Channel, recorder: Recorder) -> None:
     publish(channel, 1)
     requeue(channel)
     recorder.clear()
@@ -178,7 +176,7 @@ def test_all_is_forgotten_at_once(channel: Channel, recorder: Recorder) -> None:
     assert not recorder.read
 
 
-def test_what_a_test_does_itself_is_not_remembered(channel: Channel, recorder: Recorder) -> None:
+def test_nothing_is_recorded_while_paused(channel: Channel, recorder: Recorder) -> None:
     publish(channel, 1)
     ((_, trail),) = recorder.trails.items()
     with recorder.aside():

@@ -1,4 +1,4 @@
-"""What became of a message, as a test reads it."""
+"""The steps and text of message journeys."""
 
 from __future__ import annotations
 
@@ -72,15 +72,13 @@ def retried(broker: TestBroker, channel: Channel, clock: ManualClock) -> Journey
     return broker.journey("m1")
 
 
-def test_a_message_that_is_rejected_waits_and_comes_back_is_told_whole(
+def test_journey_covers_a_rejection_a_retry_queue_and_a_redelivery(
     broker: TestBroker, channel: Channel, clock: ManualClock
 ) -> None:
     assert str(retried(broker, channel, clock)) == WHOLE
 
 
-def test_what_an_administrator_moves_and_deletes_goes_on_with_its_journey(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_journey_includes_manual_moves_and_deletions(broker: TestBroker, channel: Channel) -> None:
     for name in ("from", "to"):
         channel.declare_queue(name)
     channel.publish("", "from", b"1", Properties(message_id="m1"))
@@ -93,9 +91,7 @@ def test_what_an_administrator_moves_and_deletes_goes_on_with_its_journey(
     assert "manually moved from queue 'from' to queue 'to'" in str(journey)
 
 
-def test_a_journey_has_its_steps_in_a_word_each(
-    broker: TestBroker, channel: Channel, clock: ManualClock
-) -> None:
+def test_journey_lists_step_names(broker: TestBroker, channel: Channel, clock: ManualClock) -> None:
     journey = retried(broker, channel, clock)
     first = ["published", "entered", "delivered", "rejected"]
     second = ["dead-lettered", "entered", "expired"]
@@ -107,7 +103,7 @@ def test_a_journey_has_its_steps_in_a_word_each(
     ]
 
 
-def test_the_steps_of_several_messages_are_in_the_order_of_time(
+def test_steps_of_several_messages_are_chronological(
     broker: TestBroker, channel: Channel, clock: ManualClock
 ) -> None:
     named = Properties(message_id="twice")
@@ -122,7 +118,7 @@ def test_the_steps_of_several_messages_are_in_the_order_of_time(
     assert str(journey).count("message 'twice' to the default exchange, routing key 'work'") == 2
 
 
-def test_of_a_very_long_journey_both_ends_are_shown(broker: TestBroker, channel: Channel) -> None:
+def test_long_journey_shows_both_ends(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("round", arguments={"x-dead-letter-exchange": ""})
     channel.publish("", "round", b"1", Properties(message_id="m1"))
     for _ in range(100):
@@ -135,7 +131,7 @@ def test_of_a_very_long_journey_both_ends_are_shown(broker: TestBroker, channel:
     assert lines[-1].endswith("entered queue 'round'")
 
 
-def test_a_message_without_a_name_is_found_by_another_property(
+def test_message_without_an_id_is_found_by_another_property(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.publish("", "work", b"1", Properties(correlation_id="7"))
@@ -143,9 +139,7 @@ def test_a_message_without_a_name_is_found_by_another_property(
     assert found.startswith("message to the default exchange, routing key 'work'\n")
 
 
-def test_a_message_that_was_not_published_is_refused_with_those_that_were(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_unknown_message_error_lists_the_known_ids(broker: TestBroker, channel: Channel) -> None:
     for name in ("m2", "m1", None):
         channel.publish("", "work", b"1", Properties(message_id=name))
     with pytest.raises(LookupError) as caught:
@@ -155,21 +149,19 @@ def test_a_message_that_was_not_published_is_refused_with_those_that_were(
     )
 
 
-def test_a_message_that_looks_like_it_is_named(broker: TestBroker, channel: Channel) -> None:
+def test_similar_message_id_is_suggested(broker: TestBroker, channel: Channel) -> None:
     for number in range(30):
         channel.publish("", "work", b"1", Properties(message_id=f"order-{number:02d}"))
     with pytest.raises(LookupError, match=r"'order-19' and 10 more; did you mean 'order-29'\?$"):
         broker.journey("order-2929")
 
 
-def test_who_asks_by_another_property_is_told_so(broker: TestBroker) -> None:
+def test_error_names_the_property_that_was_searched_for(broker: TestBroker) -> None:
     with pytest.raises(LookupError, match="^no message with correlation_id '7' was published; "):
         broker.journey(ANYTHING, correlation_id="7")
 
 
-def test_a_message_may_be_unknown_because_it_is_forgotten(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_error_mentions_evicted_messages(broker: TestBroker, channel: Channel) -> None:
     broker.recorder.limit = 1
     for name in ("m1", "m2"):
         channel.publish("", "work", b"1", Properties(message_id=name))
@@ -180,13 +172,13 @@ def test_a_message_may_be_unknown_because_it_is_forgotten(
         broker.journey("m1")
 
 
-def test_messages_of_another_virtual_host_are_not_known_here(broker: TestBroker) -> None:
+def test_messages_of_another_virtual_host_are_not_found(broker: TestBroker) -> None:
     named = Properties(message_id="m1")
     broker.at("other").connect().channel().publish("", "nowhere", b"", named)
     with pytest.raises(LookupError, match="known message IDs: none$"):
         broker.journey("m2")
 
 
-def test_where_no_message_has_a_name_none_is_known(broker: TestBroker) -> None:
+def test_error_lists_no_ids_if_no_message_has_one(broker: TestBroker) -> None:
     with pytest.raises(LookupError, match="was published; known message IDs: none$"):
         broker.journey("m1")

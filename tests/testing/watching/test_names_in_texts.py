@@ -1,4 +1,4 @@
-"""How things are called in what a test reads."""
+"""The names of exchanges, queues, connections, channels and consumers in reports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 
-def test_the_exchange_without_a_name_is_called_the_default_exchange() -> None:
+def test_nameless_exchange_is_called_the_default_exchange() -> None:
     assert exchange_name("") == "the default exchange"
     assert exchange_name("orders") == "exchange 'orders'"
 
@@ -28,28 +28,28 @@ def test_the_exchange_without_a_name_is_called_the_default_exchange() -> None:
     ("names", "text"),
     [((), ""), (("a",), "queue 'a'"), (("a", "b c"), "queues 'a', 'b c'")],
 )
-def test_queues_are_called_by_their_names(names: tuple[str, ...], text: str) -> None:
+def test_queues_are_listed_by_name(names: tuple[str, ...], text: str) -> None:
     assert queue_names(names) == text
 
 
-def test_connections_are_numbered_as_they_come(broker: TestBroker) -> None:
+def test_connections_are_numbered_in_order(broker: TestBroker) -> None:
     connections = [broker.connect(), broker.connect()]
     assert [name_of_connection(each) for each in connections] == ["connection 1", "connection 2"]
 
 
-def test_a_connection_without_a_name_is_called_by_its_user(broker: TestBroker) -> None:
+def test_unnamed_connection_is_identified_by_its_user(broker: TestBroker) -> None:
     connection = broker.connect()
     connection.name = ""
     assert name_of_connection(connection) == "a connection of guest"
 
 
-def test_a_channel_is_called_by_its_number_and_its_connection(broker: TestBroker) -> None:
+def test_channel_is_identified_by_number_and_connection(broker: TestBroker) -> None:
     connection = broker.connect()
     connection.channel()
     assert name_of_channel(connection.channel()) == "channel 2 of connection 1"
 
 
-def test_a_consumer_is_called_by_its_tag_and_its_channel(channel: Channel) -> None:
+def test_consumer_is_identified_by_tag_and_channel(channel: Channel) -> None:
     channel.declare_queue("q")
     channel.consume("q", tag="worker")
     assert name_of_consumer(channel.consumers["worker"]) == (

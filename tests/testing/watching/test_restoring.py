@@ -1,4 +1,4 @@
-"""What a test does to a broker is not told as if its clients had done it."""
+"""Restores, kills and resets are not recorded as client activity."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def publish(channel: Channel, name: str) -> None:
     channel.publish("", "q", name.encode(), Properties(message_id=name))
 
 
-def test_what_a_snapshot_takes_away_and_brings_back_is_told_once_and_why(
+def test_restore_records_each_net_change_once_with_the_reason(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.declare_queue("q")
@@ -51,9 +51,7 @@ def test_what_a_snapshot_takes_away_and_brings_back_is_told_once_and_why(
     assert broker.dead_letters() == []
 
 
-def test_a_journey_goes_on_after_a_snapshot_was_restored(
-    broker: TestBroker, channel: Channel
-) -> None:
+def test_journey_continues_after_a_restore(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q")
     publish(channel, "m1")
     broker.restore(broker.save())
@@ -62,7 +60,7 @@ def test_a_journey_goes_on_after_a_snapshot_was_restored(
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_a_journey_goes_on_after_a_broker_with_a_log_was_killed(tmp_path: Path, kind: str) -> None:
+def test_journey_continues_after_a_kill_with_a_data_directory(tmp_path: Path, kind: str) -> None:
     with TestBroker(data=tmp_path / "log") as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
@@ -78,7 +76,7 @@ def test_a_journey_goes_on_after_a_broker_with_a_log_was_killed(tmp_path: Path, 
         assert what == ["published", "entered", "delivered", "delivered"]
 
 
-def test_a_reset_is_not_told_in_a_journey_that_a_test_has_already(
+def test_reset_does_not_add_steps_to_an_existing_journey(
     broker: TestBroker, channel: Channel
 ) -> None:
     channel.declare_queue("q")

@@ -1,4 +1,4 @@
-"""The way of one message, without any broker."""
+"""`Step` and `Trail`, tested without a broker."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_a_step_is_shown_with_its_time() -> None:
     )
 
 
-def test_the_steps_of_dead_letters_are_indented_in_the_order_of_everything(
+def test_dead_letter_steps_are_indented_and_chronological(
     family: tuple[Trail, Trail, Trail],
 ) -> None:
     assert family[0].lines() == [
@@ -62,7 +62,7 @@ def test_the_steps_of_dead_letters_are_indented_in_the_order_of_everything(
     ]
 
 
-def test_the_steps_of_dead_letters_are_among_all_steps_but_not_among_its_own(
+def test_dead_letter_steps_are_in_all_steps_but_not_in_steps(
     family: tuple[Trail, Trail, Trail],
 ) -> None:
     first, second, _ = family
@@ -78,7 +78,7 @@ def test_the_steps_of_dead_letters_are_among_all_steps_but_not_among_its_own(
     assert [step.text for step in first.steps] == ["one", "two", "six"]
 
 
-def test_a_message_that_was_dead_lettered_ten_thousand_times_can_be_told() -> None:
+def test_message_dead_lettered_10000_times_can_be_formatted() -> None:
     first = last = trail((0, "0"))
     for number in range(1, 10_000):
         letter = trail((number, str(number)))
@@ -89,7 +89,7 @@ def test_a_message_that_was_dead_lettered_ten_thousand_times_can_be_told() -> No
     assert lines[-1] == f"{' ' * 16}2024-01-01 00:00:00.000  9999"
 
 
-def test_of_very_many_steps_those_in_the_middle_are_counted() -> None:
+def test_middle_steps_of_a_long_trail_are_only_counted() -> None:
     made = trail()
     kept = 0
     for number in range(1000):

@@ -1,4 +1,4 @@
-"""The steps that publishing, consuming and settling leave in the trail of a message."""
+"""The steps that publishing, consuming and settling add to a message's trail."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def delivery(channel: Channel) -> Entry:
     return item
 
 
-def test_every_channel_is_watched(broker: TestBroker) -> None:
+def test_every_channel_is_recorded(broker: TestBroker) -> None:
     channel = broker.connect().channel()
     assert isinstance(channel, FaultyChannel)
     assert channel.recorder is broker.recorder
@@ -45,7 +45,7 @@ def test_every_channel_is_watched(broker: TestBroker) -> None:
 # -- publishing
 
 
-def test_a_message_that_queues_take_is_told_with_their_names(
+def test_publish_records_the_target_queues(
     channel: Channel, recorder: Recorder, clock: ManualClock
 ) -> None:
     channel.declare_queue("r")
@@ -60,7 +60,7 @@ def test_a_message_that_queues_take_is_told_with_their_names(
     assert whats(recorder) == ["published", "entered", "entered"]
 
 
-def test_a_message_that_no_queue_takes_is_unroutable(channel: Channel, recorder: Recorder) -> None:
+def test_message_routed_to_no_queue_is_unroutable(channel: Channel, recorder: Recorder) -> None:
     channel.publish("amq.direct", "nowhere", b"1", mandatory=True)
     (told,) = recorder.publications("/")
     assert (told.queues, told.unroutable, told.mandatory) == ((), True, True)
@@ -83,7 +83,7 @@ def delayed(minutes: int) -> Properties:
     return Properties(headers={"x-delay": minutes * 60_000})
 
 
-def test_a_message_that_an_exchange_holds_is_not_unroutable(
+def test_delayed_message_is_not_unroutable(
     channel: Channel, recorder: Recorder, clock: ManualClock, later: str
 ) -> None:
     channel.publish(later, "k", b"1", delayed(30))
@@ -98,7 +98,7 @@ def test_a_message_that_an_exchange_holds_is_not_unroutable(
     assert (told.queues, told.held, told.unroutable) == (("q",), False, False)
 
 
-def test_the_journey_of_a_message_goes_on_when_an_exchange_lets_go_of_it(
+def test_journey_continues_when_a_delayed_message_is_released(
     channel: Channel, recorder: Recorder, clock: ManualClock, later: str
 ) -> None:
     channel.publish(later, "k", b"1", delayed(30))
@@ -114,7 +114,7 @@ def test_the_journey_of_a_message_goes_on_when_an_exchange_lets_go_of_it(
     ]
 
 
-def test_a_message_that_no_queue_takes_when_an_exchange_lets_go_of_it_is_unroutable(
+def test_delayed_message_without_a_queue_on_release_is_unroutable(
     channel: Channel, recorder: Recorder, clock: ManualClock, later: str
 ) -> None:
     channel.publish(later, "other", b"1", delayed(30))
@@ -124,7 +124,7 @@ def test_a_message_that_no_queue_takes_when_an_exchange_lets_go_of_it_is_unrouta
     assert texts(recorder)[1:] == ["released by exchange 'later'; routed to no queue (dropped)"]
 
 
-def test_what_an_exchange_held_that_is_deleted_is_gone(
+def test_delayed_message_is_dropped_with_its_exchange(
     channel: Channel, recorder: Recorder, later: str
 ) -> None:
     channel.publish(later, "k", b"1", delayed(30))
@@ -139,7 +139,7 @@ def test_what_an_exchange_held_that_is_deleted_is_gone(
 # -- transactions
 
 
-def test_what_is_published_in_a_transaction_is_told_when_it_is_committed(
+def test_publish_in_a_transaction_is_recorded_at_commit(
     channel: Channel, recorder: Recorder
 ) -> None:
     channel.tx_select()
@@ -150,7 +150,7 @@ def test_what_is_published_in_a_transaction_is_told_when_it_is_committed(
     assert whats(recorder) == ["published", "entered"]
 
 
-def test_what_is_rolled_back_was_never_published(channel: Channel, recorder: Recorder) -> None:
+def test_rolled_back_publish_is_not_recorded(channel: Channel, recorder: Recorder) -> None:
     channel.tx_select()
     channel.publish("", "q", b"1")
     channel.tx_rollback()
@@ -159,7 +159,7 @@ def test_what_is_rolled_back_was_never_published(channel: Channel, recorder: Rec
     assert recorder.trails == {}
 
 
-def test_a_message_whose_queue_went_before_the_commit_is_unroutable(
+def test_message_whose_queue_is_deleted_before_the_commit_is_unroutable(
     channel: Channel, recorder: Recorder
 ) -> None:
     channel.tx_select()
@@ -169,7 +169,7 @@ def test_a_message_whose_queue_went_before_the_commit_is_unroutable(
     assert [each.unroutable for each in recorder.publications("/")] == [True]
 
 
-def test_a_message_that_an_exchange_holds_after_a_commit_is_not_unroutable(
+def test_message_delayed_after_a_commit_is_not_unroutable(
     channel: Channel, recorder: Recorder, clock: ManualClock, later: str
 ) -> None:
     channel.tx_select()
@@ -181,7 +181,7 @@ def test_a_message_that_an_exchange_holds_after_a_commit_is_not_unroutable(
     assert channel.declare_queue("q").message_count == 1
 
 
-def test_a_message_whose_holding_exchange_went_before_the_commit_is_unroutable(
+def test_message_whose_delayed_exchange_is_deleted_before_the_commit_is_unroutable(
     channel: Channel, recorder: Recorder, later: str
 ) -> None:
     channel.tx_select()
@@ -191,9 +191,7 @@ def test_a_message_whose_holding_exchange_went_before_the_commit_is_unroutable(
     assert [each.unroutable for each in recorder.publications("/")] == [True]
 
 
-def test_an_ack_in_a_transaction_is_told_when_it_is_committed(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_ack_in_a_transaction_is_recorded_at_commit(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.tx_select()
     got = channel.get("q")
@@ -207,7 +205,7 @@ def test_an_ack_in_a_transaction_is_told_when_it_is_committed(
 # -- settling
 
 
-def test_a_delivery_that_is_acked_leaves_its_queue(channel: Channel, recorder: Recorder) -> None:
+def test_acked_delivery_leaves_its_queue(channel: Channel, recorder: Recorder) -> None:
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
     channel.ack(delivery(channel).tag)
@@ -215,7 +213,7 @@ def test_a_delivery_that_is_acked_leaves_its_queue(channel: Channel, recorder: R
     assert texts(recorder)[-1] == "acked and removed from queue 'q'"
 
 
-def test_all_that_is_acked_at_once_is_told_one_by_one(channel: Channel, recorder: Recorder) -> None:
+def test_multiple_ack_is_recorded_for_each_message(channel: Channel, recorder: Recorder) -> None:
     channel.consume("q", tag="c")
     for body in (b"1", b"2"):
         channel.publish("", "q", body)
@@ -223,15 +221,13 @@ def test_all_that_is_acked_at_once_is_told_one_by_one(channel: Channel, recorder
     assert [whats(recorder, index)[-1] for index in (0, 1)] == ["acked", "acked"]
 
 
-def test_what_needs_no_ack_ends_with_its_delivery(channel: Channel, recorder: Recorder) -> None:
+def test_auto_ack_journey_ends_with_the_delivery(channel: Channel, recorder: Recorder) -> None:
     channel.consume("q", tag="c", no_ack=True)
     channel.publish("", "q", b"1")
     assert whats(recorder) == ["published", "entered", "delivered"]
 
 
-def test_a_message_that_is_got_is_told_with_who_got_it(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_get_is_recorded_with_its_channel(channel: Channel, recorder: Recorder) -> None:
     assert channel.get("q") is None
     assert not recorder.read
     channel.publish("", "q", b"1")
@@ -243,9 +239,7 @@ def test_a_message_that_is_got_is_told_with_who_got_it(
     assert texts(recorder)[-1] == "acked and removed from queue 'q'"
 
 
-def test_a_message_that_is_nacked_goes_back_and_comes_redelivered(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_nacked_message_is_requeued_and_redelivered(channel: Channel, recorder: Recorder) -> None:
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
     channel.nack(delivery(channel).tag)
@@ -255,9 +249,7 @@ def test_a_message_that_is_nacked_goes_back_and_comes_redelivered(
     ]
 
 
-def test_a_message_that_is_rejected_for_another_try_goes_back(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_reject_with_requeue_is_recorded(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     got = channel.get("q")
     assert got is not None
@@ -265,21 +257,21 @@ def test_a_message_that_is_rejected_for_another_try_goes_back(
     assert texts(recorder)[-1] == "rejected by channel 1 of connection 1: requeued to queue 'q'"
 
 
-def test_what_a_lost_channel_held_goes_back(channel: Channel, recorder: Recorder) -> None:
+def test_closing_a_channel_records_requeues(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q")
     channel.close()
     assert texts(recorder)[-1] == "channel 1 of connection 1 closed: requeued to queue 'q'"
 
 
-def test_what_a_lost_connection_held_goes_back(channel: Channel, recorder: Recorder) -> None:
+def test_closing_a_connection_records_requeues(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q")
     channel.connection.close()
     assert texts(recorder)[-1] == "channel 1 of connection 1 closed: requeued to queue 'q'"
 
 
-def test_what_a_channel_recovers_goes_back(channel: Channel, recorder: Recorder) -> None:
+def test_recover_records_requeues(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q")
     channel.recover()
@@ -290,7 +282,7 @@ def test_what_a_channel_recovers_goes_back(channel: Channel, recorder: Recorder)
 
 
 @pytest.mark.parametrize("requeue", [False, True])
-def test_what_is_nacked_after_its_queue_was_deleted_is_gone_with_it(
+def test_message_nacked_after_its_queue_was_deleted_is_dropped(
     channel: Channel, recorder: Recorder, requeue: bool
 ) -> None:
     channel.publish("", "q", b"1")
@@ -303,9 +295,7 @@ def test_what_is_nacked_after_its_queue_was_deleted_is_gone_with_it(
     ]
 
 
-def test_a_message_that_is_got_without_an_ack_ends_with_that(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_auto_ack_get_ends_the_journey(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q", no_ack=True)
     assert whats(recorder) == ["published", "entered", "delivered"]
@@ -316,7 +306,7 @@ def test_a_message_that_is_got_without_an_ack_ends_with_that(
 # -- what the broker makes another object of
 
 
-def test_a_direct_reply_is_published_before_it_is_delivered_on_every_version() -> None:
+def test_direct_reply_is_published_before_it_is_delivered_in_every_profile() -> None:
     for profile in ("rabbitmq-3.13", "rabbitmq-4.2"):
         with TestBroker(profile=profile) as broker:
             channel = broker.connect().channel()
@@ -330,7 +320,7 @@ def test_a_direct_reply_is_published_before_it_is_delivered_on_every_version() -
 @pytest.mark.parametrize(
     ("answer", "word"), [("ack", "acked"), ("nack", "nacked"), ("reject", "rejected")]
 )
-def test_a_message_of_a_stream_is_followed_to_each_reader_and_stays(
+def test_stream_message_is_recorded_for_each_consumer_and_retained(
     channel: Channel, recorder: Recorder, answer: str, word: str
 ) -> None:
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -350,7 +340,7 @@ def test_a_message_of_a_stream_is_followed_to_each_reader_and_stays(
 
 @pytest.mark.parametrize("mode", ["plain", "transaction"])
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_a_message_is_followed_through_a_broker_with_a_log(
+def test_message_is_tracked_in_a_broker_with_a_data_directory(
     tmp_path: Path, kind: str, mode: str
 ) -> None:
     with TestBroker(data=tmp_path / "log") as broker:
@@ -371,7 +361,7 @@ def test_a_message_is_followed_through_a_broker_with_a_log(
         assert len(broker.recorder.trails) == 2
 
 
-def test_a_message_that_was_out_of_memory_is_still_the_same(tmp_path: Path) -> None:
+def test_paged_out_message_keeps_its_trail(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path / "log") as broker:
         channel = broker.connect().channel()
         channel.declare_queue("long", durable=True)
@@ -388,11 +378,11 @@ def test_a_message_that_was_out_of_memory_is_still_the_same(tmp_path: Path) -> N
 # -- what is put into the outbox of a connection is told, and comes out as ever
 
 
-def test_every_connection_has_an_outbox_that_is_watched(broker: TestBroker) -> None:
+def test_every_connection_has_a_recording_delivery_queue(broker: TestBroker) -> None:
     assert isinstance(broker.connect().outbox, FaultyOutbox)
 
 
-def test_a_delivery_is_told_and_comes_out(channel: Channel, recorder: Recorder) -> None:
+def test_delivery_is_recorded_and_passed_on(channel: Channel, recorder: Recorder) -> None:
     channel.declare_queue("q")
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
@@ -405,9 +395,7 @@ def test_a_delivery_is_told_and_comes_out(channel: Channel, recorder: Recorder) 
     assert list(recorder.read) == [("/", "q")]
 
 
-def test_a_delivery_to_a_consumer_that_does_not_ack_is_told_as_such(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_auto_ack_delivery_is_marked_as_such(channel: Channel, recorder: Recorder) -> None:
     channel.declare_queue("q")
     channel.consume("q", tag="c", no_ack=True)
     channel.publish("", "q", b"1")
@@ -416,7 +404,7 @@ def test_a_delivery_to_a_consumer_that_does_not_ack_is_told_as_such(
     )
 
 
-def test_a_mandatory_message_that_goes_back_is_told(channel: Channel, recorder: Recorder) -> None:
+def test_returned_mandatory_message_is_recorded(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "nowhere", b"1", mandatory=True)
     assert type(channel.connection.outbox.popleft()) is Returned
     assert texts(recorder)[-1] == "returned to its publisher: 312 NO_ROUTE"

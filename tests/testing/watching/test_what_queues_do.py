@@ -1,4 +1,4 @@
-"""The steps that expiry, dead-lettering, refusal and purging leave in the trail of a message."""
+"""The steps that expiration, dead-lettering, overflow and purging add to a message's trail."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def reject(channel: Channel, queue: str, requeue: bool = False) -> None:
 # -- deaths
 
 
-def test_a_message_that_expires_is_told_with_the_time_and_where_it_came_to(
+def test_expiration_is_recorded_with_its_time_and_target_queue(
     channel: Channel, recorder: Recorder, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", arguments={**TO_DEAD, "x-message-ttl": 1_800_000})
@@ -68,7 +68,7 @@ def test_a_message_that_expires_is_told_with_the_time_and_where_it_came_to(
     ]
 
 
-def test_a_message_that_expires_without_a_dead_letter_exchange_is_gone(
+def test_expired_message_without_a_dead_letter_exchange_is_discarded(
     channel: Channel, recorder: Recorder, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 1000})
@@ -81,7 +81,7 @@ def test_a_message_that_expires_without_a_dead_letter_exchange_is_gone(
     )
 
 
-def test_a_message_that_is_rejected_dies_and_is_not_told_as_acked(
+def test_rejected_message_is_recorded_as_dead_and_not_as_acked(
     channel: Channel, recorder: Recorder
 ) -> None:
     channel.declare_queue("q", arguments=TO_DEAD)
@@ -100,7 +100,7 @@ def test_a_message_that_is_rejected_dies_and_is_not_told_as_acked(
     assert [step.what for step in letter.steps] == ["dead-lettered", "entered"]
 
 
-def test_a_message_that_is_rejected_without_a_dead_letter_exchange_is_gone(
+def test_rejected_message_without_a_dead_letter_exchange_is_discarded(
     channel: Channel, recorder: Recorder
 ) -> None:
     channel.declare_queue("q")
@@ -113,7 +113,7 @@ def test_a_message_that_is_rejected_without_a_dead_letter_exchange_is_gone(
     )
 
 
-def test_the_oldest_message_dies_of_one_too_many(channel: Channel, recorder: Recorder) -> None:
+def test_length_limit_drops_the_oldest_message(channel: Channel, recorder: Recorder) -> None:
     channel.declare_queue("q", arguments={**TO_DEAD, "x-max-length": 1})
     for body in (b"1", b"2"):
         channel.publish("", "q", body)
@@ -123,7 +123,7 @@ def test_the_oldest_message_dies_of_one_too_many(channel: Channel, recorder: Rec
     assert [step.what for step in trail(recorder, 1).steps] == ["published", "entered"]
 
 
-def test_a_message_dies_of_too_many_tries_in_a_quorum_queue(
+def test_delivery_limit_drops_a_message_from_a_quorum_queue(
     channel: Channel, recorder: Recorder
 ) -> None:
     arguments = {**TO_DEAD, "x-queue-type": "quorum", "x-delivery-limit": 1}
@@ -137,9 +137,7 @@ def test_a_message_dies_of_too_many_tries_in_a_quorum_queue(
     assert "dropped by queue 'q' because of its delivery limit" in texts(recorder)
 
 
-def test_a_dead_letter_exchange_that_is_missing_is_named(
-    channel: Channel, recorder: Recorder
-) -> None:
+def test_missing_dead_letter_exchange_is_named(channel: Channel, recorder: Recorder) -> None:
     channel.declare_queue("q", arguments={"x-dead-letter-exchange": "missing"})
     channel.publish("", "q", b"1")
     reject(channel, "q")
@@ -151,7 +149,7 @@ def test_a_dead_letter_exchange_that_is_missing_is_named(
     ]
 
 
-def test_a_dead_letter_that_no_queue_takes_is_gone(channel: Channel, recorder: Recorder) -> None:
+def test_unroutable_dead_letter_is_dropped(channel: Channel, recorder: Recorder) -> None:
     channel.declare_queue("q", arguments={"x-dead-letter-exchange": "amq.fanout"})
     channel.publish("", "q", b"1")
     reject(channel, "q")
@@ -163,7 +161,7 @@ def test_a_dead_letter_that_no_queue_takes_is_gone(channel: Channel, recorder: R
     )
 
 
-def test_a_dead_letter_that_goes_round_without_being_rejected_is_said_to(
+def test_dead_letter_cycle_is_recorded(
     channel: Channel, recorder: Recorder, clock: ManualClock
 ) -> None:
     arguments: dict[str, FieldValue] = {"x-message-ttl": 10, "x-dead-letter-exchange": ""}
@@ -179,7 +177,7 @@ def test_a_dead_letter_that_goes_round_without_being_rejected_is_said_to(
     )
 
 
-def test_a_dead_letter_that_an_exchange_holds_is_followed_further(
+def test_delayed_dead_letter_is_tracked_after_its_release(
     channel: Channel, recorder: Recorder, clock: ManualClock
 ) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -200,7 +198,7 @@ def test_a_dead_letter_that_an_exchange_holds_is_followed_further(
 # -- refusals
 
 
-def test_a_full_queue_that_refuses_is_told_with_the_time(
+def test_overflow_rejection_is_recorded_with_its_time(
     channel: Channel, recorder: Recorder, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -212,7 +210,9 @@ def test_a_full_queue_that_refuses_is_told_with_the_time(
     assert refused.text == "rejected by queue 'q', which is full"
 
 
-def test_a_full_queue_may_dead_letter_what_it_refuses(channel: Channel, recorder: Recorder) -> None:
+def test_full_queue_can_dead_letter_a_rejected_publish(
+    channel: Channel, recorder: Recorder
+) -> None:
     arguments = {**TO_DEAD, "x-max-length": 1, "x-overflow": "reject-publish-dlx"}
     channel.declare_queue("q", arguments=arguments)
     for body in (b"1", b"2"):
@@ -236,7 +236,7 @@ def test_a_full_queue_may_dead_letter_what_it_refuses(channel: Channel, recorder
         ("delete_queue", "deleted with queue 'q'"),
     ],
 )
-def test_what_is_purged_or_deleted_with_its_queue_is_no_death(
+def test_purged_or_deleted_messages_are_not_dead_letters(
     channel: Channel, recorder: Recorder, way: str, text: str
 ) -> None:
     channel.declare_queue("q", arguments=TO_DEAD)
@@ -246,7 +246,7 @@ def test_what_is_purged_or_deleted_with_its_queue_is_no_death(
     assert texts(recorder)[-1] == text
 
 
-def test_what_a_stream_lets_go_of_is_removed(channel: Channel, recorder: Recorder) -> None:
+def test_message_past_stream_retention_is_removed(channel: Channel, recorder: Recorder) -> None:
     arguments: dict[str, FieldValue] = {"x-queue-type": "stream", "x-max-length-bytes": 1}
     channel.declare_queue("s", durable=True, arguments=arguments)
     for body in (b"1", b"2"):

@@ -1,4 +1,4 @@
-"""Both connections of pika 1.5 behind the same few functions: what a table of faults is about."""
+"""A common interface to both pika 1.5 connection classes, for table-driven fault tests."""
 
 from __future__ import annotations
 

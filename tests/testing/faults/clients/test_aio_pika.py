@@ -1,4 +1,4 @@
-"""What aio-pika sees: errors of its own, and a robust connection that comes back."""
+"""Faults as aio-pika sees them: its exceptions, and the recovery of a robust connection."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_nack_is_a_delivery_error(broker: TestBroker, faults: Faults) -> None:
 
 
 @pytest.mark.parametrize("end", ["close_connection", "abort"])
-def test_a_robust_connection_comes_back_with_its_consumer(
+def test_robust_connection_reconnects_with_its_consumer(
     broker: TestBroker, faults: Faults, end: str
 ) -> None:
     async def main() -> None:
@@ -87,7 +87,7 @@ def test_a_robust_connection_comes_back_with_its_consumer(
     asyncio.run(main())
 
 
-def test_a_robust_connection_outlives_the_broker(broker: TestBroker) -> None:
+def test_robust_connection_survives_a_broker_restart(broker: TestBroker) -> None:
     async def main() -> None:
         async with robust(broker) as worker:
             await worker.publish(b"1")
@@ -102,7 +102,7 @@ def test_a_robust_connection_outlives_the_broker(broker: TestBroker) -> None:
     asyncio.run(main())
 
 
-def test_an_ack_that_was_lost_means_that_it_comes_again(broker: TestBroker, faults: Faults) -> None:
+def test_lost_ack_causes_a_redelivery(broker: TestBroker, faults: Faults) -> None:
     async def main() -> None:
         async with robust(broker) as worker:
             lost = asyncio.Event()

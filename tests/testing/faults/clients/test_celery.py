@@ -1,4 +1,4 @@
-"""What a Celery worker does whose connection is closed: it comes back, and does each task."""
+"""A Celery worker whose connection is closed reconnects and runs every task."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def close_worker(broker: TestBroker) -> None:
 
 
 @pytest.mark.parametrize(("task", "times"), [("early", 1), ("late", 2)])
-def test_a_worker_that_is_closed_in_the_middle_of_a_task_comes_back(
+def test_worker_reconnects_after_a_close_during_a_task(
     broker: TestBroker, faults: Faults, application: Application, task: str, times: int
 ) -> None:
     """What it acks when it is done comes again; what it had acked before does not."""
@@ -99,7 +99,7 @@ def test_a_worker_that_is_closed_in_the_middle_of_a_task_comes_back(
     broker.assert_queue("celery", ready=0, unacked=0)
 
 
-def test_a_task_whose_ack_was_lost_is_done_again(
+def test_task_runs_again_after_a_lost_ack(
     broker: TestBroker, faults: Faults, application: Application
 ) -> None:
     application.gate.set()
@@ -116,7 +116,7 @@ def test_a_task_whose_ack_was_lost_is_done_again(
 
 
 @pytest.mark.parametrize("pool", ["solo", "threads"])
-def test_the_last_ack_comes_and_the_worker_ends_at_once(
+def test_last_ack_arrives_and_the_worker_stops_promptly(
     broker: TestBroker, application: Application, pool: str
 ) -> None:
     """Celery looks for both only when something comes, or after ten seconds: heartbeats do."""

@@ -1,4 +1,4 @@
-"""What pika sees of each fault, and where the message is then: the tables of docs/faults.md."""
+"""Faults as pika sees them, and the fate of the message: the tables in docs/faults.md."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def start(function: Callable[[], object]) -> tuple[threading.Thread, list[object
         ("deliver_twice", (), None, "", b"122"),
     ],
 )
-def test_a_publisher_sees(
+def test_publisher_gets_the_documented_exception(
     broker: TestBroker,
     faults: Faults,
     client: Blocking,
@@ -80,7 +80,7 @@ def test_a_publisher_sees(
     assert faults.happened[0].what == action
 
 
-def test_a_publisher_waits_for_a_lost_confirm_for_ever(
+def test_publisher_waits_forever_for_a_lost_confirm(
     broker: TestBroker, faults: Faults, client: Blocking, clock: ManualClock
 ) -> None:
     heard = threading.Event()
@@ -94,7 +94,7 @@ def test_a_publisher_waits_for_a_lost_confirm_for_ever(
     assert seen == [LOST]
 
 
-def test_a_publisher_waits_for_a_late_confirm_as_long_as_the_test_says(
+def test_publisher_waits_until_a_delayed_confirm_is_sent(
     broker: TestBroker, faults: Faults, client: Blocking, clock: ManualClock
 ) -> None:
     heard = threading.Event()
@@ -108,7 +108,7 @@ def test_a_publisher_waits_for_a_late_confirm_as_long_as_the_test_says(
     assert seen == [None]
 
 
-def test_a_publisher_is_blocked_and_told_so(
+def test_blocked_publisher_is_notified(
     broker: TestBroker, faults: Faults, client: Blocking, clock: ManualClock
 ) -> None:
     told: queue.Queue[str] = queue.Queue()
@@ -158,7 +158,7 @@ def test_a_consumer_gets_a_delivery_twice(
         ("kill", (), LOST),
     ],
 )
-def test_a_consumer_loses_its_channel_or_connection_and_the_message_comes_again(
+def test_message_is_redelivered_after_a_channel_or_connection_fault(
     broker: TestBroker,
     faults: Faults,
     client: Blocking,
@@ -178,7 +178,7 @@ def test_a_consumer_loses_its_channel_or_connection_and_the_message_comes_again(
     assert again.wait(1) == [(b"1", True)]
 
 
-def test_what_was_acked_comes_again_when_the_ack_was_lost(
+def test_message_is_redelivered_after_a_lost_ack(
     broker: TestBroker, faults: Faults, client: Blocking, dial: Dial
 ) -> None:
     heard = threading.Event()
@@ -194,7 +194,7 @@ def test_what_was_acked_comes_again_when_the_ack_was_lost(
     assert again.wait(1) == [(b"1", True)]
 
 
-def test_what_goes_back_comes_in_another_order(
+def test_requeued_messages_are_reordered(
     broker: TestBroker, faults: Faults, client: Blocking, dial: Dial
 ) -> None:
     for number in range(6):
@@ -213,7 +213,7 @@ def test_what_goes_back_comes_in_another_order(
 # -- at anything else
 
 
-def test_an_end_can_be_at_whatever_a_client_asks_for(
+def test_close_fault_works_for_each_kind_of_client_request(
     faults: Faults, client: Blocking, dial: Dial
 ) -> None:
     client.publish(b"1")
@@ -230,7 +230,7 @@ def test_an_end_can_be_at_whatever_a_client_asks_for(
     dial()
 
 
-def test_a_login_is_refused_although_the_password_is_right(faults: Faults, dial: Dial) -> None:
+def test_login_is_rejected_despite_a_correct_password(faults: Faults, dial: Dial) -> None:
     faults.refuse_logins(times=2)
     for _ in range(2):
         with pytest.raises(errors.ProbableAuthenticationError, match="ACCESS_REFUSED"):
@@ -238,7 +238,7 @@ def test_a_login_is_refused_although_the_password_is_right(faults: Faults, dial:
     dial()
 
 
-def test_a_half_open_socket_says_nothing_until_somebody_misses_heartbeats(
+def test_half_open_socket_is_silent_until_heartbeats_are_missed(
     broker: TestBroker, faults: Faults, dial: Dial, clock: ManualClock
 ) -> None:
     client = dial(heartbeat=60)
@@ -260,7 +260,7 @@ def test_a_half_open_socket_says_nothing_until_somebody_misses_heartbeats(
     ]
 
 
-def test_what_comes_in_pieces_is_whole_in_the_end(
+def test_split_writes_arrive_intact(
     broker: TestBroker, faults: Faults, client: Blocking, dial: Dial
 ) -> None:
     for number, splitting in enumerate(({"size": 1}, {"seed": 7})):
@@ -273,7 +273,7 @@ def test_what_comes_in_pieces_is_whole_in_the_end(
         other.close()
 
 
-def test_a_broker_that_comes_back_has_what_was_confirmed(
+def test_confirmed_messages_survive_a_restart(
     broker: TestBroker, client: Blocking, dial: Dial
 ) -> None:
     client.publish(b"1")
@@ -288,7 +288,7 @@ def test_a_broker_that_comes_back_has_what_was_confirmed(
     assert again.wait(1) == [(b"1", False)]
 
 
-def test_connections_are_closed_at_once(faults: Faults, dial: Dial) -> None:
+def test_now_closes_connections_immediately(faults: Faults, dial: Dial) -> None:
     one, other = dial(), dial()
     faults.now("connection 2").close_connection(320, "maintenance")
     with pytest.raises(CLOSED, match="320, .*maintenance"):
