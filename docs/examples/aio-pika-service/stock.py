@@ -1,6 +1,6 @@
-"""Reserves goods: hears `order.placed`, and says `stock.reserved` or `stock.short`.
+"""Reserves stock: consumes `order.placed`, and publishes `stock.reserved` or `stock.short`.
 
-An order that makes it fail six times is parked in the queue `stock.failed`.
+An order that fails six times is dead-lettered to the queue `stock.failed`.
 """
 
 import asyncio
@@ -17,35 +17,35 @@ from aio_pika.abc import AbstractIncomingMessage, AbstractRobustConnection
 FAILED = {"x-queue-type": "quorum"}
 ORDERS = {
     "x-queue-type": "quorum",
-    "x-delivery-limit": 5,  # attempts after the first; a lost connection costs one, too
+    "x-delivery-limit": 5,  # retries after the first attempt; a lost connection counts as one
     "x-dead-letter-exchange": "",
     "x-dead-letter-routing-key": "stock.failed",
 }
 PREFETCH = 20
-"""How many orders are at work at the same time."""
-GRACE = 10
-"""Seconds that they have when the service is to stop; what is not done then comes again."""
+"""Maximum number of orders that are processed concurrently."""
+SHUTDOWN_TIMEOUT = 10
+"""Seconds to let orders finish on shutdown. Unfinished orders are redelivered."""
 
 
 @dataclass
 class Stock:
-    """How many there are of each article; a service with a future has a database."""
+    """The quantity of each article in stock. A real service would use a database."""
 
-    left: dict[str, int]
-    answers: dict[int, bool] = field(default_factory=dict)
+    available: dict[str, int]
+    results: dict[int, bool] = field(default_factory=dict)
 
     def reserve(self, order: int, article: str, count: int) -> bool:
-        """Whether there are enough. An order may come twice, and is reserved once."""
-        if order not in self.answers:
-            self.answers[order] = enough = self.left[article] >= count
+        """Reserve articles, and return whether there were enough. Idempotent per order."""
+        if order not in self.results:
+            self.results[order] = enough = self.available[article] >= count
             if enough:
-                self.left[article] -= count
-        return self.answers[order]
+                self.available[article] -= count
+        return self.results[order]
 
 
 @asynccontextmanager
 async def serve(url: str, stock: Stock) -> AsyncIterator[AbstractRobustConnection]:
-    """Reserve goods for as long as the context lasts, over any number of lost connections."""
+    """Process orders until the context exits, reconnecting whenever the connection is lost."""
     async with await aio_pika.connect_robust(url) as connection:
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=PREFETCH)
@@ -56,7 +56,7 @@ async def serve(url: str, stock: Stock) -> AsyncIterator[AbstractRobustConnectio
         slots = asyncio.Semaphore(PREFETCH)
 
         async def reserve(message: AbstractIncomingMessage) -> None:
-            async with slots, message.process(requeue=True):  # acks at the end
+            async with slots, message.process(requeue=True):  # acks on exit
                 order = json.loads(message.body)
                 enough = stock.reserve(order["id"], order["article"], order["count"])
                 event = aio_pika.Message(
@@ -64,14 +64,14 @@ async def serve(url: str, stock: Stock) -> AsyncIterator[AbstractRobustConnectio
                     content_type="application/json",
                     delivery_mode=aio_pika.DeliveryMode.PERSISTENT,
                 )
-                # It returns when the broker has confirmed the event.
+                # This returns once the broker has confirmed the event.
                 await shop.publish(event, "stock.reserved" if enough else "stock.short")
 
         await orders.consume(reserve)
         yield connection
         with suppress(TimeoutError):
-            async with asyncio.timeout(GRACE):
-                for _ in range(PREFETCH):  # an order at work has one of them
+            async with asyncio.timeout(SHUTDOWN_TIMEOUT):
+                for _ in range(PREFETCH):  # each order in progress holds a slot
                     await slots.acquire()
 
 

@@ -16,22 +16,22 @@ ADA, BOB, EDITOR = "ada@example.com", "bob@example.com", "editor@example.com"
 
 @pytest.fixture
 def failures() -> list[OSError]:
-    """What is to go wrong, one by one."""
+    """Errors for the mail server to raise, one per attempt."""
     return []
 
 
 @pytest.fixture
-def letters(monkeypatch: pytest.MonkeyPatch, failures: list[OSError]) -> list[tuple[str, str]]:
-    """What the mail server got."""
-    letters: list[tuple[str, str]] = []
+def emails(monkeypatch: pytest.MonkeyPatch, failures: list[OSError]) -> list[tuple[str, str]]:
+    """The emails that the mail server received."""
+    emails: list[tuple[str, str]] = []
 
     def deliver(to: str, subject: str) -> None:
         if failures:
             raise failures.pop()
-        letters.append((to, subject))
+        emails.append((to, subject))
 
     monkeypatch.setattr(mailing, "deliver", deliver)
-    return letters
+    return emails
 
 
 @pytest.fixture(params=["in process", "over AMQP"])
@@ -49,49 +49,49 @@ def worker(app: Celery) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("worker")
-def test_a_new_customer_is_asked_after_20_minutes(
-    broker: TestBroker, broker_clock: ManualClock, letters: list[tuple[str, str]]
+def test_new_customer_gets_a_follow_up_after_20_minutes(
+    broker: TestBroker, broker_clock: ManualClock, emails: list[tuple[str, str]]
 ) -> None:
     welcome(ADA)
     broker.settle()
-    assert letters == [(ADA, "Welcome")]
+    assert emails == [(ADA, "Welcome")]
     broker_clock.advance("20m")
     broker.settle()
-    assert letters == [(ADA, "Welcome"), (ADA, "Can we help?")]
+    assert emails == [(ADA, "Welcome"), (ADA, "Can we help?")]
 
 
 @pytest.mark.usefixtures("worker")
-def test_a_letter_is_sent_again_when_the_mail_server_was_away(
+def test_email_is_retried_while_the_mail_server_is_down(
     broker: TestBroker,
     broker_clock: ManualClock,
-    letters: list[tuple[str, str]],
+    emails: list[tuple[str, str]],
     failures: list[OSError],
 ) -> None:
-    failures += [ConnectionRefusedError("nobody there")] * 2
+    failures += [ConnectionRefusedError("mail server is down")] * 2
     send.delay(ADA, "Your order")
     broker.settle()
     broker_clock.advance("19m")
     broker.settle()
-    assert letters == []
+    assert emails == []
     broker_clock.advance("1m")
     broker.settle()
-    assert letters == [(ADA, "Your order")]
+    assert emails == [(ADA, "Your order")]
 
 
 @pytest.mark.usefixtures("worker")
-def test_the_editor_hears_when_the_newsletter_is_out(
-    broker: TestBroker, letters: list[tuple[str, str]]
+def test_editor_is_notified_after_the_newsletter_is_sent(
+    broker: TestBroker, emails: list[tuple[str, str]]
 ) -> None:
     newsletter([ADA, BOB], "News")
     broker.settle()
-    assert letters == [(ADA, "News"), (BOB, "News"), (EDITOR, "2 letters are out")]
+    assert emails == [(ADA, "News"), (BOB, "News"), (EDITOR, "2 emails were sent")]
 
 
-def test_urgent_letters_overtake_the_newsletter(
-    app: Celery, broker: TestBroker, letters: list[tuple[str, str]]
+def test_urgent_emails_overtake_the_newsletter(
+    app: Celery, broker: TestBroker, emails: list[tuple[str, str]]
 ) -> None:
     newsletter([ADA, BOB], "News")
     welcome(ADA)
     with start_worker(app, perform_ping_check=False):
         broker.settle()
-    assert letters[0] == (ADA, "Welcome")
+    assert emails[0] == (ADA, "Welcome")

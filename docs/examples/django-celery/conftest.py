@@ -1,4 +1,4 @@
-"""The database of the tests; with pytest-django this file is not needed."""
+"""Creates the test database. With pytest-django, this file is not needed."""
 
 from collections.abc import Iterator
 
@@ -11,7 +11,7 @@ from django.test.utils import (
     teardown_test_environment,
 )
 
-import shop  # noqa: F401 -- says where the settings are
+import shop  # noqa: F401 -- sets DJANGO_SETTINGS_MODULE
 
 django.setup()
 

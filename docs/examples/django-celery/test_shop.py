@@ -8,7 +8,7 @@ from shop.models import Order
 
 
 class OrderTest(BrokerTestCase, TransactionTestCase):
-    """`TestCase` will not do: in there nothing is ever committed."""
+    """Uses `TransactionTestCase`, because Django's `TestCase` never commits."""
 
     def setUp(self) -> None:
         celery_app.conf.broker_url = "minibroker+memory://"
@@ -20,7 +20,7 @@ class OrderTest(BrokerTestCase, TransactionTestCase):
             self.broker.settle()
         assert Order.objects.exclude(invoice="").count() == 2
 
-    def test_no_invoice_is_asked_for_when_nothing_was_ordered(self) -> None:
+    def test_no_task_is_sent_if_the_transaction_fails(self) -> None:
         assert self.client.post("/orders", {"tea": 2, "cups": -1}).status_code == 400
         assert not Order.objects.exists()
         self.broker.assert_not_published()

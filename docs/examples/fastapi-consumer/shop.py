@@ -1,7 +1,7 @@
-"""A shop that cancels each order which is not paid within half an hour.
+"""A shop that cancels orders that are not paid within 30 minutes.
 
-The endpoint puts the order into a queue in which it expires. What has expired is dead-lettered to
-another queue, and that one the application consumes.
+The endpoint publishes each order to a queue with a TTL. Expired messages are dead-lettered to a
+second queue, which the application consumes.
 """
 
 import os
@@ -22,12 +22,12 @@ OPEN = {
     "x-dead-letter-routing-key": "orders.due",
 }
 orders: dict[str, str] = {}
-"""Their states by their numbers; a shop with a future has a database."""
+"""The state of each order, by order number. A real shop would use a database."""
 
 
 async def cancel_unpaid(message: AbstractIncomingMessage) -> None:
-    """The time of an order is over."""
-    async with message.process(requeue=True):  # acks at the end
+    """Cancel an order whose payment deadline has passed, unless it was paid."""
+    async with message.process(requeue=True):  # acks on exit
         number = message.body.decode()
         if orders.get(number) == "open":
             orders[number] = "cancelled"
@@ -35,7 +35,7 @@ async def cancel_unpaid(message: AbstractIncomingMessage) -> None:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    """Consume for as long as the application runs."""
+    """Declare the queues, and consume due orders while the application runs."""
     async with await aio_pika.connect_robust(os.environ["AMQP_URL"]) as connection:
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=20)
@@ -51,7 +51,7 @@ app = FastAPI(lifespan=lifespan)
 
 @app.post("/orders", status_code=201)
 async def place_order() -> dict[str, str]:
-    """Answers when the broker has confirmed that it keeps the time."""
+    """Create an order, and respond once the broker has confirmed its timer message."""
     number = str(uuid4())
     message = aio_pika.Message(number.encode(), delivery_mode=aio_pika.DeliveryMode.PERSISTENT)
     try:
@@ -64,7 +64,7 @@ async def place_order() -> dict[str, str]:
 
 @app.post("/orders/{number}/payment", status_code=204)
 async def pay(number: str) -> None:
-    """Only what is open can be paid."""
+    """Mark an open order as paid."""
     if orders.get(number) != "open":
         raise HTTPException(409, f"order {number} is {orders.get(number, 'unknown')}")
     orders[number] = "paid"
@@ -72,7 +72,7 @@ async def pay(number: str) -> None:
 
 @app.get("/orders/{number}")
 async def show(number: str) -> dict[str, str]:
-    """The state of an order."""
+    """Return the state of an order."""
     if number not in orders:
         raise HTTPException(404)
     return {"state": orders[number]}

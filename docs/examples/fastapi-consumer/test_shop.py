@@ -17,11 +17,11 @@ def client(broker_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestCli
 
 @pytest.fixture
 def number(client: TestClient) -> str:
-    """That of an open order."""
+    """The number of a newly placed order."""
     return str(client.post("/orders").json()["number"])
 
 
-def test_an_order_that_is_not_paid_within_half_an_hour_is_cancelled(
+def test_unpaid_order_is_cancelled_after_30_minutes(
     broker: TestBroker, broker_clock: ManualClock, client: TestClient, number: str
 ) -> None:
     broker_clock.advance("29m")
@@ -33,7 +33,7 @@ def test_an_order_that_is_not_paid_within_half_an_hour_is_cancelled(
     assert client.post(f"/orders/{number}/payment").status_code == 409
 
 
-def test_an_order_that_was_paid_stays_so(
+def test_paid_order_is_not_cancelled(
     broker: TestBroker, broker_clock: ManualClock, client: TestClient, number: str
 ) -> None:
     client.post(f"/orders/{number}/payment")
@@ -43,7 +43,7 @@ def test_an_order_that_was_paid_stays_so(
     assert client.get(f"/orders/{number}").json() == {"state": "paid"}
 
 
-def test_nothing_is_ordered_when_the_broker_refuses_the_message(
+def test_order_fails_if_the_broker_nacks_the_message(
     broker: TestBroker, client: TestClient
 ) -> None:
     broker.faults.after(publish=1).nack()

@@ -1,7 +1,7 @@
-"""Charges cards: hears `order.placed`, and says `order.paid`.
+"""Charges cards: consumes `order.placed`, and publishes `order.paid`.
 
-When the bank cannot be reached an order waits for ten minutes in `payments.later`; after three
-attempts it is parked in `payments.failed`.
+If the bank is unreachable, an order waits for ten minutes in `payments.later` and is then retried.
+After three attempts it is parked in `payments.failed`.
 """
 
 import asyncio
@@ -31,19 +31,19 @@ LATER = RabbitQueue(
 )
 FAILED = RabbitQueue("payments.failed", durable=True)
 ATTEMPTS = 3
-GRACE = 10
-"""Seconds that an order at work has when the service is to stop."""
+SHUTDOWN_TIMEOUT = 10
+"""Seconds to let an order in progress finish on shutdown."""
 
 
 class Order(BaseModel):
-    """What was ordered; it may come twice, and the bank knows by the id."""
+    """An order. It may be delivered twice, so the bank deduplicates by `id`."""
 
     id: int
     amount: int
 
 
 class Paid(BaseModel):
-    """What the shop hears."""
+    """The `order.paid` event."""
 
     order: int
 
@@ -51,23 +51,23 @@ class Paid(BaseModel):
 Charge = Callable[[Order], Awaitable[None]]
 
 
-def rejected(message: RabbitMessage) -> int:
-    """How often this service has rejected the message: the broker counts it."""
+def rejection_count(message: RabbitMessage) -> int:
+    """Return how often this service has rejected the message, according to `x-death`."""
     deaths: list[dict[str, Any]] = message.headers.get("x-death", [])
     return sum(death["count"] for death in deaths if death["queue"] == PAYMENTS.name)
 
 
 def make_broker(url: str, charge: Charge) -> RabbitBroker:
-    """The service, which begins with `start`."""
-    broker = RabbitBroker(url, graceful_timeout=GRACE)
+    """Create the service. Call `start` on the result to begin consuming."""
+    broker = RabbitBroker(url, graceful_timeout=SHUTDOWN_TIMEOUT)
 
-    # Rejected when it raises, and acked when the shop has been told.
+    # The message is rejected if the handler raises, and acked after the result is published.
     @broker.subscriber(PAYMENTS, SHOP, ack_policy=AckPolicy.REJECT_ON_ERROR)
     async def pay(order: Order, message: RabbitMessage) -> None:
         try:
             await charge(order)
         except ConnectionError:
-            if rejected(message) + 1 < ATTEMPTS:
+            if rejection_count(message) + 1 < ATTEMPTS:
                 raise
             await broker.publish(order, FAILED, persist=True)
         else:
@@ -77,13 +77,13 @@ def make_broker(url: str, charge: Charge) -> RabbitBroker:
 
 
 async def declare(broker: RabbitBroker) -> None:
-    """The queues that nobody subscribes to."""
+    """Declare the queues that have no subscriber to declare them."""
     for queue in (LATER, FAILED):
         await broker.declare_queue(queue)
 
 
 async def charge_at_the_bank(order: Order) -> None:
-    """A service with a future asks a bank."""
+    """Do nothing. A real service would call a payment provider here."""
 
 
 async def main() -> None:

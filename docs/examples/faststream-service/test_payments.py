@@ -9,16 +9,16 @@ from payments import SHOP, Order, declare, make_broker
 
 
 class Bank:
-    """One that cannot be reached for the first few times."""
+    """A fake bank that is unreachable for the first `failures` calls."""
 
     def __init__(self) -> None:
-        self.away = 0
+        self.failures = 0
         self.charged: list[int] = []
 
     async def charge(self, order: Order) -> None:
-        if self.away:
-            self.away -= 1
-            raise ConnectionError("the bank is away")
+        if self.failures:
+            self.failures -= 1
+            raise ConnectionError("the bank is unreachable")
         self.charged.append(order.id)
 
 
@@ -29,13 +29,13 @@ def bank() -> Bank:
 
 @pytest_asyncio.fixture
 async def service(broker_url: str, bank: Bank) -> AsyncIterator[RabbitBroker]:
-    async with make_broker(broker_url, bank.charge) as made:
-        await declare(made)
-        await made.start()
-        yield made
+    async with make_broker(broker_url, bank.charge) as service:
+        await declare(service)
+        await service.start()
+        yield service
 
 
-async def test_an_order_is_paid_and_the_shop_hears_of_it(
+async def test_order_is_charged_and_an_event_is_published(
     broker: TestBroker, service: RabbitBroker, bank: Bank
 ) -> None:
     await service.publish(Order(id=7, amount=30), "order.placed", SHOP)
@@ -44,10 +44,10 @@ async def test_an_order_is_paid_and_the_shop_hears_of_it(
     broker.assert_published("shop", "order.paid", {"order": 7}, times=1)
 
 
-async def test_when_the_bank_is_away_it_is_tried_again_after_ten_minutes(
+async def test_payment_is_retried_after_ten_minutes(
     broker: TestBroker, service: RabbitBroker, bank: Bank
 ) -> None:
-    bank.away = 1
+    bank.failures = 1
     await service.publish(Order(id=7, amount=30), "order.placed", SHOP)
     await broker.settle_async()
     broker.assert_dead_lettered("payments", reason="rejected", to="payments.later")
@@ -56,10 +56,10 @@ async def test_when_the_bank_is_away_it_is_tried_again_after_ten_minutes(
     assert bank.charged == [7]
 
 
-async def test_after_three_attempts_an_order_is_parked(
+async def test_order_is_parked_after_three_attempts(
     broker: TestBroker, service: RabbitBroker, bank: Bank
 ) -> None:
-    bank.away = 3
+    bank.failures = 3
     await service.publish(Order(id=7, amount=30), "order.placed", SHOP)
     for _ in range(2):
         await broker.settle_async()

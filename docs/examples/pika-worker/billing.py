@@ -1,7 +1,7 @@
-"""Takes orders out of one queue and puts invoices into another.
+"""Consumes orders from one queue and publishes invoices to another.
 
-An order that fails comes again after half an hour, and after four hours. Then it is parked in a
-queue where somebody can look at it.
+A failed order is retried after 30 minutes and again after four hours. After that it is parked in
+a queue for manual inspection.
 """
 
 import json
@@ -21,32 +21,32 @@ from pika.spec import Basic, BasicProperties
 log = logging.getLogger("billing")
 
 HOUR = 3_600_000
-"""In milliseconds, as AMQP counts."""
-AGAIN = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "orders"}
+"""One hour in milliseconds, the unit of `x-message-ttl`."""
+BACK_TO_ORDERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "orders"}
 QUEUES: dict[str, dict[str, Any]] = {
     "orders": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "orders.parked"},
-    "orders.retry.1": {"x-message-ttl": HOUR // 2, **AGAIN},
-    "orders.retry.2": {"x-message-ttl": HOUR * 4, **AGAIN},
+    "orders.retry.1": {"x-message-ttl": HOUR // 2, **BACK_TO_ORDERS},
+    "orders.retry.2": {"x-message-ttl": HOUR * 4, **BACK_TO_ORDERS},
     "orders.parked": {},
     "invoices": {},
 }
-TICK = 0.1
-"""Seconds after which the worker looks whether it is to stop, or has lost its connection."""
+POLL_INTERVAL = 0.1
+"""Seconds between checks for a stop request or a lost connection."""
 
 
 def declare(channel: Any) -> None:
-    """Make the queues that are not there yet."""
+    """Declare all queues."""
     for name, arguments in QUEUES.items():
         channel.queue_declare(name, durable=True, arguments={"x-queue-type": "quorum", **arguments})
 
 
 def make_invoice(order: Any) -> Any:
-    """The work itself, which may raise anything."""
+    """Create the invoice for an order. Any exception causes a retry."""
     return {"order": order["id"], "total": sum(order["prices"])}
 
 
 class Worker:
-    """Works until `stop` is set, and connects again whenever its connection is lost."""
+    """A worker that runs until `stop` is set, and reconnects if its connection is lost."""
 
     def __init__(self, url: str, work: Callable[[Any], Any] = make_invoice) -> None:
         self.url = url
@@ -55,17 +55,17 @@ class Worker:
         self.confirms: SimpleQueue[Any] = SimpleQueue()
 
     def run(self) -> None:
-        """Return after the order at hand when `stop` is set, which any thread may do."""
+        """Process orders until any thread sets `stop`, then finish the current one and return."""
         while not self.stop.is_set():
             try:
                 with pika.Connection(pika.URLParameters(self.url)) as connection:
                     self.consume(connection.channel())
             except Exception:
-                log.exception("lost the connection, or got none: trying again in a second")
+                log.exception("connection failed or was lost; retrying in one second")
                 self.stop.wait(1)
 
     def consume(self, channel: Any) -> None:
-        """Handle one order after the other; what is not acked when this ends comes again."""
+        """Process orders one at a time. Orders that are unacked on return are redelivered."""
         declare(channel)
         orders: SimpleQueue[Any] = SimpleQueue()
         self.confirms = SimpleQueue()
@@ -74,17 +74,17 @@ class Worker:
         channel.basic_consume("orders", lambda *delivery: orders.put(delivery))
         while channel.is_open and not self.stop.is_set():
             with suppress(Empty):
-                self.handle(*orders.get(timeout=TICK))
+                self.handle(*orders.get(timeout=POLL_INTERVAL))
 
     def handle(self, channel: Any, method: Any, properties: Any, body: bytes) -> None:
-        """Ack an order when the broker has what came of it, and not before."""
+        """Process an order, and ack it only after the broker has confirmed the result."""
         retries = (properties.headers or {}).get("retries", 0) + 1
         try:
             invoice = json.dumps(self.work(json.loads(body)))
         except Exception:
             log.exception("failed: %s", body)
             if f"orders.retry.{retries}" not in QUEUES:
-                channel.basic_reject(method.delivery_tag, requeue=False)  # it is dead-lettered
+                channel.basic_reject(method.delivery_tag, requeue=False)  # dead-letters it
                 return
             self.publish(channel, f"orders.retry.{retries}", body, retries=retries)
         else:
@@ -92,21 +92,21 @@ class Worker:
         channel.basic_ack(method.delivery_tag)
 
     def publish(self, channel: Any, queue: str, body: bytes, **headers: Any) -> None:
-        """Return when the broker has confirmed the message."""
+        """Publish a persistent message, and block until the broker confirms it."""
         persistent = BasicProperties(
             content_type="application/json", delivery_mode=2, headers=headers
         )
         channel.basic_publish("", queue, body, persistent)
         while channel.is_open:
             with suppress(Empty):
-                if isinstance(self.confirms.get(timeout=TICK).method, Basic.Ack):
+                if isinstance(self.confirms.get(timeout=POLL_INTERVAL).method, Basic.Ack):
                     return
                 raise NackError([])
         raise ChannelWrongStateError("the connection was lost before the confirm")
 
 
 def main() -> None:
-    """Work until SIGTERM or Ctrl-C."""
+    """Run the worker until SIGTERM or Ctrl-C."""
     logging.basicConfig(level=logging.INFO)
     worker = Worker(os.environ["AMQP_URL"])
     for number in (signal.SIGTERM, signal.SIGINT):

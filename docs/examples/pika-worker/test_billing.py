@@ -11,12 +11,12 @@ from billing import Worker, make_invoice
 ORDER = {"id": 7, "prices": [3, 4]}
 INVOICE = {"order": 7, "total": 7}
 
-Place = Callable[[], None]
+PlaceOrder = Callable[[], None]
 
 
 @pytest.fixture
 def failures() -> list[Exception]:
-    """What is to go wrong, one by one."""
+    """Errors for the worker to raise, one per attempt."""
     return []
 
 
@@ -33,21 +33,24 @@ def worker(broker: TestBroker, broker_consumer: Consumers, failures: list[Except
 
 
 @pytest.fixture
-def place_order(worker: Worker, broker_connection: Connection) -> Place:
+def place_order(worker: Worker, broker_connection: Connection) -> PlaceOrder:
     return lambda: broker_connection.Producer().publish(ORDER, routing_key="orders")
 
 
-def test_an_order_gets_an_invoice(broker: TestBroker, place_order: Place) -> None:
+def test_an_order_gets_an_invoice(broker: TestBroker, place_order: PlaceOrder) -> None:
     place_order()
     broker.settle()
     broker.assert_queue("invoices", bodies=[INVOICE])
     broker.assert_queue("orders", ready=0, unacked=0)
 
 
-def test_an_order_that_failed_is_tried_again_after_half_an_hour(
-    broker: TestBroker, broker_clock: ManualClock, place_order: Place, failures: list[Exception]
+def test_failed_order_is_retried_after_30_minutes(
+    broker: TestBroker,
+    broker_clock: ManualClock,
+    place_order: PlaceOrder,
+    failures: list[Exception],
 ) -> None:
-    failures += [OSError("no paper")]
+    failures += [OSError("out of paper")]
     place_order()
     broker.settle()
     broker_clock.advance("29m")
@@ -59,9 +62,12 @@ def test_an_order_that_failed_is_tried_again_after_half_an_hour(
 
 
 def test_an_order_that_fails_three_times_is_parked(
-    broker: TestBroker, broker_clock: ManualClock, place_order: Place, failures: list[Exception]
+    broker: TestBroker,
+    broker_clock: ManualClock,
+    place_order: PlaceOrder,
+    failures: list[Exception],
 ) -> None:
-    failures += [OSError("no paper")] * 3
+    failures += [OSError("out of paper")] * 3
     place_order()
     for wait in ("30m", "4h"):
         broker.settle()
@@ -72,11 +78,11 @@ def test_an_order_that_fails_three_times_is_parked(
     broker.assert_queue("invoices", ready=0)
 
 
-def test_an_invoice_comes_twice_rather_than_never_when_the_connection_is_lost(
-    broker: TestBroker, place_order: Place
+def test_lost_connection_duplicates_the_invoice_instead_of_losing_it(
+    broker: TestBroker, place_order: PlaceOrder
 ) -> None:
     broker.faults.after(publish=1, queue="invoices").close_connection(320)
     place_order()
-    broker.settle(consumed=["orders"])  # the worker has connected again
+    broker.settle(consumed=["orders"])  # wait for the worker to reconnect
     broker.assert_queue("invoices", bodies=[INVOICE, INVOICE])
     broker.assert_queue("orders", ready=0, unacked=0)

@@ -1,4 +1,4 @@
-"""A Django project whose orders get their invoices from a Celery worker."""
+"""A Django project in which a Celery worker creates the invoices for orders."""
 
 from .celery import app as celery_app
 

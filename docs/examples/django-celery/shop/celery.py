@@ -1,4 +1,4 @@
-"""`celery -A shop worker` finds the application here."""
+"""The Celery application, which `celery -A shop worker` loads."""
 
 import os
 

@@ -1,10 +1,10 @@
-"""What is in the database."""
+"""The database models."""
 
 from django.db import models
 
 
 class Order(models.Model):
-    """An order; its invoice comes a little later."""
+    """An order. A Celery task fills in its invoice number later."""
 
     article = models.CharField(max_length=100)
     count = models.PositiveIntegerField()

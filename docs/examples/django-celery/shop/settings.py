@@ -1,8 +1,8 @@
-"""What Django and, with the prefix CELERY, Celery are told."""
+"""Django settings, and Celery settings with the prefix `CELERY_`."""
 
 import os
 
-SECRET_KEY = os.environ.get("SECRET_KEY", "for tests alone")
+SECRET_KEY = os.environ.get("SECRET_KEY", "for tests only")
 ALLOWED_HOSTS = ["localhost", "testserver"]
 INSTALLED_APPS = ["shop"]
 ROOT_URLCONF = "shop.urls"

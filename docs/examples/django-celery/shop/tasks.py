@@ -1,4 +1,4 @@
-"""What the worker does."""
+"""The Celery tasks."""
 
 from celery import shared_task
 
@@ -7,5 +7,5 @@ from .models import Order
 
 @shared_task
 def write_invoice(order_id: int) -> None:
-    """May run twice for an order, which then has the same invoice."""
+    """Assign an invoice number to an order. Idempotent, because a task may run twice."""
     Order.objects.filter(pk=order_id).update(invoice=f"R{order_id:06}")

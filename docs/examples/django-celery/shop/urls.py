@@ -1,4 +1,4 @@
-"""Where it is asked for."""
+"""The URL configuration."""
 
 from django.urls import path
 

@@ -1,4 +1,4 @@
-"""What clients ask for."""
+"""The HTTP views."""
 
 from django.db import IntegrityError, transaction
 from django.http import HttpRequest, HttpResponse
@@ -10,12 +10,12 @@ from .tasks import write_invoice
 
 @require_POST
 def place_orders(request: HttpRequest) -> HttpResponse:
-    """Order all articles of a form such as `tea=2&cups=6`, or none."""
+    """Order the articles in a form such as `tea=2&cups=6`, in a single transaction."""
     try:
         with transaction.atomic():
             for article, count in request.POST.items():
                 order = Order.objects.create(article=article, count=count)
-                # After the commit: until then the worker would not find the order.
+                # Send the task after the commit, or the worker might not find the order.
                 write_invoice.delay_on_commit(order.pk)
     except (IntegrityError, ValueError):
         return HttpResponse("nothing was ordered", status=400)
