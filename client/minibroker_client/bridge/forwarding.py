@@ -104,9 +104,7 @@ class Forwarder:
             self._timer.start()
 
     def _abort(self) -> None:
-        """Force the link to stop when an end is unresponsive or a large message is still being
-        sent.
-        """
+        """Force the link to stop if an end is unresponsive or a large message is in transit."""
         self._target.abort()
         if self.ended.wait(MOMENT):
             return
@@ -271,9 +269,7 @@ class Forwarder:
         return found
 
     def _taken(self, outgoing: OutgoingMessage) -> None:
-        """Settle a message that the target has accepted, and reject any suspected
-        poison message.
-        """
+        """Settle a confirmed message, and treat any suspected poison message as unfit."""
         self._source.settle(outgoing.tag)
         self._leaving += 1
         self._held.passed(outgoing)
@@ -487,7 +483,7 @@ class Forwarder:
             seconds -= step
 
     def _finish(self) -> None:
-        """Wait briefly for outstanding confirms, ack those messages, and requeue all others."""
+        """Wait briefly for outstanding confirms, ack the confirmed messages, requeue the rest."""
         source, target = self._source, self._target
         with suppress(EndFailed, TargetBusy):
             if source.is_open and target.is_open:

@@ -79,9 +79,7 @@ class AnswerTimeout:
     """Decides when to ping an inactive server and when to consider it dead. Times are seconds."""
 
     def __init__(self, interval: float, now: float) -> None:
-        """Allow `interval` seconds of inactivity, and as long for the ping reply. 0
-        disables both.
-        """
+        """Allow `interval` seconds of inactivity, then as long for a reply. 0 means no limit."""
         self._interval = interval
         self._heard = now
         self._asked: float | None = None
@@ -466,7 +464,7 @@ def _in_words(code: int, said: mqtt.PropertyValues) -> str:
 
 
 def _unsent(sock: socket.socket) -> int | None:
-    """Return the number of bytes that the TCP peer has not acknowledged, or `None` if unknown."""
+    """Return how many bytes the TCP peer has not acknowledged, or `None` if unknown."""
     if ioctl is None:
         return None
     try:

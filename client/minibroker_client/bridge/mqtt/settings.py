@@ -133,9 +133,7 @@ def _refuse_older(link: BridgeLink) -> None:
 
 
 def _client_id(name: str, topic_filter: str) -> str:
-    """Derive a stable client ID. It has only letters, digits and dashes, as some
-    servers require.
-    """
+    """Derive a stable client ID of letters, digits and dashes, as some servers require."""
     digest = blake2b(f"{name}\0{topic_filter}".encode(), digest_size=6).hexdigest()
     return f"minibroker-{re.sub(r'[^A-Za-z0-9]+', '-', name)[:40].strip('-')}-{digest}"
 
