@@ -1,4 +1,4 @@
-"""The programs of docs/bridges.md between all transports, and what it shows."""
+"""The example in docs/bridges.md works with each kind of broker, and its TOML is current."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def url(
             yield server.url if request.param == "amqp" else server.native_url
 
 
-def test_messages_reach_any_transport(
+def test_the_example_forwards_to_each_kind_of_broker(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -47,6 +47,6 @@ def test_messages_reach_any_transport(
     exec(compile(program, "In process", "exec"), {"__name__": "__main__"})
 
 
-def test_the_page_shows_the_file_of_the_example() -> None:
+def test_the_page_shows_the_device_example_config() -> None:
     (text,) = re.findall(r"^```toml\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
     assert (ROOT / "examples/device/bridge.toml").read_text(encoding="utf-8").endswith(text)

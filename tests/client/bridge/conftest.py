@@ -1,4 +1,4 @@
-"""What the tests of bridges share: two brokers, a link between them, and patience."""
+"""Shared fixtures for bridge tests: two brokers, a link between them, and a polling helper."""
 
 from __future__ import annotations
 

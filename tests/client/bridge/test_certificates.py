@@ -1,4 +1,4 @@
-"""Each end of a link has its own certificates, by its URL or by its options."""
+"""The source and target of a link have separate TLS settings, from their URLs or their options."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def port(far: Side, files: dict[str, str]) -> Iterator[int]:
 
 
 @pytest.mark.parametrize("scheme", ["amqps", "minibrokers"])
-def test_certificates_are_the_urls_or_the_options(
+def test_certificates_come_from_the_url_or_the_options(
     near: Side, far: Side, link: MakeLink, files: dict[str, str], port: int, scheme: str
 ) -> None:
     url = f"{scheme}://127.0.0.1:{port}/"
@@ -55,9 +55,7 @@ def test_certificates_are_the_urls_or_the_options(
     assert far.bodies() == [b"1", b"2"]
 
 
-def test_without_its_authority_a_target_is_not_trusted(
-    near: Side, link: MakeLink, port: int
-) -> None:
+def test_a_target_is_not_trusted_without_its_ca(near: Side, link: MakeLink, port: int) -> None:
     near.publish(b"1")
     with Bridge(link(target=f"amqps://127.0.0.1:{port}/")) as bridge:
         until(lambda: "TLS handshake with" in str(bridge.health()["up"].last_error))

@@ -1,4 +1,4 @@
-"""Where ends lead, and links that lead in a circle."""
+"""Normalizing URLs to locations, and detecting links that form a loop."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def meet(one: Any, other: Any) -> bool:
         ("mqtt://b/?prefix=x", "mqtt://b/?retain=true&prefix=x"),
     ],
 )
-def test_urls_of_one_place_are_equal(one: str, other: str) -> None:
+def test_urls_of_the_same_broker_have_the_same_location(one: str, other: str) -> None:
     assert meet(one, other)
 
 
@@ -47,18 +47,18 @@ def test_urls_of_one_place_are_equal(one: str, other: str) -> None:
         ("mqtt://b/?prefix=x", "mqtt://b/?prefix=y"),
     ],
 )
-def test_urls_of_other_places_are_not(one: str, other: str) -> None:
+def test_urls_of_different_brokers_have_different_locations(one: str, other: str) -> None:
     assert not meet(one, other)
 
 
-def test_a_directory_is_one_place_by_each_of_its_names(tmp_path: Path) -> None:
+def test_all_paths_of_a_data_directory_have_the_same_location(tmp_path: Path) -> None:
     (tmp_path / "spool").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "spool")
     assert meet(f"file://{tmp_path}/link", f"file:{tmp_path}/x/../spool/")
     assert not meet(f"file://{tmp_path}", f"file://{tmp_path}/spool")
 
 
-def test_brokers_of_this_process_are_places_of_their_own() -> None:
+def test_each_in_process_broker_has_its_own_location() -> None:
     with Broker() as one, Broker() as other:
         assert meet(one, one)
         assert not meet(one, other)
@@ -88,7 +88,7 @@ def link(source: str, target: str, **settings: Any) -> BridgeLink:
         ],
     ],
 )
-def test_what_comes_back_into_its_queue_is_refused(links: list[BridgeLink]) -> None:
+def test_links_that_loop_back_into_a_source_queue_are_rejected(links: list[BridgeLink]) -> None:
     with pytest.raises(LinkError, match="into the same queue"):
         Bridge(*links)
 
@@ -105,11 +105,11 @@ def test_what_comes_back_into_its_queue_is_refused(links: list[BridgeLink]) -> N
         ],
     ],
 )
-def test_what_goes_on_from_there_is_fine(links: list[BridgeLink]) -> None:
+def test_links_without_a_loop_are_accepted(links: list[BridgeLink]) -> None:
     Bridge(*links)
 
 
-def test_a_queue_that_is_its_own_target_by_a_name_nobody_can_know_keeps_all() -> None:
+def test_a_self_loop_through_another_address_loses_no_messages() -> None:
     with Broker() as broker, broker.listen("127.0.0.1", 0) as server, Connection(broker) as own:
         raw = own.channel().raw
         raw.call(QueueDeclare("q", durable=True))

@@ -1,4 +1,4 @@
-"""What a link makes where it is missing."""
+"""A link declares missing queues, exchanges and bindings."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_a_fresh_directory_gets_queue_exchange_and_bindings(
     ("settings", "queue"),
     [({"routing_key": "new"}, "new"), ({"routing_keys": {"q": "new", "x": "other"}}, "new")],
 )
-def test_a_target_gets_the_queues_that_are_named(
+def test_the_queues_named_by_routing_keys_are_declared_at_the_target(
     near: Side, far: Side, link: MakeLink, settings: dict[str, Any], queue: str
 ) -> None:
     near.publish(b"1")
@@ -51,7 +51,7 @@ def test_a_target_gets_the_queues_that_are_named(
     assert far.bodies(queue) == [b"1"]
 
 
-def test_a_target_gets_its_exchange_and_one_that_is_there_stays(far: Side, link: MakeLink) -> None:
+def test_the_target_exchange_is_declared_unless_it_exists(far: Side, link: MakeLink) -> None:
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
     for exchange in ("old", "new"):
         with Bridge(link(declare=True, exchange=exchange, queue="made")) as bridge:
@@ -60,13 +60,13 @@ def test_a_target_gets_its_exchange_and_one_that_is_there_stays(far: Side, link:
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
 
 
-def test_without_a_word_nothing_is_made(far: Side, link: MakeLink) -> None:
+def test_nothing_is_declared_by_default(far: Side, link: MakeLink) -> None:
     with Bridge(link(exchange="none")) as bridge:
         until(lambda: bridge.health()["up"].state == "retrying")
         assert "no exchange 'none'" in str(bridge.health()["up"].last_error)
 
 
-def test_who_is_alone_makes_what_is_missing_in_directories(tmp_path: Path, link: MakeLink) -> None:
+def test_a_dedicated_process_declares_in_data_directories(tmp_path: Path, link: MakeLink) -> None:
     up = link(source=f"file://{tmp_path}/spool", target="amqp://127.0.0.1:1/")
     assert (sides(up), sides(in_directories(up))) == ((), ("from",))
     assert sides(in_directories(link(source=f"file://{tmp_path}/spool", declare=False))) == ()
@@ -87,7 +87,9 @@ def test_who_is_alone_makes_what_is_missing_in_directories(tmp_path: Path, link:
         ({"bindings": "e"}, "bindings must be a table, got 'e'"),
     ],
 )
-def test_what_cannot_be_declared_is_named(link: MakeLink, settings: Any, said: str) -> None:
+def test_invalid_declare_and_bindings_settings_are_reported(
+    link: MakeLink, settings: Any, said: str
+) -> None:
     with pytest.raises(LinkError) as caught:
         link(**settings)
     assert said in str(caught.value)

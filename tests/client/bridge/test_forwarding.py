@@ -1,4 +1,4 @@
-"""One link at work: what it forwards, deletes, tries again and tells."""
+"""The forwarding loop of one link: publishing, acking, retrying and reporting."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ def running(link: BridgeLink, **more: Any) -> Iterator[Forwarder]:
         forwarder._held._check()
 
 
-def test_messages_go_in_order_and_are_deleted_then(near: Side, far: Side, link: MakeLink) -> None:
+def test_messages_are_forwarded_in_order_and_then_deleted(
+    near: Side, far: Side, link: MakeLink
+) -> None:
     near.publish(*NUMBERS)
     with running(link(confirm_window=7)) as forwarder:
         until(lambda: forwarder.health().forwarded == 300)
@@ -54,7 +56,7 @@ def test_messages_go_in_order_and_are_deleted_then(near: Side, far: Side, link: 
     assert (health.state, health.errors, health.repeated) == ("stopped", 0, 0)
 
 
-def test_what_is_not_confirmed_stays_at_the_source(
+def test_unconfirmed_messages_stay_at_the_source(
     near: Side, far: Side, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
     near.publish(b"1", b"2")
@@ -72,7 +74,7 @@ def test_what_is_not_confirmed_stays_at_the_source(
     assert near.count() == 0
 
 
-def test_stopped_before_a_confirm_it_leaves_the_message(
+def test_stopping_before_a_confirm_leaves_the_message_at_the_source(
     near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.1)
@@ -85,7 +87,7 @@ def test_stopped_before_a_confirm_it_leaves_the_message(
     assert near.bodies() == [b"1"]
 
 
-def test_a_target_that_is_lost_again_and_again_gets_all_in_order(
+def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
     near: Side, far: Side, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
     near.publish(*NUMBERS)
@@ -106,7 +108,7 @@ def test_a_target_that_is_lost_again_and_again_gets_all_in_order(
     assert near.count() == 0
 
 
-def test_a_source_that_is_lost_gives_the_same_again(
+def test_a_lost_source_redelivers_its_messages(
     near: Side, far: Side, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
     far.publish(*NUMBERS)  # the proxy is in front of it, so this time it is the source
@@ -121,7 +123,7 @@ def test_a_source_that_is_lost_gives_the_same_again(
     assert len({(each.body, each.properties.message_id) for each in messages}) == 300
 
 
-def test_what_was_under_way_when_the_source_was_lost_does_not_fill_the_window(
+def test_messages_in_flight_when_the_source_was_lost_do_not_fill_the_window(
     near: Side, link: MakeLink, proxy: Proxy
 ) -> None:
     with running(link(target=proxy.url())) as forwarder:
@@ -135,7 +137,7 @@ def test_what_was_under_way_when_the_source_was_lost_does_not_fill_the_window(
         proxy.cut_and_hear()
 
 
-def test_a_side_that_is_away_is_waited_for_and_told(
+def test_an_unreachable_side_is_retried_and_reported(
     near: Side, far: Side, link: MakeLink, proxy: Proxy
 ) -> None:
     proxy.refusing = True
@@ -154,7 +156,7 @@ def test_a_side_that_is_away_is_waited_for_and_told(
     assert far.bodies() == [b"1", b"2"]
 
 
-def test_a_queue_that_is_not_there_yet_is_waited_for(near: Side, far: Side, link: MakeLink) -> None:
+def test_a_missing_source_queue_is_retried(near: Side, far: Side, link: MakeLink) -> None:
     with running(link(queue="later", routing_key="q")) as forwarder:
         until(lambda: "no queue 'later'" in str(forwarder.health().last_error))
         near.raw.call(QueueDeclare("later"))
@@ -178,7 +180,7 @@ class Taken:
         return self.bodies
 
 
-def test_a_source_that_is_lost_while_the_target_is_away_is_told_too(
+def test_a_source_failure_during_a_target_outage_is_also_reported(
     near: Side, link: MakeLink, proxy: Proxy
 ) -> None:
     proxy.refusing = True
@@ -196,9 +198,7 @@ def full(far: Side) -> None:
     )
 
 
-def test_a_message_that_is_refused_is_tried_again_in_order(
-    near: Side, far: Side, link: MakeLink
-) -> None:
+def test_a_nacked_message_is_retried_in_order(near: Side, far: Side, link: MakeLink) -> None:
     full(far)
     near.publish(*NUMBERS[:20])
     with running(link(routing_key="full", confirm_window=1)) as forwarder:
@@ -211,7 +211,7 @@ def test_a_message_that_is_refused_is_tried_again_in_order(
     assert near.count() == 0
 
 
-def test_what_is_confirmed_behind_a_refused_one_is_not_published_again(
+def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
     near: Side, far: Side, link: MakeLink
 ) -> None:
     full(far)
@@ -226,9 +226,7 @@ def test_what_is_confirmed_behind_a_refused_one_is_not_published_again(
     assert taken.bodies == NUMBERS[:5]
 
 
-def test_a_target_that_takes_no_messages_is_waited_for(
-    near: Side, far: Side, link: MakeLink
-) -> None:
+def test_the_link_waits_for_a_blocked_target(near: Side, far: Side, link: MakeLink) -> None:
     with far.where.model.guard:
         far.where.model.gate.shut(MEMORY, lambda: "")
     near.publish(b"1")
@@ -255,7 +253,7 @@ def lettered(near: Side) -> str:
 MIXED = {"routing_keys": {"bad": "nowhere", "good": "q"}}
 
 
-def test_an_unroutable_message_is_tried_until_it_can_be_routed(
+def test_an_unroutable_message_is_retried_until_it_can_be_routed(
     near: Side, far: Side, link: MakeLink
 ) -> None:
     near.publish(b"1")
@@ -269,7 +267,7 @@ def test_an_unroutable_message_is_tried_until_it_can_be_routed(
 
 
 @pytest.mark.parametrize("policy", ["drop", "dead-letter"])
-def test_an_unroutable_message_can_be_given_up(
+def test_an_unroutable_message_can_be_dropped_or_dead_lettered(
     near: Side, far: Side, link: MakeLink, proxy: Proxy, lettered: str, policy: Any
 ) -> None:
     for key, body in (("q", b"1"), ("nowhere", b"2"), ("nowhere", b"3"), ("q", b"4")):
@@ -300,7 +298,7 @@ def small() -> Iterator[Side]:
 
 @pytest.mark.parametrize("policy", ["drop", "dead-letter"])
 @pytest.mark.parametrize("how", ["memory", "amqp", "minibroker"])
-def test_a_message_that_is_too_large_can_be_given_up(
+def test_an_oversized_message_can_be_dropped_or_dead_lettered(
     near: Side, small: Side, link: MakeLink, lettered: str, policy: Any, how: str
 ) -> None:
     bodies = [b"1", b"2" * 200, b"3", b"4" * 200, b"5"]
@@ -317,7 +315,7 @@ def test_a_message_that_is_too_large_can_be_given_up(
     assert list(dict.fromkeys(small.bodies())) == [b"1", b"3", b"5"]
 
 
-def test_others_pass_by_a_message_that_is_too_large_and_it_is_told(
+def test_an_oversized_message_is_overtaken_and_reported(
     near: Side, small: Side, link: MakeLink, caplog: pytest.LogCaptureFixture
 ) -> None:
     near.publish(b"1", message_id="first")
@@ -336,7 +334,7 @@ def test_others_pass_by_a_message_that_is_too_large_and_it_is_told(
     assert sum("'large'" in record.message for record in caplog.records) == 1
 
 
-def test_with_a_window_of_one_nothing_passes_by_a_message_that_is_refused(
+def test_a_confirm_window_of_one_keeps_a_rejected_message_from_being_overtaken(
     near: Side, small: Side, link: MakeLink
 ) -> None:
     near.publish(b"1", b"2" * 200, b"3")
@@ -349,7 +347,7 @@ def test_with_a_window_of_one_nothing_passes_by_a_message_that_is_refused(
 
 
 @pytest.mark.parametrize("policy", ["retry", "drop", "dead-letter"])
-def test_a_message_that_cannot_be_written_in_the_targets_terms_is_unfit(
+def test_a_message_that_cannot_be_encoded_for_the_target_is_unfit(
     near: Side, far: Side, link: MakeLink, lettered: str, policy: Any
 ) -> None:
     for body in (b"1", b"2", b"3"):
@@ -366,7 +364,7 @@ def test_a_message_that_cannot_be_written_in_the_targets_terms_is_unfit(
     assert near.bodies("dead") == ([b"2"] if policy == "dead-letter" else [])
 
 
-def test_a_message_that_is_refused_for_a_reason_that_stays_is_unfit(
+def test_a_permanently_rejected_message_is_unfit(
     near: Side, far: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A channel can know that a refusal is for good: it has `refusal`, as those to MQTT 5 do."""
@@ -384,7 +382,7 @@ def test_a_message_that_is_refused_for_a_reason_that_stays_is_unfit(
 # -- loops, filters, rates
 
 
-def test_what_is_filtered_or_comes_back_is_deleted_and_counted(
+def test_filtered_and_looped_messages_are_deleted_and_counted(
     near: Side, far: Side, link: MakeLink
 ) -> None:
     near.publish(b"1", headers={"go": True})
@@ -398,7 +396,7 @@ def test_what_is_filtered_or_comes_back_is_deleted_and_counted(
     assert far.bodies() == [b"1", b"4"]
 
 
-def test_no_more_goes_than_the_rate_allows(near: Side, far: Side, link: MakeLink) -> None:
+def test_forwarding_respects_the_rate_limit(near: Side, far: Side, link: MakeLink) -> None:
     now = [0.0]
     near.publish(*NUMBERS)
     with running(link(rate=10, burst=3), clock=lambda: now[0]) as forwarder:
@@ -409,7 +407,9 @@ def test_no_more_goes_than_the_rate_allows(near: Side, far: Side, link: MakeLink
     assert near.count() == 290
 
 
-def test_what_ends_it_by_a_bug_is_told(link: MakeLink, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unexpected_exception_is_reported_as_a_failure(
+    link: MakeLink, monkeypatch: pytest.MonkeyPatch
+) -> None:
     forwarder = Forwarder(link())
 
     def broken() -> None:
@@ -422,7 +422,7 @@ def test_what_ends_it_by_a_bug_is_told(link: MakeLink, monkeypatch: pytest.Monke
     assert (health.state, health.last_error) == ("failed", "ZeroDivisionError: a bug")
 
 
-def test_a_stream_as_the_source_is_warned_of(near: Side, far: Side, link: MakeLink, caplog) -> None:
+def test_a_stream_source_logs_a_warning(near: Side, far: Side, link: MakeLink, caplog) -> None:
     near.raw.call(QueueDeclare("s", durable=True, arguments={"x-queue-type": "stream"}))
     with running(link(queue="s", routing_key="q")):
         until(lambda: near.raw.call(QueueDeclare("s", passive=True)).consumer_count)
@@ -433,7 +433,7 @@ def test_a_stream_as_the_source_is_warned_of(near: Side, far: Side, link: MakeLi
 
 
 @pytest.mark.parametrize(("returns", "warnings"), [(9, 0), (10, 1)])
-def test_a_source_that_has_counted_many_returns_is_warned_of(
+def test_a_high_delivery_count_logs_a_warning(
     near: Side, far: Side, link: MakeLink, caplog, returns: int, warnings: int
 ) -> None:
     near.raw.call(QueueDeclare("counted", durable=True, arguments={"x-queue-type": "quorum"}))

@@ -1,4 +1,4 @@
-"""What a link says of itself."""
+"""The `Health` record of a link."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_a_copy_does_not_change() -> None:
     assert copy.forwarded == 0
 
 
-def test_it_goes_into_json() -> None:
+def test_as_dict_is_json_serializable() -> None:
     health = Health("up", since=THEN)
     assert json.loads(json.dumps(health.as_dict()))["since"] == "2026-05-01T12:00:00+00:00"
     assert health.as_dict()["last_error_at"] is None
@@ -49,7 +49,7 @@ def test_it_goes_into_json() -> None:
     assert health.as_dict()["last_error_at"] == "2026-05-01T12:00:09+00:00"
 
 
-def test_as_text_it_names_the_error_only_while_there_is_one() -> None:
+def test_str_shows_the_error_only_while_it_is_current() -> None:
     health = Health("up", since=THEN)
     assert str(health).endswith("0 forwarded, lag ?")
     health.lag = 7

@@ -1,4 +1,4 @@
-"""What becomes of a message on its way."""
+"""How a link transforms routing keys, headers and message IDs."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def outgoing(
     return Transforms(BridgeLink(**USUAL, **values)).outgoing(delivery)
 
 
-def test_a_message_keeps_what_it_has() -> None:
+def test_a_message_keeps_its_routing_key_body_and_properties() -> None:
     made = outgoing(content_type="a/b", priority=3, message_id="m", expiration="9", app_id="a")
     assert (made.routing_key, made.body) == ("k", b"b")
     assert made.values == {
@@ -57,21 +57,21 @@ def test_a_message_keeps_what_it_has() -> None:
     }  # fmt: skip
 
 
-def test_the_user_is_not_passed_on() -> None:
+def test_user_id_is_not_forwarded() -> None:
     assert "user_id" not in outgoing(user_id="guest").values
 
 
-def test_the_links_that_it_passed_are_told_in_order() -> None:
+def test_the_hops_header_lists_the_links_in_order() -> None:
     assert outgoing(headers={HOPS: ["first"]}).values["headers"] == {HOPS: ["first", "up"]}
     assert outgoing(headers={HOPS: 7}).values["headers"] == {HOPS: ["up"]}
 
 
 @pytest.mark.parametrize("hops", [["up"], ["x", "down"], ("down",), "down"])
-def test_what_passed_this_link_or_its_opposite_does_not_go(hops: Any) -> None:
+def test_a_message_that_passed_this_link_or_its_opposite_is_skipped(hops: Any) -> None:
     assert outgoing(headers={HOPS: hops}, opposite=["down"]).skipped == LOOPED
 
 
-def test_only_messages_with_the_headers_asked_for_go() -> None:
+def test_only_messages_with_matching_headers_are_forwarded() -> None:
     match = {"kind": "alarm", "level": 3}
     assert outgoing(match_headers=match).skipped == FILTERED
     assert outgoing(headers={"kind": "alarm"}, match_headers=match).skipped == FILTERED
@@ -90,12 +90,14 @@ def test_only_messages_with_the_headers_asked_for_go() -> None:
         ({"allow_headers": []}, []),
     ],
 )
-def test_headers_go_along_as_they_are_allowed(settings: dict[str, Any], left: list[str]) -> None:
+def test_headers_are_filtered_by_the_allow_and_deny_lists(
+    settings: dict[str, Any], left: list[str]
+) -> None:
     made = outgoing(headers={"a": 1, "b": 2, "x-1": 3}, **settings)
     assert set(made.values["headers"]) == {*left, HOPS}
 
 
-def test_a_routing_key_for_all_wins() -> None:
+def test_a_fixed_routing_key_takes_precedence() -> None:
     assert outgoing("a", routing_key="all", routing_keys={"a": "b"}).routing_key == "all"
 
 
@@ -122,27 +124,27 @@ def test_a_routing_key_is_mapped_exactly_or_by_the_first_pattern(key: str, new: 
         ("a+b.*", ["a+b.c"], ["aab.c"]),
     ],
 )
-def test_a_pattern_is_one_of_a_topic_exchange(pattern: str, yes: list[str], no: list[str]) -> None:
+def test_patterns_match_as_in_a_topic_exchange(pattern: str, yes: list[str], no: list[str]) -> None:
     assert [key for key in yes if not topic_pattern(pattern).fullmatch(f".{key}")] == []
     assert [key for key in no if topic_pattern(pattern).fullmatch(f".{key}")] == []
 
 
-def test_a_message_without_an_id_gets_one_that_is_the_same_the_next_time() -> None:
+def test_a_message_without_an_id_gets_a_stable_one() -> None:
     one, again = outgoing(seq=7), outgoing(seq=7)
     assert one.values["message_id"].startswith("mbb-")
     assert one.values["message_id"] == again.values["message_id"]
 
 
-def test_equal_messages_of_a_queue_that_numbers_them_get_different_ids() -> None:
+def test_identical_messages_with_sequence_numbers_get_different_ids() -> None:
     assert outgoing(seq=7).values["message_id"] != outgoing(seq=8).values["message_id"]
 
 
-def test_how_often_a_message_was_delivered_does_not_change_its_id() -> None:
+def test_the_delivery_count_does_not_change_the_id() -> None:
     again = outgoing(headers={"a": 1, "x-delivery-count": 1, "x-acquired-count": 2})
     assert again.values["message_id"] == outgoing(headers={"a": 1}).values["message_id"]
 
 
-def test_without_a_number_it_is_the_contents_that_count() -> None:
+def test_without_a_sequence_number_the_id_depends_on_the_contents() -> None:
     ids = {
         outgoing().values["message_id"],
         outgoing(body=b"c").values["message_id"],
@@ -154,7 +156,7 @@ def test_without_a_number_it_is_the_contents_that_count() -> None:
     assert outgoing().values["message_id"] in ids
 
 
-def test_what_the_source_gives_again_counts_as_published_before() -> None:
+def test_a_redelivered_message_counts_as_published_before() -> None:
     delivery = Delivered(Message("x", "k", Properties(), b""), redelivered=True)
     assert Transforms(BridgeLink(**USUAL)).outgoing(delivery).published
 
@@ -169,7 +171,7 @@ class Unreadable(Message):
         pass
 
 
-def test_a_message_that_cannot_be_read_is_unfit() -> None:
+def test_a_message_that_cannot_be_decoded_is_unfit() -> None:
     delivery = Delivered(Unreadable("x", "k", Properties(), b"b"), tag=5)
     made = Transforms(BridgeLink(**USUAL)).outgoing(delivery)
     assert (made.tag, made.skipped) == (5, None)

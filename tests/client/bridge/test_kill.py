@@ -1,5 +1,7 @@
-"""kill -9 on a bridge's target and its source: nothing is lost, the order stays, and what comes
-twice has the same message id. That of the bridge itself is in `tests/outages`.
+"""A bridge survives kill -9 of its target or source.
+
+No message is lost, the order is preserved, and duplicates have the same message ID. Killing the
+bridge itself is tested in `tests/outages`.
 """
 
 from __future__ import annotations
@@ -86,7 +88,7 @@ def declare_for_good(server: AmqpServer, queue: str) -> None:
         server.start()
 
 
-def test_a_target_that_is_killed_has_all_when_it_is_back(server: AmqpServer, near: Side) -> None:
+def test_a_killed_target_has_all_messages_after_its_restart(server: AmqpServer, near: Side) -> None:
     near.publish(*BODIES)
     declare_for_good(server, "out")
     link = BridgeLink(
@@ -104,7 +106,9 @@ def test_a_target_that_is_killed_has_all_when_it_is_back(server: AmqpServer, nea
     check(received(server.url, "out"))
 
 
-def test_a_source_that_is_killed_gives_all_when_it_is_back(server: AmqpServer, far: Side) -> None:
+def test_a_killed_source_delivers_all_messages_after_its_restart(
+    server: AmqpServer, far: Side
+) -> None:
     declare_for_good(server, "q")
     fill(server.url)
     link = BridgeLink(

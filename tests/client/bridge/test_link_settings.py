@@ -1,4 +1,4 @@
-"""The settings of a link: defaults, and those that are wrong, misspelled or do not go together."""
+"""Link settings: defaults, invalid values, misspelled names and conflicts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ USUAL: dict[str, Any] = {
 NAMED = {**USUAL, "name": "up", "exchange": ""}
 
 
-def test_without_a_name_it_is_called_by_all_that_it_links() -> None:
+def test_the_default_name_is_derived_from_queue_exchange_and_urls() -> None:
     named = BridgeLink(**USUAL)
     assert named.name.startswith("q->e-")
     assert named.name == BridgeLink(**USUAL).name
@@ -36,7 +36,7 @@ class Unconfirming:
 transport = Unconfirming()
 
 
-def test_a_target_that_does_not_confirm_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_target_without_confirms_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "unconfirming", sys.modules[__name__])
     register("unconfirming", "unconfirming")
     assert BridgeLink(**{**USUAL, "source": "unconfirming://a"}).queue == "q"
@@ -85,19 +85,21 @@ def test_a_target_that_does_not_confirm_is_refused(monkeypatch: pytest.MonkeyPat
         ("unfit", "", "unfit must be one of retry, drop, dead-letter, got ''"),
     ],
 )
-def test_what_is_wrong_is_named_with_its_value(setting: str, value: object, said: str) -> None:
+def test_an_invalid_setting_is_reported_with_its_value(
+    setting: str, value: object, said: str
+) -> None:
     with pytest.raises(LinkError, match="^link ") as caught:
         BridgeLink(**{**USUAL, setting: value})
     assert said in str(caught.value)
 
 
-def test_a_burst_is_a_tenth_of_a_second_unless_it_is_said() -> None:
+def test_burst_defaults_to_a_tenth_of_the_rate() -> None:
     assert BridgeLink(**USUAL, rate=50).tokens() == 5
     assert BridgeLink(**USUAL, rate=2).tokens() == 1
     assert BridgeLink(**USUAL, rate=2, burst=9).tokens() == 9
 
 
-def test_the_waits_are_those_of_the_settings() -> None:
+def test_retry_delays_follow_the_settings() -> None:
     link = BridgeLink(
         **USUAL, interval_start=1, interval_step=2, interval_max=4, jitter=0
     )  # fmt: skip
@@ -132,7 +134,9 @@ def test_the_waits_are_those_of_the_settings() -> None:
         ),
     ],
 )
-def test_what_cannot_be_meant_is_refused_by_its_name(settings: dict[str, Any], said: str) -> None:
+def test_conflicting_or_unknown_settings_are_rejected_by_name(
+    settings: dict[str, Any], said: str
+) -> None:
     with pytest.raises(LinkError, match="^link 'up': ") as caught:
         BridgeLink(**{**NAMED, **settings})
     assert said in str(caught.value)
@@ -152,10 +156,10 @@ def test_what_cannot_be_meant_is_refused_by_its_name(settings: dict[str, Any], s
         },
     ],
 )  # fmt: skip
-def test_what_has_a_meaning_is_taken(settings: dict[str, Any]) -> None:
+def test_valid_combinations_are_accepted(settings: dict[str, Any]) -> None:
     assert BridgeLink(**{**NAMED, **settings}).name == "up"
 
 
-def test_a_misspelled_setting_is_told_with_the_one_that_was_meant() -> None:
+def test_a_misspelled_setting_gets_a_suggestion() -> None:
     with pytest.raises(TypeError, match="'confirm_windw'; did you mean 'confirm_window'"):
         BridgeLink(**NAMED, confirm_windw=3)

@@ -1,4 +1,4 @@
-"""The messages between two brokers: none is forgotten, and the order stays."""
+"""`UnsettledMessages` loses no message and preserves the order across retries."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def tags(messages: object) -> list[int]:
 
 
 @given(st.lists(st.sampled_from([True, False, None])), st.integers(0, 5))
-def test_what_is_answered_leaves_and_the_rest_goes_again_in_order(
+def test_confirmed_messages_are_removed_and_the_rest_is_republished_in_order(
     answers: list[bool | None], unsent: int
 ) -> None:
     state = held(len(answers), unsent)
@@ -48,14 +48,14 @@ def test_what_is_answered_leaves_and_the_rest_goes_again_in_order(
     assert tags(state.unsent) == unanswered + [len(answers) + 1 + each for each in range(unsent)]
 
 
-def test_a_publish_that_failed_has_no_answer() -> None:
+def test_a_failed_publish_has_no_confirm() -> None:
     state = held(1, 0)
     state.sent[0].number = -1
     assert state.answered(lambda _: True, 0) == []
     assert tags(state.take_back()) == [1]
 
 
-def test_a_message_goes_before_those_of_a_lower_priority() -> None:
+def test_a_message_overtakes_messages_of_a_lower_priority() -> None:
     state = UnsettledMessages()
     for tag, level in enumerate((0, 0, 5, 0, 9, 5), 1):
         state.add(message(tag, level=level))
@@ -66,7 +66,7 @@ def returned(message_id: str) -> Returned:
     return Returned(Message("e", "k", Properties(message_id=message_id), b""), 312, "NO_ROUTE")
 
 
-def test_what_came_back_is_known_by_its_id_and_is_published_again() -> None:
+def test_a_returned_message_is_matched_by_its_id_and_republished() -> None:
     state = held(3, 0)
     state.came_back(returned("2"))
     state.came_back(returned("unknown"))
@@ -77,7 +77,7 @@ def test_what_came_back_is_known_by_its_id_and_is_published_again() -> None:
     assert [each.returned for each in state.take_back()] == [None, None, None]
 
 
-def test_of_two_with_one_id_each_comes_back_once() -> None:
+def test_two_messages_with_the_same_id_are_each_matched_to_one_return() -> None:
     state = held(2, 0)
     state.sent[1].values = state.sent[0].values
     state.came_back(returned("1"))
@@ -86,7 +86,7 @@ def test_of_two_with_one_id_each_comes_back_once() -> None:
     assert state.sent[1].returned is not None
 
 
-def test_of_two_with_one_id_it_is_the_one_with_that_body_which_came_back() -> None:
+def test_a_return_is_matched_by_body_if_two_messages_have_the_same_id() -> None:
     state = held(2, 0)
     state.sent[1].values = state.sent[0].values
     state.sent[0].body = b"routed"
@@ -94,7 +94,7 @@ def test_of_two_with_one_id_it_is_the_one_with_that_body_which_came_back() -> No
     assert [each.returned is not None for each in state.sent] == [False, True]
 
 
-def test_after_a_loss_few_go_and_then_more_and_more() -> None:
+def test_the_in_flight_limit_ramps_up_after_a_connection_loss() -> None:
     state = held(0, 20)
     state.one_by_one()
     at_once = []
@@ -112,7 +112,7 @@ def test_after_a_loss_few_go_and_then_more_and_more() -> None:
     assert len(at_once) < 5
 
 
-def test_after_a_refusal_one_goes_at_a_time_until_those_are_through() -> None:
+def test_nacked_messages_are_republished_one_at_a_time() -> None:
     state = held(0, 5)
     state.one_by_one(3)
     for _ in range(3):
@@ -123,7 +123,7 @@ def test_after_a_refusal_one_goes_at_a_time_until_those_are_through() -> None:
     assert state.may_go(1)
 
 
-def test_others_pass_by_a_message_that_is_refused_and_it_is_tried_again() -> None:
+def test_a_rejected_message_is_overtaken_and_retried() -> None:
     state = held(0, 3)
     refused = state.unsent.popleft()
     assert state.put_aside(refused, False, repeat(5.0), now=0)
@@ -142,7 +142,7 @@ def test_others_pass_by_a_message_that_is_refused_and_it_is_tried_again() -> Non
     state._check()
 
 
-def test_when_a_routing_key_is_refused_its_messages_wait_in_order() -> None:
+def test_messages_with_a_rejected_routing_key_wait_in_order() -> None:
     state = UnsettledMessages()
     for tag, key in enumerate("abab", 1):
         state.add(message(tag, key))
@@ -155,7 +155,7 @@ def test_when_a_routing_key_is_refused_its_messages_wait_in_order() -> None:
     assert (tags(state.unsent), state.aside) == ([3, 5, 2, 4], 0)
 
 
-def test_when_the_one_that_is_tried_for_others_expires_the_next_is_tried() -> None:
+def test_the_next_message_is_retried_when_the_probe_of_a_group_expires() -> None:
     state = held(0, 3)
     state.put_aside(state.unsent.popleft(), True, repeat(5.0), now=0)
     state.retry_due(5.0)
@@ -166,7 +166,7 @@ def test_when_the_one_that_is_tried_for_others_expires_the_next_is_tried() -> No
     assert (len(state), state.aside, state.size) == (0, 0, 0)
 
 
-def test_in_strict_order_all_wait_for_the_one_that_is_refused() -> None:
+def test_in_strict_order_all_messages_wait_for_a_rejected_one() -> None:
     state = UnsettledMessages(in_order=True)
     for tag, key in enumerate("abc", 1):
         state.add(message(tag, key))
@@ -179,7 +179,7 @@ def test_in_strict_order_all_wait_for_the_one_that_is_refused() -> None:
     assert tags(state.unsent) == [2, 3, 4]
 
 
-def test_what_has_cost_a_connection_goes_alone() -> None:
+def test_a_message_that_broke_a_connection_is_sent_alone() -> None:
     state = held(0, 2)
     state.unsent[0].alone = True
     assert state.may_go(0)
@@ -187,7 +187,7 @@ def test_what_has_cost_a_connection_goes_alone() -> None:
     assert not state.may_go(1)
 
 
-def test_a_lost_source_takes_all_with_it() -> None:
+def test_losing_the_source_clears_all_messages() -> None:
     state = held(2, 1)
     state.one_by_one()
     state.clear()

@@ -1,4 +1,4 @@
-"""What lasts: a target that is away, a network that says nothing, a message that nobody takes."""
+"""Long failures: an unreachable target, a dead network, and a message that is never accepted."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from .test_forwarding import NUMBERS, running
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 2}
 
 
-def test_nothing_is_taken_before_the_target_is_there(
+def test_nothing_is_consumed_before_the_target_is_connected(
     near: Side, far: Side, link: MakeLink, proxy: Proxy
 ) -> None:
     proxy.refusing = True
@@ -42,7 +42,7 @@ def test_nothing_is_taken_before_the_target_is_there(
     assert far.bodies() == NUMBERS[:5]
 
 
-def test_a_target_that_is_lost_has_nothing_more_taken_for_it(
+def test_consuming_pauses_while_the_target_is_unreachable(
     near: Side, far: Side, link: MakeLink, proxy: Proxy
 ) -> None:
     with running(link(target=proxy.url())) as forwarder:
@@ -58,7 +58,7 @@ def test_a_target_that_is_lost_has_nothing_more_taken_for_it(
     assert far.bodies() == [b"1", b"2", b"3"]
 
 
-def test_stops_while_the_target_does_not_confirm_are_no_failed_deliveries(
+def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
     near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.01)
@@ -81,7 +81,7 @@ def test_stops_while_the_target_does_not_confirm_are_no_failed_deliveries(
 # -- time to live
 
 
-def test_what_expires_while_it_is_held_is_not_forwarded_and_the_rest_has_what_is_left(
+def test_held_messages_expire_or_are_forwarded_with_their_remaining_ttl(
     near: Side, far: Side, link: MakeLink
 ) -> None:
     now = [0.0]
@@ -104,7 +104,7 @@ def test_what_expires_while_it_is_held_is_not_forwarded_and_the_rest_has_what_is
     assert near.bodies("dead") == [b"old"]
 
 
-def test_the_time_that_a_message_has_waited_in_its_queue_counts(far: Side, link: MakeLink) -> None:
+def test_time_spent_in_the_source_queue_counts_toward_the_ttl(far: Side, link: MakeLink) -> None:
     with TestBroker() as broker, Connection(broker) as own:
         raw = own.channel().raw
         raw.call(QueueDeclare("q"))
@@ -119,7 +119,7 @@ def test_the_time_that_a_message_has_waited_in_its_queue_counts(far: Side, link:
 # -- confirms and silence
 
 
-def test_a_confirm_that_never_comes_is_a_fault_after_a_while(near: Side, link: MakeLink) -> None:
+def test_a_missing_confirm_times_out(near: Side, link: MakeLink) -> None:
     with TestBroker() as there, Connection(there.url) as own:
         own.channel().declare_queue("q", durable=True)
         there.faults.after(publish=2).lose_confirm()
@@ -133,7 +133,7 @@ def test_a_confirm_that_never_comes_is_a_fault_after_a_while(near: Side, link: M
     assert near.count() == 0
 
 
-def test_what_is_refused_while_another_has_no_answer_goes_again(
+def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
     near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.05)
@@ -154,7 +154,7 @@ def test_what_is_refused_while_another_has_no_answer_goes_again(
     assert taken == set(NUMBERS[:10])
 
 
-def test_a_silent_network_is_told_as_no_answer(link: MakeLink, proxy: Proxy) -> None:
+def test_a_dead_network_is_reported_as_no_answer(link: MakeLink, proxy: Proxy) -> None:
     """By heartbeats, also when there is nothing to publish."""
     with running(link(target=f"{proxy.url()}?heartbeat=1")) as forwarder:
         until(lambda: forwarder.health().state == "running")
@@ -164,7 +164,7 @@ def test_a_silent_network_is_told_as_no_answer(link: MakeLink, proxy: Proxy) -> 
         proxy.deaf = False
 
 
-def test_forwarding_is_said_when_something_was_taken_and_idle_links_are_quiet(
+def test_forwarding_is_logged_after_a_confirm_and_idle_links_log_nothing(
     near: Side, link: MakeLink, proxy: Proxy, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "minibroker_client.bridge")
@@ -203,7 +203,7 @@ def moody(far: Side) -> Iterator[Moody]:
         yield made
 
 
-def test_a_message_that_costs_the_connection_without_a_word_is_found(
+def test_a_message_that_silently_breaks_the_connection_is_identified(
     near: Side, far: Side, link: MakeLink, moody: Moody
 ) -> None:
     bodies = [b"n%d" % number for number in range(40)]
@@ -218,7 +218,7 @@ def test_a_message_that_costs_the_connection_without_a_word_is_found(
     assert len(taken) <= 39 + 2 * 25  # those before it go together twice, then one by one
 
 
-def test_a_target_that_takes_nothing_makes_no_message_guilty(
+def test_no_message_is_blamed_if_the_target_accepts_none(
     near: Side, far: Side, link: MakeLink, moody: Moody
 ) -> None:
     near.publish(*[b"BAD"] * 10)
@@ -257,7 +257,7 @@ def slow(far: Side) -> Iterator[Slow]:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("arguments", [{"x-max-priority": 9}, {"x-queue-type": "quorum"}])
-def test_an_alarm_passes_a_backlog_on_a_slow_link(
+def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
     near: Side, far: Side, slow: Slow, link: MakeLink, arguments: dict[str, Any]
 ) -> None:
     near.raw.call(QueueDeclare("out", durable=True, arguments=arguments))
@@ -272,7 +272,7 @@ def test_an_alarm_passes_a_backlog_on_a_slow_link(
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("count", "size"), [(5000, 100), (5, 1 << 20), (5, 12 << 20)])
-def test_stopping_takes_five_seconds_on_a_slow_link(
+def test_stopping_takes_under_five_seconds_on_a_slow_network(
     near: Side, slow: Slow, link: MakeLink, count: int, size: int
 ) -> None:
     near.publish(*[b"x" * size] * count)
@@ -288,7 +288,7 @@ def test_stopping_takes_five_seconds_on_a_slow_link(
     assert near.count() + forwarder.health().forwarded == count
 
 
-def test_a_call_that_does_not_return_does_not_hold_up_the_end(
+def test_a_hanging_call_does_not_block_stopping(
     near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As of a library for some other system, that has a patience of its own."""
@@ -314,7 +314,7 @@ def test_a_call_that_does_not_return_does_not_hold_up_the_end(
     assert bridge.health()["up"].state == "stopped"
 
 
-def test_a_call_that_does_not_return_is_told_as_no_answer(
+def test_a_hanging_call_is_reported_as_no_answer(
     near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now, begun, returns = [0.0], threading.Event(), threading.Event()
@@ -338,7 +338,9 @@ def test_a_call_that_does_not_return_is_told_as_no_answer(
         returns.set()
 
 
-def test_held_pictures_are_limited_in_bytes(tmp_path: Any, far: Side, link: MakeLink) -> None:
+def test_held_bytes_limits_the_size_of_unsettled_messages(
+    tmp_path: Any, far: Side, link: MakeLink
+) -> None:
     with Broker(data=tmp_path / "data") as broker:
         side = Side(broker)
         side.publish(*[b"x" * 100_000] * 30)

@@ -1,4 +1,4 @@
-"""How fast a link sends: its rate, and a window that follows what the network carries."""
+"""Pacing of a link: the rate limit, and the send window that adapts to the bandwidth."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def longest_wait(speed: float, distance: float, size: int, seconds: float) -> tu
 
 @pytest.mark.parametrize("speed", [2_000, 10_240, 300_000])
 @pytest.mark.parametrize("distance", [0.001, 0.1, 0.7])
-def test_a_message_waits_about_half_a_second_and_the_link_is_full(
+def test_the_window_saturates_the_network_with_about_half_a_second_of_delay(
     speed: int, distance: float
 ) -> None:
     longest, used = longest_wait(speed, distance, 300, 15)
@@ -44,7 +44,7 @@ def test_a_message_waits_about_half_a_second_and_the_link_is_full(
     assert used > 0.6
 
 
-def test_a_link_that_gets_slower_has_a_smaller_window_at_once() -> None:
+def test_the_window_shrinks_immediately_when_the_network_slows_down() -> None:
     window, now = SendWindow(), 0.0
     for size, took in ((1000, 0.001), (1000, 0.001), (1000, 0.5)):
         outgoing = OutgoingMessage(1, "k", b"", {}, size=size)
@@ -54,14 +54,14 @@ def test_a_link_that_gets_slower_has_a_smaller_window_at_once() -> None:
     assert window.window == 2048
 
 
-def test_a_message_of_any_size_may_go_alone() -> None:
+def test_a_single_message_of_any_size_fits_the_window() -> None:
     window = SendWindow()
     assert not window.is_full
     window.went(OutgoingMessage(1, "k", b"", {}, size=10**9), 0)
     assert window.is_full
 
 
-def test_a_burst_goes_at_once_and_the_rest_at_the_rate() -> None:
+def test_a_burst_is_sent_immediately_and_the_rest_at_the_rate() -> None:
     bucket = TokenBucket(10, 3, 100.0)
     for _ in range(3):
         assert bucket.wait(100.0) == 0
@@ -79,7 +79,7 @@ def test_a_pause_does_not_save_up_more_than_a_burst() -> None:
     assert bucket.wait(1e6) > 0
 
 
-def test_without_a_rate_nothing_waits() -> None:
+def test_there_is_no_delay_without_a_rate_limit() -> None:
     bucket = TokenBucket(inf, inf, 0.0)
     for _ in range(1000):
         assert bucket.wait(0.0) == 0
@@ -87,7 +87,7 @@ def test_without_a_rate_nothing_waits() -> None:
 
 
 @given(st.floats(0.01, 1e5), st.floats(1, 1000), st.integers(1, 200))
-def test_no_more_than_the_rate_goes_after_the_burst(rate: float, burst: float, number: int) -> None:
+def test_the_rate_is_not_exceeded_after_the_burst(rate: float, burst: float, number: int) -> None:
     bucket, now = TokenBucket(rate, burst, 0.0), 0.0
     for _ in range(number):
         now += bucket.wait(now)

@@ -1,4 +1,4 @@
-"""What a message is in its source queue, as far as a link can know."""
+"""How a link determines the priority level and expiry of a message in its source queue."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ def noted(delivery: Any, arguments: dict[str, Any] | None = None, **values: Any)
         ({"x-queue-type": "quorum"}, 7, 5),
     ],
 )
-def test_behind_a_socket_the_arguments_tell_what_a_priority_means(
+def test_over_tcp_the_queue_arguments_determine_the_priority_level(
     arguments: dict[str, Any] | None, priority: int | None, level: int
 ) -> None:
     assert noted(object(), arguments, priority=priority).level == level
 
 
-def test_what_is_leased_from_another_system_has_the_level_that_the_arguments_tell() -> None:
+def test_on_a_backend_the_queue_arguments_determine_the_priority_level() -> None:
     leased = SimpleNamespace(queue=SimpleNamespace(ready=deque()), expires=None)
     assert noted(leased, {"x-max-priority": 9}, priority=5).level == 5
 
 
-def test_behind_a_socket_the_time_to_live_counts_from_now() -> None:
+def test_over_tcp_the_ttl_counts_from_the_delivery() -> None:
     outgoing = noted(object(), expiration="5000")
     assert (outgoing.expires, outgoing.lives) == (105.0, 105.0)
     assert noted(object()).expires is None
@@ -58,7 +58,7 @@ def test_behind_a_socket_the_time_to_live_counts_from_now() -> None:
         (None, 30_000, 110.0, None),
     ],
 )
-def test_a_queue_in_this_process_knows_how_long_a_message_has_waited(
+def test_in_process_the_ttl_accounts_for_the_time_in_the_queue(
     own: str | None, queues: int | None, expires: float, lives: float | None
 ) -> None:
     """Its own limit decides when it gives a message up; the message's travels on."""

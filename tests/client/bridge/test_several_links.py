@@ -1,4 +1,4 @@
-"""Several links at once, and links both ways."""
+"""Bridges with several links, including links in both directions."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ from ...counting import calls
 from .conftest import MakeLink, Side, until
 
 
-def test_links_that_go_back_are_each_others_opposite(near: Side, far: Side, link: MakeLink) -> None:
+def test_reverse_links_become_opposites(near: Side, far: Side, link: MakeLink) -> None:
     up, down = link(), link(name="down", source=far.where, target=near.where, opposite=["other"])
     made = with_opposites((up, down, link(name="also")))
     assert [each.opposite for each in made] == [["down"], ["other", "up", "also"], ["down"]]
 
 
-def test_brokers_that_are_given_as_objects_are_places_too(link: MakeLink) -> None:
+def test_opposites_are_detected_for_broker_objects(link: MakeLink) -> None:
     with Broker() as one, Broker() as two:
         up, down = link(source=one, target=two), link(name="down", source=two, target=one)
         made = with_opposites((up, down, link(name="other", source="memory://b", target=one)))
     assert [each.opposite for each in made] == [["down"], ["up"], []]
 
 
-def test_two_links_of_one_name_are_refused(link: MakeLink) -> None:
+def test_two_links_with_the_same_name_are_rejected(link: MakeLink) -> None:
     with pytest.raises(LinkError, match="two links are named 'up'"):
         Bridge(link(), link())
     with pytest.raises(LinkError, match="requires at least one link"):
         Bridge()
 
 
-def test_both_ways_there_are_no_loops(near: Side, far: Side, link: MakeLink) -> None:
+def test_bidirectional_links_do_not_loop(near: Side, far: Side, link: MakeLink) -> None:
     for side in (near, far):
         side.raw.call(ExchangeDeclare("all", "fanout"))
         for queue in ("out", "q"):
@@ -52,7 +52,9 @@ def test_both_ways_there_are_no_loops(near: Side, far: Side, link: MakeLink) -> 
     assert (near.count("out"), far.count("out")) == (0, 0)
 
 
-def test_a_bridge_starts_once_and_tells_when_it_has_ended(near: Side, link: MakeLink) -> None:
+def test_a_bridge_starts_only_once_and_reports_when_it_has_stopped(
+    near: Side, link: MakeLink
+) -> None:
     bridge = Bridge(link(), link(name="second"))
     assert bridge.join(0)
     with bridge:
@@ -74,7 +76,7 @@ def test_links_within_one_broker_pass_messages_on_to_each_other(near: Side, link
     assert near.bodies("last") == [b"1"]
 
 
-def test_to_compare_links_their_urls_are_not_read_for_each_pair() -> None:
+def test_comparing_links_does_not_parse_their_urls_for_each_pair() -> None:
     def read(count: int) -> int:
         ways = [("memory://a", "memory://b"), ("memory://b", "memory://a")] * count
         links = [

@@ -1,4 +1,4 @@
-"""The source and the target of a link, each by itself; acks in any order."""
+"""`SourceEnd` and `TargetEnd` in isolation, and out-of-order acks."""
 
 from __future__ import annotations
 
@@ -28,9 +28,7 @@ def outgoing(key: str = "q", **values: Any) -> OutgoingMessage:
     return OutgoingMessage(1, key, b"x", values)
 
 
-def test_a_source_reads_up_to_what_is_asked_for_and_acks_up_to_a_tag(
-    near: Side, link: MakeLink
-) -> None:
+def test_a_source_reads_up_to_the_limit_and_acks_cumulatively(near: Side, link: MakeLink) -> None:
     near.publish(b"1", b"2", b"3", b"4")
     source = SourceEnd(link())
     source.open()
@@ -46,7 +44,7 @@ def test_a_source_reads_up_to_what_is_asked_for_and_acks_up_to_a_tag(
     assert not source.is_open
 
 
-def test_a_source_gives_nothing_before_it_is_asked_to(near: Side, link: MakeLink) -> None:
+def test_a_source_delivers_nothing_before_consume(near: Side, link: MakeLink) -> None:
     near.publish(b"1", b"2")
     source = SourceEnd(link())
     source.open()
@@ -62,7 +60,7 @@ def test_a_source_gives_nothing_before_it_is_asked_to(near: Side, link: MakeLink
     source.close()
 
 
-def test_no_more_bytes_come_than_there_is_room_for(near: Side, link: MakeLink) -> None:
+def test_a_source_respects_the_byte_limit(near: Side, link: MakeLink) -> None:
     near.publish(*[b"x" * 1000] * 100)
     source = SourceEnd(link(held_bytes=10_000))
     source.open()
@@ -73,7 +71,7 @@ def test_no_more_bytes_come_than_there_is_room_for(near: Side, link: MakeLink) -
     source.close()
 
 
-def test_what_a_source_gives_back_was_not_delivered(near: Side, link: MakeLink) -> None:
+def test_requeued_messages_do_not_count_as_delivered(near: Side, link: MakeLink) -> None:
     arguments = {"x-queue-type": "quorum", "x-delivery-limit": 2}
     source = SourceEnd(link(queue="counted", queue_arguments=arguments))
     for _ in range(5):
@@ -88,7 +86,7 @@ def test_what_a_source_gives_back_was_not_delivered(near: Side, link: MakeLink) 
     assert near.bodies("counted") == [b"1"]
 
 
-def test_a_source_declares_its_queue_when_it_is_told_how(near: Side, link: MakeLink) -> None:
+def test_a_source_declares_its_queue_if_queue_arguments_is_set(near: Side, link: MakeLink) -> None:
     arguments = {"x-max-length": 2, "x-overflow": "drop-head"}
     source = SourceEnd(link(queue="bounded", queue_arguments=arguments))
     source.open()
@@ -97,7 +95,7 @@ def test_a_source_declares_its_queue_when_it_is_told_how(near: Side, link: MakeL
     assert near.bodies("bounded") == [b"2", b"3"]
 
 
-def test_a_source_without_its_queue_says_so(link: MakeLink) -> None:
+def test_a_source_without_its_queue_fails(link: MakeLink) -> None:
     source = SourceEnd(link(queue="none"))
     with pytest.raises(EndFailed, match=r"from memory://.*no queue 'none'"):
         source.open()
@@ -125,7 +123,7 @@ def test_a_source_whose_queue_is_deleted_fails(near: Side, link: MakeLink) -> No
         source.waiting()
 
 
-def test_a_source_counts_what_is_not_settled(near: Side, link: MakeLink) -> None:
+def test_a_source_counts_unsettled_messages(near: Side, link: MakeLink) -> None:
     source = SourceEnd(link(confirm_window=1))  # a prefetch of 2
     source.open()
     source.consume()
@@ -162,20 +160,18 @@ def test_a_target_confirms_and_returns(far: Side, link: MakeLink) -> None:
         target.wait(0, 0)
 
 
-def test_a_target_without_its_exchange_says_so(link: MakeLink) -> None:
+def test_a_target_without_its_exchange_fails(link: MakeLink) -> None:
     with pytest.raises(EndFailed, match=r"to memory://.*no exchange 'none'"):
         TargetEnd(link(exchange="none"), lambda _: None).open()
 
 
-def test_options_that_a_transport_does_not_take_are_told(tmp_path: Any, link: MakeLink) -> None:
+def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) -> None:
     made = link(source=f"file://{tmp_path}/d", source_options={"fsync": "sometimes"})
     with pytest.raises(EndFailed, match="sometimes"):
         SourceEnd(made).open()
 
 
-def test_a_target_that_takes_no_messages_is_blocked_and_nothing_is_published(
-    far: Side, link: MakeLink
-) -> None:
+def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> None:
     target = TargetEnd(link(), lambda _: None)
     target.open()
     with far.where.model.guard:
@@ -191,7 +187,7 @@ def test_a_target_that_takes_no_messages_is_blocked_and_nothing_is_published(
     assert far.count() == 1
 
 
-def test_what_amqp_cannot_carry_is_unfit(far: Side, link: MakeLink) -> None:
+def test_a_message_that_amqp_cannot_encode_is_unfit(far: Side, link: MakeLink) -> None:
     with far.where.listen() as server:
         target = TargetEnd(link(target=server.url), lambda _: None)
         target.open()
@@ -230,7 +226,7 @@ def test_each_settled_delivery_is_acked_once_and_no_other(
     assert not unacked
 
 
-def test_what_is_settled_behind_a_message_that_stays_takes_no_memory() -> None:
+def test_deliveries_settled_after_an_unsettled_one_use_no_memory() -> None:
     receipts = Receipts()
     sizes = []
     for tag in range(2, 1000):
@@ -254,9 +250,7 @@ def test_a_window_may_be_larger_than_any_prefetch(near: Side, link: MakeLink) ->
     assert [each.message.body for each in source.inbox] == [b"1"]
 
 
-def test_that_a_message_came_back_is_known_as_soon_as_its_confirm_is(
-    far: Side, link: MakeLink
-) -> None:
+def test_a_return_is_known_as_soon_as_its_confirm_is(far: Side, link: MakeLink) -> None:
     returned: list[Returned] = []
     with far.where.listen("127.0.0.1", 0) as server:
         target = TargetEnd(link(target=server.url), returned.append)

@@ -1,4 +1,4 @@
-"""Bridges over every system: from a file to it, and back from there."""
+"""Bridges from a data directory to each backend and back."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BODIES = [b"%d" % number for number in range(100)]
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_goes_from_a_file_to_a_system_and_back_is_all_there(kind: str, tmp_path: Path) -> None:
+def test_all_messages_survive_a_round_trip_through_a_backend(kind: str, tmp_path: Path) -> None:
     away, home = f"file://{tmp_path}/away", f"file://{tmp_path}/home"
     options = {"prefix": f"t{secrets.token_hex(6)}"}
     with place_of(kind) as url:
@@ -67,7 +67,7 @@ def received(url: str, queue: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("south", ["amqp", "minibroker", "file"])
-def test_what_goes_both_ways_does_not_come_back(south: str, near: Side, tmp_path: Path) -> None:
+def test_bidirectional_links_do_not_loop(south: str, near: Side, tmp_path: Path) -> None:
     news = Exchange("news", type="fanout")
     with ExitStack() as stack:
         url = f"file://{tmp_path}/south"

@@ -1,4 +1,4 @@
-"""Links from a TOML file."""
+"""Reading links from a TOML file."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_a_file_has_several_links(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_named_with_the_file(tmp_path: Path, text: str, said: str) -> None:
+def test_errors_name_the_file(tmp_path: Path, text: str, said: str) -> None:
     path = tmp_path / "bridge.toml"
     path.write_text(text)
     with pytest.raises(LinkError) as caught:
@@ -76,18 +76,18 @@ def test_what_is_wrong_is_named_with_the_file(tmp_path: Path, text: str, said: s
     assert said in str(caught.value)
 
 
-def test_a_file_that_is_not_there_is_an_os_error(tmp_path: Path) -> None:
+def test_a_missing_file_raises_os_error(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         read_links(tmp_path / "none.toml")
 
 
-def test_a_link_can_be_made_of_a_table() -> None:
+def test_a_link_can_be_created_from_a_table() -> None:
     table = {"from": "memory://a", "queue": "q", "to": "memory://b", "exchange": ""}
     assert link_from(table).source == "memory://a"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_is_read_as_windows_saves_it(tmp_path: Path, encoding: str) -> None:
+def test_a_file_saved_on_windows_can_be_read(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "links.toml"
     text = '[[link]]\nfrom = "memory://a"\nqueue = "größe"\nto = "memory://b"\nexchange = ""\n'
     file.write_bytes(text.replace("\n", "\r\n").encode(encoding))

@@ -1,4 +1,4 @@
-"""A Mosquitto that drops nothing by itself, and programs that know MQTT only."""
+"""Fixtures for MQTT bridges: a Mosquitto that drops no messages, and plain MQTT clients."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""A small MQTT server for tests, 5 and 3.1.1, by the text of the standard: it grants what it is
-told to, refuses what it is told to, and can fall silent. It keeps no sessions.
+"""A small MQTT 5 and 3.1.1 server for tests, written from the specification.
+
+Tests configure its limits and rejections, and can make it stop responding. It stores no sessions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Acks and confirms of MQTT, as the ends of a link see them."""
+"""Acks and confirms on the MQTT channel of a link's source or target."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def target(server: MqttServer, **settings: Any) -> Iterator[MqttChannel]:
         yield MqttChannel(client, made, None)
 
 
-def test_acks_go_in_the_order_of_arrival_and_not_for_what_comes_at_most_once() -> None:
+def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
     channel, client, inbox = source()
     client.messages.extend([message(8), message(0), message(9)])
     channel.hand_out()
@@ -73,7 +73,7 @@ def test_acks_go_in_the_order_of_arrival_and_not_for_what_comes_at_most_once() -
     assert channel.highest_tag == 4
 
 
-def test_what_tells_equal_messages_apart_is_the_packet_identifier() -> None:
+def test_the_packet_identifier_distinguishes_identical_messages() -> None:
     channel, client, inbox = source()
     client.messages.extend([message(7), message(8), message(0), message(0)])
     channel.hand_out()
@@ -82,14 +82,14 @@ def test_what_tells_equal_messages_apart_is_the_packet_identifier() -> None:
     assert len({first, other, *lost}) == 4
 
 
-def test_how_many_wait_at_the_server_is_not_known() -> None:
+def test_the_server_backlog_is_reported_as_zero() -> None:
     channel, _, _ = source()
     assert channel.call(QueueDeclare("a/#", passive=True)) == ("a/#", 0, 0)
     with pytest.raises(exceptions.NotSupported, match="no queues"):
         channel.call(QueueDeclare("a/#"))
 
 
-def test_a_publish_is_confirmed_or_refused_by_its_number() -> None:
+def test_a_publish_is_acked_or_nacked_by_sequence_number() -> None:
     server = MqttServer(refuses={"p/full": 0x97})
     with target(server, prefix="p") as channel:
         properties = channel.properties({"content_type": "t"})
@@ -102,7 +102,7 @@ def test_a_publish_is_confirmed_or_refused_by_its_number() -> None:
     assert first.properties == b"\3\0\1t"  # the content type
 
 
-def test_what_is_refused_for_good_is_told_once_with_topic_and_reason() -> None:
+def test_a_permanent_rejection_is_reported_once_with_topic_and_reason() -> None:
     with target(MqttServer(refuses={"a/b": 0x87, "full": 0x97})) as channel:
         for key in ("a.b", "full"):
             channel.publish("", key, b"", channel.properties({}))
@@ -112,7 +112,7 @@ def test_what_is_refused_for_good_is_told_once_with_topic_and_reason() -> None:
     assert said == ["topic 'a/b': Not authorized (0x87)", None, None]
 
 
-def test_an_answer_that_does_not_come_is_told() -> None:
+def test_a_missing_confirm_raises_a_timeout() -> None:
     with target(MqttServer(acks=0)) as channel:
         channel.publish("", "a", b"", channel.properties({}))
         with pytest.raises(TimeoutError, match="did not confirm"):
@@ -138,7 +138,7 @@ def test_a_message_is_retained_when_the_link_or_its_header_says_so(
     assert [(each.retain, each.properties) for each in server.came] == [(retained, b"")]
 
 
-def test_what_mqtt_cannot_do_is_refused_by_its_name() -> None:
+def test_an_unsupported_operation_is_named_in_the_error() -> None:
     channel, _, _ = source()
     for name in ("get", "nack"):
         with pytest.raises(exceptions.NotSupported, match=f"{name} is not supported: mqtt:// can"):

@@ -1,4 +1,4 @@
-"""A connection to an MQTT server: sessions, logins, TLS, and that only bridges may have one."""
+"""Connections to an MQTT server: sessions, authentication, TLS, and the restriction to bridges."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def answered(wire: MqttClient, number: int) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_what_is_not_acked_comes_again_after_a_reconnect(
+def test_unacked_messages_are_redelivered_after_a_reconnect(
     opened: Callable[..., MqttClient], protocol: str
 ) -> None:
     source, target = opened(protocol=protocol), opened("to", protocol=protocol)
@@ -67,7 +67,7 @@ def test_what_is_not_acked_comes_again_after_a_reconnect(
     assert message.identifier == source.messages[1].identifier
 
 
-def test_more_than_the_server_takes_at_once_waits_its_turn(
+def test_publishes_beyond_the_receive_maximum_are_held_back(
     opened: Callable[..., MqttClient],
 ) -> None:
     source, target = opened(), opened("to", window=1000)
@@ -80,7 +80,9 @@ def test_more_than_the_server_takes_at_once_waits_its_turn(
     assert [int(each.body) for each in source.messages] == list(range(1, 101))
 
 
-def test_another_client_of_the_same_name_takes_over(opened: Callable[..., MqttClient]) -> None:
+def test_another_client_with_the_same_id_takes_over_the_session(
+    opened: Callable[..., MqttClient],
+) -> None:
     first = opened()
     opened()
     lost = exceptions.RecoverableConnectionError
@@ -92,7 +94,7 @@ def test_another_client_of_the_same_name_takes_over(opened: Callable[..., MqttCl
             use()
 
 
-def test_what_is_too_large_for_the_server_is_refused_before(
+def test_an_oversized_packet_is_rejected_before_sending(
     mosquitto: Roomy, opened: Callable[..., MqttClient]
 ) -> None:
     mosquitto.lines = ["max_packet_size 1000"]
@@ -115,7 +117,7 @@ def test_a_wrong_password_is_refused(mosquitto: Roomy) -> None:
         assert "secret" not in str(caught.value)
 
 
-def test_a_server_with_tls_is_checked(mosquitto: Roomy, tmp_path: Path) -> None:
+def test_the_server_certificate_is_verified(mosquitto: Roomy, tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("127.0.0.1")
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
@@ -134,7 +136,7 @@ def test_a_server_with_tls_is_checked(mosquitto: Roomy, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("said", [b"", b"\xff\xff\xff\xff\xff\xff"])
-def test_what_does_not_speak_mqtt_is_told(said: bytes) -> None:
+def test_a_server_that_does_not_speak_mqtt_raises_an_error(said: bytes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
 
         def answer() -> None:
@@ -150,7 +152,7 @@ def test_what_does_not_speak_mqtt_is_told(said: bytes) -> None:
         thread.join()
 
 
-def test_nobody_there_is_told_with_the_url() -> None:
+def test_a_connect_failure_names_the_url() -> None:
     with pytest.raises(OSError, match="cannot connect to mqtt://127.0.0.1:1/"):
         MqttClient(address("mqtt://127.0.0.1:1/"), Settings(side="to", client_id=""))
 
@@ -158,7 +160,7 @@ def test_nobody_there_is_told_with_the_url() -> None:
 NOBODY = Listener(lambda _: None, lambda _: None)
 
 
-def test_it_drains_until_nothing_comes(down: MakeLink, stranger: Stranger) -> None:
+def test_drain_times_out_when_no_messages_are_left(down: MakeLink, stranger: Stranger) -> None:
     connection = transport.connect(address_of(down(), "from"))
     inbox: list[Any] = []
     connection.channel(NOBODY).consume("s/#", inbox.append)
@@ -186,7 +188,7 @@ def test_a_target_has_a_channel_that_confirms(up: MakeLink) -> None:
     assert channel.closed
 
 
-def test_nobody_but_a_link_connects(mosquitto: Roomy) -> None:
+def test_only_a_link_can_connect(mosquitto: Roomy) -> None:
     for use in (transport.connect, transport.check):
         with pytest.raises(ValueError, match="can only be the source or target of a bridge"):
             use(address(mosquitto.url))
@@ -196,7 +198,7 @@ ONLY = r"mqtts?:// can only be the source or target of a bridge, see docs/bridge
 
 
 @pytest.mark.parametrize("scheme", ["mqtt", "mqtts"])
-def test_what_is_for_bridges_only_is_no_transport_for_anybody_else(scheme: str) -> None:
+def test_a_bridge_only_scheme_is_not_a_client_transport(scheme: str) -> None:
     for use in (get_transport, lambda scheme: Connection(f"{scheme}://127.0.0.1/")):
         with pytest.raises(ValueError, match=ONLY):
             use(scheme)
@@ -217,7 +219,7 @@ def test_a_link_connects_to_any_transport() -> None:
         assert source.connect().connected
 
 
-def test_each_url_of_several_is_looked_at() -> None:
+def test_each_failover_url_is_validated() -> None:
     urls = ["mqtt://127.0.0.1:1/", "mqtt://127.0.0.1:2/?retain=perhaps"]
     with pytest.raises(LinkError, match="to: .*perhaps"):
         BridgeLink(source="memory://a", queue="q", target=urls, exchange="")

@@ -1,4 +1,4 @@
-"""What servers grant, refuse and leave unsaid, on a server of our own."""
+"""Server limits, rejections and missing replies, tested against the configurable MQTT server."""
 
 from __future__ import annotations
 
@@ -41,7 +41,9 @@ def filled(near: Side, *keys: str, **values: Any) -> None:
 
 
 @pytest.mark.parametrize("policy", ["drop", "retry"])
-def test_a_topic_that_is_forbidden_is_unfit_and_the_others_go_on(near: Side, policy: str) -> None:
+def test_a_forbidden_topic_is_unfit_and_other_messages_are_forwarded(
+    near: Side, policy: str
+) -> None:
     filled(near, "a", "no.way", "b")
     with (
         MqttServer(refuses={"no/way": 0x87}) as server,
@@ -56,7 +58,7 @@ def test_a_topic_that_is_forbidden_is_unfit_and_the_others_go_on(near: Side, pol
     assert near.count() == 0 if policy == "drop" else near.count() >= 1
 
 
-def test_a_second_answer_to_a_publish_is_passed_over(near: Side) -> None:
+def test_a_duplicate_puback_is_ignored(near: Side) -> None:
     filled(near, "a", "b")
     with MqttServer(acks=2) as server, Bridge(up(near, server)) as bridge:
         until(lambda: bridge.health()["up"].forwarded == 2 or bridge.health()["up"].errors)
@@ -64,7 +66,7 @@ def test_a_second_answer_to_a_publish_is_passed_over(near: Side) -> None:
     assert near.count() == 0
 
 
-def test_what_is_refused_for_now_is_tried_again(near: Side) -> None:
+def test_a_temporary_rejection_is_retried(near: Side) -> None:
     filled(near, "a")
     with (
         MqttServer(refuses={"a": 0x97}) as server,
@@ -76,7 +78,7 @@ def test_what_is_refused_for_now_is_tried_again(near: Side) -> None:
         assert bridge.health()["up"].dropped == 0
 
 
-def test_a_message_that_is_too_large_or_has_no_topic_is_unfit_alone(near: Side) -> None:
+def test_only_the_message_that_is_too_large_or_has_no_topic_is_unfit(near: Side) -> None:
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     for key, body in (("a", b"1"), ("a", b"x" * 300), ("a\nb", b"2"), ("a", b"3")):
         near.publish(body, key=key, exchange="amq.topic")
@@ -87,7 +89,7 @@ def test_a_message_that_is_too_large_or_has_no_topic_is_unfit_alone(near: Side) 
         assert bridge.health()["up"].dropped == 2
 
 
-def test_a_packet_may_be_as_large_as_the_server_says() -> None:
+def test_a_packet_may_be_as_large_as_the_maximum_packet_size() -> None:
     with MqttServer(grants={"packet_size": 200}) as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         overhead = 1 + 2 + 2 + len("a/b") + 2 + 1
@@ -101,7 +103,7 @@ def test_a_packet_may_be_as_large_as_the_server_says() -> None:
         wire.close()
 
 
-def test_less_than_was_asked_for_is_said_once(
+def test_server_limits_below_the_requested_values_are_logged_once(
     near: Side, far: Side, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING)
@@ -125,7 +127,7 @@ def test_less_than_was_asked_for_is_said_once(
         assert sum(text in each for each in told) == 1
 
 
-def test_a_forgotten_session_is_told(far: Side, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_lost_session_is_logged(far: Side, caplog: pytest.LogCaptureFixture) -> None:
     with MqttServer() as server, Bridge(down(far, server)):
         until(lambda: len(server.filters) == 1)
         assert "lost the session" not in caplog.text
@@ -141,7 +143,7 @@ def test_a_forgotten_session_is_told(far: Side, caplog: pytest.LogCaptureFixture
         ({"wildcards": 0}, "from", "does not support wildcard subscriptions such as 's/#'"),
     ],
 )
-def test_a_link_that_cannot_work_with_the_limits_says_why(
+def test_incompatible_server_limits_are_reported(
     grants: dict[str, int], side: str, said: str
 ) -> None:
     settings = Settings(side=side, client_id="c", topic_filter="s/#" if side == "from" else "")
@@ -149,7 +151,7 @@ def test_a_link_that_cannot_work_with_the_limits_says_why(
         MqttClient(address(server.url), settings)
 
 
-def test_a_subscription_is_refused_with_its_reason() -> None:
+def test_a_rejected_subscription_reports_the_reason() -> None:
     with MqttServer(subscriptions={"s/#": 0x87, "t": 0}) as server:
         wire = MqttClient(address(server.url), Settings(side="from", client_id="c"))
         with pytest.raises(exceptions.AccessRefused, match=r"'s/#' was rejected: Not authorized"):
@@ -160,7 +162,7 @@ def test_a_subscription_is_refused_with_its_reason() -> None:
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_a_server_without_mqtt_5_is_spoken_to_in_the_older_one(
+def test_the_client_falls_back_to_mqtt_3_1_1(
     near: Side, caplog: pytest.LogCaptureFixture, answers: bool
 ) -> None:
     filled(near, "a")
@@ -171,7 +173,7 @@ def test_a_server_without_mqtt_5_is_spoken_to_in_the_older_one(
     assert caplog.text.count("the server supports only MQTT 3.1.1") == 1
 
 
-def test_who_asks_for_mqtt_5_or_needs_it_gets_no_other(near: Side) -> None:
+def test_there_is_no_fallback_if_mqtt_5_is_requested_or_required(near: Side) -> None:
     with MqttServer(knows=(4,)) as server:
         for settings in ({"target": f"{server.url}?protocol=5"}, {"opposite": ["down"]}):
             with Bridge(up(near, server, **settings)) as bridge:
@@ -181,7 +183,7 @@ def test_who_asks_for_mqtt_5_or_needs_it_gets_no_other(near: Side) -> None:
 
 
 @pytest.mark.parametrize("side", ["from", "to"])
-def test_a_server_that_falls_silent_is_noticed_after_twelve_seconds(
+def test_an_unresponsive_server_is_detected_after_twelve_seconds(
     side: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = 0.0
@@ -204,7 +206,7 @@ def test_a_server_that_falls_silent_is_noticed_after_twelve_seconds(
         wire.close()
 
 
-def test_a_server_that_wants_signs_of_life_more_often_gets_them(
+def test_the_client_honors_a_shorter_server_keepalive(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = 0.0
@@ -220,7 +222,7 @@ def test_a_server_that_wants_signs_of_life_more_often_gets_them(
 
 @pytest.mark.parametrize("silent", [True, False])
 @pytest.mark.parametrize("how", ["abort", "close"])
-def test_a_connection_is_given_up_from_another_thread(how: str, silent: bool) -> None:
+def test_a_connection_can_be_ended_from_another_thread(how: str, silent: bool) -> None:
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         server.silent = silent
@@ -232,7 +234,7 @@ def test_a_connection_is_given_up_from_another_thread(how: str, silent: bool) ->
         wire.close()
 
 
-def test_what_came_while_the_queue_was_looked_at_is_handed_out(far: Side) -> None:
+def test_messages_received_during_a_queue_declare_are_dispatched(far: Side) -> None:
     with MqttServer() as server:
         connection = transport.connect(address_of(down(far, server), "from"))
         channel = connection.channel(Listener(print, print))
@@ -277,7 +279,7 @@ def test_no_subscription_begins_with_a_dollar(far: Side) -> None:
         (0x8B, exceptions.ConnectionForced, "closed the connection: Server shutting down (0x8b)"),
     ],
 )
-def test_why_a_server_ends_a_connection_is_told(
+def test_the_reason_for_a_server_disconnect_is_reported(
     code: int, error: type[Exception], text: str
 ) -> None:
     with MqttServer(ends={"a": code}) as server:
@@ -291,7 +293,7 @@ def test_why_a_server_ends_a_connection_is_told(
         wire.close()
 
 
-def test_a_large_message_comes_and_goes_in_parts() -> None:
+def test_a_large_message_is_sent_and_received_in_parts() -> None:
     body = bytes(range(256)) * 8192
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
@@ -304,7 +306,7 @@ def test_a_large_message_comes_and_goes_in_parts() -> None:
         wire.close()
 
 
-def test_packet_identifiers_are_used_again_when_they_are_free() -> None:
+def test_free_packet_identifiers_are_reused() -> None:
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire._identifier = 0xFFFE

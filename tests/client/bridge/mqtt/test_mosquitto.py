@@ -1,4 +1,4 @@
-"""Bridges to a real Mosquitto and from it, also over kill -9."""
+"""Bridges to and from a real Mosquitto, including recovery from kill -9."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .conftest import QUICK, Roomy, Stranger, strangers
 BODIES = [b"%d" % number for number in range(600)]
 
 
-def test_topics_become_keys_and_wildcards_choose_among_them(
+def test_topics_become_routing_keys_and_wildcards_filter_them(
     down: MakeLink, far: Side, stranger: Stranger
 ) -> None:
     far.raw.call(QueueBind("q", "amq.topic", "#"))
@@ -60,7 +60,7 @@ def test_keys_become_topics_with_properties_in_order(
     assert (users["n"], users["x-minibroker-bridge"]) == ("1", "up")
 
 
-def test_retained_messages_are_kept_by_the_server_and_come_once(
+def test_retained_messages_are_stored_by_the_server_and_delivered_once(
     up: MakeLink, down: MakeLink, near: Side, far: Side
 ) -> None:
     near.raw.call(QueueBind("q", "amq.topic", "#"))
@@ -96,7 +96,7 @@ def test_protocol_3_1_1_carries_body_and_topic(
     assert len({each.properties.message_id for each in taken}) == 200
 
 
-def test_both_ways_there_are_no_loops(mosquitto: Roomy, near: Side, stranger: Stranger) -> None:
+def test_bidirectional_links_do_not_loop(mosquitto: Roomy, near: Side, stranger: Stranger) -> None:
     for queue in ("out", "in"):
         near.raw.call(QueueDeclare(queue, durable=True))
         near.raw.call(QueueBind(queue, "amq.topic", "s.#"))
@@ -114,7 +114,7 @@ def test_both_ways_there_are_no_loops(mosquitto: Roomy, near: Side, stranger: St
     assert sorted(each.payload for each in stranger.messages) == [b"1", b"2"]
 
 
-def test_equal_messages_are_told_apart_and_one_that_comes_again_is_not(
+def test_identical_messages_get_different_ids_and_a_redelivery_keeps_its_id(
     down: MakeLink, far: Side, stranger: Stranger, caplog: pytest.LogCaptureFixture
 ) -> None:
     link = down(unroutable="retry", exchange="", routing_key="not-there-yet")
@@ -131,7 +131,7 @@ def test_equal_messages_are_told_apart_and_one_that_comes_again_is_not(
     assert first != second
 
 
-def test_one_message_that_mosquitto_refuses_does_not_stop_the_others(
+def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
     mosquitto: Roomy, up: MakeLink, near: Side, stranger: Stranger
 ) -> None:
     rules = mosquitto.directory / "acl"
@@ -155,7 +155,7 @@ def test_one_message_that_mosquitto_refuses_does_not_stop_the_others(
     assert ("trace", r'"one\ntwo"') in reading.messages[0].properties.UserProperty
 
 
-def test_the_order_of_a_topic_holds_for_each_level_of_service(
+def test_the_order_of_a_topic_is_preserved_for_each_qos(
     down: MakeLink, far: Side, stranger: Stranger
 ) -> None:
     """Among several it is up to the server: Mosquitto hands QoS 2 on after its second step."""
@@ -214,7 +214,7 @@ def killed_when(condition: Callable[[], object], *arguments: str) -> None:
         process.wait()
 
 
-def test_bridges_that_are_killed_go_on_from_where_they_were(
+def test_killed_bridges_resume_where_they_stopped(
     mosquitto: Roomy, down: MakeLink, far: Side, tmp_path: Path
 ) -> None:
     away = f"file://{tmp_path}/away"
@@ -250,7 +250,7 @@ def test_bridges_that_are_killed_go_on_from_where_they_were(
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_a_source_that_ends_gives_all_when_it_is_back(
+def test_a_restarted_source_delivers_all_messages(
     end: str, mosquitto: Roomy, down: MakeLink, far: Side
 ) -> None:
     link = down(rate=1000)
@@ -270,7 +270,7 @@ def test_a_source_that_ends_gives_all_when_it_is_back(
     assert list(dict.fromkeys(bytes(each.body) for each in taken)) == BODIES
 
 
-def test_a_target_that_is_killed_has_all_that_it_had_not_confirmed(
+def test_a_killed_target_receives_all_unconfirmed_messages_again(
     mosquitto: Roomy, up: MakeLink, down: MakeLink, near: Side, far: Side
 ) -> None:
     subscribed(down())
@@ -290,7 +290,7 @@ def test_a_target_that_is_killed_has_all_that_it_had_not_confirmed(
     assert seen == sorted(seen)
 
 
-def test_a_target_that_ends_has_all_when_it_is_back(
+def test_a_restarted_target_receives_all_messages(
     mosquitto: Roomy, up: MakeLink, down: MakeLink, near: Side, far: Side
 ) -> None:
     subscribed(down())
@@ -314,7 +314,9 @@ def all_are_in(taken: list[Any], side: Side, first: int = 0) -> bool:
     return {bytes(each.body) for each in taken} >= set(BODIES[first:])
 
 
-def test_a_server_that_is_away_is_waited_for(mosquitto: Roomy, up: MakeLink, near: Side) -> None:
+def test_the_link_retries_while_the_server_is_down(
+    mosquitto: Roomy, up: MakeLink, near: Side
+) -> None:
     mosquitto.kill()
     near.publish(b"1")
     with Bridge(up()) as bridge:

@@ -1,4 +1,4 @@
-"""AMQP's properties in the terms of MQTT 5, and back."""
+"""Conversion of AMQP properties to MQTT 5 and back."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def there_and_back(values: Properties, prefix: str = "") -> Properties:
     return to_amqp(to_mqtt(values, prefix), True, False, prefix)
 
 
-def test_all_properties_come_back() -> None:
+def test_all_properties_survive_a_round_trip() -> None:
     values = Properties(
         content_type="text/plain", content_encoding="utf-8", headers={"a": "b", HOPS: ["up"]},
         delivery_mode=2, priority=7, correlation_id="c", reply_to="replies.me",
@@ -38,7 +38,7 @@ def test_all_properties_come_back() -> None:
 
 
 @given(st.dictionaries(texts, texts), texts, texts)
-def test_headers_and_ids_that_are_texts_come_back(
+def test_string_headers_and_ids_survive_a_round_trip(
     headers: dict[str, str], message_id: str, correlation_id: str
 ) -> None:
     named = {f"x-{name}": text for name, text in headers.items()}
@@ -67,7 +67,7 @@ def test_headers_and_ids_that_are_texts_come_back(
         (["alone"], "alone"),
     ],
 )
-def test_other_headers_arrive_as_texts(value: Any, text: Any) -> None:
+def test_other_headers_arrive_as_strings(value: Any, text: Any) -> None:
     assert there_and_back(Properties(headers={"h": value})).headers == {"h": text}
 
 
@@ -84,13 +84,13 @@ def test_an_expiration_is_rounded_up_to_seconds() -> None:
     assert to_mqtt(Properties(expiration=str(10**15)))["message_expiry"] == 2**32 - 1
 
 
-def test_correlation_data_that_is_no_text_is_a_header_of_bytes() -> None:
+def test_binary_correlation_data_becomes_a_bytes_header() -> None:
     values = to_amqp({"correlation_data": b"\xff"}, True, False)
     assert (values.correlation_id, values.headers) == (None, {CORRELATION: b"\xff"})
     assert to_mqtt(values)["correlation_data"] == b"\xff"
 
 
-def test_a_retained_message_says_so_in_a_header_that_does_not_travel() -> None:
+def test_the_retain_flag_becomes_a_header_that_is_not_sent_as_a_user_property() -> None:
     values = to_amqp({}, True, True)
     assert values.headers == {RETAINED: True}
     assert is_retained(values)
@@ -99,7 +99,7 @@ def test_a_retained_message_says_so_in_a_header_that_does_not_travel() -> None:
     assert "user" not in to_mqtt(Properties(headers={RETAINED: True}))
 
 
-def test_the_level_of_service_is_the_delivery_mode() -> None:
+def test_the_qos_determines_the_delivery_mode() -> None:
     assert [to_amqp({}, bool(qos), False).delivery_mode for qos in (0, 1)] == [1, 2]
 
 
@@ -112,7 +112,7 @@ def test_the_level_of_service_is_the_delivery_mode() -> None:
         ("amqp-delivery-mode", "²"),
     ],
 )
-def test_what_is_no_value_of_a_property_stays_a_header(name: str, text: str) -> None:
+def test_an_invalid_property_value_stays_a_header(name: str, text: str) -> None:
     values = to_amqp({"user": [(name, text)]}, True, False)
     assert values == Properties(headers={name: text}, delivery_mode=2)
 
@@ -128,12 +128,12 @@ def test_what_is_no_value_of_a_property_stays_a_header(name: str, text: str) -> 
         Properties(expiration="soon"),
     ],
 )
-def test_what_mqtt_cannot_carry_is_refused(values: Properties) -> None:
+def test_values_that_mqtt_cannot_represent_are_rejected(values: Properties) -> None:
     with pytest.raises(ValueError, match=r"MQTT|invalid literal"):
         to_mqtt(values)
 
 
-def test_a_text_that_ends_the_connection_of_some_servers_goes_as_one_of_json() -> None:
+def test_a_string_with_unsafe_characters_is_encoded_as_json() -> None:
     made = to_mqtt(Properties(headers={"trace": "one\ntwo", "plain": "ü"}, message_id="a\tb"))
     assert made["user"] == [
         ("amqp-message-id", r'"a\tb"'), ("trace", r'"one\ntwo"'), ("plain", "ü"),
@@ -143,6 +143,6 @@ def test_a_text_that_ends_the_connection_of_some_servers_goes_as_one_of_json() -
         assert to_amqp({"user": user}, True, False).headers == {"x": text}
 
 
-def test_a_header_that_amqp_does_not_know_is_refused() -> None:
+def test_a_header_of_an_unsupported_type_is_rejected() -> None:
     with pytest.raises(TypeError, match="cannot be converted to MQTT"):
         to_mqtt(Properties(headers={"x": object()}))

@@ -1,4 +1,4 @@
-"""The options of an end on MQTT, and the settings of a link that it refuses."""
+"""The options of an MQTT source or target, and the link settings that MQTT does not support."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def target_settings(**settings: Any) -> Settings:
     return settings_of(address_of(target(**settings), "to"))
 
 
-def test_a_source_has_a_client_id_that_stays_and_is_its_own() -> None:
+def test_a_source_has_a_stable_and_unique_client_id() -> None:
     made = source_settings()
     assert made.client_id == source_settings(confirm_window=7).client_id
     assert made.client_id.startswith("minibroker-down-")
@@ -43,7 +43,7 @@ def test_a_source_has_a_client_id_that_stays_and_is_its_own() -> None:
     assert source_settings(confirm_window=40000).window == 65535
 
 
-def test_options_come_by_the_url_or_by_the_link() -> None:
+def test_options_come_from_the_url_or_the_link() -> None:
     by_url = target_settings(target=f"{URL}?protocol=3.1.1&prefix=site/7/&retain=true")
     options = {"protocol": "3.1.1", "prefix": "site/7", "retain": True}
     assert by_url == target_settings(target_options=options)
@@ -52,11 +52,11 @@ def test_options_come_by_the_url_or_by_the_link() -> None:
     assert source_settings().state_expiry == 2**32 - 1
 
 
-def test_a_prefix_stands_before_the_filter() -> None:
+def test_the_prefix_is_prepended_to_the_filter() -> None:
     assert source_settings(source=f"{URL}?prefix=site").topic_filter == "site/s/+/t"
 
 
-def test_mqtts_is_with_tls() -> None:
+def test_mqtts_uses_tls() -> None:
     assert target_settings(target="mqtts://127.0.0.1:1/").ssl is True
     assert target_settings(target_options={"ssl": {"ca_certs": "c"}}).ssl == {"ca_certs": "c"}
     assert not target_settings().ssl
@@ -78,7 +78,7 @@ def test_mqtts_is_with_tls() -> None:
         ({"qos": 2}, "unknown option 'qos'"),
     ],
 )
-def test_a_wrong_option_is_refused_before_anything_connects(
+def test_an_invalid_option_is_rejected_before_connecting(
     options: dict[str, Any], text: str
 ) -> None:
     for link, side in ((source, "source_options"), (target, "target_options")):
@@ -107,7 +107,7 @@ def test_a_wrong_option_is_refused_before_anything_connects(
         ({"source": f"{URL}?retian=1"}, "'retian' for mqtt://; did you mean 'retain'"),
     ],
 )
-def test_a_source_is_not_told_what_mqtt_does_not_have(settings: dict[str, Any], text: str) -> None:
+def test_a_source_rejects_unsupported_settings(settings: dict[str, Any], text: str) -> None:
     with pytest.raises(LinkError, match=text):
         source(**settings)
 
@@ -119,19 +119,19 @@ def test_a_source_is_not_told_what_mqtt_does_not_have(settings: dict[str, Any], 
         ({"confirm_window": 65536}, "at most 65535"),
     ],
 )
-def test_a_target_is_not_told_what_mqtt_does_not_have(settings: dict[str, Any], text: str) -> None:
+def test_a_target_rejects_unsupported_settings(settings: dict[str, Any], text: str) -> None:
     with pytest.raises(LinkError, match=text):
         target(**settings)
     assert target_settings(exchange="amq.topic") == target_settings()
 
 
-def test_both_ways_needs_the_protocol_that_carries_headers() -> None:
+def test_bidirectional_links_require_mqtt_5() -> None:
     url = f"{URL}?protocol=3.1.1"
     with pytest.raises(LinkError, match="has no headers"):
         Bridge(source(source=url), target(target=url))
     Bridge(source(source=url), target())
 
 
-def test_whoever_is_not_a_link_is_refused() -> None:
+def test_a_connection_without_a_link_is_rejected() -> None:
     with pytest.raises(ValueError, match=r"source or target of a bridge, see docs/bridges\.md"):
         settings_of(address(URL))
