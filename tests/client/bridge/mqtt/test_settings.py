@@ -62,7 +62,9 @@ def test_mqtts_uses_tls() -> None:
     assert not target_settings().ssl
 
 
-@pytest.mark.filterwarnings("ignore:no transport reads:minibroker_client.exceptions.UsageWarning")
+@pytest.mark.filterwarnings(
+    "ignore:unknown transport option:minibroker_client.exceptions.UsageWarning"
+)
 @pytest.mark.parametrize(
     ("options", "text"),
     [
