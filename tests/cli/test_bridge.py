@@ -36,8 +36,8 @@ USUAL = ["bridge", "--from", "memory://a", "--queue", "q", "--to", "memory://b",
     [
         (["bridge"], "--from is required"),
         (USUAL[:-2], "--exchange is required"),
-        ([*USUAL, "--rate", "-1"], "link 'q->e': rate is -1.0, not a number of 0 or more"),
-        ([*USUAL, "--confirm-window", "0"], "link 'q->e': confirm_window is 0"),
+        ([*USUAL, "--rate", "-1"], "link 'q->e': rate must be a non-negative number, got -1.0"),
+        ([*USUAL, "--confirm-window", "0"], "link 'q->e': confirm_window must be an integer"),
         ([*USUAL[:-4], "--to", "x://y", "--exchange", "e"], "to: no transport for URL scheme 'x'"),
         (["bridge", "--config", "/none.toml"], "/none.toml"),
         ([*USUAL, "--bind", "readings"], "--bind 'readings': expected EXCHANGE=KEY"),
@@ -61,7 +61,7 @@ def test_link_options_define_a_link_separate_from_the_config_file(
     assert main(["bridge", "--config", str(path), "--rate", "3"]) == 2
     assert "--from is required; link options define an extra link" in capsys.readouterr().err
     assert main([*USUAL, "--name", "q->e", "--config", str(path)]) == 2
-    assert "two links are called 'q->e'" in capsys.readouterr().err
+    assert "two links are named 'q->e'" in capsys.readouterr().err
 
 
 def test_the_help_describes_the_command(capsys: Capture) -> None:
