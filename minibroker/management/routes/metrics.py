@@ -103,7 +103,7 @@ CONNECTIONS = {
 NOT_ADDED = {"queue_consumer_capacity", "queue_head_message_timestamp"}
 """Metrics whose sum over all objects would be meaningless."""
 
-# Message counters, mapped to their names in `model.counts`.
+# Message counters, mapped to their names in `Counts`.
 PUBLISHED = {
     "messages_published_total": "publish",
     "messages_confirmed_total": "confirm",
