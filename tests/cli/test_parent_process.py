@@ -174,4 +174,4 @@ def test_on_windows_a_process_is_checked_by_its_handle(monkeypatch: pytest.Monke
     kernel.ended = True
     assert not watched.alive()
     with pytest.raises(OptionError, match="the process does not exist"):
-        Parent(kernel.pid + 1)
+        Parent(kernel.pid + os.getpid())  # neither the parent nor this process
