@@ -33,7 +33,7 @@ RULES_START = """\
 # Broker semantics
 
 This page lists the broker's behaviour as numbered rules. MiniBroker behaves like RabbitMQ, apart
-from the [documented differences](embedding.md#not-as-rabbitmq). Where RabbitMQ versions differ,
+from the [documented differences](embedding.md#differences-from-rabbitmq). Where RabbitMQ versions differ,
 such as 3.13 and 4.3, the broker follows its [profile](amqp-coverage.md#versions).
 
 Three-digit numbers such as 406 are AMQP [reply codes](amqp-coverage.md#errors); in parentheses,
