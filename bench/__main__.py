@@ -40,17 +40,17 @@ def main() -> int:
         help="compare with this commit of the project instead of with other libraries",
     )
     parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
-    given = parser.parse_args()
-    if given.list:
+    options = parser.parse_args()
+    if options.list:
         print("With --against:", *(f"  {case}" for case in CASES), "Without --against:", sep="\n")
         for module, name in _benchmarks():
             print(f"  {module}: {name}")
         return 0
-    if given.against:
-        for line in table(list(compare(given.against, given.words))):
+    if options.against:
+        for line in table(list(compare(options.against, options.words))):
             print(line)
         return 0
-    only = ["-k", " or ".join(given.words)] if given.words else []
+    only = ["-k", " or ".join(options.words)] if options.words else []
     here = str(Path(__file__).parent)
     quiet = ["-q", "--benchmark-only", "--benchmark-quiet", "-o", "faulthandler_timeout=300"]
     # Use a subprocess: pytest must start before MiniBroker's modules are imported.

@@ -13,21 +13,21 @@ from typing import Any
 
 import pytest
 
-__all__ = ["SERVERS", "Brokers", "processor_time", "require_rabbitmq", "resident"]
+__all__ = ["SERVERS", "Brokers", "cpu_time", "require_rabbitmq", "resident_bytes"]
 
 # `tests` is not a package, but its server launchers are reused here.
 SERVERS: Any = import_module("tests.interop.servers")
 REQUIRED = os.environ.get("MINIBROKER_REQUIRE_SERVERS") == "1"
 
 
-def resident(pid: int) -> int:
+def resident_bytes(pid: int) -> int:
     """Return a process's resident memory in bytes."""
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
     line = next(line for line in status.splitlines() if line.startswith("VmRSS"))
     return int(line.split()[1]) << 10
 
 
-def processor_time(pid: int) -> dict[str, float]:
+def cpu_time(pid: int) -> dict[str, float]:
     """Return a process's CPU time in seconds, split into user ("Python") and kernel time."""
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     tick = os.sysconf("SC_CLK_TCK")
@@ -60,9 +60,9 @@ class Brokers:
 
     def _started(self, name: str, make: Any, *options: str) -> Any:
         if name not in self._running:
-            place = (self._disk if name == "rabbitmq" else self._directory) / f"{name}-files"
-            place.mkdir()
-            server = make(place, *options)
+            directory = (self._disk if name == "rabbitmq" else self._directory) / f"{name}-files"
+            directory.mkdir()
+            server = make(directory, *options)
             server.start()
             self._running[name] = server
         return self._running[name]

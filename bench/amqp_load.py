@@ -21,32 +21,32 @@ from minibroker.wire.amqp.frames import content_frames, method_frame
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
 
-__all__ = ["BODY", "Line", "Link", "cycle", "latencies"]
+__all__ = ["BODY", "AmqpLoad", "LoadConnection", "cycle", "latencies"]
 
 BODY = b"x" * 100
 BLOCK = 100
 """The number of publishes per write, and of deliveries per ack."""
 FRAME_MAX = 131_072
-PATIENCE = 60
+SOCKET_TIMEOUT = 60
 """Seconds to wait for the broker before failing."""
 TAG = "c"
 _names = count(1)
 
 
-class Link:
+class LoadConnection:
     """A minimal AMQP connection with channel 1 open."""
 
     def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=PATIENCE)
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout=SOCKET_TIMEOUT)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.sendall(b"AMQP\x00\x00\x09\x01")
-        self.answer()
+        self.read_method()
         start = spec.ConnectionStartOk({}, "PLAIN", b"\0guest\0guest")
         self.send(start, 0)
-        self.answer()
+        self.read_method()
         self.send(spec.ConnectionTuneOk(2047, FRAME_MAX, 0), 0)
         self.send(spec.ConnectionOpen("/"), 0)
-        self.answer()
+        self.read_method()
         self.call(spec.ChannelOpen())
 
     def send(self, method: MethodRecord, channel: int = 1) -> None:
@@ -56,9 +56,9 @@ class Link:
     def call(self, method: MethodRecord) -> MethodRecord:
         """Send a method on channel 1 and return the reply."""
         self.send(method)
-        return self.answer()
+        return self.read_method()
 
-    def answer(self) -> MethodRecord:
+    def read_method(self) -> MethodRecord:
         """Read the next frame, which must be a method frame."""
         kind, _, size = struct.unpack(">BHI", self.read(7))
         assert kind == 1, kind
@@ -80,12 +80,12 @@ class Link:
         self.socket.close()
 
 
-class Line:
+class AmqpLoad:
     """A queue with a publisher and usually a consumer, each on its own connection."""
 
     def __init__(self, port: int, *, durable: bool = False, no_ack: bool = False) -> None:
         self.queue = f"load{next(_names)}-{time.time_ns()}"
-        self.publisher, self.consumer = Link(port), Link(port)
+        self.publisher, self.consumer = LoadConnection(port), LoadConnection(port)
         self.no_ack = no_ack
         self.tag = 0
         """The number of publishes confirmed, or of deliveries acked, so far."""
@@ -117,7 +117,7 @@ class Line:
             self.publisher.socket.sendall(block)
         self.publisher.socket.sendall(self._one * (number % BLOCK))
 
-    def settled(self) -> None:
+    def wait_until_published(self) -> None:
         """Block until the broker has processed all publishes."""
         self.publisher.call(spec.QueueDeclare(self.queue, passive=True))
 
@@ -127,9 +127,9 @@ class Line:
         first = self.tag
         while confirmed < number:
             while sent < number and sent - confirmed < outstanding:
-                some = min(BLOCK, number - sent)
-                link.socket.sendall(self._one * some)
-                sent += some
+                batch = min(BLOCK, number - sent)
+                link.socket.sendall(self._one * batch)
+                sent += batch
             rest += link.socket.recv(65536)
             while len(rest) >= 21:
                 tag, multiple = struct.unpack_from(">QB", rest, 11)
@@ -140,22 +140,22 @@ class Line:
 
     def receive(self, number: int) -> None:
         """Receive `number` deliveries, sending one `multiple` ack per hundred."""
-        wanted, got, acked = number * self._size, 0, 0
+        expected, got, acked = number * self._size, 0, 0
         link = self.consumer.socket
-        while got < wanted:
+        while got < expected:
             got += len(link.recv(1 << 20))
             whole = got // self._size // BLOCK * BLOCK
             if whole > acked and not self.no_ack:
                 acked = whole
                 self.consumer.send(spec.BasicAck(self.tag + acked, multiple=True))
-        assert got == wanted, (
-            f"received {got - wanted} bytes more than expected for {number} deliveries"
+        assert got == expected, (
+            f"received {got - expected} bytes more than expected for {number} deliveries"
         )
         if not self.no_ack and acked < number:
             self.consumer.send(spec.BasicAck(self.tag + number, multiple=True))
         self.tag += number
 
-    def through(self, number: int) -> None:
+    def transfer(self, number: int) -> None:
         """Publish `number` messages in another thread while receiving them in this one."""
         thread = threading.Thread(target=self.publish, args=(number,))
         thread.start()
@@ -170,7 +170,7 @@ class Line:
         self.publisher.close()
 
 
-def latencies(line: Line, number: int, rate: int) -> list[float]:
+def latencies(load: AmqpLoad, number: int, rate: int) -> list[float]:
     """Publish `number` messages at `rate` per second, and return their latencies in seconds."""
     sent: deque[float] = deque()
     times: list[float] = []
@@ -178,9 +178,9 @@ def latencies(line: Line, number: int, rate: int) -> list[float]:
     def take() -> None:
         got = 0
         while len(times) < number:
-            got += len(line.consumer.socket.recv(1 << 16))
+            got += len(load.consumer.socket.recv(1 << 16))
             now = time.perf_counter()
-            while len(times) < min(got // line._size, number):
+            while len(times) < min(got // load._size, number):
                 times.append(now - sent.popleft())
 
     thread = threading.Thread(target=take)
@@ -190,19 +190,19 @@ def latencies(line: Line, number: int, rate: int) -> list[float]:
         while (wait := begun + each / rate - time.perf_counter()) > 0:
             time.sleep(wait)
         sent.append(time.perf_counter())
-        line.publisher.socket.sendall(line._one)
+        load.publisher.socket.sendall(load._one)
     thread.join()
     return times
 
 
 def cycle(port: int, queue: str) -> None:
     """Connect, declare a queue, publish one message and close cleanly."""
-    link = Link(port)
+    link = LoadConnection(port)
     link.call(spec.QueueDeclare(queue))
     header = encode_properties(Properties())
     publish = spec.BasicPublish("", queue)
     link.socket.sendall(b"".join(content_frames(1, publish, header, BODY, FRAME_MAX)))
     link.call(spec.ChannelClose(200, ""))
     link.send(spec.ConnectionClose(200, ""), 0)
-    link.answer()
+    link.read_method()
     link.close()

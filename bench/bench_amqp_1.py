@@ -43,23 +43,23 @@ if TYPE_CHECKING:
     from .conftest import RunRace, Sized
 
 MESSAGES = 5000
-TURN = 100
+BATCH_SIZE = 100
 """The number of messages per event-loop iteration."""
 BODY = b"x" * 100
 ROUNDS = 9
 
 
-class Nobody:
+class NullOwner:
     """A no-op owner for a server connection that has no socket."""
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """Ignore the wakeup."""
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Ignore the log event."""
 
 
-def turns(connection: AMQPConnection | AMQP1Connection, blocks: Sequence[bytes]) -> None:
+def feed(connection: AMQPConnection | AMQP1Connection, blocks: Sequence[bytes]) -> None:
     """Feed a connection one block per simulated event-loop iteration; discard the output."""
     for block in blocks:
         connection.receive(block)
@@ -68,16 +68,16 @@ def turns(connection: AMQPConnection | AMQP1Connection, blocks: Sequence[bytes])
 
 def in_blocks(messages: Sequence[bytes]) -> list[bytes]:
     """Join messages into one block per event-loop iteration."""
-    return [b"".join(messages[at : at + TURN]) for at in range(0, len(messages), TURN)]
+    return [b"".join(messages[at : at + BATCH_SIZE]) for at in range(0, len(messages), BATCH_SIZE)]
 
 
 def amqp_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
     """Return a function that publishes and consumes over AMQP 1.0."""
-    connection = AMQP1Connection(broker, ServerSettings(), Peer(loopback=True), Nobody())
+    connection = AMQP1Connection(broker, ServerSettings(), Peer(loopback=True), NullOwner())
     connection.receive(SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + GREETING)
 
     def ask(*records: Record) -> None:
-        turns(connection, [frame(0, each.encoded()) for each in records])
+        feed(connection, [frame(0, each.encoded()) for each in records])
 
     source, target = Source("/queues/one"), Target("/queues/one")
     ask(
@@ -99,7 +99,7 @@ def amqp_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
     def run() -> None:
         nonlocal count
         ask(Flow(count, 1 << 30, 0, 1 << 30, 1, count, len(ids)))
-        turns(connection, blocks)
+        feed(connection, blocks)
         count += len(ids)
 
     return run
@@ -107,7 +107,7 @@ def amqp_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
 
 def amqp_0_9_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
     """Return a function that publishes and consumes over AMQP 0-9-1."""
-    connection = AMQPConnection(broker, ServerSettings(), Peer(loopback=True), Nobody())
+    connection = AMQPConnection(broker, ServerSettings(), Peer(loopback=True), NullOwner())
     connection.receive(PROTOCOL_HEADER)
     methods: list[tuple[int, MethodRecord]] = [
         (0, spec.ConnectionStartOk({}, "PLAIN", b"\x00guest\x00guest")),
@@ -117,7 +117,7 @@ def amqp_0_9_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
         (1, spec.ConfirmSelect()),
         (1, spec.BasicConsume("other", "c", no_ack=True)),
     ]
-    turns(connection, [method_frame(number, method) for number, method in methods])
+    feed(connection, [method_frame(number, method) for number, method in methods])
     publish = spec.BasicPublish("", "other")
     messages = [
         b"".join(content_frames(1, publish, encode_properties(properties), BODY, 131_072))
@@ -126,7 +126,7 @@ def amqp_0_9_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
         )
     ]
     blocks = in_blocks(messages)
-    return lambda: turns(connection, blocks)
+    return lambda: feed(connection, blocks)
 
 
 @pytest.mark.parametrize("named", [False, True], ids=["alike", "each with an id"])

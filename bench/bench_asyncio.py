@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from .amqp_brokers import Brokers
-from .asyncio_ends import AioPika, Ours
-from .ratio import Contender, Finding, Race, Spread, at_least, at_most
+from .asyncio_clients import AioPika, Ours
+from .ratio import Contender, Race, Result, Spread, at_least, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from .conftest import RunRace, Sized
 
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 NUMBER = 2000
 BACKLOG = 50_000
@@ -36,7 +36,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     brokers.close()
 
 
-async def watched(
+async def track_pauses(
     work: Coroutine[object, object, None],
     pauses: list[float],
     clock: Callable[[], float] = time.perf_counter,
@@ -63,10 +63,10 @@ def contender(runner: asyncio.Runner, end: Ours | AioPika, work: str, number: in
     """Return a contender that publishes, or that consumes messages it published beforehand."""
 
     def publish() -> None:
-        runner.run(watched(end.publish(number), pauses))
+        runner.run(track_pauses(end.publish(number), pauses))
 
     def consume() -> None:
-        runner.run(watched(end.consume(number), pauses))
+        runner.run(track_pauses(end.consume(number), pauses))
 
     def empty() -> None:
         runner.run(end.purge())
@@ -95,7 +95,7 @@ def bench_asyncio_same_broker(
         for end in ends:
             runner.run(end.close())
     report([
-        Finding(f"{name}, {case}, longest pause in ms", Spread.of([max(longest) * 1000]))
+        Result(f"{name}, {case}, longest pause in ms", Spread.of([max(longest) * 1000]))
         for name, longest in pauses.items()
     ])  # fmt: skip
 
@@ -111,13 +111,13 @@ def bench_asyncio_long_backlog(
         runner.run(end.open(url))
 
         def both() -> None:
-            runner.run(watched(end.publish(number), pauses, time.thread_time))
-            runner.run(watched(end.consume(number), pauses, time.thread_time))
+            runner.run(track_pauses(end.publish(number), pauses, time.thread_time))
+            runner.run(track_pauses(end.consume(number), pauses, time.thread_time))
 
         benchmark.pedantic(both, rounds=1)  # type: ignore[no-untyped-call]  # untyped
         runner.run(end.close())
     report([
-        Finding(f"{work} {number:,} messages, longest event-loop pause in CPU ms",
+        Result(f"{work} {number:,} messages, longest event-loop pause in CPU ms",
                 Spread.of([longest * 1000]), at_most(20))
         for work, longest in zip(("publish", "consume"), pauses, strict=True)
     ])  # fmt: skip

@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .asyncio_systems import NatsPy, Ours, RedisPy, do
+from .asyncio_backends import NatsPy, Ours, RedisPy, run_concurrently
 from .ratio import Contender, Race
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from .asyncio_systems import End
+    from .asyncio_backends import AsyncClient
     from .conftest import RunRace, Sized
 
 NUMBER = 200
-TOGETHER = 50
+CONCURRENCY = 50
 """The number of concurrent tasks."""
 ROUNDS = 7
-PEERS: dict[str, type[End]] = {"nats": NatsPy, "redis": RedisPy}
+PEERS: dict[str, type[AsyncClient]] = {"nats": NatsPy, "redis": RedisPy}
 # `tests` is not a package, but its server launchers are reused here.
 SERVERS: Any = import_module("tests.external.servers")
 
@@ -37,31 +37,31 @@ def server(
     started.close()
 
 
-def contender(runner: asyncio.Runner, end: End, work: str, number: int) -> Contender:
+def contender(runner: asyncio.Runner, end: AsyncClient, work: str, number: int) -> Contender:
     """Return a contender that runs one workload with one client."""
-    what, _, tasks = work.partition(", ")
-    together = TOGETHER if tasks else 1
+    operation, _, tasks = work.partition(", ")
+    concurrency = CONCURRENCY if tasks else 1
 
     async def cycle() -> None:
         await end.publish()
         await end.get()
 
     async def publish() -> None:
-        await do(end.publish, number, together)
+        await run_concurrently(end.publish, number, concurrency)
 
     steps: dict[str, Callable[[], Any]] = {
-        "cycle": lambda: do(cycle, number, together),
+        "cycle": lambda: run_concurrently(cycle, number, concurrency),
         "publish": publish,
         "consume and ack": lambda: end.consume(number),
     }  # fmt: skip
 
     async def prepare() -> None:
         await end.purge()
-        if what.startswith("consume"):
-            await do(end.publish, number, min(TOGETHER, number))
+        if operation.startswith("consume"):
+            await run_concurrently(end.publish, number, min(CONCURRENCY, number))
 
     return Contender(
-        end.name, lambda: runner.run(steps[what]()), number, lambda: runner.run(prepare())
+        end.name, lambda: runner.run(steps[operation]()), number, lambda: runner.run(prepare())
     )
 
 
@@ -69,14 +69,14 @@ def contender(runner: asyncio.Runner, end: End, work: str, number: int) -> Conte
     "work",
     [
         "cycle",
-        f"cycle, {TOGETHER} tasks",
+        f"cycle, {CONCURRENCY} tasks",
         "publish",
-        f"publish, {TOGETHER} tasks",
+        f"publish, {CONCURRENCY} tasks",
         "consume and ack",
     ],
 )
 def bench_asyncio_system(server: Any, run_race: RunRace, sized: Sized, work: str) -> None:
-    number = max(sized(NUMBER), TOGETHER)
+    number = max(sized(NUMBER), CONCURRENCY)
     url = import_module("tests.client.remote.places").url_of(server)
     with asyncio.Runner() as runner:
         ours, theirs = Ours(), PEERS[server.kind]()

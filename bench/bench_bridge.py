@@ -30,7 +30,7 @@ ROUNDS = 7
 WINDOW = 1000
 BODY = b"x" * 100
 PERSISTENT = 2
-PATIENCE = 60
+TIMEOUT = 60
 _numbers = count(1)
 
 
@@ -43,7 +43,7 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     made.close()
 
 
-class End:
+class DurableQueue:
     """A durable queue on a broker, with a publisher to fill it."""
 
     def __init__(self, url: str, window: int) -> None:
@@ -67,19 +67,19 @@ class End:
         self.connection.close()
 
 
-def through(link: BridgeLink, number: int) -> None:
+def forward(link: BridgeLink, number: int) -> None:
     """Run a bridge until it has forwarded `number` messages."""
-    look_again = threading.Event()
+    pause = threading.Event()
     with Bridge(link) as bridge:
         while bridge.health()[link.name].forwarded < number:
             assert not bridge.join(0), bridge.health()
-            look_again.wait(0.005)
+            pause.wait(0.005)
 
 
 def bench_bridge_to_rabbitmq(target: str, directory: Path, run_race: RunRace, sized: Sized) -> None:
     number = sized(NUMBER)
     source_url = f"file://{directory}/spool"
-    source, sink = End(source_url, WINDOW), End(target, WINDOW)
+    source, sink = DurableQueue(source_url, WINDOW), DurableQueue(target, WINDOW)
     link = BridgeLink(
         source=source_url, queue=source.name, target=target, exchange="", routing_key=sink.name,
         confirm_window=WINDOW,
@@ -90,7 +90,7 @@ def bench_bridge_to_rabbitmq(target: str, directory: Path, run_race: RunRace, si
         source.queue.purge()
         source.fill(number)
 
-    ours = Contender("bridge", lambda: through(link, number), number, prepare=prepare)
+    ours = Contender("bridge", lambda: forward(link, number), number, prepare=prepare)
     theirs: Any = Contender(
         "amqp:// publisher", lambda: sink.fill(number), number, prepare=sink.queue.purge
     )

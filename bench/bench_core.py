@@ -80,11 +80,11 @@ class Core:
                     channel.ack(item.tag)  # type: ignore[union-attr]  # a delivery
 
 
-def put_and_get(through: queue.Queue[bytes], number: int) -> None:
+def put_and_get(standard_queue: queue.Queue[bytes], number: int) -> None:
     """Put and get `number` items with the standard library's in-process queue."""
     for _ in range(number):
-        through.put(BODY)
-        through.get()
+        standard_queue.put(BODY)
+        standard_queue.get()
 
 
 @contextmanager
@@ -126,7 +126,7 @@ def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Size
         run_race(Race("core, batches of 100", ours, (kombu, at_least(12))))
 
 
-def _beside_plain(case: str, broker: Broker, contender: Contender) -> Race:
+def _against_plain_queue(case: str, broker: Broker, contender: Contender) -> Race:
     """Return a race against a plain queue on the same broker, which shows a feature's cost."""
     plain = Core(broker).consume()
     number = contender.units
@@ -141,7 +141,7 @@ def bench_confirms(run_race: RunRace, sized: Sized) -> None:
         core = Core(broker, "confirmed").consume()
         core.channel.confirm_select()
         ours = Contender("minibroker", lambda: core.confirmed(number), number)
-        run_race(_beside_plain("core, confirms", broker, ours))
+        run_race(_against_plain_queue("core, confirms", broker, ours))
 
 
 def bench_prefetch_1(run_race: RunRace, sized: Sized) -> None:
@@ -149,7 +149,7 @@ def bench_prefetch_1(run_race: RunRace, sized: Sized) -> None:
     with Broker() as broker:
         core = Core(broker, "prefetch").consume(prefetch=1)
         ours = Contender("minibroker", lambda: core.in_batches(number, 100), number)
-        run_race(_beside_plain("core, prefetch 1, batches", broker, ours))
+        run_race(_against_plain_queue("core, prefetch 1, batches", broker, ours))
 
 
 def bench_a_priority_queue(run_race: RunRace, sized: Sized) -> None:
@@ -158,7 +158,7 @@ def bench_a_priority_queue(run_race: RunRace, sized: Sized) -> None:
         core = Core(broker, "priorities", **{"x-max-priority": 9}).consume()
         urgent = Properties(priority=5)
         ours = Contender("minibroker", lambda: core.one_by_one(number, urgent), number)
-        run_race(_beside_plain("core, priority queue", broker, ours))
+        run_race(_against_plain_queue("core, priority queue", broker, ours))
 
 
 def bench_a_queue_with_a_ttl(run_race: RunRace, sized: Sized) -> None:
@@ -166,7 +166,7 @@ def bench_a_queue_with_a_ttl(run_race: RunRace, sized: Sized) -> None:
     with Broker() as broker:
         core = Core(broker, "ttl", **{"x-message-ttl": 60_000})
         ours = Contender("minibroker", lambda: core.fetch(number), number)
-        run_race(_beside_plain("core, TTL queue, get", broker, ours))
+        run_race(_against_plain_queue("core, TTL queue, get", broker, ours))
 
 
 def bench_a_quorum_queue(run_race: RunRace, sized: Sized) -> None:
@@ -174,7 +174,7 @@ def bench_a_quorum_queue(run_race: RunRace, sized: Sized) -> None:
     with Broker() as broker:
         core = Core(broker, "quorum", **{"x-queue-type": "quorum"}).consume()
         ours = Contender("minibroker", lambda: core.one_by_one(number), number)
-        run_race(_beside_plain("core, quorum queue", broker, ours))
+        run_race(_against_plain_queue("core, quorum queue", broker, ours))
 
 
 def bench_get(run_race: RunRace, sized: Sized) -> None:
@@ -182,7 +182,7 @@ def bench_get(run_race: RunRace, sized: Sized) -> None:
     with Broker() as broker:
         core = Core(broker, "fetched")
         ours = Contender("minibroker", lambda: core.fetch(number), number)
-        run_race(_beside_plain("core, get", broker, ours))
+        run_race(_against_plain_queue("core, get", broker, ours))
 
 
 def bench_fan_out_to_10(run_race: RunRace, sized: Sized) -> None:
@@ -201,7 +201,9 @@ def bench_fan_out_to_10(run_race: RunRace, sized: Sized) -> None:
                 for _ in range(10):
                     channel.ack(connection.drain(0).tag)  # type: ignore[union-attr]  # no events
 
-        run_race(_beside_plain("core, fan-out to 10", broker, Contender("ours", fan_out, number)))
+        run_race(
+            _against_plain_queue("core, fan-out to 10", broker, Contender("ours", fan_out, number))
+        )
 
 
 def bench_8_threads(run_race: RunRace, sized: Sized) -> None:
@@ -219,6 +221,6 @@ def bench_8_threads(run_race: RunRace, sized: Sized) -> None:
             with threads([lambda: put_and_get(standard, number) for _ in cores]):
                 pass
 
-        race = _beside_plain("core, 8 threads", broker, Contender("ours", ours, number * 8))
+        race = _against_plain_queue("core, 8 threads", broker, Contender("ours", ours, number * 8))
         peer = Contender("queue.Queue, 8 threads", theirs, number * 8)
         run_race(Race(race.case, race.ours, *race.peers, (peer, None)), rounds=11)

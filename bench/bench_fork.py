@@ -8,7 +8,7 @@ from minibroker import Broker, ManualClock
 from minibroker.testing import TestBroker
 from minibroker.testing.snapshots import take
 
-from .ratio import Contender, Finding, Race, Spread, Target, at_most
+from .ratio import Contender, Race, Result, Spread, Target, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
     from .conftest import RunRace
 
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 ROUNDS = 61
 BODY = bytes(100)
-WORK: Table = {
+EXPIRING_ARGUMENTS: Table = {
     "x-message-ttl": 60_000,
     "x-dead-letter-exchange": "dead",
     "x-dead-letter-routing-key": "letters",
@@ -55,7 +55,7 @@ class _Case:
     def __init__(self, name: str, queues: int, messages: int, arguments: Table | None) -> None:
         self.name = name
         self.snapshot = take(_declared(queues, messages, arguments))
-        self.anew = lambda: _declared(queues, messages, arguments)
+        self.redeclare = lambda: _declared(queues, messages, arguments)
 
     def race(self) -> Race:
         """Return a race between forking the topology and redeclaring it.
@@ -65,7 +65,7 @@ class _Case:
         """
         snapshot = self.snapshot
         ours = Contender("fork", lambda: _forked(snapshot), 1)
-        peer = Contender("redeclaring", self.anew, 1)
+        peer = Contender("redeclaring", self.redeclare, 1)
         return Race(f"fork, {self.name}", ours, (peer, None))
 
 
@@ -74,7 +74,7 @@ def _run(case: _Case, run_race: RunRace, report: Report, target: Target | None) 
     run_race(race, rounds=ROUNDS)
     if race.ours.seconds:
         spread = Spread.of([seconds * 1000 for seconds in race.ours.seconds])
-        report([Finding(f"ms per fork, {case.name}", spread, target)])
+        report([Result(f"ms per fork, {case.name}", spread, target)])
 
 
 def bench_a_fork_of_100_empty_queues(run_race: RunRace, report: Report) -> None:
@@ -87,7 +87,7 @@ def bench_a_fork_of_100_queues(run_race: RunRace, report: Report) -> None:
 
 
 def bench_a_fork_of_100_queues_with_deadlines(run_race: RunRace, report: Report) -> None:
-    case = _Case("100 queues with 3 expiring messages each", 100, 3, WORK)
+    case = _Case("100 queues with 3 expiring messages each", 100, 3, EXPIRING_ARGUMENTS)
     _run(case, run_race, report, None)
 
 

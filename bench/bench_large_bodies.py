@@ -9,7 +9,7 @@ from minibroker_client import Connection, Queue
 
 from .conftest import repeat
 from .other_servers import OtherServer
-from .ratio import Finding, Spread, at_most
+from .ratio import Result, Spread, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +25,7 @@ MIB = 1 << 20
 
 def bench_peak_of_large_bodies_on_redis(
     benchmark: BenchmarkFixture,
-    report: Callable[[list[Finding]], None],
+    report: Callable[[list[Result]], None],
     sized: Sized,
     tmp_path: Path,
 ) -> None:
@@ -56,5 +56,5 @@ def bench_peak_of_large_bodies_on_redis(
 
         repeat(benchmark, consume, fill, rounds=1)
     peak = max(peaks)
-    report([Finding("peak MiB while consuming 500 x 1 MiB, Redis",
+    report([Result("peak MiB while consuming 500 x 1 MiB, Redis",
                     Spread(peak, peak, peak), at_most(40))])  # fmt: skip

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 MESSAGES = 20_000
 PUTS = 1000
-SETTLED = 300
+PUTS_WITH_ACK = 300
 """The number of puts for a peer that also gets and acks, which takes up to 3 ms per message."""
 SYNCS = 300
 OUTSTANDING = 1000
@@ -132,7 +132,7 @@ def peers(directory: Path) -> Iterator[list[tuple[Peer, Target]]]:
         yield opened
 
 
-def _turn(peer: Peer, puts: int, settled: bool) -> Contender:
+def _peer_contender(peer: Peer, puts: int, settled: bool) -> Contender:
     """Return a contender for a peer that starts each turn with an empty queue."""
     if settled:
         name, run = f"{peer.name}, {peer.takes}", peer.put_take_settle
@@ -149,7 +149,7 @@ def bench_many_outstanding(
     with Broker(data=directory / "log") as broker:
         publisher = Publisher(broker)
         ours = Contender("minibroker", lambda: publisher.publish(number), number, publisher.empty)
-        others = [(_turn(peer, puts, settled=False), target) for peer, target in peers]
+        others = [(_peer_contender(peer, puts, settled=False), target) for peer, target in peers]
         run_race(Race("log, 1,000 outstanding", ours, *others), ROUNDS)
 
 
@@ -157,13 +157,13 @@ def bench_publish_consume_ack(
     run_race: RunRace, sized: Sized, directory: Path, peers: list[tuple[Peer, Target]]
 ) -> None:
     """Publish, consume and ack in one thread. Peers get each item right away, their best case."""
-    number, puts = sized(MESSAGES), sized(SETTLED)
+    number, puts = sized(MESSAGES), sized(PUTS_WITH_ACK)
     with Broker(data=directory / "log") as broker:
         publisher = Publisher(broker)
         ours = Contender(
             "minibroker", lambda: publisher.through_a_consumer(number), number, publisher.empty
         )
-        others = [(_turn(peer, puts, settled=True), target) for peer, target in peers]
+        others = [(_peer_contender(peer, puts, settled=True), target) for peer, target in peers]
         run_race(Race("log, publish, consume, ack", ours, *others), ROUNDS)
 
 
@@ -228,6 +228,8 @@ def bench_without_waiting_for_the_disk(
         publisher = Publisher(broker)
         ours = Contender("minibroker", lambda: publisher.publish(number), number, publisher.empty)
         race = Race(
-            f"log, 1,000 outstanding, {fsync}", ours, (_turn(peer, puts, settled=False), None)
+            f"log, 1,000 outstanding, {fsync}",
+            ours,
+            (_peer_contender(peer, puts, settled=False), None),
         )
         run_race(race, ROUNDS)

@@ -22,14 +22,14 @@ from minibroker import Broker, Properties
 from minibroker.events import Confirmed
 
 from .conftest import repeat
-from .ratio import Finding, Spread, at_least, at_most
+from .ratio import Result, Spread, at_least, at_most
 
 if TYPE_CHECKING:
     from pytest_benchmark.fixture import BenchmarkFixture
 
     from .conftest import Sized
 
-Report: TypeAlias = Callable[[list[Finding]], None]
+Report: TypeAlias = Callable[[list[Result]], None]
 
 CHILD = Path(__file__).parent / "log_child.py"
 MEBIBYTE = 1 << 20
@@ -42,8 +42,8 @@ KIBIBYTE = bytes(1024)
 PERSISTENT = Properties(delivery_mode=2)
 
 
-def _in_a_child(what: str, directory: Path, number: int) -> dict[str, float]:
-    arguments = [sys.executable, str(CHILD), what, str(directory), str(number)]
+def _in_a_child(action: str, directory: Path, number: int) -> dict[str, float]:
+    arguments = [sys.executable, str(CHILD), action, str(directory), str(number)]
     done = subprocess.run(arguments, check=True, stdout=subprocess.PIPE)
     result: dict[str, float] = json.loads(done.stdout)
     return result
@@ -58,8 +58,8 @@ def _rounds(
     return found
 
 
-def _one(case: str, value: float, limit: float) -> Finding:
-    return Finding(case, Spread(value, value, value), at_most(limit))
+def _one(case: str, value: float, limit: float) -> Result:
+    return Result(case, Spread(value, value, value), at_most(limit))
 
 
 def size_of(directory: Path) -> int:
@@ -85,7 +85,7 @@ def bench_a_backlog(
     opened = _rounds(benchmark, lambda: _in_a_child("reopen", directory, messages), rounds=5)
     seconds = Spread.of([each["seconds"] for each in opened])
     case = f"seconds to first delivery, backlog of {number:,}"
-    findings = [Finding(case, seconds, at_most(0.5))]
+    findings = [Result(case, seconds, at_most(0.5))]
     if number == 1_000_000:
         growth = filled["growth"] / MEBIBYTE
         findings.append(_one("MiB of memory for 1,000,000 messages of 1 KiB", growth, 64))
@@ -104,12 +104,12 @@ def bench_after_a_kill(
     ratios = [theirs / ours for ours, theirs in zip(opening, reading, strict=True)]
     report(
         [
-            Finding(
+            Result(
                 "thousand records per second, after a kill",
                 Spread.of([0.001 / each for each in opening]),
                 at_least(250),
             ),
-            Finding(
+            Result(
                 "opening after a kill",
                 Spread.of(ratios),
                 None,
@@ -199,19 +199,19 @@ def bench_room_after_churn(
                 broker.sync()
                 if turn == CHURN - 1:
                     time.sleep(0.5 if benchmark.enabled else 0)
-                sizes.append(size_of(log) / (2 * _weight(broker) + 2 * segment))
+                sizes.append(size_of(log) / (2 * _live_bytes(broker) + 2 * segment))
 
     repeat(benchmark, churned, lambda: None, rounds=1)
-    after, most = sizes[-1], max(sizes[:-1])
+    after, peak = sizes[-1], max(sizes[:-1])
     report(
         [
             _one("disk usage after churn, relative to the limit", after, 1),
-            Finding("peak disk usage during churn, relative to the limit", Spread.of([most]), None),
+            Result("peak disk usage during churn, relative to the limit", Spread.of([peak]), None),
         ]
     )
 
 
-def _weight(broker: Broker) -> int:
+def _live_bytes(broker: Broker) -> int:
     """Return the total size of the live messages' records, in bytes."""
     durability = broker._durability
     assert durability is not None

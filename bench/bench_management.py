@@ -17,7 +17,7 @@ from minibroker import Broker
 from minibroker.management import serve
 
 from .conftest import repeat
-from .ratio import Contender, Finding, Race, Spread, at_least, at_most
+from .ratio import Contender, Race, Result, Spread, at_least, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -35,7 +35,7 @@ PAGES = {
 }
 
 
-class Asking:
+class ApiClient:
     """An HTTP API client that keeps its connection open, as monitoring tools do."""
 
     def __init__(self, broker: Broker) -> None:
@@ -63,7 +63,7 @@ def bench_page(
     broker: Broker,
     benchmark: BenchmarkFixture,
     sized: Sized,
-    report: Callable[[list[Finding]], None],
+    report: Callable[[list[Result]], None],
 ) -> None:
     """Measure fetching one page of 100 queues."""
     number = max(sized(QUEUES), 5_000)
@@ -72,7 +72,7 @@ def bench_page(
         channel.declare_queue(f"queue {each}", durable=True)
         if not each % 7:
             channel.publish("", f"queue {each}", b"x")
-    ask, milliseconds = Asking(broker), []
+    ask, milliseconds = ApiClient(broker), []
 
     def work() -> None:
         start = time.process_time()
@@ -82,7 +82,7 @@ def bench_page(
     ask(PAGES[order])
     repeat(benchmark, work, lambda: None, 31)
     case = f"ms per page of 100 out of {number:,} queues, {order}"
-    report([Finding(case, Spread.of(milliseconds), at_most(50))])
+    report([Result(case, Spread.of(milliseconds), at_most(50))])
 
 
 def flow(broker: Broker, number: int) -> Callable[[], None]:
@@ -105,11 +105,11 @@ def bench_flow_with_the_api(
     broker: Broker,
     benchmark: BenchmarkFixture,
     sized: Sized,
-    report: Callable[[list[Finding]], None],
+    report: Callable[[list[Result]], None],
 ) -> None:
     """Compare message throughput with and without an HTTP API that has served a request."""
     number = sized(MESSAGES)
-    ask = Asking(broker)
+    ask = ApiClient(broker)
     ask("/overview")
     with Broker() as without:
         ours = Contender("API", flow(broker, number), number)

@@ -10,7 +10,7 @@ from minibroker import Broker
 
 from .clients import KOMBU, OURS
 from .conftest import repeat
-from .ratio import Finding, Spread, at_most
+from .ratio import Result, Spread, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .conftest import OpenClient, Sized
     from .ratio import Target
 
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 MESSAGES = 100_000
 SIZE = 100
@@ -32,7 +32,7 @@ def _bodies(number: int) -> Iterator[bytes]:
     return (b"%0*d" % (SIZE, index) for index in range(number))
 
 
-def _over_the_body(fill: Callable[[], object], number: int) -> float:
+def _overhead_per_message(fill: Callable[[], object], number: int) -> float:
     """Return the bytes retained per message, excluding the body's payload.
 
     The 33-byte header of the `bytes` object counts as overhead.
@@ -48,8 +48,8 @@ def _over_the_body(fill: Callable[[], object], number: int) -> float:
     return used / number - SIZE
 
 
-def _finding(case: str, size: float, target: Target | None) -> Finding:
-    return Finding(case, Spread(size, size, size), target)
+def _finding(case: str, size: float, target: Target | None) -> Result:
+    return Result(case, Spread(size, size, size), target)
 
 
 def bench_a_ready_message_of_the_core(
@@ -66,7 +66,7 @@ def bench_a_ready_message_of_the_core(
 
         repeat(benchmark, fill, lambda: channel.purge_queue("q"), rounds=3)
         channel.purge_queue("q")
-        size = _over_the_body(fill, number)
+        size = _overhead_per_message(fill, number)
         report([_finding("bytes per ready message, core", size, at_most(400))])
 
 
@@ -76,7 +76,7 @@ def _client(
     client: Any = open_client(library)
     repeat(benchmark, lambda: client.fill(_bodies(number)), client.purge, rounds=1)
     client.purge()
-    return _over_the_body(lambda: client.fill(_bodies(number)), number)
+    return _overhead_per_message(lambda: client.fill(_bodies(number)), number)
 
 
 def bench_a_ready_message_of_the_client(

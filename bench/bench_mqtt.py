@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .amqp_brokers import SERVERS, require_rabbitmq, resident
-from .mqtt_load import Line, connected
-from .ratio import Contender, Finding, Race, Spread, at_least, at_most
+from .amqp_brokers import SERVERS, require_rabbitmq, resident_bytes
+from .mqtt_load import MqttLoad, connected
+from .ratio import Contender, Race, Result, Spread, at_least, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -80,15 +80,15 @@ def bench_mqtt(
     }
     contenders = []
     for name, its_port in ports.items():
-        line = Line(its_port, qos)
+        line = MqttLoad(its_port, qos)
         closing.callback(line.close)
-        contenders.append(Contender(name, lambda line=line: line.through(number), number))  # type: ignore[misc]  # a lambda's default
+        contenders.append(Contender(name, lambda line=line: line.transfer(number), number))  # type: ignore[misc]  # a lambda's default
     ours, mosquitto, rabbitmq = contenders
     run_race(Race(f"MQTT, QoS {qos}", ours, (mosquitto, None), (rabbitmq, at_least(1))), ROUNDS)
 
 
 def bench_idle_devices(
-    closing: ExitStack, report: Callable[[list[Finding]], None], sized: Sized,
+    closing: ExitStack, report: Callable[[list[Result]], None], sized: Sized,
     benchmark: BenchmarkFixture, tmp_path: Path,
 ) -> None:  # fmt: skip
     number = sized(IDLE)
@@ -99,7 +99,7 @@ def bench_idle_devices(
             device = connected(port, f"device-{each}", f"devices/{each}/orders", 1)
             closing.callback(device.close)
 
-    before = resident(server.pid)
+    before = resident_bytes(server.pid)
     benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
-    each = (resident(server.pid) - before) / number
-    report([Finding("bytes per idle MQTT client", Spread.of([each]), at_most(40 << 10))])
+    each = (resident_bytes(server.pid) - before) / number
+    report([Result("bytes per idle MQTT client", Spread.of([each]), at_most(40 << 10))])

@@ -16,7 +16,7 @@ import pytest
 
 from minibroker import Broker, Properties
 
-from .ratio import Finding, Spread, at_most
+from .ratio import Result, Spread, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
     Work = Callable[[], object]
     Prepare = Callable[[Broker, int], Work]
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 NUMBER = 100_000
-KEPT = Properties(delivery_mode=2)
+PERSISTENT = Properties(delivery_mode=2)
 SHORT = at_most(0.05)
 
 
@@ -90,7 +90,7 @@ class Lock:
         self._depth = state[0]
         self._begin()
 
-    def watch(self, phase: str, _: object) -> None:
+    def on_gc(self, phase: str, _: object) -> None:
         """Accumulate garbage collection time; a callback for `gc.callbacks`."""
         self.collecting += time.thread_time() if phase == "stop" else -time.thread_time()
 
@@ -99,9 +99,9 @@ def declared(broker: Broker, **arguments: Any) -> Channel:
     """Declare a queue `q` that dead-letters to `dead`, and return the channel."""
     channel = broker.connect().channel()
     channel.declare_queue("dead", durable=True)
-    letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    dead_lettering = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     named = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
-    channel.declare_queue("q", durable=True, arguments={**letters, **named})
+    channel.declare_queue("q", durable=True, arguments={**dead_lettering, **named})
     return channel
 
 
@@ -109,11 +109,11 @@ def filled(broker: Broker, number: int) -> Channel:
     """Declare `q`, publish `number` messages to it, and return the channel."""
     channel = declared(broker)
     for each in range(number):
-        channel.publish("", "q", b"%d" % each, KEPT)
+        channel.publish("", "q", b"%d" % each, PERSISTENT)
     return channel
 
 
-def got(broker: Broker, number: int, transaction: bool = False) -> Channel:
+def fetched(broker: Broker, number: int, transaction: bool = False) -> Channel:
     """Fill `q`, fetch all its messages without acking, and return the channel."""
     channel = filled(broker, number)
     if transaction:
@@ -127,7 +127,7 @@ def in_transaction(channel: Channel, number: int, exchange: str = "") -> Work:
     """Publish `number` messages in a transaction, and return the function that commits it."""
     channel.tx_select()
     for each in range(number):
-        channel.publish(exchange, "q", b"%d" % each, KEPT)
+        channel.publish(exchange, "q", b"%d" % each, PERSISTENT)
     return channel.tx_commit
 
 
@@ -158,25 +158,25 @@ def commit_to_two_queues(broker: Broker, number: int) -> Work:
 
 def commit_of_acks(broker: Broker, number: int) -> Work:
     """Commit the acks of fetched messages."""
-    channel = got(broker, number, transaction=True)
+    channel = fetched(broker, number, transaction=True)
     channel.ack(0, multiple=True)
     return channel.tx_commit
 
 
 def commit_of_dead_letters(broker: Broker, number: int) -> Work:
     """Commit the rejection of fetched messages, which dead-letters them."""
-    channel = got(broker, number, transaction=True)
+    channel = fetched(broker, number, transaction=True)
     channel.nack(0, multiple=True, requeue=False)
     return channel.tx_commit
 
 
-def giving_back(broker: Broker, number: int) -> Work:
+def requeuing(broker: Broker, number: int) -> Work:
     """Requeue all fetched messages with one `nack`."""
-    channel = got(broker, number)
+    channel = fetched(broker, number)
     return lambda: channel.nack(0, multiple=True)
 
 
-def giving_back_for_two(broker: Broker, number: int) -> Work:
+def requeuing_with_two_consumers(broker: Broker, number: int) -> Work:
     """Requeue the deliveries of two consumers, which then receive them again."""
     channel = filled(broker, number)
     channel.consume("q")
@@ -187,7 +187,7 @@ def giving_back_for_two(broker: Broker, number: int) -> Work:
 
 def rejecting(broker: Broker, number: int) -> Work:
     """Dead-letter all fetched messages with one `nack`."""
-    channel = got(broker, number)
+    channel = fetched(broker, number)
     return lambda: channel.nack(0, multiple=True, requeue=False)
 
 
@@ -213,14 +213,14 @@ def moving(broker: Broker, number: int) -> Work:
     return lambda: broker.contents.move("q", "dead")
 
 
-WORKS: list[Prepare] = [
+CASES: list[Prepare] = [
     commit, commit_to_a_full_queue, commit_to_a_stream, commit_to_two_queues, commit_of_acks,
-    commit_of_dead_letters, giving_back, giving_back_for_two, rejecting, closing_many_channels,
+    commit_of_dead_letters, requeuing, requeuing_with_two_consumers, rejecting, closing_many_channels,
     purging, moving,
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("prepare", WORKS, ids=lambda value: value.__name__)
+@pytest.mark.parametrize("prepare", CASES, ids=lambda value: value.__name__)
 def bench_pauses(
     prepare: Prepare, report: Report, sized: Sized, benchmark: BenchmarkFixture
 ) -> None:
@@ -245,4 +245,4 @@ def bench_pauses(
 
     whole, collecting = benchmark.pedantic(longest, rounds=1)
     case = f"longest lock hold in seconds, {prepare.__name__.replace('_', ' ')}"
-    report([Finding(case, Spread.of([whole]), SHORT, "garbage collection", whole, collecting)])
+    report([Result(case, Spread.of([whole]), SHORT, "garbage collection", whole, collecting)])

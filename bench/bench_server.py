@@ -17,9 +17,9 @@ import pytest
 
 from minibroker.wire.amqp import spec
 
-from .amqp_brokers import Brokers, resident
-from .amqp_load import Line, Link, cycle, latencies
-from .ratio import Contender, Finding, Race, Spread, at_least, at_most
+from .amqp_brokers import Brokers, resident_bytes
+from .amqp_load import AmqpLoad, LoadConnection, cycle, latencies
+from .ratio import Contender, Race, Result, Spread, at_least, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from .conftest import RunRace, Sized
 
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 MESSAGES = 50_000
 CONFIRMED = 20_000
@@ -42,14 +42,14 @@ LOOPS = ("asyncio", "uvloop")
 VHOST = "%2F"
 
 
-class Lines:
+class LoadFactory:
     """A factory for `AmqpLoad` objects that closes them after the benchmark."""
 
     def __init__(self) -> None:
-        self._made: list[Line] = []
+        self._made: list[AmqpLoad] = []
 
-    def __call__(self, port: int, *, durable: bool = False, no_ack: bool = False) -> Line:
-        made = Line(port, durable=durable, no_ack=no_ack)
+    def __call__(self, port: int, *, durable: bool = False, no_ack: bool = False) -> AmqpLoad:
+        made = AmqpLoad(port, durable=durable, no_ack=no_ack)
         self._made.append(made)
         return made
 
@@ -60,8 +60,8 @@ class Lines:
 
 
 @pytest.fixture
-def lines() -> Iterator[Lines]:
-    made = Lines()
+def lines() -> Iterator[LoadFactory]:
+    made = LoadFactory()
     yield made
     made.close()
 
@@ -69,14 +69,14 @@ def lines() -> Iterator[Lines]:
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("no_ack", [False, True], ids=["acks", "auto-ack"])
 def bench_transient(
-    brokers: Brokers, lines: Lines, run_race: RunRace, sized: Sized, loop: str, no_ack: bool
+    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str, no_ack: bool
 ) -> None:
     number = sized(MESSAGES)
 
     def contender(name: str, port: int) -> Contender:
         line = lines(port, no_ack=no_ack)
         line.consume()
-        return Contender(name, lambda: line.through(number), number)
+        return Contender(name, lambda: line.transfer(number), number)
 
     how = "auto-ack" if no_ack else "prefetch 1,000, acks every 100"
     ours = contender("MiniBroker", brokers.minibroker(loop).port)
@@ -86,7 +86,7 @@ def bench_transient(
 
 @pytest.mark.parametrize("loop", LOOPS)
 def bench_persistent_with_confirms(
-    brokers: Brokers, lines: Lines, run_race: RunRace, sized: Sized, loop: str
+    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str
 ) -> None:
     number = sized(CONFIRMED)
 
@@ -102,7 +102,7 @@ def bench_persistent_with_confirms(
 
 @pytest.mark.parametrize("loop", LOOPS)
 def bench_backlog_first(
-    brokers: Brokers, lines: Lines, run_race: RunRace, sized: Sized, loop: str
+    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str
 ) -> None:
     number = sized(MESSAGES)
 
@@ -110,7 +110,7 @@ def bench_backlog_first(
         def run() -> None:
             line = lines(port, no_ack=True)
             line.publish(number)
-            line.settled()
+            line.wait_until_published()
             line.consume()
             line.receive(number)
 
@@ -125,7 +125,7 @@ def bench_backlog_first(
 def bench_latency(
     benchmark: BenchmarkFixture,
     brokers: Brokers,
-    lines: Lines,
+    lines: LoadFactory,
     sized: Sized,
     report: Report,
     loop: str,
@@ -152,7 +152,7 @@ def bench_latency(
         ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
         case = f"latency at {RATE}/s, {what}, {loop}"
         report(
-            [Finding(case, Spread.of(ratios), at_most(1), "RabbitMQ", median(ours), median(theirs))]
+            [Result(case, Spread.of(ratios), at_most(1), "RabbitMQ", median(ours), median(theirs))]
         )
 
 
@@ -254,7 +254,7 @@ def bench_start(benchmark: BenchmarkFixture, report: Report) -> None:
         assert process.stdout is not None
         assert process.stdout.readline().startswith(b"ready")
         seconds.append(time.perf_counter() - begun)
-        memory.append(resident(process.pid) / (1 << 20))
+        memory.append(resident_bytes(process.pid) / (1 << 20))
         process.terminate()
         process.wait()
         process.stdout.close()
@@ -262,8 +262,8 @@ def bench_start(benchmark: BenchmarkFixture, report: Report) -> None:
     benchmark.pedantic(turn, rounds=9)  # type: ignore[no-untyped-call]  # untyped
     report(
         [
-            Finding("seconds from exec to ready", Spread.of(seconds), at_most(0.5)),
-            Finding("MiB resident, idle", Spread.of(memory), at_most(45)),
+            Result("seconds from exec to ready", Spread.of(seconds), at_most(0.5)),
+            Result("MiB resident, idle", Spread.of(memory), at_most(45)),
         ]
     )
 
@@ -277,14 +277,14 @@ def bench_idle_connections(
     found: list[float] = []
 
     def turn() -> None:
-        before = resident(server.pid)
-        links = [Link(server.port) for _ in range(number)]
+        before = resident_bytes(server.pid)
+        links = [LoadConnection(server.port) for _ in range(number)]
         links[-1].call(spec.QueueDeclare("", exclusive=True))
-        found.append((resident(server.pid) - before) / number / 1024)
+        found.append((resident_bytes(server.pid) - before) / number / 1024)
         for link in links:
             link.close()
 
     benchmark.pedantic(turn, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     report(
-        [Finding(f"KiB per idle connection, {number} connections", Spread.of(found), at_most(40))]
+        [Result(f"KiB per idle connection, {number} connections", Spread.of(found), at_most(40))]
     )

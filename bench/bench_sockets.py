@@ -16,12 +16,12 @@ import pytest
 
 import minibroker_client
 
-from .amqp_brokers import Brokers, processor_time, resident
+from .amqp_brokers import Brokers, cpu_time, resident_bytes
 from .one_process import Ours, Pika, WindowedPika
-from .other_servers import OtherServer, Pump
-from .ratio import Contender, Finding, Race, Spread, Target, at_least, at_most
+from .other_servers import OtherServer, SocketRelay
+from .process_pair import ProcessPair
+from .ratio import Contender, Race, Result, Spread, Target, at_least, at_most
 from .round_trip import RoundTrips
-from .socket_line import ProcessLine
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from .conftest import RunRace, Sized
 
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 OURS = 20_000
 THEIRS = 2000
@@ -53,15 +53,17 @@ def native(brokers: Brokers) -> str:
     return url.replace("amqp://", "minibroker://", 1)
 
 
-def line(closing: ExitStack, name: str, library: str, url: str, number: int) -> Contender:
+def pipeline_contender(
+    closing: ExitStack, name: str, library: str, url: str, number: int
+) -> Contender:
     """Return an end-to-end contender for one client library."""
-    made = ProcessLine(library, url)
+    made = ProcessPair(library, url)
     closing.callback(made.close)
-    return Contender(name, lambda: made.through(number), number)
+    return Contender(name, lambda: made.transfer(number), number)
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class EndToEndCase:
     """An end-to-end comparison: our client on MiniBroker, and its peer."""
 
     case: str
@@ -73,9 +75,9 @@ class Way:
     target: Target | None
 
 
-WAYS = [
-    Way("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika", at_least(10)),
-    Way(
+END_TO_END_CASES = [
+    EndToEndCase("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika", at_least(10)),
+    EndToEndCase(
         "minibroker://, confirm window",
         "minibroker",
         "window",
@@ -83,8 +85,8 @@ WAYS = [
         "pika",
         at_least(10),
     ),
-    Way("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika", at_least(3)),
-    Way(
+    EndToEndCase("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika", at_least(3)),
+    EndToEndCase(
         "minibroker://, requests",
         "minibroker",
         "requests",
@@ -92,16 +94,25 @@ WAYS = [
         "pika-requests",
         None,
     ),
-    Way("amqp://, requests", "amqp", "requests", "pika on RabbitMQ", "pika-requests", None),
-    Way("minibroker://", "minibroker", "ours", "Kombu on RabbitMQ", "kombu", at_least(10)),
-    Way("minibroker://", "minibroker", "ours", "redis-py streams", "redis", at_least(1.5)),
-    Way("minibroker://", "minibroker", "ours", "nats-py JetStream", "nats", at_least(3)),
+    EndToEndCase(
+        "amqp://, requests", "amqp", "requests", "pika on RabbitMQ", "pika-requests", None
+    ),
+    EndToEndCase("minibroker://", "minibroker", "ours", "Kombu on RabbitMQ", "kombu", at_least(10)),
+    EndToEndCase("minibroker://", "minibroker", "ours", "redis-py streams", "redis", at_least(1.5)),
+    EndToEndCase("minibroker://", "minibroker", "ours", "nats-py JetStream", "nats", at_least(3)),
 ]
 
 
-@pytest.mark.parametrize("way", WAYS, ids=lambda way: f"{way.scheme}-{way.ours}-{way.theirs}")
+@pytest.mark.parametrize(
+    "way", END_TO_END_CASES, ids=lambda way: f"{way.scheme}-{way.ours}-{way.theirs}"
+)
 def bench_end_to_end(
-    brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized, tmp_path: Path, way: Way
+    brokers: Brokers,
+    closing: ExitStack,
+    run_race: RunRace,
+    sized: Sized,
+    tmp_path: Path,
+    way: EndToEndCase,
 ) -> None:
     if way.theirs in {"redis", "nats"}:
         url = closing.enter_context(OtherServer(way.theirs, tmp_path)).url
@@ -109,8 +120,8 @@ def bench_end_to_end(
     else:
         url, number = brokers.rabbitmq().url, sized(THEIRS)
     own = native(brokers) if way.scheme == "minibroker" else brokers.minibroker().url
-    ours = line(closing, way.case, way.ours, own, sized(OURS))
-    theirs = line(closing, way.name, way.theirs, url, number)
+    ours = pipeline_contender(closing, way.case, way.ours, own, sized(OURS))
+    theirs = pipeline_contender(closing, way.name, way.theirs, url, number)
     run_race(Race(f"{way.case}, end to end, acks", ours, (theirs, way.target)), ROUNDS)
 
 
@@ -120,24 +131,26 @@ def bench_whose_time(
 ) -> None:  # fmt: skip
     """Measure each process's CPU time per message, end to end over `minibroker://`."""
     number = sized(10 * OURS)
-    made = ProcessLine("ours", native(brokers))
+    made = ProcessPair("ours", native(brokers))
     closing.callback(made.close)
     processes = {**made.processes, "broker": brokers.minibroker().pid}
-    before = {name: processor_time(pid) for name, pid in processes.items()}
-    benchmark.pedantic(made.through, (number,), rounds=1)
+    before = {name: cpu_time(pid) for name, pid in processes.items()}
+    benchmark.pedantic(made.transfer, (number,), rounds=1)
     report([
-        Finding(f"CPU us per message, {name}, {part}",
+        Result(f"CPU us per message, {name}, {part}",
                 Spread.of([(seconds - before[name][part]) / number * 1e6]))
         for name, pid in processes.items()
-        for part, seconds in processor_time(pid).items()
+        for part, seconds in cpu_time(pid).items()
     ])  # fmt: skip
 
 
 def bench_end_to_end_asyncio(
     brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized
 ) -> None:
-    ours = line(closing, "native", "aio", native(brokers), sized(OURS // 3))
-    theirs = line(closing, "aio-pika", "aio-pika", brokers.rabbitmq().url, sized(THEIRS // 3))
+    ours = pipeline_contender(closing, "native", "aio", native(brokers), sized(OURS // 3))
+    theirs = pipeline_contender(
+        closing, "aio-pika", "aio-pika", brokers.rabbitmq().url, sized(THEIRS // 3)
+    )
     run_race(Race("asyncio native, confirms and acks", ours, (theirs, at_least(5))), ROUNDS)
 
 
@@ -145,12 +158,12 @@ def bench_large_bodies(
     brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized
 ) -> None:
     number = sized(LARGE)
-    made = ProcessLine("ours", native(brokers))
+    made = ProcessPair("ours", native(brokers))
     closing.callback(made.close)
-    pump = Pump()
+    pump = SocketRelay()
     closing.callback(pump.close)
-    ours = Contender("native", lambda: made.through(number, MIB), number)
-    theirs = Contender("socket relay", lambda: pump.through(number, MIB), number)
+    ours = Contender("native", lambda: made.transfer(number, MIB), number)
+    theirs = Contender("socket relay", lambda: pump.transfer(number, MIB), number)
     run_race(Race("1 MiB bodies, end to end", ours, (theirs, at_least(0.7))), ROUNDS)
 
 
@@ -228,7 +241,7 @@ def bench_round_trip(
     for name in ("native", "amqp:// on RabbitMQ"):
         ratios = [a / b for a, b in zip(medians[name], medians["pika"], strict=True)]
         findings.append(
-            Finding(
+            Result(
                 f"round trip, {name}, median", Spread.of(ratios), at_most(1), "pika on RabbitMQ",
                 median(medians[name]), median(medians["pika"]),
             )
@@ -254,7 +267,7 @@ def bench_idle_connections(
             connection.default_channel.declare_queue("idle")
             made.append(connection)
 
-    before = resident(server.pid)
+    before = resident_bytes(server.pid)
     benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
-    each = (resident(server.pid) - before) / number
-    report([Finding("bytes per idle native connection", Spread.of([each]), at_most(30 << 10))])
+    each = (resident_bytes(server.pid) - before) / number
+    report([Result("bytes per idle native connection", Spread.of([each]), at_most(30 << 10))])

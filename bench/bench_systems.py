@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from .backend_clients import PREFETCH, WINDOW, numbered_bodies
+from .backends import BACKENDS, Backend, ClientFactories, start_backend
 from .conftest import DISK
-from .ratio import Finding, Spread, Target, at_least
-from .system_ends import PREFETCH, WINDOW, bodies_of
-from .systems import SYSTEMS, Ends, System, ends_of
+from .ratio import Result, Spread, Target, at_least
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from pytest_benchmark.fixture import BenchmarkFixture
 
+    from .backend_clients import BackendClient
     from .conftest import Sized
-    from .system_ends import End
 
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 ROUNDS = 7
 pytestmark = pytest.mark.filterwarnings("default")  # Kombu and the backend libraries emit warnings
@@ -40,7 +40,7 @@ pytestmark = pytest.mark.filterwarnings("default")  # Kombu and the backend libr
 class Side:
     """One contender, with its time per message in each round."""
 
-    def __init__(self, opens: Callable[[], End], bodies: list[bytes]) -> None:
+    def __init__(self, opens: Callable[[], BackendClient], bodies: list[bytes]) -> None:
         self._opens = opens
         self._bodies = bodies
         self.publishing: list[float] = []
@@ -68,7 +68,7 @@ class Side:
         self.publishing.append((published - begun) / len(others))
         self.consuming.append((consumed - published) / len(others))
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Discard the measurements so far."""
         self.publishing.clear()
         self.consuming.clear()
@@ -77,7 +77,7 @@ class Side:
 class Sides:
     """All contenders for one backend, and their results."""
 
-    def __init__(self, system: System, ends: Ends, bodies: list[bytes]) -> None:
+    def __init__(self, system: Backend, ends: ClientFactories, bodies: list[bytes]) -> None:
         self._system = system
         self._ours = Side(ends.ours, bodies)
         self._windowed = Side(ends.windowed, bodies)
@@ -93,12 +93,12 @@ class Sides:
         if warm_up:
             for side in self._all:
                 side.round()
-                side.forget()
+                side.clear()
         for number in range(rounds):
             for side in self._all if number % 2 else reversed(self._all):
                 side.round()
 
-    def findings(self) -> list[Finding]:
+    def findings(self) -> list[Result]:
         """Return one result per comparison."""
         system, ours, theirs = self._system, self._ours, self._theirs
         windowed, their_window = self._windowed.publishing, self._their_window.publishing
@@ -109,17 +109,17 @@ class Sides:
             self._finding("publish", ours.publishing, theirs.publishing, system.publish),
             self._finding(window, windowed, their_window, system.window),
             self._finding(consume, ours.consuming, theirs.consuming, system.consume),
-            self._finding(together, self._windowed.consuming, theirs.consuming, system.together),
+            self._finding(together, self._windowed.consuming, theirs.consuming, system.ack_window),
         ]
 
     def _finding(
-        self, case: str, ours: list[float], theirs: list[float], wanted: float | None
-    ) -> Finding:
+        self, case: str, ours: list[float], theirs: list[float], minimum: float | None
+    ) -> Result:
         system = self._system
         ratios = [their / our for our, their in zip(ours, theirs, strict=True)]
-        target: Target | None = None if wanted is None else at_least(wanted)
+        target: Target | None = None if minimum is None else at_least(minimum)
         name = f"{system.name}: {case}"
-        return Finding(
+        return Result(
             name, Spread.of(ratios), target, system.peer, median(ours), median(theirs)
         )  # fmt: skip
 
@@ -139,13 +139,13 @@ def closing() -> Iterator[ExitStack]:
         yield stack
 
 
-@pytest.mark.parametrize("system", SYSTEMS, ids=lambda each: f"{each.name}-{each.peer}")
+@pytest.mark.parametrize("system", BACKENDS, ids=lambda each: f"{each.name}-{each.peer}")
 def bench_system(  # noqa: PLR0913 -- fixtures
     place: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch, report: Report,
-    sized: Sized, benchmark: BenchmarkFixture, system: System,
+    sized: Sized, benchmark: BenchmarkFixture, system: Backend,
 ) -> None:  # fmt: skip
-    ends = ends_of(system, place, closing, monkeypatch)
-    sides = Sides(system, ends, bodies_of(max(sized(system.number), 2)))
+    ends = start_backend(system, place, closing, monkeypatch)
+    sides = Sides(system, ends, numbered_bodies(max(sized(system.number), 2)))
     measured = benchmark.enabled
 
     def rounds() -> None:

@@ -18,9 +18,9 @@ from minibroker.testing import TestBroker
 
 from .amqp_brokers import SERVERS, require_rabbitmq
 from .conftest import DISK, repeat
-from .isolated import OF_THE_KIT, TESTS, Suite, of_rabbitmq, of_rabbitmqctl
+from .isolated import TEST_KIT_FIXTURE, TESTS, Suite, management_api_fixture, rabbitmqctl_fixture
 from .managed_rabbitmq import ManagedRabbitMQ
-from .ratio import Contender, Finding, Race, Spread, at_least, at_most
+from .ratio import Contender, Race, Result, Spread, at_least, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from .conftest import RunRace, Sized
 
     Clock = Callable[[], float]
-    Report = Callable[[list[Finding]], None]
+    Report = Callable[[list[Result]], None]
 
 pika: Any = pytest.importorskip("pika")
 
@@ -38,7 +38,7 @@ ROUNDS = 21
 OUR_TESTS = 1000
 THEIR_TESTS = 100
 """Fewer tests, because each takes much longer. The comparison is per test."""
-TOLD_TESTS = 3
+RABBITMQCTL_TESTS = 3
 """The number of tests with `rabbitmqctl`, which takes seconds per test."""
 
 
@@ -53,7 +53,7 @@ def connect(url: str) -> None:
     pika.BlockingConnection(pika.URLParameters(url)).close()
 
 
-class _TimesItself(Contender):
+class _SelfTimed(Contender):
     """A contender whose `run` returns its own time in seconds. It is too long to need a warm-up."""
 
     __slots__ = ()
@@ -67,9 +67,9 @@ class _TimesItself(Contender):
         self.seconds.append(took / self.units)
 
 
-def _in_milliseconds(case: str, seconds: list[float], limit: float) -> Finding:
+def _in_milliseconds(case: str, seconds: list[float], limit: float) -> Result:
     spread = Spread.of([each * 1000 for each in seconds])
-    return Finding(f"ms for {case}", spread, at_most(limit))
+    return Result(f"ms for {case}", spread, at_most(limit))
 
 
 # -- Absolute times
@@ -152,8 +152,8 @@ def bench_the_plugin_where_it_is_not_used(
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
         return after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime
 
-    ours = _TimesItself("the plugin", lambda: collect("minibroker.testing.plugin"), 1)
-    peer = _TimesItself("an empty plugin", lambda: collect("empty"), 1)
+    ours = _SelfTimed("the plugin", lambda: collect("minibroker.testing.plugin"), 1)
+    peer = _SelfTimed("an empty plugin", lambda: collect("empty"), 1)
     run_race(Race("pytest --collect-only", ours, (peer, None)), ROUNDS)
     costs = [one - other for one, other in zip(ours.seconds, peer.seconds, strict=True)]
     report([_in_milliseconds("loading the plugin in a run that does not use it", costs, 20)])
@@ -189,12 +189,14 @@ def bench_isolated_tests(
         directory = tmp_path / name
         directory.mkdir()
         suite = Suite(directory, fixture, client)
-        return _TimesItself(name, lambda: suite.run(number), number)
+        return _SelfTimed(name, lambda: suite.run(number), number)
 
-    ours = contender("MiniBroker", OF_THE_KIT, sized(OUR_TESTS))
-    peer = contender("RabbitMQ", of_rabbitmq(rabbitmq.api, rabbitmq.amqp), sized(THEIR_TESTS))
-    told = of_rabbitmqctl(rabbitmq.command, rabbitmq.environment, rabbitmq.amqp)
-    slow = contender("RabbitMQ, rabbitmqctl", told, sized(TOLD_TESTS))
+    ours = contender("MiniBroker", TEST_KIT_FIXTURE, sized(OUR_TESTS))
+    peer = contender(
+        "RabbitMQ", management_api_fixture(rabbitmq.api, rabbitmq.amqp), sized(THEIR_TESTS)
+    )
+    ctl_fixture = rabbitmqctl_fixture(rabbitmq.command, rabbitmq.environment, rabbitmq.amqp)
+    slow = contender("RabbitMQ, rabbitmqctl", ctl_fixture, sized(RABBITMQCTL_TESTS))
     target = at_least(20)
     case = f"one of {OUR_TESTS:,} isolated tests, {client}"
     run_race(Race(case, ours, (peer, target), (slow, target)), rounds=3)
@@ -258,6 +260,6 @@ def bench_start(benchmark: BenchmarkFixture, report: Report, disk: Path) -> None
         report([_start(name, ours, theirs) for name, ours in seconds.items()])
 
 
-def _start(name: str, ours: list[float], theirs: list[float]) -> Finding:
+def _start(name: str, ours: list[float], theirs: list[float]) -> Result:
     spread = Spread.of([their / our for their, our in zip(theirs, ours, strict=True)])
-    return Finding(f"startup of {name}", spread, None, "RabbitMQ", median(ours), median(theirs))
+    return Result(f"startup of {name}", spread, None, "RabbitMQ", median(ours), median(theirs))

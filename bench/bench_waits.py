@@ -16,7 +16,7 @@ import pytest
 
 from minibroker_client import Connection, Consumer, Producer, Queue
 
-from .ratio import Finding, Spread, at_most
+from .ratio import Result, Spread, at_most
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -96,7 +96,7 @@ def delivering(queue: Queue, _: Queue, number: int) -> Work:
     return lambda: consume(queue, number)
 
 
-def giving_back(queue: Queue, _: Queue, number: int) -> Work:
+def requeuing(queue: Queue, _: Queue, number: int) -> Work:
     fill(queue, number)
     consume(queue, number)
     return lambda: (queue.channel.nack(0, True, True), until_full(queue, number))
@@ -115,20 +115,20 @@ def commit(queue: Queue, _: Queue, number: int) -> Work:
 
 
 @pytest.mark.parametrize("durable", [False, True], ids=["memory", "log"])
-@pytest.mark.parametrize("prepare", [expiry, delivering, giving_back, rejecting, commit])
+@pytest.mark.parametrize("prepare", [expiry, delivering, requeuing, rejecting, commit])
 def bench_waits(
-    brokers: Brokers, prepare: Prepare, durable: bool, report: Callable[[list[Finding]], None],
+    brokers: Brokers, prepare: Prepare, durable: bool, report: Callable[[list[Result]], None],
     sized: Sized, benchmark: BenchmarkFixture,
 ) -> None:  # fmt: skip
     number, url = sized(NUMBER), brokers.minibroker(durable=durable).url
-    letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "waits-dead"}
+    dead_lettering = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "waits-dead"}
     waits: list[float] = []
 
     def once() -> None:
         with Connection(url) as connection:
             queues = [
                 each(connection.default_channel)
-                for each in (Queue("waits", queue_arguments=letters), Queue("waits-dead"))
+                for each in (Queue("waits", queue_arguments=dead_lettering), Queue("waits-dead"))
             ]
             for queue in queues:
                 queue.declare()
@@ -141,4 +141,4 @@ def bench_waits(
     benchmark.pedantic(once, rounds=ROUNDS)
     where = ", on disk" if durable else ""
     case = f"longest wait in seconds, {prepare.__name__.replace('_', ' ')}{where}"
-    report([Finding(case, Spread.of(waits), at_most(0.05))])
+    report([Result(case, Spread.of(waits), at_most(0.05))])

@@ -16,14 +16,14 @@ import pytest
 
 from .amqp_brokers import Brokers
 from .clients import Client, Library
-from .ratio import Finding, Race, table
+from .ratio import Race, Result, table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from pytest_benchmark.fixture import BenchmarkFixture
 
-FINDINGS = pytest.StashKey[list[Finding]]()
+FINDINGS = pytest.StashKey[list[Result]]()
 DISK = Path(__file__).parent.parent / ".benchmarks"
 """The directory for files that benchmarks write. Git ignores it."""
 SMOKE = 50
@@ -73,10 +73,10 @@ def sized(benchmark: BenchmarkFixture) -> Sized:
 @pytest.fixture
 def report(
     benchmark: BenchmarkFixture, pytestconfig: pytest.Config
-) -> Callable[[list[Finding]], None]:
+) -> Callable[[list[Result]], None]:
     """Return a function that adds results to the table and to the `--benchmark-json` output."""
 
-    def add(findings: list[Finding]) -> None:
+    def add(findings: list[Result]) -> None:
         if not benchmark.enabled:
             return
         pytestconfig.stash.setdefault(FINDINGS, []).extend(findings)
@@ -92,7 +92,7 @@ def report(
 
 
 @pytest.fixture
-def run_race(benchmark: BenchmarkFixture, report: Callable[[list[Finding]], None]) -> RunRace:
+def run_race(benchmark: BenchmarkFixture, report: Callable[[list[Result]], None]) -> RunRace:
     """Return a function that runs a race in pytest-benchmark's rounds."""
 
     def run(race: Race, rounds: int = 21) -> None:

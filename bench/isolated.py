@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["OF_THE_KIT", "TESTS", "Suite", "of_rabbitmq", "of_rabbitmqctl"]
+__all__ = ["TESTS", "TEST_KIT_FIXTURE", "Suite", "management_api_fixture", "rabbitmqctl_fixture"]
 
 WITH_PIKA = """
 import pika
@@ -89,7 +89,7 @@ def pytest_runtestloop():
     Path("seconds").write_text(str(time.perf_counter() - begun))
     return result
 """
-OF_THE_KIT = """
+TEST_KIT_FIXTURE = """
 @pytest.fixture
 def url(broker_vhost):
     return broker_vhost.url
@@ -97,7 +97,7 @@ def url(broker_vhost):
 """A `url` fixture with one virtual host per test, from MiniBroker's plugin. The plugin also
 provides `broker_connection` for our client, with one broker per test.
 """
-OVER_AMQP = """
+AMQP_CONNECTION_FIXTURE = """
 @pytest.fixture
 def broker_connection(url):
     from minibroker_client import Connection
@@ -107,7 +107,7 @@ def broker_connection(url):
 """
 
 
-def of_rabbitmq(api: int, amqp: int) -> str:
+def management_api_fixture(api: int, amqp: int) -> str:
     """Return the source of a fixture that creates a virtual host per test through the HTTP API."""
     return f"""
 from bench.virtual_hosts import VirtualHosts
@@ -124,10 +124,10 @@ def vhosts():
 def url(vhosts):
     with vhosts.fresh() as made:
         yield made
-{OVER_AMQP}"""
+{AMQP_CONNECTION_FIXTURE}"""
 
 
-def of_rabbitmqctl(command: str, environment: Mapping[str, str], amqp: int) -> str:
+def rabbitmqctl_fixture(command: str, environment: Mapping[str, str], amqp: int) -> str:
     """Return the source of a fixture that creates a virtual host per test with `rabbitmqctl`."""
     return f"""
 import os
@@ -150,7 +150,7 @@ def url():
     ctl("set_permissions", "-p", name, "guest", ".*", ".*", ".*")
     yield f"amqp://guest:guest@127.0.0.1:{amqp}/{{name}}"
     ctl("delete_vhost", name)
-{OVER_AMQP}"""
+{AMQP_CONNECTION_FIXTURE}"""
 
 
 class Suite:

@@ -44,8 +44,8 @@ def fill(directory: str, number: int) -> dict[str, float]:
         confirmed, before, start = 0, 0, time.perf_counter()
         for index in range(1, number + 1):
             channel.publish("", "q", b"%0*d" % (KIBIBYTE, index), PERSISTENT)
-            most = 1 if index <= 100 else OUTSTANDING
-            while index - confirmed >= most or (index == number and confirmed < number):
+            window = 1 if index <= 100 else OUTSTANDING
+            while index - confirmed >= window or (index == number and confirmed < number):
                 event = connection.drain(60)
                 assert isinstance(event, Confirmed), event
                 assert event.ok, event
@@ -94,13 +94,13 @@ def recover(directory: str, number: int) -> dict[str, float]:
     broker = Broker(data=directory, segment_size=ONE_SEGMENT)
     end = time.perf_counter()
     channel = broker.connect().channel()
-    there = channel.declare_queue("q", passive=True).message_count
-    assert there == number, there
+    ready = channel.declare_queue("q", passive=True).message_count
+    assert ready == number, ready
     return {"checksum": middle - start, "open": end - middle}
 
 
-def main(what: str, directory: str, number: str) -> None:
-    result = {"fill": fill, "reopen": reopen, "kill": kill, "recover": recover}[what](
+def main(action: str, directory: str, number: str) -> None:
+    result = {"fill": fill, "reopen": reopen, "kill": kill, "recover": recover}[action](
         directory, int(number)
     )
     sys.stdout.write(json.dumps(result))

@@ -6,7 +6,7 @@ import socket
 
 from minibroker.wire import mqtt
 
-__all__ = ["Line", "connected"]
+__all__ = ["MqttLoad", "connected"]
 
 WINDOW = 100
 """The number of messages in flight. Mosquitto queues up to 1,000 per client."""
@@ -18,16 +18,16 @@ ACK = 4
 
 def connected(port: int, name: str, topic: str = "", qos: int = 0) -> socket.socket:
     """Return a logged-in client socket, subscribed to `topic` if one is given."""
-    made = socket.create_connection(("127.0.0.1", port), timeout=60)
-    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    client = socket.create_connection(("127.0.0.1", port), timeout=60)
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     login = mqtt.text(name) + 2 * mqtt.text("guest")
-    made.sendall(mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + b"\4\xc2\0\0" + login))
-    assert _read(made, 4) == b"\x20\2\0\0"
+    client.sendall(mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + b"\4\xc2\0\0" + login))
+    assert _read(client, 4) == b"\x20\2\0\0"
     if topic:
-        wanted = mqtt.number(1) + mqtt.text(topic) + bytes((qos,))
-        made.sendall(mqtt.packet(mqtt.SUBSCRIBE, wanted, 2))
-        assert _read(made, 5) == b"\x90\3\0\1" + bytes((qos,))
-    return made
+        subscription = mqtt.number(1) + mqtt.text(topic) + bytes((qos,))
+        client.sendall(mqtt.packet(mqtt.SUBSCRIBE, subscription, 2))
+        assert _read(client, 5) == b"\x90\3\0\1" + bytes((qos,))
+    return client
 
 
 def _read(client: socket.socket, size: int) -> bytes:
@@ -40,7 +40,7 @@ def _read(client: socket.socket, size: int) -> bytes:
     return data
 
 
-class Line:
+class MqttLoad:
     """A publisher and a subscriber that are connected to the same MQTT server."""
 
     def __init__(self, port: int, qos: int) -> None:
@@ -51,7 +51,7 @@ class Line:
         self._size = len(packets[0])
         self._block = b"".join(packets)
 
-    def through(self, number: int) -> None:
+    def transfer(self, number: int) -> None:
         """Publish `number` messages and wait until all arrive and, for QoS 1, are acked."""
         for first in range(0, number, WINDOW):
             count = min(WINDOW, number - first)

@@ -16,7 +16,7 @@ from typing import Self
 
 import pytest
 
-__all__ = ["OtherServer", "Pump"]
+__all__ = ["OtherServer", "SocketRelay"]
 
 
 def _free_port() -> int:
@@ -74,7 +74,7 @@ while size := sender.recv_into(buffer):
 """
 
 
-class Pump:
+class SocketRelay:
     """A baseline that sends bytes through a relay process and back over plain Python sockets."""
 
     def __init__(self) -> None:
@@ -86,7 +86,7 @@ class Pump:
         self._sender = socket.create_connection(("127.0.0.1", port))
         self._receiver = socket.create_connection(("127.0.0.1", port))
 
-    def through(self, number: int, size: int) -> None:
+    def transfer(self, number: int, size: int) -> None:
         """Send `number` blocks of `size` bytes and wait until they have all returned."""
         body = b"x" * size
         thread = threading.Thread(target=self._receive, args=(number * size,))
@@ -95,10 +95,10 @@ class Pump:
             self._sender.sendall(body)
         thread.join()
 
-    def _receive(self, wanted: int) -> None:
+    def _receive(self, remaining: int) -> None:
         buffer = memoryview(bytearray(1 << 18))
-        while wanted:
-            wanted -= self._receiver.recv_into(buffer)
+        while remaining:
+            remaining -= self._receiver.recv_into(buffer)
 
     def close(self) -> None:
         """Close the sockets and wait for the relay process to exit."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Literal
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-__all__ = ["Contender", "Finding", "Race", "Spread", "Target", "at_least", "at_most", "table"]
+__all__ = ["Contender", "Race", "Result", "Spread", "Target", "at_least", "at_most", "table"]
 
 
 def _nothing() -> None:
@@ -97,7 +97,7 @@ class Contender:
 
 
 @dataclass(slots=True)
-class Finding:
+class Result:
     """One row of the results table: a measured value and its target."""
 
     case: str
@@ -141,7 +141,7 @@ class Race:
         self._run_peers(done if done % 2 else done + 1)
         self.ours.get_ready()
 
-    def finish(self) -> list[Finding]:
+    def finish(self) -> list[Result]:
         """Run the peers' remaining turns, and return one result per peer."""
         self._run_peers(len(self.ours.seconds))
         return [self._finding(peer, target) for peer, target in self.peers]
@@ -152,13 +152,11 @@ class Race:
                 peer.get_ready()
                 peer.turn()
 
-    def _finding(self, peer: Contender, target: Target | None) -> Finding:
+    def _finding(self, peer: Contender, target: Target | None) -> Result:
         ours, theirs = self.ours.seconds, peer.seconds
         is_cost = target is not None and target.kind == "at most"
         ratios = _ratios(ours, theirs) if is_cost else _ratios(theirs, ours)
-        return Finding(
-            self.case, Spread.of(ratios), target, peer.name, median(ours), median(theirs)
-        )
+        return Result(self.case, Spread.of(ratios), target, peer.name, median(ours), median(theirs))
 
 
 def _ratios(above: Iterable[float], below: Iterable[float]) -> list[float]:
@@ -169,7 +167,7 @@ def _ratios(above: Iterable[float], below: Iterable[float]) -> list[float]:
 HEADINGS = ("case", "ours us", "peer us", "against", "value", "quartiles", "target", "verdict")
 
 
-def table(findings: Iterable[Finding]) -> list[str]:
+def table(findings: Iterable[Result]) -> list[str]:
     """Format the results as the lines of a table."""
     rows = [HEADINGS, *(_row(finding) for finding in findings)]
     widths = [max(len(cell) for cell in column) for column in zip(*rows, strict=True)]
@@ -177,7 +175,7 @@ def table(findings: Iterable[Finding]) -> list[str]:
     return [lines[0], "  ".join("-" * width for width in widths), *lines[1:]]
 
 
-def _row(finding: Finding) -> tuple[str, ...]:
+def _row(finding: Result) -> tuple[str, ...]:
     value = finding.value
     return (
         finding.case,

@@ -100,9 +100,9 @@ class RoundTrips:
         """Send `number` sequential requests and return each round-trip time in seconds."""
         taken = []
         for _ in range(number):
-            before, wanted = time.perf_counter(), self._got + 1
+            before, expected = time.perf_counter(), self._got + 1
             self._ask()
-            while self._got < wanted:
+            while self._got < expected:
                 self._wait()
             taken.append(time.perf_counter() - before)
         return taken

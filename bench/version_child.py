@@ -38,7 +38,7 @@ def new_queue(durable: bool = False) -> Queue:
     return Queue(f"bench-{next(_numbers)}", durable=durable)
 
 
-def one_by_one(connection: Any, body: Any, durable: bool = False, **said: Any) -> Work:
+def one_by_one(connection: Any, body: Any, durable: bool = False, **publish_options: Any) -> Work:
     """Return a workload that publishes one message at a time and acks it in a callback."""
     queue = new_queue(durable)
     publish, drain = connection.Producer(routing_key=queue.name).publish, connection.drain_events
@@ -47,7 +47,7 @@ def one_by_one(connection: Any, body: Any, durable: bool = False, **said: Any) -
 
     def work(number: int) -> None:
         for _ in range(number):
-            publish(body, **said)
+            publish(body, **publish_options)
             drain(timeout=10)
 
     return work

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from .ratio import Contender, Finding, Race
+from .ratio import Contender, Race, Result
 from .version_child import CASES
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class Version:
         self._child.communicate()
 
 
-def compare(revision: str, words: Iterable[str]) -> Iterator[Finding]:
+def compare(revision: str, words: Iterable[str]) -> Iterator[Result]:
     """Yield this checkout's speedup over a commit, for each case that matches one of `words`."""
     wanted = [case for case in CASES if not words or any(word in case for word in words)]
     with ExitStack() as stack:

@@ -29,17 +29,17 @@ class VirtualHosts:
     def fresh(self) -> Iterator[str]:
         """Create a virtual host, yield its URL, and delete it. Raises `RuntimeError` on failure."""
         name = f"test-{next(self._numbers)}"
-        self._ask("PUT", name)
+        self._request("PUT", name)
         yield f"amqp://guest:guest@127.0.0.1:{self._amqp}/{name}"
-        self._ask("DELETE", name)
+        self._request("DELETE", name)
 
-    def _ask(self, method: str, name: str) -> None:
+    def _request(self, method: str, name: str) -> None:
         headers = {"Authorization": f"Basic {GUEST}"}
         self._connection.request(method, f"/api/vhosts/{name}", headers=headers)
         answer = self._connection.getresponse()
-        said = answer.read()
+        body = answer.read()
         if answer.status not in {201, 204}:
-            raise RuntimeError(f"{method} of virtual host {name!r}: {answer.status} {said!r}")
+            raise RuntimeError(f"{method} of virtual host {name!r}: {answer.status} {body!r}")
 
     def close(self) -> None:
         """Close the connection."""

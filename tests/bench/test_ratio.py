@@ -9,8 +9,8 @@ import pytest
 
 from bench.ratio import (  # noqa: TID251 -- its arithmetic is tested like any other
     Contender,
-    Finding,
     Race,
+    Result,
     Spread,
     at_least,
     at_most,
@@ -103,12 +103,12 @@ def test_a_target_at_most_makes_it_a_ratio_of_costs() -> None:
 
 
 def test_without_a_target_there_is_no_verdict() -> None:
-    assert Finding("case", Spread(1, 1, 1)).verdict == ""
+    assert Result("case", Spread(1, 1, 1)).verdict == ""
 
 
-def rows() -> Iterator[Finding]:
-    yield Finding("fast", Spread(9, 10.04, 11), at_least(6), "Kombu", 2e-6, 20e-6)
-    yield Finding("bytes", Spread(188, 188, 188), at_most(400))
+def rows() -> Iterator[Result]:
+    yield Result("fast", Spread(9, 10.04, 11), at_least(6), "Kombu", 2e-6, 20e-6)
+    yield Result("bytes", Spread(188, 188, 188), at_most(400))
 
 
 def test_table_has_a_line_for_each_result() -> None:

@@ -12,7 +12,7 @@ from minibroker_client import aio
 __all__ = ["AioPika", "Ours"]
 
 PREFETCH = 1000
-TOGETHER = 100
+CONCURRENCY = 100
 """The number of publishes that await their confirms concurrently."""
 BODY = b"x" * 100
 
@@ -32,8 +32,8 @@ class Ours:
     async def publish(self, number: int) -> None:
         """Publish `number` messages and wait for their confirms."""
         publish, queue = self._channel.publish, self._queue.name
-        for first in range(0, number, TOGETHER):
-            count = min(TOGETHER, number - first)
+        for first in range(0, number, CONCURRENCY):
+            count = min(CONCURRENCY, number - first)
             await asyncio.gather(*(publish("", queue, BODY) for _ in range(count)))
 
     async def consume(self, number: int) -> None:
@@ -66,8 +66,8 @@ class AioPika:
     async def publish(self, number: int) -> None:
         """Publish `number` messages and wait for their confirms."""
         publish, queue = self._channel.default_exchange.publish, self._queue.name
-        for first in range(0, number, TOGETHER):
-            count = min(TOGETHER, number - first)
+        for first in range(0, number, CONCURRENCY):
+            count = min(CONCURRENCY, number - first)
             await asyncio.gather(*(publish(aio_pika.Message(BODY), queue) for _ in range(count)))
 
     async def consume(self, number: int) -> None:

@@ -7,13 +7,13 @@ import sys
 from itertools import count
 from pathlib import Path
 
-__all__ = ["ProcessLine"]
+__all__ = ["ProcessPair"]
 
 CHILD = Path(__file__).parent / "socket_child.py"
 _numbers = count(1)
 
 
-class ProcessLine:
+class ProcessPair:
     """A started publisher and consumer process. `transfer` sends messages between them."""
 
     def __init__(self, library: str, url: str) -> None:
@@ -26,7 +26,7 @@ class ProcessLine:
         """The process ids by role."""
         return {"publisher": self._publisher.pid, "consumer": self._consumer.pid}
 
-    def through(self, number: int, size: int = 100) -> None:
+    def transfer(self, number: int, size: int = 100) -> None:
         """Publish `number` messages of `size` bytes, and wait until the last one is acked."""
         for child in (self._consumer, self._publisher):
             assert child.stdin is not None

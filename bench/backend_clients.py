@@ -18,21 +18,28 @@ import minibroker_client
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-__all__ = ["End", "KombuEnd", "NatsEnd", "OurEnd", "StreamEnd", "bodies_of"]
+__all__ = [
+    "BackendClient",
+    "KombuClient",
+    "NatsClient",
+    "OurClient",
+    "RedisStreamClient",
+    "numbered_bodies",
+]
 
 PREFETCH = 250
 WINDOW = 100
-SECONDS = 60
+RECEIVE_TIMEOUT = 60
 """Seconds to wait for the next message."""
 BYTES = {"content_type": "application/octet-stream", "content_encoding": "binary"}
 
 
-def bodies_of(number: int) -> list[bytes]:
+def numbered_bodies(number: int) -> list[bytes]:
     """Return `number` distinct bodies of 100 bytes."""
     return [b"%0100d" % each for each in range(number)]
 
 
-class End(Protocol):
+class BackendClient(Protocol):
     """A client with its own connection and a new queue."""
 
     def publish(self, bodies: Sequence[bytes]) -> None:
@@ -46,7 +53,7 @@ class End(Protocol):
         """Delete the queue, and disconnect."""
 
 
-class _LibraryEnd:
+class _KombuStyleClient:
     """The code shared by our client and Kombu."""
 
     def __init__(self, library: Any, url: str, options: Mapping[str, Any]) -> None:
@@ -75,11 +82,11 @@ class _LibraryEnd:
         self._consumer.consume()
         drain = self.connection.drain_events
         while len(self._got) < number:
-            drain(timeout=SECONDS)
+            drain(timeout=RECEIVE_TIMEOUT)
         return self._got
 
 
-class OurEnd(_LibraryEnd):
+class OurClient(_KombuStyleClient):
     """`minibroker_client`, sending publishes and acks individually or in windows."""
 
     def __init__(self, url: str, window: int = 0) -> None:
@@ -102,7 +109,7 @@ class OurEnd(_LibraryEnd):
         self.connection.close()
 
 
-class KombuEnd(_LibraryEnd):
+class KombuClient(_KombuStyleClient):
     """Kombu, which waits for the backend on every publish and ack."""
 
     def __init__(self, url: str, options: Mapping[str, Any]) -> None:
@@ -114,7 +121,7 @@ class KombuEnd(_LibraryEnd):
         self.connection.release()
 
 
-class StreamEnd:
+class RedisStreamClient:
     """redis-py on a stream with a consumer group: XADD per message, XACK and XDEL per batch."""
 
     def __init__(self, url: str) -> None:
@@ -131,7 +138,7 @@ class StreamEnd:
         got: list[bytes] = []
         while len(got) < number:
             ((_, entries),) = self._redis.xreadgroup(
-                "g", "c", {self._name: ">"}, count=PREFETCH, block=SECONDS * 1000
+                "g", "c", {self._name: ">"}, count=PREFETCH, block=RECEIVE_TIMEOUT * 1000
             )
             keys = [key for key, _ in entries]
             with self._redis.pipeline(transaction=False) as pipeline:
@@ -146,7 +153,7 @@ class StreamEnd:
         self._redis.close()
 
 
-class NatsEnd:
+class NatsClient:
     """nats-py on a stream, with individual or windowed publishes and a pull consumer."""
 
     def __init__(self, url: str, window: int = 1) -> None:
@@ -182,7 +189,9 @@ class NatsEnd:
     async def _consume(self, number: int) -> list[bytes]:
         got: list[bytes] = []
         while len(got) < number:
-            for message in await self._pull.fetch(min(PREFETCH, number - len(got)), SECONDS):
+            for message in await self._pull.fetch(
+                min(PREFETCH, number - len(got)), RECEIVE_TIMEOUT
+            ):
                 got.append(message.data)
                 await message.ack()
         await self._client.flush()

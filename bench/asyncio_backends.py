@@ -12,15 +12,15 @@ from minibroker_client import aio
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-__all__ = ["End", "NatsPy", "Ours", "RedisPy", "do"]
+__all__ = ["AsyncClient", "NatsPy", "Ours", "RedisPy", "run_concurrently"]
 
 PREFETCH = 100
-SECONDS = 60
+RECEIVE_TIMEOUT = 60
 """Seconds to wait for the next message."""
 BODY = b"x" * 100
 
 
-class End(Protocol):
+class AsyncClient(Protocol):
     """An asyncio client with its own connection and queue."""
 
     name: str
@@ -44,14 +44,16 @@ class End(Protocol):
         """Delete the queue, and disconnect."""
 
 
-async def do(step: Callable[[], Coroutine[Any, Any, None]], number: int, together: int) -> None:
+async def run_concurrently(
+    step: Callable[[], Coroutine[Any, Any, None]], number: int, tasks: int
+) -> None:
     """Run `step` a total of `number` times, spread over `tasks` concurrent tasks."""
 
     async def work() -> None:
-        for _ in range(number // together):
+        for _ in range(number // tasks):
             await step()
 
-    await asyncio.gather(*(work() for _ in range(together)))
+    await asyncio.gather(*(work() for _ in range(tasks)))
 
 
 class Ours:
@@ -105,13 +107,13 @@ class NatsPy:
         await self._stream.publish(self._queue, BODY)
 
     async def get(self) -> None:
-        [message] = await self._pull.fetch(1, timeout=SECONDS)
+        [message] = await self._pull.fetch(1, timeout=RECEIVE_TIMEOUT)
         await message.ack()
 
     async def consume(self, number: int) -> None:
         left = number
         while left:
-            found = await self._pull.fetch(min(PREFETCH, left), timeout=SECONDS)
+            found = await self._pull.fetch(min(PREFETCH, left), timeout=RECEIVE_TIMEOUT)
             left -= len(found)
             for message in found:
                 await message.ack()
@@ -140,9 +142,9 @@ class RedisPy:
     async def get(self) -> None:
         await self._take(1)
 
-    async def _take(self, most: int) -> int:
+    async def _take(self, limit: int) -> int:
         ((_, entries),) = await self._client.xreadgroup(
-            "g", "c", {self._queue: ">"}, count=most, block=SECONDS * 1000
+            "g", "c", {self._queue: ">"}, count=limit, block=RECEIVE_TIMEOUT * 1000
         )
         keys = [key for key, _ in entries]
         async with self._client.pipeline(transaction=False) as pipeline:

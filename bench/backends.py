@@ -12,7 +12,7 @@ from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from .system_ends import WINDOW, KombuEnd, NatsEnd, OurEnd, StreamEnd
+from .backend_clients import WINDOW, KombuClient, NatsClient, OurClient, RedisStreamClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,18 +21,18 @@ if TYPE_CHECKING:
 
     import pytest
 
-    from .system_ends import End
+    from .backend_clients import BackendClient
 
-    Opens = Callable[[], End]
+    Opens = Callable[[], BackendClient]
 
-__all__ = ["SYSTEMS", "Ends", "System", "ends_of"]
+__all__ = ["BACKENDS", "Backend", "ClientFactories", "start_backend"]
 
 # `tests` is not a package, but its server launchers are reused here.
 SERVERS: Any = import_module("tests.external.servers")
 
 
 @dataclass(frozen=True, slots=True)
-class System:
+class Backend:
     """A backend to benchmark, with its performance targets."""
 
     name: str
@@ -44,28 +44,28 @@ class System:
     """The target speedup over the peer for individual publishes; `consume` is for consuming."""
     consume: float | None = None
     window: float | None = None
-    together: float | None = None
+    ack_window: float | None = None
     """The target speedups with a confirm window (`window`) and with an ack window."""
     synced: bool = False
     """Whether the server syncs each command to disk before it replies."""
     peer: str = "Kombu"
 
 
-SYSTEMS = [
-    System("Redis", "redis", 500, 1, 3, 1, 3),
-    System("Redis, synced", "redis", 200, 1, 3, 1, 3, synced=True),
-    System("Redis", "redis", 500, together=0.5, peer="redis-py"),
-    System("Valkey", "valkey", 500, 1, 3, 1, 3),
-    System("SQS by ministack", "ministack", 100, consume=1, window=3, together=3),
-    System("SQS by moto", "moto", 20, consume=1, window=3, together=3),
-    System("MongoDB", "mongodb", 200, 1.5, 1, 1.5, 1.5),
-    System("Service Bus stand-in", "azureservicebus", 150, 1.5, 1, 1.5, 1.5),
-    System("NATS JetStream", "nats", 500, peer="nats-py"),
+BACKENDS = [
+    Backend("Redis", "redis", 500, 1, 3, 1, 3),
+    Backend("Redis, synced", "redis", 200, 1, 3, 1, 3, synced=True),
+    Backend("Redis", "redis", 500, ack_window=0.5, peer="redis-py"),
+    Backend("Valkey", "valkey", 500, 1, 3, 1, 3),
+    Backend("SQS by ministack", "ministack", 100, consume=1, window=3, ack_window=3),
+    Backend("SQS by moto", "moto", 20, consume=1, window=3, ack_window=3),
+    Backend("MongoDB", "mongodb", 200, 1.5, 1, 1.5, 1.5),
+    Backend("Service Bus stand-in", "azureservicebus", 150, 1.5, 1, 1.5, 1.5),
+    Backend("NATS JetStream", "nats", 500, peer="nats-py"),
 ]
 
 
 @dataclass(frozen=True, slots=True)
-class Ends:
+class ClientFactories:
     """For each contender, a function that opens a client with its own queue."""
 
     ours: Opens
@@ -76,22 +76,24 @@ class Ends:
     """Opens the peer's client with the same confirm window, if the peer supports one."""
 
 
-def ends_of(
-    system: System, directory: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch
-) -> Ends:
+def start_backend(
+    system: Backend, directory: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch
+) -> ClientFactories:
     """Start a backend's server, and return the functions that connect to it."""
     server = _started(system, directory, closing)
     url = import_module("tests.client.remote.places").url_of(server)
-    ours, windowed = partial(OurEnd, url), partial(OurEnd, url, WINDOW)
+    ours, windowed = partial(OurClient, url), partial(OurClient, url, WINDOW)
     if system.peer == "redis-py":
-        return Ends(ours, windowed, partial(StreamEnd, url))
+        return ClientFactories(ours, windowed, partial(RedisStreamClient, url))
     if system.peer == "nats-py":
-        return Ends(ours, windowed, partial(NatsEnd, url), partial(NatsEnd, url, WINDOW))
+        return ClientFactories(
+            ours, windowed, partial(NatsClient, url), partial(NatsClient, url, WINDOW)
+        )
     their_url, options = _kombu(server, url, monkeypatch, closing)
-    return Ends(ours, windowed, partial(KombuEnd, their_url, options))
+    return ClientFactories(ours, windowed, partial(KombuClient, their_url, options))
 
 
-def _started(system: System, directory: Path, closing: ExitStack) -> Any:
+def _started(system: Backend, directory: Path, closing: ExitStack) -> Any:
     make = next(server for server in SERVERS.SERVERS if server.kind == system.kind)
     # The emulator's locks must outlast a batch that is received at once and acked one by one.
     server = make(directory, lock=60) if system.kind == "azureservicebus" else make(directory)
@@ -112,13 +114,13 @@ def _kombu(
     if server.system == "sqs":
         return url, {"region": "us-east-1"}
     if server.system == "mongodb":
-        _help_on_mongodb(monkeypatch, closing)
+        _patch_kombu_mongodb(monkeypatch, closing)
         return f"mongodb://{server.host}:{server.port}/kombu", {}
-    _help_on_service_bus(server.url, monkeypatch)
+    _patch_kombu_service_bus(server.url, monkeypatch)
     return "azureservicebus://test:test@stand-in", {}
 
 
-def _help_on_mongodb(monkeypatch: pytest.MonkeyPatch, closing: ExitStack) -> None:
+def _patch_kombu_mongodb(monkeypatch: pytest.MonkeyPatch, closing: ExitStack) -> None:
     """Track Kombu's MongoDB clients in order to close them, because Kombu does not."""
     pymongo: Any = import_module("pymongo")
     theirs: Any = import_module("kombu.transport.mongodb")
@@ -145,7 +147,7 @@ class _NoManagement:
         """Do nothing; the queue is left in place."""
 
 
-def _help_on_service_bus(connection_string: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def _patch_kombu_service_bus(connection_string: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make Kombu use the emulator's port without TLS, which its URLs cannot express.
 
     The HTTP management client is replaced with a stub.
