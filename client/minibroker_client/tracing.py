@@ -212,8 +212,8 @@ async def _awaited(span: Span, result: Awaitable[object]) -> object:
 METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (Producer, "publish", _publish),
     (Consumer, "_receiver", _receiver),
-    (Consumer, "_consume_ahead", _consume_ahead),
-    (Consumer, "_asked_for", _get),
+    (Consumer, "_start_prefetching", _consume_ahead),
+    (Consumer, "_hand_out", _get),
     (Channel, "get", _get),
     (SimpleBase, "get", _get),
     (AsyncProducer, "publish", _publish_async),
