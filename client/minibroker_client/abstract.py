@@ -26,17 +26,17 @@ class Object:
     attrs: ClassVar[tuple[tuple[str, Callable[[Any], Any] | None], ...]] = ()
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        for name, made in self.attrs:
+        for name, convert in self.attrs:
             value = kwargs.get(name)
             if value is None:
                 value = getattr(self, name, None)
-            elif made is not None:
-                value = made(value)
+            elif convert is not None:
+                value = convert(value)
             setattr(self, name, value)
 
     def as_dict(self, recurse: bool = False) -> dict[str, Any]:
         """Return the attributes as a dict. With `recurse`, convert nested objects as well."""
-        return {name: _plain(getattr(self, name), recurse) for name, _ in self.attrs}
+        return {name: _as_dict_value(getattr(self, name), recurse) for name, _ in self.attrs}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (type(self), self.as_dict())
@@ -136,7 +136,7 @@ class Entity:
         Returns:
             The attributes listed in `attrs`, by name.
         """
-        return {name: _plain(getattr(self, name), recurse) for name in self.attrs}
+        return {name: _as_dict_value(getattr(self, name), recurse) for name in self.attrs}
 
     def __getstate__(self) -> dict[str, Any]:
         state = self.__dict__.copy()
@@ -144,11 +144,11 @@ class Entity:
         return state
 
     def __copy__(self) -> Self:
-        twin = self.__class__.__new__(self.__class__)
-        twin.__dict__.update(self.__dict__)
-        return twin
+        duplicate = self.__class__.__new__(self.__class__)
+        duplicate.__dict__.update(self.__dict__)
+        return duplicate
 
-    def _same(self, other: Entity, names: tuple[str, ...]) -> bool:
+    def _attributes_equal(self, other: Entity, names: tuple[str, ...]) -> bool:
         return all(getattr(self, name) == getattr(other, name) for name in names)
 
     def __repr__(self) -> str:
@@ -163,10 +163,10 @@ MaybeChannelBound = Entity
 """Kombu's name for `Entity`."""
 
 
-def _plain(value: Any, recurse: bool) -> Any:
+def _as_dict_value(value: Any, recurse: bool) -> Any:
     if not recurse:
         return value
     if isinstance(value, (list, tuple)):
-        return [_plain(item, recurse) for item in value]
+        return [_as_dict_value(item, recurse) for item in value]
     inner = getattr(value, "as_dict", None)
     return value if inner is None else inner(recurse=True)

@@ -65,8 +65,8 @@ def generate_oid(node_id: int, process_id: int, thread_id: int, instance: object
     Returns:
         A UUID string that is always the same for the same arguments.
     """
-    who = f"{node_id:x}-{process_id:x}-{thread_id:x}-{id(instance):x}"
-    return str(uuid5(NAMESPACE_OID, who))
+    key = f"{node_id:x}-{process_id:x}-{thread_id:x}-{id(instance):x}"
+    return str(uuid5(NAMESPACE_OID, key))
 
 
 def oid_from(instance: object, threads: bool = True) -> str:
@@ -236,7 +236,7 @@ def drain_consumer(
         `(body, message)` for each message.
     """
     received: deque[tuple[Any, ReceivedMessage]] = deque()
-    called = list(callbacks or ())
+    extra_callbacks = list(callbacks or ())
 
     def keep(body: Any, message: Any) -> None:
         received.append((body, message))
@@ -248,18 +248,18 @@ def drain_consumer(
 
     consumer.callbacks = [keep]
     try:
-        consumer._consume_ahead(most=limit)
+        consumer._start_prefetching(max_messages=limit)
         for _ in eventloop(
             consumer.channel.connection, limit=limit, timeout=timeout, ignore_timeouts=True
         ):
             while received:
-                body, came = received.popleft()
-                message = consumer._asked_for(came)
-                for callback in called:
+                body, prefetched = received.popleft()
+                message = consumer._hand_out(prefetched)
+                for callback in extra_callbacks:
                     callback(body, message)
                 yield body, message
     finally:
-        consumer._leave(held=take_unseen)
+        consumer._stop_consuming(held=take_unseen)
 
 
 def itermessages(
@@ -312,13 +312,15 @@ def send_reply(
     Raises:
         KeyError: The request has no `reply_to` property.
     """
-    answer: dict[str, Any] = {
+    reply_options: dict[str, Any] = {
         "routing_key": req.properties["reply_to"],
         "correlation_id": req.properties.get("correlation_id"),
         "serializer": registry.type_to_name.get(req.content_type or ""),
         **props,
     }
-    producer.publish(msg, exchange=exchange, retry=retry, retry_policy=retry_policy, **answer)
+    producer.publish(
+        msg, exchange=exchange, retry=retry, retry_policy=retry_policy, **reply_options
+    )
 
 
 def collect_replies(

@@ -42,13 +42,18 @@ class Publisher(Producer):
         **kwargs: Any,
     ) -> None:
         """Create the publisher. `kwargs` are passed to `Producer`."""
-        _set_given(self, exchange_type=exchange_type, durable=durable, auto_delete=auto_delete)
-        made = exchange or type(self).exchange
-        if not isinstance(made, Exchange):
-            made = Exchange(
-                made, self.exchange_type, durable=self.durable, auto_delete=self.auto_delete
+        _set_unless_none(
+            self, exchange_type=exchange_type, durable=durable, auto_delete=auto_delete
+        )
+        exchange_entity = exchange or type(self).exchange
+        if not isinstance(exchange_entity, Exchange):
+            exchange_entity = Exchange(
+                exchange_entity,
+                self.exchange_type,
+                durable=self.durable,
+                auto_delete=self.auto_delete,
             )
-        super().__init__(channel or connection, made, routing_key, **kwargs)
+        super().__init__(channel or connection, exchange_entity, routing_key, **kwargs)
         self.exchange = self._exchange
 
     def send(self, *args: Any, **kwargs: Any) -> None:
@@ -65,7 +70,7 @@ class _CarrotConsumer(consumers.Consumer):
     """The base class of `Consumer` and `ConsumerSet`: channel ownership and blocking iteration."""
 
     backend: Channel
-    _own = True
+    _owns_channel = True
     """Whether the consumer opened the channel itself and must close it."""
 
     def iterconsume(self, limit: int | None = None, no_ack: bool | None = None) -> Iterator[None]:
@@ -82,7 +87,7 @@ class _CarrotConsumer(consumers.Consumer):
     def close(self) -> None:
         """Cancel the consumer, and close the channel if the consumer opened it."""
         self.cancel()
-        if self._own:
+        if self._owns_channel:
             self.backend.close()
 
     def __enter__(self) -> Self:
@@ -116,16 +121,16 @@ class Consumer(_CarrotConsumer):
         **kwargs: Any,
     ) -> None:
         """Open a channel and create the consumer. `kwargs` go to `minibroker_client.Consumer`."""
-        _set_given(
+        _set_unless_none(
             self, queue=queue or None, exchange=exchange or None, routing_key=routing_key or None,
             exchange_type=exchange_type, durable=durable, exclusive=exclusive,
             auto_delete=auto_delete,
         )  # fmt: skip
-        made = Exchange(
+        exchange_entity = Exchange(
             self.exchange, self.exchange_type, durable=self.durable, auto_delete=self.auto_delete
         )
         declared = Queue(
-            self.queue, made, self.routing_key, durable=self.durable, exclusive=self.exclusive,
+            self.queue, exchange_entity, self.routing_key, durable=self.durable, exclusive=self.exclusive,
             auto_delete=self.auto_delete,
         )  # fmt: skip
         self.backend = connection.channel()
@@ -174,7 +179,7 @@ class ConsumerSet(_CarrotConsumer):
 
         If `channel` is given, `close` leaves it open.
         """
-        self._own = channel is None
+        self._owns_channel = channel is None
         self.backend = channel or connection.channel()
         queues = [queue for each in consumers or () for queue in each.queues]
         queues += [Queue.from_dict(name, **each) for name, each in (from_dict or {}).items()]
@@ -190,7 +195,7 @@ class ConsumerSet(_CarrotConsumer):
         return self.add_queue(Queue.from_dict(queue, **options))
 
 
-def _set_given(target: object, **given: Any) -> None:
+def _set_unless_none(target: object, **given: Any) -> None:
     """Set each attribute whose value is not `None`, leaving class defaults for the rest."""
     for name, value in given.items():
         if value is not None:

@@ -28,7 +28,7 @@ from .exceptions import (
     EncodeError,
     SerializationError,
 )
-from .extensions import offered
+from .extensions import load_entry_points
 
 Encoder = Callable[[Any], bytes]
 Decoder = Callable[[Any], bytes]
@@ -88,7 +88,7 @@ class CompressionRegistry:
             aliases: Short names for the codec, such as `zlib`.
         """
         self.register_bounded(
-            encoder, partial(_decode_then_measure, decoder), content_type, aliases or ()
+            encoder, partial(_decode_then_check_size, decoder), content_type, aliases or ()
         )
 
     def register_bounded(
@@ -130,7 +130,7 @@ class CompressionRegistry:
     def discover(self) -> None:
         """Register the codecs from entry points, skipping content types that are already in use."""
         if self._group is not None:
-            for encoder, decoder, content_type, *aliases in offered(self._group).values():
+            for encoder, decoder, content_type, *aliases in load_entry_points(self._group).values():
                 if content_type not in self._codecs and content_type not in self._loaders:
                     self.register(encoder, decoder, content_type, *aliases)
             self._group = None  # Cleared last: another thread may look up a codec meanwhile.
@@ -269,18 +269,18 @@ def _check_end(eof: bool, unused: bytes | None) -> None:
         raise ValueError("the compressed data has trailing bytes")
 
 
-def _decode_then_measure(decoder: Decoder, body: Any, max_size: int) -> bytes:
-    found = decoder(body)
-    _check_size(len(found), max_size)
-    return found
+def _decode_then_check_size(decoder: Decoder, body: Any, max_size: int) -> bytes:
+    output = decoder(body)
+    _check_size(len(output), max_size)
+    return output
 
 
 def _decode_once(decompressor: _Decompressor, body: Any, max_size: int) -> bytes:
     """Decompress in one call, for decompressors that grow their output buffer on demand."""
-    found = decompressor.decompress(body, max_size + 1)
-    _check_size(len(found), max_size)
+    output = decompressor.decompress(body, max_size + 1)
+    _check_size(len(output), max_size)
     _check_end(decompressor.eof, decompressor.unused_data)
-    return found
+    return output
 
 
 def _zlib_decode(body: Any, max_size: int) -> bytes:
@@ -331,16 +331,16 @@ def _zstandard_decode(module: Any, body: Any, max_size: int) -> bytes:
     context = module.ZstdDecompressor(max_window_size=1 << _window_log(max_size))
     decompressor = context.decompressobj()
     parts: list[bytes] = []
-    size = at = 0
+    size = offset = 0
     view = memoryview(body)
-    while at < len(view) and not decompressor.eof:
+    while offset < len(view) and not decompressor.eof:
         # Feed only as much as cannot expand past the limit, but at least 64 bytes to make progress.
         piece = max((max_size - size) // _ZSTD_MAX_RATIO, 64)
-        parts.append(decompressor.decompress(view[at : at + piece]))
+        parts.append(decompressor.decompress(view[offset : offset + piece]))
         size += len(parts[-1])
         _check_size(size, max_size)
-        at += piece
-    _check_end(decompressor.eof, decompressor.unused_data or bytes(view[at:]))
+        offset += piece
+    _check_end(decompressor.eof, decompressor.unused_data or bytes(view[offset:]))
     return b"".join(parts)
 
 
@@ -349,16 +349,16 @@ def _zstandard_decode(module: Any, body: Any, max_size: int) -> bytes:
 
 def _brotli_decode(new: Callable[[], Any], body: Any, max_size: int) -> bytes:
     decompressor = new()
-    found: bytes = decompressor.process(body, output_buffer_limit=max_size + 1)
-    _check_size(len(found), max_size)
+    output: bytes = decompressor.process(body, output_buffer_limit=max_size + 1)
+    _check_size(len(output), max_size)
     _check_end(decompressor.is_finished(), b"")  # brotli rejects trailing data itself.
-    return found
+    return output
 
 
 # --- Codec packages, imported on first use -------------------------------------------------------
 
 
-def _first_of(names: tuple[str, ...], extra: str) -> Any:
+def _import_first(names: tuple[str, ...], extra: str) -> Any:
     for name in names:
         with suppress(ImportError):
             return import_module(name)
@@ -367,12 +367,12 @@ def _first_of(names: tuple[str, ...], extra: str) -> Any:
 
 
 def _load_bz2() -> Codec:
-    bz2 = _first_of(("bz2",), "")
+    bz2 = _import_first(("bz2",), "")
     return bz2.compress, lambda body, limit: _decode_once(bz2.BZ2Decompressor(), body, limit)
 
 
 def _load_lzma() -> Codec:
-    lzma = _first_of(("lzma",), "")
+    lzma = _import_first(("lzma",), "")
 
     def decode(body: Any, max_size: int) -> bytes:
         # lzma allocates its dictionary before producing output, and a header may request 4 GiB.
@@ -383,19 +383,19 @@ def _load_lzma() -> Codec:
 
 
 def _load_lz4() -> Codec:
-    frame = _first_of(("lz4.frame",), "lz4")
+    frame = _import_first(("lz4.frame",), "lz4")
     return frame.compress, partial(_lz4_decode, frame.LZ4FrameDecompressor)
 
 
 def _load_zstd() -> Codec:
     # Try the standard library (3.14), then its backport, which Kombu uses, then `zstandard`.
-    module = _first_of(("compression.zstd", "backports.zstd", "zstandard"), "zstd")
+    module = _import_first(("compression.zstd", "backports.zstd", "zstandard"), "zstd")
     decode = _stdlib_zstd_decode if hasattr(module, "get_frame_info") else _zstandard_decode
     return module.compress, partial(decode, module)
 
 
 def _load_brotli() -> Codec:
-    brotli = _first_of(("brotli",), "brotli")
+    brotli = _import_first(("brotli",), "brotli")
     if not hasattr(brotli.Decompressor, "can_accept_more_data"):
         raise CompressionNotInstalled(
             'brotli older than 1.2 cannot limit its output: pip install "minibroker[brotli]"'

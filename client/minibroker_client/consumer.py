@@ -13,7 +13,13 @@ from typing import TYPE_CHECKING, Any, Self
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
 from .message import Message, ReceivedMessage, SettledMessage
-from .prefetching import FEW, acked_when_asked_for, counts_returns, patient, settled
+from .prefetching import (
+    QUORUM_PREFETCH,
+    ack_and_convert,
+    has_delivery_limit,
+    should_ack_on_read,
+    without_consumer_timeout,
+)
 from .queue import Queue
 from .resilience.leaving import nothing
 from .serialization import prepare_accept_content, registry
@@ -98,9 +104,9 @@ class Consumer:
     ) -> None:
         self._channel: Channel | None = None
         self._active: dict[str, tuple[str, bool]] = {}
-        self._unread: dict[str, list[Delivery]] = {}
+        self._undecoded: dict[str, list[Delivery]] = {}
         """Deliveries that failed to decode and never reached the application, by consumer tag."""
-        self._ahead: set[str] = set()
+        self._ack_on_read_tags: set[str] = set()
         """The tags of consumers that emulate auto-ack by acking each message when it is read."""
         self._failed = False
         """Whether the `with` block is exiting because of an exception."""
@@ -145,10 +151,10 @@ class Consumer:
             channel: A channel, or a connection whose default channel is used.
         """
         channel = maybe_channel(channel)
-        if channel is self._channel and self._goes_on():
+        if channel is self._channel and self._is_still_consuming():
             return
         active = dict(self._active)
-        self._leave()  # Cancel on the old channel, which may still be open or be restored later.
+        self._stop_consuming()  # Cancel on the old channel, which may still be open or be restored later.
         self._channel = channel
         self._queues = _by_name(queue.bind(channel) for queue in self._queues.values())
         if self.auto_declare:
@@ -156,12 +162,12 @@ class Consumer:
         if self.prefetch_count is not None:
             self.qos(prefetch_count=self.prefetch_count)
         for name, (tag, no_ack) in active.items():
-            if tag in self._ahead:
-                self._consume_settling(self._queues[name])
+            if tag in self._ack_on_read_tags:
+                self._consume_with_ack_on_read(self._queues[name])
             else:
                 self._consume(self._queues[name], no_ack)
 
-    def _goes_on(self) -> bool:
+    def _is_still_consuming(self) -> bool:
         """Return whether the consumer was started and all its subscriptions are still active."""
         channel = self._channel
         for tag, _ in self._active.values():  # An explicit loop takes a third of the time of all().
@@ -221,7 +227,9 @@ class Consumer:
         self._active[queue.name] = tag, no_ack
         return tag
 
-    def _consume_ahead(self, no_ack: bool | None = None, most: int | None = None) -> None:
+    def _start_prefetching(
+        self, no_ack: bool | None = None, max_messages: int | None = None
+    ) -> None:
         """Start consuming for a pull-style API, which reads each message through `_hand_out`.
 
         `max_messages` is the number of messages that the application will read, or `None` if
@@ -229,13 +237,13 @@ class Consumer:
         capped at `max_messages` or `QUORUM_PREFETCH`, whichever is lower.
         """
         channel = self.channel
-        self._ahead &= {tag for tag, _ in self._active.values()}
+        self._ack_on_read_tags &= {tag for tag, _ in self._active.values()}
         if not channel.prefetch and any(
-            counts_returns(each.queue_arguments) for each in self.queues
+            has_delivery_limit(each.queue_arguments) for each in self.queues
         ):
-            channel.qos(min(most or FEW, FEW))
+            channel.qos(min(max_messages or QUORUM_PREFETCH, QUORUM_PREFETCH))
             try:
-                self._consume_ahead(no_ack)
+                self._start_prefetching(no_ack)
             finally:
                 channel.qos(0)
                 channel.prefetch = ()
@@ -244,22 +252,26 @@ class Consumer:
         for queue in self._queues.values():
             if self.consuming_from(queue):
                 continue
-            settles = queue.no_ack if no_ack is None else no_ack
-            ends = queue.exclusive or queue.auto_delete
-            if settles and acked_when_asked_for(queue.name, ends, channel.transactional):
-                self._consume_settling(queue)
+            auto_ack = queue.no_ack if no_ack is None else no_ack
+            ends_with_consumer = queue.exclusive or queue.auto_delete
+            if auto_ack and should_ack_on_read(
+                queue.name, ends_with_consumer, channel.transactional
+            ):
+                self._consume_with_ack_on_read(queue)
             else:
-                self._consume(queue, settles)
+                self._consume(queue, auto_ack)
 
-    def _consume_settling(self, queue: Queue) -> None:
+    def _consume_with_ack_on_read(self, queue: Queue) -> None:
         """Consume with manual acks, emulating auto-ack by acking each message when it is read."""
-        self._ahead.add(self._consume(queue, False, patient(queue.consumer_arguments)))
+        self._ack_on_read_tags.add(
+            self._consume(queue, False, without_consumer_timeout(queue.consumer_arguments))
+        )
 
-    def _asked_for(self, message: ReceivedMessage) -> ReceivedMessage:
+    def _hand_out(self, message: ReceivedMessage) -> ReceivedMessage:
         """Prepare a prefetched message for the application, acking it if auto-ack is emulated."""
         consumer = message._delivery.consumer
-        late = consumer is not None and consumer.tag in self._ahead
-        return settled(message, SettledMessage) if late else message
+        ack_on_read = consumer is not None and consumer.tag in self._ack_on_read_tags
+        return ack_and_convert(message, SettledMessage) if ack_on_read else message
 
     def _receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
         """Build the callback that the transport calls with each delivery."""
@@ -298,10 +310,10 @@ class Consumer:
                             content_type, encoding = said.content_type, said.content_encoding
                             accept, changes = copy(message.accept), rules
                             read = registry.reader(content_type, encoding)
-                    elif message._is_damaged():
+                    elif message._decompression_failed():
                         message._reraise_error()
                 except Exception as error:  # noqa: BLE001 -- reported or re-raised below
-                    self._undecodable(message, error)
+                    self._handle_decode_error(message, error)
                     return
                 if on_message is None:
                     self.receive(payload, message)
@@ -312,13 +324,13 @@ class Consumer:
 
         return receive
 
-    def _undecodable(self, message: ReceivedMessage, error: Exception) -> None:
+    def _handle_decode_error(self, message: ReceivedMessage, error: Exception) -> None:
         if self.on_decode_error is not None:
             self.on_decode_error(message, error)
             return
         delivery = message._delivery
         if delivery.consumer is not None and not message.acknowledged:
-            self._unread.setdefault(delivery.consumer.tag, []).append(delivery)
+            self._undecoded.setdefault(delivery.consumer.tag, []).append(delivery)
         raise error
 
     def receive(self, body: Any, message: Message) -> None:
@@ -343,7 +355,7 @@ class Consumer:
         cancels its own consumer, the remaining messages are requeued in order before this method
         returns.
         """
-        self._leave(hand_over=self._is_asked())
+        self._stop_consuming(hand_over=self._should_dispatch_prefetched())
 
     close = cancel
 
@@ -355,14 +367,18 @@ class Consumer:
         """
         name = queue if isinstance(queue, str) else queue.name
         self._queues.pop(name, None)
-        self._leave([name], hand_over=self._is_asked())
+        self._stop_consuming([name], hand_over=self._should_dispatch_prefetched())
 
-    def _is_asked(self) -> bool:
+    def _should_dispatch_prefetched(self) -> bool:
         """Return whether a cancel should pass prefetched messages to the callbacks."""
-        able = self.on_message or self.callbacks or type(self).receive is not Consumer.receive
-        return bool(able) and not (self._failed or self._channel is None or self._channel.busy)
+        has_handler = (
+            self.on_message or self.callbacks or type(self).receive is not Consumer.receive
+        )
+        return bool(has_handler) and not (
+            self._failed or self._channel is None or self._channel.busy
+        )
 
-    def _leave(
+    def _stop_consuming(
         self,
         names: Iterable[str] | None = None,
         held: Callable[[], Iterable[Delivery]] = nothing,
@@ -380,7 +396,9 @@ class Consumer:
                 continue
             try:
                 self.channel.leave(
-                    tag, partial(self._held, tag, held), hand_over=hand_over and failed is None
+                    tag,
+                    partial(self._unseen_deliveries, tag, held),
+                    hand_over=hand_over and failed is None,
                 )
             except BaseException as error:  # noqa: BLE001 -- raised below
                 failed = failed or error
@@ -389,9 +407,11 @@ class Consumer:
         if failed is not None:
             raise failed
 
-    def _held(self, tag: str, held: Callable[[], Iterable[Delivery]]) -> list[Delivery]:
+    def _unseen_deliveries(
+        self, tag: str, held: Callable[[], Iterable[Delivery]]
+    ) -> list[Delivery]:
         """Return a consumer tag's deliveries that never reached the application, in order."""
-        return sorted([*self._unread.pop(tag, ()), *held()], key=lambda each: each.tag)
+        return sorted([*self._undecoded.pop(tag, ()), *held()], key=lambda each: each.tag)
 
     def consuming_from(self, queue: Queue | str) -> bool:
         """Check whether the consumer is currently consuming from a queue.
@@ -475,4 +495,4 @@ class Consumer:
 
 def _by_name(queues: Iterable[Queue]) -> dict[str | int, Queue]:
     """Index queues by name. A queue that has no name yet is indexed by its position."""
-    return {queue.name or place: queue for place, queue in enumerate(queues)}
+    return {queue.name or index: queue for index, queue in enumerate(queues)}

@@ -580,11 +580,11 @@ def error_for_code(
     """
     error = _BY_CODE.get(code, default)(text, method)
     error.reply_code = code
-    error.__class__ = _also_py_amqps(type(error), code)
+    error.__class__ = _with_py_amqp_base(type(error), code)
     return error
 
 
-def _also_py_amqps(ours: Any, code: int) -> Any:
+def _with_py_amqp_base(ours: Any, code: int) -> Any:
     """Return a subclass of `ours` and py-amqp's class for `code`, or `ours` without py-amqp.
 
     Kombu raises py-amqp's errors, so Kombu programs use `except amqp.NotFound`. py-amqp is used
@@ -608,7 +608,7 @@ def _subclass_of_both(ours: Any, theirs: Any, code: int) -> Any:
 def _unpickled(ours: Any, code: int, args: tuple[Any, ...], attributes: dict[str, Any]) -> Any:
     error = ours(*args)
     error.__dict__.update(attributes)
-    error.__class__ = _also_py_amqps(ours, code)
+    error.__class__ = _with_py_amqp_base(ours, code)
     return error
 
 

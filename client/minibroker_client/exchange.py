@@ -290,7 +290,7 @@ class Exchange(Entity):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Exchange):
             return NotImplemented
-        return self._same(
+        return self._attributes_equal(
             other, ("name", "type", "arguments", "durable", "auto_delete", "delivery_mode")
         )
 

@@ -10,7 +10,7 @@ from minibroker.common.advice import warn_user
 
 
 @cache
-def offered(group: str) -> dict[str, Any]:
+def load_entry_points(group: str) -> dict[str, Any]:
     """Load the entry points of a group and return their objects by name.
 
     The first call reads the metadata of all installed packages, which takes milliseconds, so call

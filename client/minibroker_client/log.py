@@ -41,9 +41,11 @@ def setup_logging(loglevel: str | int | None = None, logfile: Any = None) -> log
     """
     root = logging.getLogger()
     if not root.handlers:
-        to: Any = logfile or sys.__stderr__
+        target: Any = logfile or sys.__stderr__
         root.addHandler(
-            logging.StreamHandler(to) if hasattr(to, "write") else WatchedFileHandler(to)
+            logging.StreamHandler(target)
+            if hasattr(target, "write")
+            else WatchedFileHandler(target)
         )
         root.setLevel(get_loglevel(loglevel or logging.ERROR))
     return root

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from fnmatch import fnmatch
 from typing import Any
 
-from .extensions import offered
+from .extensions import load_entry_points
 from .utils.encoding import bytes_to_str
 
 __all__ = [
@@ -49,7 +49,7 @@ class MatcherRegistry:
 
     def unregister(self, name: str) -> None:
         """Remove a matcher. Raises `MatcherNotInstalled` if it is unknown."""
-        self._found(name)
+        self._lookup(name)
         del self._matchers[name]
 
     def match(
@@ -61,16 +61,16 @@ class MatcherRegistry:
     ) -> Any:
         """Match `data` against `pattern` with the named matcher, which defaults to `glob`."""
         kind = matcher or "glob"
-        both = bytes_to_str(data), bytes_to_str(pattern)
-        fits = self._found(kind)
-        return fits(
-            *(reversed(both) if kind in self.matcher_pattern_first else both),
+        arguments = bytes_to_str(data), bytes_to_str(pattern)
+        function = self._lookup(kind)
+        return function(
+            *(reversed(arguments) if kind in self.matcher_pattern_first else arguments),
             **(matcher_kwargs or {}),
         )
 
-    def _found(self, name: str) -> Callable[..., Any]:
+    def _lookup(self, name: str) -> Callable[..., Any]:
         if name not in self._matchers and self._group is not None:
-            for each, (matcher, *_) in offered(self._group).items():
+            for each, (matcher, *_) in load_entry_points(self._group).items():
                 self._matchers.setdefault(each, matcher)
         if name not in self._matchers:
             raise MatcherNotInstalled(

@@ -48,21 +48,21 @@ class MessageProperties(dict[str, Any]):
     iteration, so that `publish(body, **message.properties)` does not pass them twice.
     """
 
-    __slots__ = ("_carried", "_unlisted")
+    __slots__ = ("_published", "_unlisted")
 
-    _carried: PublishedMessage
+    _published: PublishedMessage
     _unlisted: dict[str, Any] | None
 
     @classmethod
-    def of(cls, carried: PublishedMessage) -> MessageProperties:
+    def of(cls, published: PublishedMessage) -> MessageProperties:
         """Build the dict from a transport message, omitting properties that are not set."""
-        found, properties = cls(), carried.properties
+        found, properties = cls(), published.properties
         for name, value in zip(PROPERTIES, _values(properties), strict=True):
             if value is not None:
                 found[name] = value
         if isinstance(properties.timestamp, datetime):
             found["timestamp"] = Timestamp.of(properties.timestamp)
-        found._carried = carried
+        found._published = published
         found._unlisted = None
         return found
 
@@ -70,15 +70,15 @@ class MessageProperties(dict[str, Any]):
     def unlisted(self) -> dict[str, Any]:
         """The Kombu-compatible keys that are hidden from iteration. Built on first access."""
         if self._unlisted is None:
-            carried, properties = self._carried, self._carried.properties
-            place = {"exchange": carried.exchange, "routing_key": carried.routing_key}
+            published, properties = self._published, self._published.properties
+            delivery_info = {"exchange": published.exchange, "routing_key": published.routing_key}
             content = {
                 "content_type": properties.content_type,
                 "content_encoding": properties.content_encoding,
             }
             self._unlisted = {
                 "application_headers": copied(properties.headers or {}),
-                "delivery_info": place,
+                "delivery_info": delivery_info,
                 **{name: value for name, value in content.items() if value is not None},
             }
         return self._unlisted
@@ -104,25 +104,25 @@ class MessageProperties(dict[str, Any]):
 
     def copy(self) -> MessageProperties:
         """Return a shallow copy that includes the hidden keys."""
-        return _with(dict(self), dict(self.unlisted))
+        return _restore_properties(dict(self), dict(self.unlisted))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _with, (dict(self), self.unlisted)
+        return _restore_properties, (dict(self), self.unlisted)
 
 
-def _with(listed: dict[str, Any], unlisted: dict[str, Any]) -> MessageProperties:
+def _restore_properties(listed: dict[str, Any], unlisted: dict[str, Any]) -> MessageProperties:
     found = MessageProperties(listed)
     found._unlisted = unlisted
     return found
 
 
-ANYTHING = property()
+AUTOSPEC_PLACEHOLDER = property()
 """A placeholder that `unittest.mock.create_autospec` treats as an attribute of any type."""
 
 
-BYTES = "application/data"
+RAW_CONTENT_TYPE = "application/data"
 """The content type of a raw body that is passed to the application undecoded."""
-DECIDING = frozenset({"body", "content_encoding", "content_type"})
+PAYLOAD_INPUTS = frozenset({"body", "content_encoding", "content_type"})
 """The attributes that the payload is decoded from. An application may change them beforehand."""
 
 
@@ -142,7 +142,7 @@ class Lazy(Generic[T]):
     def __get__(self, message: Message, owner: type) -> T: ...
     def __get__(self, message: Message | None, owner: type) -> T | property:
         if message is None:
-            return ANYTHING
+            return AUTOSPEC_PLACEHOLDER
         value: T = getattr(message, self._fill)()
         return value
 
@@ -203,7 +203,7 @@ class Message:
         self.delivery_info = delivery_info or {}
         self.properties = properties or {}
         self.headers = headers or {}
-        self._open(body)
+        self._set_body(body)
         if postencode and isinstance(self.body, str):
             self.body = self.body.encode(postencode)
 
@@ -225,7 +225,7 @@ class Message:
         """
         channel = self.channel
         if channel is None or self._state != RECEIVED:
-            raise self._not_settleable()
+            raise self._state_error()
         channel.ack(self.delivery_tag, multiple)
         self._state = "ACK"
 
@@ -240,7 +240,7 @@ class Message:
             LeaseLost: The channel or connection was lost, or the lease expired.
         """
         if self.channel is None or self._state != RECEIVED:
-            raise self._not_settleable()
+            raise self._state_error()
         self.channel.reject(self.delivery_tag, requeue)
         self._state = "REQUEUED" if requeue else "REJECTED"
 
@@ -309,7 +309,7 @@ class Message:
         self.payload = payload
         return payload
 
-    def _is_damaged(self) -> bool:
+    def _decompression_failed(self) -> bool:
         """Return whether the body is compressed and could not be decompressed."""
         return bool(self.errors)
 
@@ -322,7 +322,7 @@ class Message:
             raise error
         callback(self, error)
 
-    def _open(self, body: Any) -> None:
+    def _set_body(self, body: Any) -> None:
         """Set `body`, decompressing it if it has a `compression` header. Store failures in
         `errors`.
         """
@@ -341,7 +341,7 @@ class Message:
         compression = self.headers.get("compression")
         return compress(self.body, compression)[0] if compression and not self.errors else self.body
 
-    def _not_settleable(self) -> Exception:
+    def _state_error(self) -> Exception:
         if self.channel is None:
             return MessageStateError("cannot settle a message that was not received on a channel")
         return MessageStateError(f"message already settled: {self._state}")
@@ -379,17 +379,21 @@ class ReceivedMessage(Message):
         self.delivery_tag = delivery.tag
 
     def _decode(self) -> Any:
-        return self._decode_as_sent() if DECIDING.isdisjoint(self.__dict__) else super()._decode()
+        return (
+            self._decode_as_sent()
+            if PAYLOAD_INPUTS.isdisjoint(self.__dict__)
+            else super()._decode()
+        )
 
     def _decode_as_sent(self) -> Any:
         """Decode the payload directly from the delivery, as a fast path for unmodified messages."""
-        carried = self._delivery.message
-        properties = carried.properties
+        published = self._delivery.message
+        properties = published.properties
         headers, kind = properties.headers, properties.content_type
         if headers and "compression" in headers:
             return super()._decode()
-        self.body = payload = carried.body
-        if kind != BYTES or properties.content_encoding != "binary":
+        self.body = payload = published.body
+        if kind != RAW_CONTENT_TYPE or properties.content_encoding != "binary":
             payload = loads(payload, kind, properties.content_encoding, self.accept)
         self.payload = payload
         return payload
@@ -412,12 +416,12 @@ class ReceivedMessage(Message):
         return properties
 
     def _fill_body(self) -> Any:
-        carried = self._delivery.message
-        headers = carried.properties.headers
+        published = self._delivery.message
+        headers = published.properties.headers
         if headers and "compression" in headers:
-            self._open(carried.body)
+            self._set_body(published.body)
         else:
-            self.body = carried.body
+            self.body = published.body
         return self.body
 
     def _fill_errors(self) -> Any:
@@ -426,18 +430,18 @@ class ReceivedMessage(Message):
             self._fill_body()
         return self.errors
 
-    def _is_damaged(self) -> bool:
+    def _decompression_failed(self) -> bool:
         headers = self._delivery.message.properties.headers
         return bool(headers and "compression" in headers and self.errors)
 
     def _fill_delivery_info(self) -> dict[str, Any]:
         delivery = self._delivery
-        carried, consumer = delivery.message, delivery.consumer
+        published, consumer = delivery.message, delivery.consumer
         info: dict[str, Any] = {
             "delivery_tag": delivery.tag,
             "redelivered": delivery.redelivered,
-            "exchange": carried.exchange,
-            "routing_key": carried.routing_key,
+            "exchange": published.exchange,
+            "routing_key": published.routing_key,
         }
         if consumer is None:
             info["message_count"] = self.left
@@ -483,15 +487,15 @@ def copied(value: Any) -> Any:
 
 def returned_error(returned: Returned) -> MessageReturned:
     """Build the `MessageReturned` error for a returned message, which cannot be settled."""
-    carried, properties = returned.message, returned.message.properties
+    published, properties = returned.message, returned.message.properties
     message = Message(
-        carried.body,
+        published.body,
         content_type=properties.content_type,
         content_encoding=properties.content_encoding,
-        delivery_info={"exchange": carried.exchange, "routing_key": carried.routing_key},
-        properties=MessageProperties.of(carried),
+        delivery_info={"exchange": published.exchange, "routing_key": published.routing_key},
+        properties=MessageProperties.of(published),
         headers=copied(properties.headers or {}),
     )
     return MessageReturned(
-        message, returned.reply_code, returned.reply_text, carried.exchange, carried.routing_key
+        message, returned.reply_code, returned.reply_text, published.exchange, published.routing_key
     )

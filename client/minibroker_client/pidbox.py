@@ -78,7 +78,7 @@ class Node:
             InconsistencyError: Another node with the same name is already listening.
         """
         queue = self.mailbox.get_queue(self.hostname)
-        queue.on_declared = self._warn_of_others
+        queue.on_declared = self._warn_if_name_in_use
         channel = channel or self.channel or self.mailbox.connection
         accept = self.mailbox.accept if accept is None else accept
         try:
@@ -86,13 +86,13 @@ class Node:
         except Exception as error:
             if getattr(error, "code", 0) != LOCKED:
                 raise
-            raise InconsistencyError(self._name_is_taken()) from error
+            raise InconsistencyError(self._duplicate_name_message()) from error
 
-    def _warn_of_others(self, _: str, __: int, consumers: int) -> None:
+    def _warn_if_name_in_use(self, _: str, __: int, consumers: int) -> None:
         if consumers:
-            logger.warning(self._name_is_taken())
+            logger.warning(self._duplicate_name_message())
 
-    def _name_is_taken(self) -> str:
+    def _duplicate_name_message(self) -> str:
         return (
             f"a node named {self.hostname!r} is already listening on mailbox "
             f"{self.mailbox.namespace!r}: stop it, or give each node a unique name"
@@ -120,13 +120,13 @@ class Node:
         """Run a command if it is addressed to this node, and return the handler's result."""
         if message is not None:
             self.adjust_clock(message.headers.get("clock") or 0)
-        if self._is_meant(body):
+        if self._is_addressed(body):
             return self.dispatch(**body)
         return None
 
     dispatch_from_message = handle_message
 
-    def _is_meant(self, body: Mapping[str, Any]) -> bool:
+    def _is_addressed(self, body: Mapping[str, Any]) -> bool:
         if body.get("destination"):
             return self.hostname in body["destination"]
         if body.get("pattern") and body.get("matcher"):
@@ -350,7 +350,7 @@ class Mailbox:
         callback: Callable[[Any], object] | None,
     ) -> list[Any]:
         """Collect the replies for `ticket` from the reply queue. A `limit` of 0 means no limit."""
-        answers = self.unclaimed[ticket]
+        replies = self.unclaimed[ticket]
 
         def take(body: Any, message: Message) -> None:
             self.clock.adjust(message.headers.get("clock") or 0)
@@ -364,13 +364,13 @@ class Mailbox:
             with consumers.Consumer(
                 queue.channel, [queue], callbacks=[take], accept=self.accept, no_ack=True
             ):
-                while not limit or len(answers) < limit:
+                while not limit or len(replies) < limit:
                     self._connection().drain_events(timeout=timeout)
         except TimeoutError:
             pass
         finally:
             del self.unclaimed[ticket]
-        return answers
+        return replies
 
     # -- Queues and producers
 
@@ -420,8 +420,8 @@ class Mailbox:
         if producer is not None:
             yield producer
         elif pool:
-            with pool.acquire() as lent:
-                yield lent
+            with pool.acquire() as pooled:
+                yield pooled
         else:
             yield Producer(channel, auto_declare=False)
 

@@ -17,17 +17,17 @@ from .message import ReceivedMessage, SettledMessage
 
 Settled = TypeVar("Settled", bound=SettledMessage)
 
-FEW = 10
+QUORUM_PREFETCH = 10
 """The default prefetch limit for a queue that has a delivery limit.
 
 It is low enough that no unread message is requeued 20 times, after which RabbitMQ would dead-letter
 or drop it.
 """
-NEVER = 2**31 - 1
+MAX_CONSUMER_TIMEOUT = 2**31 - 1
 """The consumer timeout for prefetched, unread messages, in milliseconds (24 days)."""
 
 
-def acked_when_asked_for(queue: str, ends_with_its_consumer: bool, transactional: bool) -> bool:
+def should_ack_on_read(queue: str, ends_with_its_consumer: bool, transactional: bool) -> bool:
     """Return whether `no_ack` should be emulated by acking each message when it is read.
 
     It is not emulated for a queue that ends with its consumer, in a transaction (which would delay
@@ -36,7 +36,7 @@ def acked_when_asked_for(queue: str, ends_with_its_consumer: bool, transactional
     return not (ends_with_its_consumer or transactional or queue == PSEUDO_QUEUE)
 
 
-def counts_returns(arguments: Mapping[str, Any] | None) -> bool:
+def has_delivery_limit(arguments: Mapping[str, Any] | None) -> bool:
     """Return whether queue arguments describe a quorum queue, which limits redeliveries.
 
     From RabbitMQ 4.0 the default limit is 20. Requeuing counts toward it even if the application
@@ -45,21 +45,21 @@ def counts_returns(arguments: Mapping[str, Any] | None) -> bool:
     return (arguments or {}).get("x-queue-type") == "quorum"
 
 
-def patient(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
+def without_consumer_timeout(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return consumer arguments that effectively disable the consumer timeout, unless one is set.
 
     RabbitMQ honors the argument from 4.3. Earlier versions still close the channel after 30
     minutes.
     """
-    return {"x-consumer-timeout": NEVER, **(arguments or {})}
+    return {"x-consumer-timeout": MAX_CONSUMER_TIMEOUT, **(arguments or {})}
 
 
-def settled(message: ReceivedMessage, kind: type[Settled]) -> Settled:
+def ack_and_convert(message: ReceivedMessage, kind: type[Settled]) -> Settled:
     """Ack a prefetched message and return a copy of it as an auto-acked message of class `kind`."""
     message.ack()
     channel = message.channel
     assert channel is not None
-    asked = kind(message._delivery, channel, message.accept)
+    converted = kind(message._delivery, channel, message.accept)
     if "payload" in vars(message):
-        asked.payload = message.payload
-    return asked
+        converted.payload = message.payload
+    return converted

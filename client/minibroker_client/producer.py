@@ -40,16 +40,16 @@ _DEFAULTS: dict[str, Any] = {
 RAW = "application/data", "binary"
 """The content type and encoding of raw bytes that were not serialized."""
 DEFAULT_BATCH_SIZE = 1000
-MOST_LOSSES = 10
+MAX_DECLARE_RECONNECTS = 10
 """The maximum number of reconnects while declaring the entities for one publish."""
-KIND = (
+SHARED_PROPERTIES = (
     "content_type", "content_encoding", "delivery_mode", "priority", "reply_to", "type", "user_id",
     "app_id",
 )  # fmt: skip
 """Properties that rarely vary between messages. Each combination is validated once and cached."""
-OWN = "headers", "correlation_id", "message_id", "timestamp", "expiration"
+PER_MESSAGE_PROPERTIES = "headers", "correlation_id", "message_id", "timestamp", "expiration"
 """Properties that usually differ for each message."""
-MEMO_LIMIT = 256
+PROPERTY_CACHE_SIZE = 256
 """The maximum number of cached property records per producer. A full cache is cleared."""
 
 
@@ -66,7 +66,7 @@ class Outgoing:
 
 
 @dataclass(slots=True, eq=False)
-class _Publish:
+class _PublishRequest:
     """The arguments of a publish on the slow path, which handles declarations and retries."""
 
     exchange: str
@@ -135,15 +135,15 @@ class Producer:
         on_return: Callable[[Exception, str, str, Message], object] | None = None,
     ) -> None:
         self._channel: Channel | Connection | None = None
-        self._open: Channel | None = None
+        self._fast_channel: Channel | None = None
         """The channel for the fast path, set once the exchange has been declared.
 
         Any change that may require a new declaration resets it to `None`.
         """
-        self._memo: dict[tuple[Any, ...], Any] = {}
+        self._property_cache: dict[tuple[Any, ...], Any] = {}
         self._policy: tuple[dict[str, Any], RetryPolicy] | None = None
         """The last `retry_policy` dict and the validated `RetryPolicy` built from it."""
-        self._take_exchange(exchange)
+        self._set_exchange(exchange)
         self.routing_key = routing_key or self.routing_key
         self.serializer = serializer or self.serializer
         self.compression = compression or self.compression
@@ -234,18 +234,18 @@ class Producer:
             correlation_id is None and message_id is None and timestamp is None
             and expiration is None
         ):  # fmt: skip
-            lives = None if expiration is None else str(milliseconds(expiration))
-            own = headers, correlation_id, message_id, timestamp, lives
+            expiration_ms = None if expiration is None else str(milliseconds(expiration))
+            own = headers, correlation_id, message_id, timestamp, expiration_ms
         if immediate:
             raise NotImplementedError("immediate=True is not supported here or by RabbitMQ")
-        channel = self._open
+        channel = self._fast_channel
         if channel is None or declare or retry or confirm_timeout is not None:
-            asked = _Publish(
+            request = _PublishRequest(
                 name, key, body, kind, own, mandatory, timeout, confirm_timeout, [*(declare or ())]
             )
-            self._publish_by_steps(asked, retry_policy or {} if retry else None)
+            self._publish_slow_path(request, retry_policy or {} if retry else None)
             return
-        record = self._memo.get(kind) or self._remember(kind)
+        record = self._property_cache.get(kind) or self._cache_record(kind)
         if own is not None:
             record = with_own(record, own) or self._record(kind, own)
         channel.send(name, key, body, record, mandatory, timeout)
@@ -305,18 +305,20 @@ class Producer:
         exchange = given["exchange"] or self._exchange
         return Outgoing(body, properties, exchange, key, given["mandatory"], given["timeout"])
 
-    def _remember(self, kind: tuple[Any, ...]) -> Any:
+    def _cache_record(self, kind: tuple[Any, ...]) -> Any:
         """Build, cache and return the record for a combination of `SHARED_PROPERTIES`."""
-        if len(self._memo) >= MEMO_LIMIT:
-            self._memo.clear()
-        record = self._memo[kind] = self._record(kind)
+        if len(self._property_cache) >= PROPERTY_CACHE_SIZE:
+            self._property_cache.clear()
+        record = self._property_cache[kind] = self._record(kind)
         return record
 
     def _record(self, kind: tuple[Any, ...], own: Own | None = None) -> Any:
         """Build the transport's properties record, converting and validating every value."""
-        values: dict[str, Any] = dict(zip(KIND, kind, strict=True))
+        values: dict[str, Any] = dict(zip(SHARED_PROPERTIES, kind, strict=True))
         if own is not None:
-            values.update(zip(OWN, own, strict=True), headers=dict(own[0] or ()) or None)
+            values.update(
+                zip(PER_MESSAGE_PROPERTIES, own, strict=True), headers=dict(own[0] or ()) or None
+            )
         mode, reply_to = values["delivery_mode"], values["reply_to"]
         values["delivery_mode"] = maybe_delivery_mode(mode or self._exchange.delivery_mode)
         values["reply_to"] = getattr(reply_to, "name", reply_to)
@@ -349,37 +351,39 @@ class Producer:
         body, content_type = compress(body, compression)
         return body, dict(headers or (), compression=content_type)
 
-    def _publish_by_steps(self, asked: _Publish, retry_policy: dict[str, Any] | None) -> None:
+    def _publish_slow_path(
+        self, request: _PublishRequest, retry_policy: dict[str, Any] | None
+    ) -> None:
         """Declare any required entities and publish, with retries if a policy is given."""
         connection = self.connection
         if retry_policy is not None:
             if connection is None:
                 raise RecoverableConnectionError("the producer has no connection to retry with")
-            given, last = {"timeout": asked.timeout, **retry_policy}, self._policy
+            given, last = {"timeout": request.timeout, **retry_policy}, self._policy
             if last is None or last[0] != given:
                 last = self._policy = given, RetryPolicy(**given)
-            connection.call_by_policy(self, partial(self._declare_and_publish, asked), last[1])
-        elif asked.timeout is not None and connection is not None:
-            connection.retrying(partial(self._declare_and_publish, asked), None, asked.timeout)
+            connection.call_by_policy(self, partial(self._declare_and_publish, request), last[1])
+        elif request.timeout is not None and connection is not None:
+            connection.retrying(partial(self._declare_and_publish, request), None, request.timeout)
         else:
-            self._declare_and_publish(asked)
+            self._declare_and_publish(request)
 
-    def _declare_and_publish(self, asked: _Publish) -> None:
-        channel, needed, kind = self.channel, asked.declare, asked.kind
+    def _declare_and_publish(self, request: _PublishRequest) -> None:
+        channel, needed, kind = self.channel, request.declare, request.kind
         if self.auto_declare and self._exchange.name:
             needed = [*needed, self._exchange]
         if needed:
             self._declare_all(needed, channel)
-        record = self._memo.get(kind) or self._remember(kind)
-        if asked.own is not None:
-            record = with_own(record, asked.own) or self._record(kind, asked.own)
-        timeout = None if asked.timeout is None else channel.connection.time_left()
+        record = self._property_cache.get(kind) or self._cache_record(kind)
+        if request.own is not None:
+            record = with_own(record, request.own) or self._record(kind, request.own)
+        timeout = None if request.timeout is None else channel.connection.time_left()
         channel.publish_record(
-            asked.exchange, asked.routing_key, asked.body, record, asked.mandatory, timeout,
-            asked.confirm_timeout,
+            request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
+            request.confirm_timeout,
         )  # fmt: skip
         if not (self.auto_declare and self._exchange.name) or self._exchange.can_cache_declaration:
-            self._open = channel
+            self._fast_channel = channel
 
     def _declare_all(self, needed: list[Exchange | Queue], channel: Channel) -> None:
         """Declare the entities that have not yet been declared on this connection.
@@ -393,7 +397,11 @@ class Producer:
                 for entity in needed:
                     maybe_declare(entity, channel)
             except connection.recoverable_connection_errors:
-                if connection.buffer is None or connection.connected or losses >= MOST_LOSSES:
+                if (
+                    connection.buffer is None
+                    or connection.connected
+                    or losses >= MAX_DECLARE_RECONNECTS
+                ):
                     raise
                 _ = connection.default_channel  # This reconnects and restores the channel.
             else:
@@ -406,16 +414,16 @@ class Producer:
 
     @exchange.setter
     def exchange(self, exchange: Exchange | str | None) -> None:
-        self._take_exchange(exchange)
+        self._set_exchange(exchange)
 
-    def _take_exchange(self, exchange: Exchange | str | None) -> None:
+    def _set_exchange(self, exchange: Exchange | str | None) -> None:
         if not isinstance(exchange, Exchange):
             exchange = Exchange(exchange or "", no_declare=True)
         if self._channel is not None:
             exchange = exchange.bind(self._channel)
         self._exchange = exchange
-        self._open = None
-        self._memo.clear()
+        self._fast_channel = None
+        self._property_cache.clear()
 
     @property
     def channel(self) -> Channel:
@@ -443,8 +451,8 @@ class Producer:
         Args:
             channel: A channel, or a connection whose default channel is opened on first use.
         """
-        self._open = None
-        self._memo.clear()
+        self._fast_channel = None
+        self._property_cache.clear()
         self._channel = channel
         self._exchange = self._exchange.bind(channel)
         if isinstance(channel, Channel):
@@ -454,7 +462,7 @@ class Producer:
 
     def unbind(self) -> None:
         """Detach the producer from its channel and connection. Call `revive` to attach it again."""
-        self._open = None
+        self._fast_channel = None
         self._channel = self.__connection__ = None
 
     def _attach(self, channel: Channel) -> None:

@@ -115,12 +115,12 @@ class Queue(Entity):
         self.__dict__.update((key, value) for key, value in given.items() if value is not None)
         self.bindings = list(bindings or ())
         self.on_declared = on_declared
-        self._take_exchange(exchange)
+        self._set_exchange(exchange)
         if self.exclusive:
             self.auto_delete = True
         self.maybe_bind(channel)
 
-    def _take_exchange(self, exchange: Exchange | str | Iterable[binding] | None) -> None:
+    def _set_exchange(self, exchange: Exchange | str | Iterable[binding] | None) -> None:
         if isinstance(exchange, str):
             self.exchange = Exchange(exchange)
         elif isinstance(exchange, Exchange):
@@ -281,7 +281,7 @@ class Queue(Entity):
         """
         message = self.channel.get(self.name, self.no_ack if no_ack is None else no_ack)
         if message is not None:
-            if message._is_damaged():
+            if message._decompression_failed():
                 message._reraise_error()
             if accept is not None:
                 message.accept = prepare_accept_content(accept)
@@ -384,14 +384,16 @@ class Queue(Entity):
             options.pop("exchange", None) or "",
             options.pop("exchange_type", None) or "",
             arguments=options.pop("exchange_arguments", None),
-            durable=_first(options.pop("exchange_durable", None), options.get("durable")),
-            auto_delete=_first(
+            durable=_first_not_none(options.pop("exchange_durable", None), options.get("durable")),
+            auto_delete=_first_not_none(
                 options.pop("exchange_auto_delete", None), options.get("auto_delete")
             ),
             delivery_mode=options.pop("delivery_mode", None),
         )
-        options["durable"] = _first(options.pop("queue_durable", None), options.get("durable"))
-        options["auto_delete"] = _first(
+        options["durable"] = _first_not_none(
+            options.pop("queue_durable", None), options.get("durable")
+        )
+        options["auto_delete"] = _first_not_none(
             options.pop("queue_auto_delete", None), options.get("auto_delete")
         )
         key = options.pop("routing_key", None)
@@ -400,7 +402,7 @@ class Queue(Entity):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Queue):
             return NotImplemented
-        return self._same(
+        return self._attributes_equal(
             other,
             (
                 "name", "exchange", "routing_key", "queue_arguments", "binding_arguments",
@@ -420,5 +422,5 @@ class Queue(Entity):
         return f"Queue {self.name or repr('')} -> {self.exchange!s} -> {self.routing_key!r}"
 
 
-def _first(value: Any, other: Any) -> Any:
+def _first_not_none(value: Any, other: Any) -> Any:
     return other if value is None else value

@@ -38,11 +38,11 @@ def to_rabbitmq_queue_arguments(
     Raises:
         TypeError: An option is unknown.
     """
-    said = dict(arguments or {})
+    merged = dict(arguments or {})
     for name, value in options.items():
         if name not in SETTINGS:
             raise TypeError(f"unknown queue option {name!r} (available: {', '.join(SETTINGS)})")
         if value is not None:
-            argument, written = SETTINGS[name]
-            said[argument] = written(value)
-    return said
+            argument, convert = SETTINGS[name]
+            merged[argument] = convert(value)
+    return merged

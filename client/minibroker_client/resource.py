@@ -25,7 +25,7 @@ class Resource(Generic[T]):
     LimitExceeded: type[LimitExceeded] = LimitExceeded
 
     def __init__(self, limit: int | None = None) -> None:
-        self._limit = _checked(limit)
+        self._limit = _validated_limit(limit)
         self._closed = False
         self._free: list[T] = []
         self._used: set[T] = set()
@@ -64,7 +64,7 @@ class Resource(Generic[T]):
             LimitExceeded: All resources are in use.
             RuntimeError: The pool is closed.
         """
-        resource = self._take(block, timeout)
+        resource = self._reserve(block, timeout)
         try:
             resource = self.prepare(self.new() if resource is None else resource)
         except BaseException:
@@ -77,14 +77,14 @@ class Resource(Generic[T]):
             self._used.add(resource)
         return resource
 
-    def _take(self, block: bool, timeout: float | None) -> T | None:
+    def _reserve(self, block: bool, timeout: float | None) -> T | None:
         """Reserve a pool slot. Return an idle resource, or `None` if a new one must be created."""
         end = None if timeout is None else monotonic() + timeout
         with self._changed:
             while True:
                 if self._closed:
                     raise RuntimeError("cannot acquire from a closed pool")
-                if self._free or not self._limit or self._out() < self._limit:
+                if self._free or not self._limit or self._in_use() < self._limit:
                     self._pending += 1
                     return self._free.pop() if self._free else None
                 left = None if end is None else end - monotonic()
@@ -92,7 +92,7 @@ class Resource(Generic[T]):
                     raise self.LimitExceeded(self._limit)
                 self._changed.wait(left)
 
-    def _out(self) -> int:
+    def _in_use(self) -> int:
         return len(self._used) + self._pending
 
     def release(self, resource: T) -> None:
@@ -105,7 +105,7 @@ class Resource(Generic[T]):
             if resource not in self._used:
                 return
             self._used.discard(resource)
-            keep = not self._closed and self._limit and self._out() < self._limit
+            keep = not self._closed and self._limit and self._in_use() < self._limit
             if keep:
                 self.release_resource(resource)
                 self._free.append(resource)
@@ -159,7 +159,7 @@ class Resource(Generic[T]):
                 `ignore_errors` is set.
             TypeError: `limit` is not a non-negative integer or `None`.
         """
-        limit = _checked(limit)
+        limit = _validated_limit(limit)
         with self._changed:
             before = self._limit or 0
             shrinks = bool(self._used) and 0 < (limit or 0) < before
@@ -175,7 +175,7 @@ class Resource(Generic[T]):
         surplus: list[T] = []
         with self._changed:
             self._limit = limit
-            while self._free and limit and len(self._free) + self._out() > limit:
+            while self._free and limit and len(self._free) + self._in_use() > limit:
                 surplus.append(self._free.pop(0))
             self._changed.notify_all()
         for resource in surplus:
@@ -198,7 +198,7 @@ class Resource(Generic[T]):
         self.force_close_all()
 
 
-def _checked(limit: Any) -> int | None:
+def _validated_limit(limit: Any) -> int | None:
     if limit is not None and (isinstance(limit, bool) or not isinstance(limit, int) or limit < 0):
         raise TypeError(f"the pool limit must be a non-negative integer or None, got {limit!r}")
     return limit

@@ -18,7 +18,7 @@ from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exchange import Exchange
 from .message import Message, ReceivedMessage
-from .prefetching import counts_returns
+from .prefetching import has_delivery_limit
 from .producer import Producer
 from .queue import Queue
 from .settings.spelling import spelled
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 __all__ = ["SimpleBase", "SimpleBuffer", "SimpleQueue"]
 
 
-_phases = OrderedDict.fromkeys(("start", "stop"))
+_gc_phases = OrderedDict.fromkeys(("start", "stop"))
 """The garbage collector's phases, ordered so that the current phase is last."""
 # The callback must not be a Python function: that would receive a Ctrl-C that arrives during a
 # collection, and Python discards exceptions raised by GC callbacks.
-gc.callbacks.append(_phases.move_to_end)  # type: ignore[arg-type]  # its second argument is true
+gc.callbacks.append(_gc_phases.move_to_end)  # type: ignore[arg-type]  # its second argument is true
 
 
 class SimpleBase:
@@ -65,7 +65,7 @@ class SimpleBase:
         """Prefetched messages that `get` has not yet returned."""
         self._consuming = False
         single = (self.queue.queue_arguments or {}).get("x-single-active-consumer")
-        self._one_by_one = counts_returns(self.queue.queue_arguments) and not single
+        self._one_by_one = has_delivery_limit(self.queue.queue_arguments) and not single
         self._raw: object = None
         """The transport channel on which the buffered messages arrived."""
         me = ref(self)
@@ -74,7 +74,7 @@ class SimpleBase:
             simple = me()
             if simple is not None:
                 if simple.channel.current is not simple._raw:
-                    simple._refresh()
+                    simple._drop_stale_messages()
                 simple.buffer.append(message)
             elif not message.acknowledged:  # The object is being closed; see `__del__`.
                 message.requeue()
@@ -86,14 +86,14 @@ class SimpleBase:
         if not getattr(self, "_consuming", False):
             return
         with suppress(Exception):  # The connection may be lost or the interpreter exiting.
-            if next(reversed(_phases)) == "start":
+            if next(reversed(_gc_phases)) == "start":
                 # A collection can interrupt any thread, including one that must run for the
                 # broker's reply to arrive, so close from a new thread.
-                start_new_thread(self._close_alone, ())
+                start_new_thread(self._close_quietly, ())
             else:
                 self.close()
 
-    def _close_alone(self) -> None:
+    def _close_quietly(self) -> None:
         with suppress(Exception):
             self.close()
 
@@ -114,15 +114,15 @@ class SimpleBase:
         if not block:
             return self.get_nowait()
         if self.buffer:
-            self._refresh()
+            self._drop_stale_messages()
         if not self._consuming:
             if self._one_by_one:
                 return self._get_one(timeout)
             if not self.buffer:
-                self.consumer._consume_ahead(self.no_ack)
+                self.consumer._start_prefetching(self.no_ack)
                 self._consuming = True
         message = self._wait(timeout)
-        return self.consumer._asked_for(message) if self.consumer._ahead else message
+        return self.consumer._hand_out(message) if self.consumer._ack_on_read_tags else message
 
     def _get_one(self, timeout: float | None) -> Message:
         """Get one message without prefetching more, since requeues count toward a
@@ -131,22 +131,22 @@ class SimpleBase:
         try:
             return self.get_nowait()
         except Empty:
-            self.consumer._consume_ahead(self.no_ack, most=1)
+            self.consumer._start_prefetching(self.no_ack, max_messages=1)
         try:
-            message = self._wait(timeout, most=1)
+            message = self._wait(timeout, max_messages=1)
         finally:
-            self.consumer._leave(held=self._take_unseen)
-        return self.consumer._asked_for(message)
+            self.consumer._stop_consuming(held=self._take_unseen)
+        return self.consumer._hand_out(message)
 
-    def _wait(self, timeout: float | None, most: int | None = None) -> ReceivedMessage:
+    def _wait(self, timeout: float | None, max_messages: int | None = None) -> ReceivedMessage:
         consumer, buffer = self.consumer, self.buffer
         end = None if timeout is None else monotonic() + timeout
         while not buffer:
-            if not consumer._goes_on():
+            if not consumer._is_still_consuming():
                 # The broker cancelled the consumer. Restarting it raises `NotFound` if the queue
                 # was deleted and not declared again.
-                consumer._leave()
-                consumer._consume_ahead(self.no_ack, most)
+                consumer._stop_consuming()
+                consumer._start_prefetching(self.no_ack, max_messages)
             try:
                 self.channel.connection.drain_events(timeout)
             except TimeoutError:
@@ -164,9 +164,9 @@ class SimpleBase:
         Raises:
             queue.Empty: The queue is empty.
         """
-        self._refresh()
+        self._drop_stale_messages()
         if self.buffer:
-            return self.consumer._asked_for(self.buffer.popleft())
+            return self.consumer._hand_out(self.buffer.popleft())
         message = self.queue.get(no_ack=self.no_ack, accept=self.consumer.accept)
         if message is None:
             raise Empty
@@ -213,9 +213,9 @@ class SimpleBase:
         messages are not requeued and can still be read with `get`.
         """
         self._consuming = False
-        self.consumer._leave(held=self._take_unseen)
+        self.consumer._stop_consuming(held=self._take_unseen)
 
-    def _refresh(self) -> None:
+    def _drop_stale_messages(self) -> None:
         """Drop buffered messages that the broker requeued when the channel was closed or lost."""
         raw = self.channel.current
         if self.buffer and (raw is not self._raw or raw.closed):
@@ -306,13 +306,13 @@ class SimpleQueue(SimpleBase):
             channel,
             queue.exchange,
             serializer=serializer,
-            routing_key=queue.routing_key or (queue.name if _by_name(queue) else ""),
+            routing_key=queue.routing_key or (queue.name if _uses_default_exchange(queue) else ""),
             compression=compression,
         )
         super().__init__(channel, producer, consumer, self.no_ack if no_ack is None else no_ack)
 
 
-def _by_name(queue: Queue) -> bool:
+def _uses_default_exchange(queue: Queue) -> bool:
     # A queue without an exchange is addressed by name through the default exchange.
     return queue.exchange is None or not queue.exchange.name
 

@@ -33,7 +33,7 @@ __all__ = ["Tracing", "processing"]
 
 Method = Any
 """The type of a client method, with or without its tracing wrapper."""
-_asked = threading.local()
+_thread_state = threading.local()
 """Thread-local state. `one_by_one` is true while this thread starts a pull-style consumer."""
 _tracer = trace.get_tracer("minibroker_client")
 
@@ -42,12 +42,12 @@ _tracer = trace.get_tracer("minibroker_client")
 
 
 def _attributes(kind: str, exchange: str, routing_key: str, queue: str = "") -> dict[str, Any]:
-    place = ":".join(filter(None, (exchange, routing_key, queue))) or "amq.default"
+    destination = ":".join(filter(None, (exchange, routing_key, queue))) or "amq.default"
     attributes: dict[str, Any] = {
         "messaging.system": "rabbitmq",
         "messaging.operation.name": "publish" if kind == "send" else kind,
         "messaging.operation.type": kind,
-        "messaging.destination.name": place,
+        "messaging.destination.name": destination,
     }
     if routing_key:
         attributes["messaging.rabbitmq.destination.routing_key"] = routing_key
@@ -59,7 +59,7 @@ def _ids(message_id: str | None, correlation_id: str | None) -> dict[str, str]:
     return {name: value for name, value in ids.items() if value}
 
 
-def _start(kind: str, delivery: Delivery, channel: Any) -> Span:
+def _start_span(kind: str, delivery: Delivery, channel: Any) -> Span:
     """Start a span for a delivery, in the publisher's trace."""
     message = delivery.message
     properties = message.properties
@@ -72,10 +72,10 @@ def _start(kind: str, delivery: Delivery, channel: Any) -> Span:
         attributes["messaging.rabbitmq.message.delivery_tag"] = delivery.tag
     attributes |= _ids(properties.message_id, properties.correlation_id)
     headers = properties.headers or {}
-    texts = {name: value for name, value in headers.items() if isinstance(value, str)}
+    carrier = {name: value for name, value in headers.items() if isinstance(value, str)}
     return _tracer.start_span(
         f"{kind} {attributes['messaging.destination.name']}",
-        propagate.extract(texts),
+        propagate.extract(carrier),
         SpanKind.CONSUMER if kind == "process" else SpanKind.CLIENT,
         attributes,
     )
@@ -93,7 +93,7 @@ def processing(message: Any) -> Iterator[Span]:
     Yields:
         The `process` span.
     """
-    span = _start("process", message._delivery, message.channel)
+    span = _start_span("process", message._delivery, message.channel)
     with trace.use_span(span, end_on_exit=True):
         yield span
 
@@ -102,7 +102,7 @@ def _received(message: Any) -> Any:
     """Record a `receive` span and return the message. Nested traced calls record only one span."""
     if message is not None and not hasattr(message, "_has_span"):
         message._has_span = True
-        _start("receive", message._delivery, message.channel).end()
+        _start_span("receive", message._delivery, message.channel).end()
     return message
 
 
@@ -113,16 +113,16 @@ def _received(message: Any) -> Any:
 def _publishing(method: Method, *args: Any, **options: Any) -> Iterator[Any]:
     """Open a `publish` span and yield the bound arguments, with trace context in the headers."""
     given = signature(method).bind(*args, **options)
-    said = given.arguments
-    producer = getattr(said["self"], "_encoder", said["self"])
-    exchange = said.get("exchange") or producer.exchange
-    key = said.get("routing_key")
+    arguments = given.arguments
+    producer = getattr(arguments["self"], "_encoder", arguments["self"])
+    exchange = arguments.get("exchange") or producer.exchange
+    key = arguments.get("routing_key")
     key = producer.routing_key if key is None else key
     attributes = _attributes("send", getattr(exchange, "name", exchange), key)
-    attributes |= _ids(said.get("message_id"), said.get("correlation_id"))
+    attributes |= _ids(arguments.get("message_id"), arguments.get("correlation_id"))
     name = f"publish {attributes['messaging.destination.name']}"
     with _tracer.start_as_current_span(name, kind=SpanKind.PRODUCER, attributes=attributes):
-        said["headers"] = headers = dict(said.get("headers") or {})
+        arguments["headers"] = headers = dict(arguments.get("headers") or {})
         propagate.inject(headers)
         yield given
 
@@ -157,13 +157,13 @@ def _get_async(method: Method) -> Method:
     return get
 
 
-def _consume_ahead(method: Method) -> Method:
+def _start_prefetching(method: Method) -> Method:
     def consume(*args: Any, **options: Any) -> None:
-        _asked.one_by_one = True
+        _thread_state.one_by_one = True
         try:
             method(*args, **options)
         finally:
-            _asked.one_by_one = False
+            _thread_state.one_by_one = False
 
     return consume
 
@@ -171,11 +171,11 @@ def _consume_ahead(method: Method) -> Method:
 def _receiver(method: Method) -> Method:
     def receiver(consumer: Consumer, no_ack: bool) -> Callable[[Delivery], None]:
         receive: Callable[[Delivery], None] = method(consumer, no_ack)
-        if getattr(_asked, "one_by_one", False):
+        if getattr(_thread_state, "one_by_one", False):
             return receive
 
         def process(delivery: Delivery) -> None:
-            span = _start("process", delivery, consumer.channel)
+            span = _start_span("process", delivery, consumer.channel)
             with trace.use_span(span, end_on_exit=True):
                 receive(delivery)
 
@@ -187,7 +187,7 @@ def _receiver(method: Method) -> Method:
 def _callback_init(method: Method) -> Method:
     def init(callback: ConsumerCallback, function: Callable[[Any], object], *args: Any) -> None:
         def process(message: Any) -> object:
-            span = _start("process", message._delivery, message.channel)
+            span = _start_span("process", message._delivery, message.channel)
             with trace.use_span(span):
                 try:
                     result = function(message)
@@ -212,7 +212,7 @@ async def _awaited(span: Span, result: Awaitable[object]) -> object:
 METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (Producer, "publish", _publish),
     (Consumer, "_receiver", _receiver),
-    (Consumer, "_start_prefetching", _consume_ahead),
+    (Consumer, "_start_prefetching", _start_prefetching),
     (Consumer, "_hand_out", _get),
     (Channel, "get", _get),
     (SimpleBase, "get", _get),

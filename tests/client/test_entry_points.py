@@ -49,9 +49,9 @@ def _a_package_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: turned-package\nVersion: 1\n")
     (metadata / "entry_points.txt").write_text(POINTS)
     monkeypatch.syspath_prepend(tmp_path)
-    extensions.offered.cache_clear()
+    extensions.load_entry_points.cache_clear()
     yield
-    extensions.offered.cache_clear()
+    extensions.load_entry_points.cache_clear()
     sys.modules.pop("turned_package", None)
 
 

@@ -286,11 +286,11 @@ def test_an_unpickled_producer_has_no_channel(channel: Channel) -> None:
 def test_the_property_cache_is_bounded(
     channel: Channel, queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(producer, "MEMO_LIMIT", 2)
+    monkeypatch.setattr(producer, "PROPERTY_CACHE_SIZE", 2)
     publisher = Producer(channel, "e", "k")
     for number in range(5):
         publisher.publish(b"x", content_type=f"a/{number}", content_encoding="binary")
-    assert len(publisher._memo) <= 2
+    assert len(publisher._property_cache) <= 2
     types = [message.content_type for _ in range(5) if (message := queue.get(no_ack=True))]
     assert types == [f"a/{number}" for number in range(5)]
 

@@ -246,4 +246,4 @@ def test_consumers_of_earlier_waits_leave_no_state_behind(connection: Connection
         for _ in range(5):
             with pytest.raises(simple.Empty):
                 simple.get(timeout=0)
-        assert len(simple.consumer._ahead) <= 1
+        assert len(simple.consumer._ack_on_read_tags) <= 1

@@ -24,7 +24,7 @@ from ..exceptions import (
     RecoverableConnectionError,
 )
 from ..message import returned_error
-from ..prefetching import FEW
+from ..prefetching import QUORUM_PREFETCH
 from ..protocol.method_fields import content
 from ..resilience import recovery
 from ..resilience.channel_state import ChannelState, StartedConsumer
@@ -589,7 +589,7 @@ class Channel(ChannelState):
         messages come ahead where the channel has no prefetch limit.
         """
         few = few and not (self.prefetch or no_ack or self.shell.at_once)
-        prefetch = (spec.BasicQos(0, FEW, False),) if few else self.prefetch
+        prefetch = (spec.BasicQos(0, QUORUM_PREFETCH, False),) if few else self.prefetch
         build = SettledIncomingMessage if no_ack else IncomingMessage
         accept = self.connection.accept
         wanted = True

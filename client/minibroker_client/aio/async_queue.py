@@ -7,7 +7,12 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
-from ..prefetching import acked_when_asked_for, counts_returns, patient, settled
+from ..prefetching import (
+    ack_and_convert,
+    has_delivery_limit,
+    should_ack_on_read,
+    without_consumer_timeout,
+)
 from ..transport.base import Arguments, Declared
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange, name_of
@@ -160,12 +165,14 @@ class QueueIterator:
         self.channel = channel = queue.channel
         declared = channel.connection.topology.queues.get(queue.name)
         ends = declared is not None and (declared.exclusive or declared.auto_delete)
-        self._acks = no_ack and acked_when_asked_for(queue.name, ends, channel.transactional)
+        self._acks = no_ack and should_ack_on_read(queue.name, ends, channel.transactional)
         """Whether each message is acked when it is asked for."""
         self._options = (
-            (False, exclusive, patient(arguments)) if self._acks else (no_ack, exclusive, arguments)
+            (False, exclusive, without_consumer_timeout(arguments))
+            if self._acks
+            else (no_ack, exclusive, arguments)
         )
-        self._few = declared is not None and counts_returns(declared.arguments)
+        self._few = declared is not None and has_delivery_limit(declared.arguments)
         self._messages = channel.new_backlog()
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._tag: str | None = None
@@ -252,7 +259,7 @@ class QueueIterator:
                 raise StopAsyncIteration
             await self._wait()
         message: IncomingMessage = self._messages.take()
-        return settled(message, SettledIncomingMessage) if self._acks else message
+        return ack_and_convert(message, SettledIncomingMessage) if self._acks else message
 
     async def _wait(self) -> None:
         waiter = asyncio.get_running_loop().create_future()

@@ -17,7 +17,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.properties import STREAM_OFFSET
 
 from ..exceptions import ConnectionLost, PreconditionFailed
-from ..prefetching import FEW, counts_returns
+from ..prefetching import QUORUM_PREFETCH, has_delivery_limit
 from ..transport.base import Arguments, Delivery, TransportChannel
 from .leaving import ERRORS, catch_up, stop_consumer
 from .steps import resolve
@@ -129,7 +129,7 @@ class ChannelState:
         try:
             self._went_back(await stop_consumer(raw, tag, callback, started.no_ack, held, forget))
         finally:
-            if lags and handed > FEW:
+            if lags and handed > QUORUM_PREFETCH:
                 apart = await catch_up(raw, started.queue)
             if apart is not None:
                 with suppress(*ERRORS):
@@ -138,7 +138,7 @@ class ChannelState:
     def _lags(self, raw: Any, started: StartedConsumer) -> bool:
         """Whether it matters that its queue hears of acks later than its channel does."""
         declared = self.topology.queues.get(started.queue)
-        if declared is None or not counts_returns(declared.arguments) or started.limit == 1:
+        if declared is None or not has_delivery_limit(declared.arguments) or started.limit == 1:
             return False
         if declared.arguments.get("x-delivery-limit") in range(started.limit + 1):
             return False  # the message that `catch_up` takes may come back once too often

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..exceptions import ContentDisallowed, DecodeError, EncodeError, SerializerNotInstalled
-from ..extensions import offered
+from ..extensions import load_entry_points
 
 Encoder = Callable[[Any], bytes | str]
 Decoder = Callable[[Any], Any]
@@ -106,7 +106,7 @@ class SerializerRegistry:
     def discover(self) -> None:
         """Register the serializers from entry points, skipping names that are already in use."""
         if self._group is not None:
-            for name, arguments in offered(self._group).items():
+            for name, arguments in load_entry_points(self._group).items():
                 if name not in self.name_to_type:
                     self.register(name, *arguments)
             self._group = None  # Cleared last: another thread may look up a serializer meanwhile.

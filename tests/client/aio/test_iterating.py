@@ -9,7 +9,7 @@ import pytest
 from minibroker_client import aio
 from minibroker_client.aio import Connection
 from minibroker_client.exceptions import AMQPError, NotFound, RecoverableConnectionError
-from minibroker_client.prefetching import FEW
+from minibroker_client.prefetching import QUORUM_PREFETCH
 
 from .running import Run, within
 
@@ -217,9 +217,9 @@ def test_concurrently_started_quorum_iterators_each_limit_prefetch(real_broker, 
                 await asyncio.sleep(0)
             async with queue.iterator():
                 await first
-                for _ in range(3 * FEW):
+                for _ in range(3 * QUORUM_PREFETCH):
                     await channel.publish("", "q", b"")
-                assert await queue.purge() == FEW
+                assert await queue.purge() == QUORUM_PREFETCH
 
     with real_broker.listen() as server:
         within(test)

@@ -17,7 +17,7 @@ from minibroker_client.exceptions import (
     PreconditionFailed,
     RecoverableConnectionError,
 )
-from minibroker_client.prefetching import FEW
+from minibroker_client.prefetching import QUORUM_PREFETCH
 
 from ...proxy import Proxy
 from .running import within
@@ -190,7 +190,7 @@ def test_an_iterators_prefetch_does_not_affect_others_after_a_reconnect(
                     proxy.cut()
                     await after.consume(lambda _: None)
                     for queue in (before, after):
-                        for _ in range(FEW + 1):
+                        for _ in range(QUORUM_PREFETCH + 1):
                             await channel.publish("", queue.name, b"x")
                         assert await queue.purge() == 0
 
