@@ -7,13 +7,13 @@ from pkgutil import iter_modules
 
 from PyInstaller.utils.hooks import collect_submodules
 
-DEVELOPERS = frozenset({"cli", "kombu", "recording", "testing"})
+DEVELOPMENT_PACKAGES = frozenset({"cli", "kombu", "recording", "testing"})
 
 _broker = find_spec("minibroker")
-_places = None if _broker is None else _broker.submodule_search_locations
+_search_paths = None if _broker is None else _broker.submodule_search_locations
 hiddenimports = [
     name
-    for module in iter_modules(_places, "minibroker.")
-    if module.name.partition(".")[2] not in DEVELOPERS
+    for module in iter_modules(_search_paths, "minibroker.")
+    if module.name.partition(".")[2] not in DEVELOPMENT_PACKAGES
     for name in (collect_submodules(module.name) if module.ispkg else [module.name])
 ]

@@ -23,12 +23,15 @@ def _is_installed(name: str) -> bool:
         return False
 
 
-_others = entry_points(group=GROUP)
+_third_party_transports = entry_points(group=GROUP)
 hiddenimports = [
     *collect_submodules("minibroker_client", filter=lambda name: "__pyinstaller" not in name),
     *filter(_is_installed, LIBRARIES),
-    *(point.module for point in _others),
+    *(point.module for point in _third_party_transports),
 ]
 datas = [
-    each for point in _others if point.dist is not None for each in copy_metadata(point.dist.name)
+    each
+    for point in _third_party_transports
+    if point.dist is not None
+    for each in copy_metadata(point.dist.name)
 ]
