@@ -304,7 +304,7 @@ class SocketShell(asyncio.BufferedProtocol):
         self.push(confirmed=True)
         return Answer(pending, timeout, self._reading)
 
-    def look(self) -> None:
+    def read_available(self) -> None:
         """Nothing: the loop reads. See `ready`."""
 
     def push(self, confirmed: bool = False) -> bool:
@@ -316,7 +316,7 @@ class SocketShell(asyncio.BufferedProtocol):
             self._loop.call_soon(self._flush)
         return True
 
-    def written(self) -> None:
+    def wait_until_sent(self) -> None:
         """The system has all that it takes without waiting. See `sent` for the rest."""
         self._flush()
 
@@ -335,7 +335,7 @@ class SocketShell(asyncio.BufferedProtocol):
         self.transport.set_write_buffer_limits(0)  # what is written is the system's, or waited for
         self._file = transport.get_extra_info("socket").fileno()
         self._reading.transport = self.transport
-        self.written()
+        self.wait_until_sent()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Where bytes are to be put."""
