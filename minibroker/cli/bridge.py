@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from typing import Any, TextIO
 
 from minibroker_client.bridge import Bridge, BridgeLink, Health, LinkError, read_links
-from minibroker_client.bridge.declaring import in_directories
-from minibroker_client.bridge.link import link_from
+from minibroker_client.bridge.declaring import with_directory_defaults
+from minibroker_client.bridge.link import link_from_table
 
 from . import logging_setup
 from .processes import stopped_by_signals
@@ -121,8 +121,8 @@ def _links(given: dict[str, Any]) -> Iterable[BridgeLink]:
                     "--config"
                 )
                 raise LinkError(f"--{name} is required{more}")
-        links.append(link_from(table))
-    return [in_directories(link) for link in links]
+        links.append(link_from_table(table))
+    return [with_directory_defaults(link) for link in links]
 
 
 def _bindings(given: list[str]) -> dict[str, list[str]]:

@@ -253,9 +253,9 @@ INTERNAL = {
     "check_loop hand_over has_room is_full loop new_id open shell weigh",
     "minibroker_client.aio.async_message.IncomingMessage": "left",
     "minibroker_client.aio.async_queue.QueueIterator": "abandon lost",
-    "minibroker_client.bridge.health.Health": "copy now_in went_wrong",
+    "minibroker_client.bridge.health.Health": "copy set_state record_error",
     "minibroker_client.bridge.link.BridgeLink": "retry_policy source_connection "
-    "target_connection tokens",
+    "target_connection burst_size",
     "minibroker_client.channel.Channel": "adapt attach busy cancel_callbacks confirming consumers "
     "current ended go_on hears_returns leave leave_all missed pool "
     "prefetch publish_record raw returned returning send send_confirmed send_windowed "

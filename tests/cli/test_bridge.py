@@ -108,8 +108,8 @@ def test_a_log_record_replaces_the_status_line() -> None:
 def test_the_status_line_fits_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     terminal, health = Terminal(), Health("up")
-    health.went_wrong("it is away " * 20)
-    health.now_in("retrying")
+    health.record_error("it is away " * 20)
+    health.set_state("retrying")
     Progress(terminal, now=0.0).show([health], now=1.0)
     assert len(terminal.getvalue()) == 40
 

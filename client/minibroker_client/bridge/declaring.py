@@ -15,10 +15,10 @@ from ..exceptions import NotFound
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
 from ..transport.property_records import table_of
-from .link import SIDES, BridgeLink, sides
+from .link import SIDES, BridgeLink, sides_to_declare
 
 
-def in_directories(link: BridgeLink) -> BridgeLink:
+def with_directory_defaults(link: BridgeLink) -> BridgeLink:
     """Return the link with `declare` enabled for its `file://` ends, unless `declare` is set.
 
     This is the default for a dedicated bridge process. While that process has a data directory
@@ -32,43 +32,47 @@ def in_directories(link: BridgeLink) -> BridgeLink:
 
 def declare(connection: TransportConnection, link: BridgeLink, side: str) -> None:
     """Declare the missing topology on one side of a link. Broker errors propagate."""
-    wanted = side in sides(link)
-    if side == "to" and wanted:
-        _target(connection, link)
-    elif side == "from" and (wanted or link.bindings):
-        _queue(connection, link.queue, link.queue_arguments or {})
+    enabled = side in sides_to_declare(link)
+    if side == "to" and enabled:
+        _declare_target(connection, link)
+    elif side == "from" and (enabled or link.bindings):
+        _ensure_queue(connection, link.queue, link.queue_arguments or {})
         for exchange, keys in link.bindings.items():
-            _exchange(connection, exchange)
+            _ensure_exchange(connection, exchange)
             channel = connection.channel(Listener())
             for key in [keys] if isinstance(keys, str) else keys:
                 channel.call(QueueBind(link.queue, exchange, key))
             channel.close()
 
 
-def _target(connection: TransportConnection, link: BridgeLink) -> None:
+def _declare_target(connection: TransportConnection, link: BridgeLink) -> None:
     if link.exchange:
-        _exchange(connection, link.exchange)
+        _ensure_exchange(connection, link.exchange)
         return
     keys = link.routing_keys.values() if link.routing_key is None else [link.routing_key]
     for key in dict.fromkeys(keys):
-        _queue(connection, key, {})
+        _ensure_queue(connection, key, {})
 
 
-def _queue(connection: TransportConnection, name: str, arguments: Mapping[str, object]) -> None:
-    made = QueueDeclare(name, durable=True, arguments=table_of(arguments))
-    _unless_there(connection, QueueDeclare(name, passive=True), made)
+def _ensure_queue(
+    connection: TransportConnection, name: str, arguments: Mapping[str, object]
+) -> None:
+    declaration = QueueDeclare(name, durable=True, arguments=table_of(arguments))
+    _declare_if_missing(connection, QueueDeclare(name, passive=True), declaration)
 
 
-def _exchange(connection: TransportConnection, name: str) -> None:
-    made = ExchangeDeclare(name, "topic", durable=True)
-    _unless_there(connection, ExchangeDeclare(name, passive=True), made)
+def _ensure_exchange(connection: TransportConnection, name: str) -> None:
+    declaration = ExchangeDeclare(name, "topic", durable=True)
+    _declare_if_missing(connection, ExchangeDeclare(name, passive=True), declaration)
 
 
-def _unless_there(connection: TransportConnection, look: MethodRecord, make: MethodRecord) -> None:
+def _declare_if_missing(
+    connection: TransportConnection, passive: MethodRecord, declaration: MethodRecord
+) -> None:
     channel = connection.channel(Listener())
     try:
-        channel.call(look)
+        channel.call(passive)
     except NotFound:  # the error has closed the channel
         channel = connection.channel(Listener())
-        channel.call(make)
+        channel.call(declaration)
     channel.close()

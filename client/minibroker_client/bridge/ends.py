@@ -26,32 +26,32 @@ from ..transport.base import Delivery, Listener, Returned, TransportChannel
 from ..transport.property_records import table_of
 from .declaring import declare
 from .link import BridgeLink
-from .loops import refuse_own_queue
+from .loops import reject_self_loop
 from .transforms import OutgoingMessage
 
 T = TypeVar("T")
 ERRORS = (MiniBrokerClientError, OSError)
 """The errors that a connection or channel raises when it is lost or rejects an operation."""
 logger = logging.getLogger("minibroker_client.bridge")
-BLOCKED = 0.2
+BLOCKED_TIMEOUT = 0.2
 """Seconds that a publish waits while the target blocks publishers."""
-LEAVING = 0.5
+CLOSE_TIMEOUT = 0.5
 """Seconds to wait for a connection to close at shutdown. Closing then continues in the
 background.
 """
-SILENCE = 4.0
+PROBE_INTERVAL = 4.0
 """Seconds between liveness probes of a target that has no heartbeats."""
-SILENT = re.compile(
+TIMEOUT_PATTERN = re.compile(
     r"time[sd]?[ -]?out|did not answer|no reply within|no data received", re.IGNORECASE
 )
 """Matches the error messages with which the transports and backends report a timeout."""
-MOST_AHEAD = 0xFFFF
+MAX_PREFETCH = 0xFFFF
 """The highest prefetch count that AMQP can encode."""
 ATTEMPTED = -1
 """The sequence number of a publish that failed before it was assigned one."""
 
 
-class Receipts:
+class AckTracker:
     """Tracks the settled deliveries of one channel, which may be settled in any order."""
 
     def __init__(self, in_order: bool = False) -> None:
@@ -105,10 +105,10 @@ class EndFailed(Exception):
     def __init__(self, end: End, error: BaseException) -> None:
         reason = str(error) or type(error).__name__
         if "no answer" not in reason and (
-            isinstance(error, TimeoutError) or SILENT.search(reason) is not None
+            isinstance(error, TimeoutError) or TIMEOUT_PATTERN.search(reason) is not None
         ):
             reason = f"no answer: {reason}"
-        super().__init__(f"{end.side} {end.where}: {reason}")
+        super().__init__(f"{end.side} {end.url}: {reason}")
         self.end = end
 
 
@@ -129,7 +129,7 @@ class End(ABC):
     def __init__(self, link: BridgeLink, connection: Connection) -> None:
         self._link = link
         self.connection = connection
-        self.where = connection.as_uri()
+        self.url = connection.as_uri()
         """The connection URL, without the password."""
         self.raw: TransportChannel | None = None
         self._transport: TransportConnection | None = None
@@ -149,8 +149,8 @@ class End(ABC):
             self.connection.reconnect_once()
             if not is_end(self.connection.parameters.transport):
                 declare(self.connection.link, self._link, self.side)
-                refuse_own_queue(self.connection.link, self._link, self.side)
-            self.where = self.connection.as_uri()
+                reject_self_loop(self.connection.link, self._link, self.side)
+            self.url = self.connection.as_uri()
             self._transport = self.connection.link
             self.raw = self._open_channel(self._transport)
         # ValueError: the transport rejected an option
@@ -171,18 +171,18 @@ class End(ABC):
             logger.warning(
                 "bridge: %s %s: error while closing the connection: %s",
                 self.side,
-                self.where,
+                self.url,
                 error,
             )
 
-    def leave(self) -> None:
+    def shut_down(self) -> None:
         """Close the connection, waiting at most `CLOSE_TIMEOUT` for a remote broker."""
         if self.connection.parameters.transport in {"memory", "file"}:
             self.close()
             return
-        closing = threading.Thread(target=self.close, name=f"close {self.where}", daemon=True)
+        closing = threading.Thread(target=self.close, name=f"close {self.url}", daemon=True)
         closing.start()
-        closing.join(LEAVING)
+        closing.join(CLOSE_TIMEOUT)
 
     def abort(self) -> None:
         """Abort the connection, so that calls blocked on it raise an error. Thread-safe."""
@@ -191,14 +191,14 @@ class End(ABC):
             with suppress(*ERRORS):
                 abort()
 
-    def _ask(self, function: Callable[..., T], *arguments: Any) -> T:
+    def _call(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a connection or channel method, converting its errors to `EndFailed`."""
         try:
             return function(*arguments)
         except ERRORS as error:
             raise EndFailed(self, error) from error
 
-    def _wait_in(self, function: Callable[..., object], *arguments: Any) -> None:
+    def _call_ignoring_timeout(self, function: Callable[..., object], *arguments: Any) -> None:
         """Call a method that waits, ignoring `TimeoutError`. Other errors become `EndFailed`."""
         try:
             function(*arguments)
@@ -231,18 +231,18 @@ class SourceEnd(End):
         super().__init__(link, link.source_connection())
         self.inbox: deque[Delivery] = deque()
         """Deliveries that have been received but not processed yet."""
-        self._side_channel: TransportChannel | None = None
+        self._query_channel: TransportChannel | None = None
         self._cancelled = False
         self._consumer: str | None = None
-        self._receipts = Receipts()
+        self._acks = AckTracker()
         self._unread = False
         """Whether the last read stopped at its limit, so that more deliveries may be pending."""
 
     @property
-    def is_far(self) -> bool:
+    def is_remote(self) -> bool:
         """Whether each request to the source needs a network round trip."""
-        can = self.connection.capabilities
-        return can.heartbeats or can.lease
+        capabilities = self.connection.capabilities
+        return capabilities.heartbeats or capabilities.lease
 
     @property
     def _is_backed_up(self) -> bool:
@@ -253,20 +253,20 @@ class SourceEnd(End):
         self.inbox.clear()
         self._cancelled = self._unread = False
         self._consumer = None
-        can = self.connection.capabilities
+        capabilities = self.connection.capabilities
         # Queries use a separate channel, because an error closes the channel.
-        self._side_channel = transport.channel(Listener())
+        self._query_channel = transport.channel(Listener())
         queue, arguments = self._link.queue, self._link.queue_arguments
         if arguments is None:
-            self._side_channel.call(QueueDeclare(queue, passive=True))
+            self._query_channel.call(QueueDeclare(queue, passive=True))
         else:
-            self._side_channel.call(
+            self._query_channel.call(
                 QueueDeclare(queue, durable=True, arguments=table_of(arguments))
             )
-        self.raw = transport.channel(Listener(cancelled=self._was_cancelled))
+        self.raw = transport.channel(Listener(cancelled=self._on_cancel))
         # MQTT requires acks in order, and stores only messages published after the subscription.
-        subscribes = not (can.delivery_count or can.lease)
-        self._receipts = Receipts(in_order=subscribes)
+        subscribes = not (capabilities.delivery_count or capabilities.lease)
+        self._acks = AckTracker(in_order=subscribes)
         if subscribes:
             self._consume(self.raw)
         return self.raw
@@ -274,15 +274,15 @@ class SourceEnd(End):
     def consume(self) -> None:
         """Start the consumer unless it is already running. Raises `EndFailed` on failure."""
         if self._consumer is None:
-            self._ask(self._consume, self.channel)
+            self._call(self._consume, self.channel)
 
     def _consume(self, channel: TransportChannel) -> None:
         if self.connection.capabilities.prefetch:
-            channel.call(BasicQos(prefetch_count=min(2 * self._link.confirm_window, MOST_AHEAD)))
-        self._grant(self._link.held_bytes)
+            channel.call(BasicQos(prefetch_count=min(2 * self._link.confirm_window, MAX_PREFETCH)))
+        self._refill_send_budget(self._link.held_bytes)
         self._consumer = channel.consume(self._link.queue, self.inbox.append)
 
-    def _grant(self, room: int) -> None:
+    def _refill_send_budget(self, room: int) -> None:
         """Allow an in-process source to deliver `room` more bytes.
 
         Other transports have no such limit. Their excess deliveries wait in the socket.
@@ -300,7 +300,7 @@ class SourceEnd(End):
             EndFailed: The source failed, or was closed because its socket has a backlog.
         """
         consumer, channel = self._consumer, self.raw
-        if consumer is None or channel is None or self._receipts.in_order:
+        if consumer is None or channel is None or self._acks.in_order:
             return
         if self._is_backed_up:
             self.close()  # cancelling would require reading the whole backlog from the socket
@@ -308,37 +308,37 @@ class SourceEnd(End):
                 self, ConnectionError("disconnected until the target is reachable again")
             )
         self._consumer = None
-        self._give_back([each.tag for each in self._ask(channel.cancel, consumer)])
+        self._requeue([each.tag for each in self._call(channel.cancel, consumer)])
 
-    def give_back(self) -> None:
+    def requeue_unsettled(self) -> None:
         """Cancel the consumer and requeue all unsettled messages. Does nothing for an MQTT source.
 
         Where possible, their delivery count does not increase. Raises `EndFailed` on failure.
         """
-        if self._receipts.in_order:
+        if self._acks.in_order:
             return
         self.pause()
-        self._give_back(self._receipts.outstanding(self.channel.highest_tag))
+        self._requeue(self._acks.outstanding(self.channel.highest_tag))
 
-    def _give_back(self, tags: list[int]) -> None:
-        self._ask(self.channel.requeue_unseen, tags)
+    def _requeue(self, tags: list[int]) -> None:
+        self._call(self.channel.requeue_unseen, tags)
         for tag in tags:
-            self._receipts.add(tag, ack=False)
+            self._acks.add(tag, ack=False)
 
-    def _was_cancelled(self, _: str) -> None:
+    def _on_cancel(self, _: str) -> None:
         self._cancelled = True
 
-    def take(self, most: int, room: int) -> None:
+    def fill_inbox(self, max_messages: int, max_bytes: int) -> None:
         """Read deliveries into the inbox, up to the given limits, without blocking.
 
         Raises:
             EndFailed: The connection failed or the queue was deleted.
         """
         inbox = self.inbox
-        left = room
+        left = max_bytes
         drain = self.transport.drain
         try:
-            while len(inbox) < most and left > 0:
+            while len(inbox) < max_messages and left > 0:
                 drain(0)
                 if inbox:
                     left -= len(inbox[-1].message.body)
@@ -346,21 +346,21 @@ class SourceEnd(End):
         except TimeoutError:
             self._unread = False
             if left > 0:
-                self._grant(left)
+                self._refill_send_budget(left)
         except ERRORS as error:
             raise EndFailed(self, error) from error
         self._check_cancelled()
 
     def wait(self, seconds: float) -> None:
         """Wait up to `seconds` for a delivery. Raises `EndFailed` on failure."""
-        self._wait_in(self.transport.drain, seconds)
+        self._call_ignoring_timeout(self.transport.drain, seconds)
         self._check_cancelled()
 
     def _check_cancelled(self) -> None:
         if self._cancelled:
             raise EndFailed(self, LookupError(f"queue {self._link.queue!r} was deleted"))
 
-    def waiting(self) -> int | None:
+    def lag(self) -> int | None:
         """Count the ready messages in the queue plus the deliveries that this link has not settled.
 
         Returns:
@@ -370,24 +370,26 @@ class SourceEnd(End):
             EndFailed: The source failed.
         """
         channel = self.channel
-        assert self._side_channel is not None
+        assert self._query_channel is not None
         if self._is_backed_up:
             return None
-        there = self._ask(self._side_channel.call, QueueDeclare(self._link.queue, passive=True))
-        waiting: int = there.message_count + channel.highest_tag - self._receipts.settled
+        declared = self._call(
+            self._query_channel.call, QueueDeclare(self._link.queue, passive=True)
+        )
+        waiting: int = declared.message_count + channel.highest_tag - self._acks.settled
         return waiting
 
     def settle(self, tag: int) -> None:
         """Mark a delivery as settled. The next call to `ack` acknowledges it."""
-        self._receipts.add(tag)
+        self._acks.add(tag)
 
     def ack(self) -> bool:
         """Ack the settled deliveries and return whether there were any. May raise `EndFailed`."""
-        up_to, single = self._receipts.take()
+        up_to, single = self._acks.take()
         if up_to:
-            self._ask(self.channel.ack, up_to, True)
+            self._call(self.channel.ack, up_to, True)
         for tag in single:
-            self._ask(self.channel.ack, tag)
+            self._call(self.channel.ack, tag)
         return bool(up_to or single)
 
     def dead_letter(self, tag: int) -> None:
@@ -399,8 +401,8 @@ class SourceEnd(End):
         if not self.connection.capabilities.dead_letter:
             self.settle(tag)
             return
-        self._ask(self.channel.reject, tag, False)
-        self._receipts.add(tag, ack=False)
+        self._call(self.channel.reject, tag, False)
+        self._acks.add(tag, ack=False)
 
 
 class TargetEnd(End):
@@ -414,8 +416,8 @@ class TargetEnd(End):
         self._exchange = link.exchange
         self._returned = returned
         self._mandatory = self.connection.capabilities.returns
-        self._asked_at = 0.0
-        self.distance = 0.0
+        self._probed_at = 0.0
+        self.round_trip_time = 0.0
         """The duration of one small request, in seconds, measured when the channel was opened."""
 
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
@@ -424,14 +426,14 @@ class TargetEnd(End):
         channel = transport.channel(Listener(self._returned, at_once=True))
         if self._exchange:
             channel.call(ExchangeDeclare(self._exchange, passive=True))
-        begun = time.monotonic()
+        started = time.monotonic()
         channel.call(ConfirmSelect())
-        self._asked_at = time.monotonic()
-        self.distance = self._asked_at - begun
+        self._probed_at = time.monotonic()
+        self.round_trip_time = self._probed_at - started
         return channel
 
     @property
-    def has_own_patience(self) -> bool:
+    def uses_driver_timeout(self) -> bool:
         """Whether the target is a backend, whose client library decides how long a call blocks."""
         return self.connection.capabilities.lease
 
@@ -449,9 +451,9 @@ class TargetEnd(End):
         """
         if self.raw is None:
             return lambda _: None
-        return self._asked if self.connection.capabilities.lease else self.raw.answer
+        return self._answer_or_none if self.connection.capabilities.lease else self.raw.answer
 
-    def _asked(self, number: int) -> bool | None:
+    def _answer_or_none(self, number: int) -> bool | None:
         """Return the confirm for a publish, or `None` if the channel raises an error.
 
         A backend's channel first sends its pending batch, which may fail.
@@ -466,8 +468,8 @@ class TargetEnd(End):
 
         This calls the channel's optional `refusal` method. Call it once per nack, after `answer`.
         """
-        says = getattr(self.raw, "refusal", None)
-        reason: str | None = None if says is None else says(number)
+        get_reason = getattr(self.raw, "refusal", None)
+        reason: str | None = None if get_reason is None else get_reason(number)
         return reason
 
     def publish(self, outgoing: OutgoingMessage) -> None:
@@ -484,18 +486,18 @@ class TargetEnd(End):
             properties = channel.properties(outgoing.values)
             outgoing.number = channel.publish(
                 self._exchange, outgoing.routing_key, outgoing.body, properties,
-                self._mandatory, BLOCKED,
+                self._mandatory, BLOCKED_TIMEOUT,
             )  # fmt: skip
         except PublisherBlocked as error:
             outgoing.number = 0
-            raise TargetBusy(f"{self.side} {self.where}: {error}") from error
+            raise TargetBusy(f"{self.side} {self.url}: {error}") from error
         except ERRORS as error:
             raise EndFailed(self, error) from error
         except (TypeError, ValueError, OverflowError) as error:
             outgoing.number = 0
             raise UnfitMessage(str(error)) from error
 
-    def read_answers(self) -> None:
+    def read_confirms(self) -> None:
         """Process the pending confirms and returns without blocking. May raise `EndFailed`."""
         drain = self.transport.drain
         try:
@@ -508,11 +510,14 @@ class TargetEnd(End):
 
     def check_alive(self) -> None:
         """Probe a backend target periodically, as it has no heartbeats. May raise `EndFailed`."""
-        if not self.connection.capabilities.lease or time.monotonic() - self._asked_at < SILENCE:
+        if (
+            not self.connection.capabilities.lease
+            or time.monotonic() - self._probed_at < PROBE_INTERVAL
+        ):
             return
-        there = ExchangeDeclare(self._exchange or "amq.direct", passive=True)
-        self._ask(self.channel.call, there)
-        self._asked_at = time.monotonic()
+        probe = ExchangeDeclare(self._exchange or "amq.direct", passive=True)
+        self._call(self.channel.call, probe)
+        self._probed_at = time.monotonic()
 
     def wait(self, outstanding: int, seconds: float) -> None:
         """Wait up to `seconds` until at most `outstanding` publishes are unconfirmed.
@@ -520,4 +525,4 @@ class TargetEnd(End):
         Raises:
             EndFailed: The connection or channel failed. A timeout is not an error.
         """
-        self._wait_in(self.channel.wait_for_answers, outstanding, seconds)
+        self._call_ignoring_timeout(self.channel.wait_for_answers, outstanding, seconds)

@@ -23,33 +23,33 @@ from .transforms import (
     OutgoingMessage,
     SourceQueue,
     Transforms,
-    danger_in,
+    message_loss_warning,
 )
-from .unsettled import SuspectMessage, UnsettledMessages, is_for_one_message
+from .unsettled import PoisonMessageDetector, UnsettledMessages, is_message_error
 from .window import SendWindow, TokenBucket
 
 logger = logging.getLogger("minibroker_client.bridge")
-TURN = 0.1
+POLL_INTERVAL = 0.1
 """The longest wait, in seconds, between checks for a stop request."""
-PATIENCE = 2.5
+DRAIN_TIMEOUT = 2.5
 """Seconds to wait for outstanding confirms, when stopping and after a nack."""
-GIVEN_UP = 3.2
+STOP_TIMEOUT = 3.2
 """Seconds after a stop request at which the target connection is aborted."""
-MOMENT = 0.3
+ABORT_TIMEOUT = 0.3
 """Seconds that the forwarding thread has to finish after the target connection was aborted."""
-TAKEN = 500
+READ_BATCH_SIZE = 500
 """The maximum number of messages to read in one iteration."""
 OVERHEAD = 200
 """The estimated size of a message without its body, in bytes."""
-SLOWEST = 1 << 10
+MIN_BANDWIDTH = 1 << 10
 """The lowest bandwidth to allow for, in bytes per second. The confirm timeout is extended by the
 time that the data in flight takes at this rate.
 """
-SELDOM = 10.0
+IDLE_LAG_INTERVAL = 10.0
 """The minimum interval, in seconds, between lag measurements of an idle remote source."""
-SILENT = 12.0
+STALL_THRESHOLD = 12.0
 """Seconds that a call to a backend target may block before `health` reports no answer."""
-SHORTEST, LONGEST = 0.01, 3600.0
+MIN_BACKOFF, MAX_BACKOFF = 0.01, 3600.0
 """The bounds, in seconds, of the delay before an unfit message is retried."""
 NEVER = float("-inf")
 
@@ -67,34 +67,38 @@ class Forwarder:
         self._stopping = threading.Event()
         self._source = SourceEnd(link)
         self._held = UnsettledMessages(in_order=link.confirm_window == 1)
-        self._suspect = SuspectMessage()
-        self._target = TargetEnd(link, self._held.came_back)
+        self._suspect = PoisonMessageDetector()
+        self._target = TargetEnd(link, self._held.on_return)
         self._window = SendWindow()
         self._source_queue = SourceQueue(link.queue_arguments)
         self._transforms = Transforms(link)
-        self._bucket = TokenBucket(link.rate, link.tokens(), clock())
-        self._waits = link.retry_policy().intervals()
+        self._bucket = TokenBucket(link.rate, link.burst_size(), clock())
+        self._retry_delays = link.retry_policy().intervals()
         self._measured_at = NEVER
-        self._last_turn = clock()
-        self._leaving = 0
+        self._last_iteration_at = clock()
+        self._confirmed_count = 0
         """The number of confirmed messages that the next ack counts as forwarded."""
         self._logged: Literal["", "forwarding", "failure"] = ""
         """The last state that was logged, so that each change is logged only once."""
-        self._is_first = True
+        self._is_first_delivery = True
         """Whether the next delivery is the first since the consumer was started or resumed."""
         self._warned: str | None = None
         self.ended = threading.Event()
         """Set when the link has stopped and has released its unsettled messages to the source."""
-        self._timer = threading.Timer(GIVEN_UP, self._abort)
+        self._timer = threading.Timer(STOP_TIMEOUT, self._abort)
         self._timer.daemon = True
 
     def health(self) -> Health:
         """Return a snapshot of the link's health."""
         health = self._health.copy()
-        silent = self._clock() - self._last_turn
-        if health.state == "running" and silent > SILENT and self._target.has_own_patience:
+        stalled_for = self._clock() - self._last_iteration_at
+        if (
+            health.state == "running"
+            and stalled_for > STALL_THRESHOLD
+            and self._target.uses_driver_timeout
+        ):
             health.state = "retrying"
-            health.last_error = f"to {self._target.where}: no answer for {silent:.0f} seconds"
+            health.last_error = f"to {self._target.url}: no answer for {stalled_for:.0f} seconds"
         return health
 
     def stop(self) -> None:
@@ -106,14 +110,14 @@ class Forwarder:
     def _abort(self) -> None:
         """Force the link to stop if an end is unresponsive or a large message is in transit."""
         self._target.abort()
-        if self.ended.wait(MOMENT):
+        if self.ended.wait(ABORT_TIMEOUT):
             return
         # A call to a backend cannot be interrupted, so clean up from this thread. The forwarding
         # thread sees the stop request when its call returns.
         with suppress(EndFailed):
-            self._source.give_back()
-        self._source.leave()
-        self._health.now_in("stopped")
+            self._source.requeue_unsettled()
+        self._source.shut_down()
+        self._health.set_state("stopped")
         self.ended.set()
 
     def run(self) -> None:
@@ -126,14 +130,14 @@ class Forwarder:
                     self._recover(error)
             self._finish()
         except BaseException as error:
-            self._health.went_wrong(f"{type(error).__name__}: {error}")
-            self._health.now_in("failed")
+            self._health.record_error(f"{type(error).__name__}: {error}")
+            self._health.set_state("failed")
             raise
         finally:
-            self._source.leave()
+            self._source.shut_down()
             if self._target.unconfirmed:
                 self._target.abort()
-            self._target.leave()
+            self._target.shut_down()
             self._timer.cancel()
             self.ended.set()
 
@@ -143,18 +147,18 @@ class Forwarder:
             source.open()
         if not target.is_open:
             target.open()
-            self._window = SendWindow(target.distance)
+            self._window = SendWindow(target.round_trip_time)
         source.consume()
-        self._is_first = True
+        self._is_first_delivery = True
         if not self._held.size:
-            self._health.now_in("running")
+            self._health.set_state("running")
             if self._logged == "failure":
                 self._logged = ""
-                logger.info("bridge %s: reconnected to %s", self.link.name, target.where)
+                logger.info("bridge %s: reconnected to %s", self.link.name, target.url)
         while not self._stopping.is_set():
-            self._last_turn = self._clock()
+            self._last_iteration_at = self._clock()
             self._measure()
-            target.read_answers()
+            target.read_confirms()
             settled = self._settle()  # first, because publishing may block or fail
             self._check_confirms()
             if not self._publish() and not settled:
@@ -166,36 +170,38 @@ class Forwarder:
         """Publish as many messages as the limits allow. Return whether any were processed."""
         target, held, window = self._target, self._held, self._window
         self._read_source()
-        unsent, most = held.unsent, self.link.confirm_window
+        unsent, max_unconfirmed = held.unsent, self.link.confirm_window
         moved = False
         while unsent and not self._stopping.is_set():
-            now, under_way = self._clock(), target.unconfirmed
-            if under_way and (window.is_full or under_way >= most or not held.may_go(under_way)):
+            now, in_flight = self._clock(), target.unconfirmed
+            if in_flight and (
+                window.is_full or in_flight >= max_unconfirmed or not held.can_publish(in_flight)
+            ):
                 break
             if self._bucket.wait(now):
                 break
             moved = True
             outgoing = unsent.popleft()
-            if outgoing.expires is not None and not self._is_alive(outgoing, now):
+            if outgoing.expires is not None and not self._apply_ttl(outgoing, now):
                 continue
-            before, outgoing.published = outgoing.published, True
+            was_published, outgoing.published = outgoing.published, True
             held.sent.append(outgoing)  # even if the publish fails, the message may have been sent
-            window.went(outgoing, now)
+            window.on_publish(outgoing, now)
             try:
                 if outgoing.unfit is not None:
                     raise UnfitMessage(outgoing.unfit)
                 target.publish(outgoing)
             except (UnfitMessage, TargetBusy) as error:
                 held.sent.pop()
-                window.under_way -= outgoing.size
-                outgoing.published = before
+                window.in_flight -= outgoing.size
+                outgoing.published = was_published
                 if isinstance(error, TargetBusy):
                     unsent.appendleft(outgoing)
                     raise
-                self._refuse(outgoing, str(error), self.link.unfit)
+                self._handle_rejection(outgoing, str(error), self.link.unfit)
                 continue
             self._bucket.take()
-            self._health.repeated += before
+            self._health.repeated += was_published
         return moved
 
     def _read_source(self) -> None:
@@ -207,27 +213,27 @@ class Forwarder:
         room = self.link.held_bytes - held.size
         if room <= 0:
             return
-        source.take(TAKEN, room)
+        source.fill_inbox(READ_BATCH_SIZE, room)
         inbox = source.inbox
-        if self._is_first and inbox:
-            self._is_first = False
-            danger = danger_in(self.link.queue, inbox[0])
+        if self._is_first_delivery and inbox:
+            self._is_first_delivery = False
+            danger = message_loss_warning(self.link.queue, inbox[0])
             if danger not in {None, self._warned}:
                 self._warned = danger
-                logger.warning("bridge %s: from %s: %s", self.link.name, source.where, danger)
+                logger.warning("bridge %s: from %s: %s", self.link.name, source.url, danger)
         while inbox:
             delivery = inbox.popleft()
             outgoing = self._transforms.outgoing(delivery)
             if outgoing.skipped is not None:
-                self._give_up(outgoing, outgoing.skipped)
+                self._discard(outgoing, outgoing.skipped)
                 continue
             outgoing.size = len(outgoing.body) + OVERHEAD
-            self._source_queue.note(outgoing, delivery, now)
+            self._source_queue.annotate(outgoing, delivery, now)
             held.add(outgoing)
         if not len(held):
-            self._suspect.acquit(held)  # no other message is left to test the target with
+            self._suspect.release_suspect(held)  # no other message is left to test the target with
 
-    def _is_alive(self, outgoing: OutgoingMessage, now: float) -> bool:
+    def _apply_ttl(self, outgoing: OutgoingMessage, now: float) -> bool:
         """Set a message's `expiration` to its remaining TTL, or discard the message if it expired.
 
         Returns:
@@ -236,10 +242,10 @@ class Forwarder:
         assert outgoing.expires is not None
         if outgoing.expires <= now:
             self._held.settled(outgoing)
-            self._give_up(outgoing, EXPIRED)
+            self._discard(outgoing, EXPIRED)
             return False
-        if outgoing.lives is not None:
-            left = max(1, round((outgoing.lives - now) * 1000))
+        if outgoing.target_expires is not None:
+            left = max(1, round((outgoing.target_expires - now) * 1000))
             outgoing.values["expiration"] = str(left)
         return True
 
@@ -250,54 +256,56 @@ class Forwarder:
             TargetBusy: The target nacked a message, and the nack is not known to be permanent.
         """
         target, held = self._target, self._held
-        refused: list[OutgoingMessage] = []
+        nacked: list[OutgoingMessage] = []
         if held.sent:
             now = self._clock()
-            for outgoing, ok in held.answered(target.answer, target.unconfirmed):
-                self._window.answered(outgoing, now)
+            for outgoing, ok in held.pop_answered(target.answer, target.unconfirmed):
+                self._window.on_answer(outgoing, now)
                 if ok and outgoing.returned is None:
-                    self._taken(outgoing)
+                    self._on_confirmed(outgoing)
                 elif ok:
-                    self._refuse(outgoing, outgoing.returned or "", self.link.unroutable, True)
+                    self._handle_rejection(
+                        outgoing, outgoing.returned or "", self.link.unroutable, True
+                    )
                 elif (reason := target.refusal(outgoing.number)) is not None:
-                    self._refuse(outgoing, reason, self.link.unfit)
+                    self._handle_rejection(outgoing, reason, self.link.unfit)
                 else:
-                    refused.append(outgoing)
+                    nacked.append(outgoing)
         found = self._ack()
-        if refused:
-            self._put_back(refused)
+        if nacked:
+            self._retry_nacked(nacked)
         return found
 
-    def _taken(self, outgoing: OutgoingMessage) -> None:
+    def _on_confirmed(self, outgoing: OutgoingMessage) -> None:
         """Settle a confirmed message, and treat any suspected poison message as unfit."""
         self._source.settle(outgoing.tag)
-        self._leaving += 1
-        self._held.passed(outgoing)
-        guilty = self._suspect.proven()
-        if guilty is not None:
-            self._refuse(*guilty, self.link.unfit)
+        self._confirmed_count += 1
+        self._held.on_confirmed(outgoing)
+        poison = self._suspect.pop_suspect()
+        if poison is not None:
+            self._handle_rejection(*poison, self.link.unfit)
 
     def _ack(self) -> bool:
         """Ack the settled deliveries and update the health. Return whether any acks were sent."""
         found = self._source.ack()
-        leaving, self._leaving = self._leaving, 0
-        if leaving:
+        confirmed, self._confirmed_count = self._confirmed_count, 0
+        if confirmed:
             health = self._health
-            health.forwarded += leaving
-            health.now_in("running")
-            self._waits = self.link.retry_policy().intervals()
+            health.forwarded += confirmed
+            health.set_state("running")
+            self._retry_delays = self.link.retry_policy().intervals()
             if self._logged != "forwarding":
                 self._logged = "forwarding"
-                logger.info("bridge %s: forwarding to %s", self.link.name, self._target.where)
+                logger.info("bridge %s: forwarding to %s", self.link.name, self._target.url)
         return found
 
-    def _give_up(self, outgoing: OutgoingMessage, how: str) -> None:
+    def _discard(self, outgoing: OutgoingMessage, outcome: str) -> None:
         """Settle a message without forwarding it, and increment the `Health` counter `outcome`."""
-        if how in {DEAD_LETTERED, EXPIRED}:
+        if outcome in {DEAD_LETTERED, EXPIRED}:
             self._source.dead_letter(outgoing.tag)
         else:
             self._source.settle(outgoing.tag)
-        setattr(self._health, how, getattr(self._health, how) + 1)
+        setattr(self._health, outcome, getattr(self._health, outcome) + 1)
 
     def _check_confirms(self) -> None:
         """Raise `EndFailed` if the oldest unconfirmed message has exceeded the confirm timeout."""
@@ -305,9 +313,12 @@ class Forwarder:
         if not sent:
             return
         oldest = sent[0]
-        limit = self.link.confirm_timeout * 2**oldest.late + self._window.under_way / SLOWEST
+        limit = (
+            self.link.confirm_timeout * 2**oldest.confirm_timeouts
+            + self._window.in_flight / MIN_BANDWIDTH
+        )
         if self._clock() - oldest.sent_at > limit:
-            oldest.late += 1
+            oldest.confirm_timeouts += 1
             text = (
                 f"no answer: {self._describe(oldest)} was not confirmed within {limit:.0f} seconds"
             )
@@ -318,15 +329,15 @@ class Forwarder:
         missing = self._target.unconfirmed
         if missing:
             full = missing >= self.link.confirm_window or self._window.is_full
-            self._target.wait(missing // 2 if full else missing - 1, TURN)
+            self._target.wait(missing // 2 if full else missing - 1, POLL_INTERVAL)
         elif self._held.unsent:
-            self._stopping.wait(min(TURN, self._bucket.wait(self._clock())))
+            self._stopping.wait(min(POLL_INTERVAL, self._bucket.wait(self._clock())))
         # and every held message is set aside for retry
         elif self._held.size >= self.link.held_bytes:
-            self._stopping.wait(TURN)
+            self._stopping.wait(POLL_INTERVAL)
         else:
             self._target.check_alive()
-            self._source.wait(TURN)
+            self._source.wait(POLL_INTERVAL)
 
     def _measure(self) -> None:
         """Update `health.aside`, and `health.lag` if a measurement is due."""
@@ -334,11 +345,11 @@ class Forwarder:
         health.aside = self._held.aside
         interval = self.link.lag_interval
         idle = health.state == "running" and not health.lag and not self._held.size
-        if idle and self._source.is_far:
-            interval = max(interval, SELDOM)
+        if idle and self._source.is_remote:
+            interval = max(interval, IDLE_LAG_INTERVAL)
         if now - self._measured_at < interval:
             return
-        waiting = self._source.waiting()
+        waiting = self._source.lag()
         if waiting is not None:
             self._measured_at = now
             health.lag = waiting
@@ -350,7 +361,7 @@ class Forwarder:
         called = f"message {outgoing.values.get('message_id')!r}"
         return f"{called} (exchange {self.link.exchange!r}, routing key {outgoing.routing_key!r})"
 
-    def _refuse(
+    def _handle_rejection(
         self, outgoing: OutgoingMessage, reason: str, policy: Policy, by_key: bool = False
     ) -> None:
         """Retry, drop or dead-letter a message that the target rejected, according to `policy`.
@@ -358,23 +369,23 @@ class Forwarder:
         With `by_key`, a retry also holds back the other messages that have the same routing key.
         """
         health, name = self._health, self.link.name
-        text = f"to {self._target.where}: {self._describe(outgoing)}: {reason}"
-        health.went_wrong(text)
+        text = f"to {self._target.url}: {self._describe(outgoing)}: {reason}"
+        health.record_error(text)
         outgoing.number, outgoing.returned = 0, None
         if policy == "retry":
-            seldom = _doubling_waits(self.link.interval_start)
-            waits = self.link.retry_policy().intervals() if by_key else seldom
-            if self._held.put_aside(outgoing, by_key, waits, self._clock()):
+            backoff = _exponential_backoff(self.link.interval_start)
+            waits = self.link.retry_policy().intervals() if by_key else backoff
+            if self._held.set_aside(outgoing, by_key, waits, self._clock()):
                 logger.warning("bridge %s: message set aside for retry: %s", name, text)
-            if not self._leaving:
-                health.now_in("retrying")
+            if not self._confirmed_count:
+                health.set_state("retrying")
             return
-        over = DROPPED if policy == "drop" else DEAD_LETTERED
-        logger.warning("bridge %s: message %s: %s", name, over, text)
+        outcome = DROPPED if policy == "drop" else DEAD_LETTERED
+        logger.warning("bridge %s: message %s: %s", name, outcome, text)
         self._held.settled(outgoing)
-        self._give_up(outgoing, over)
+        self._discard(outgoing, outcome)
 
-    def _put_back(self, refused: list[OutgoingMessage]) -> None:
+    def _retry_nacked(self, nacked: list[OutgoingMessage]) -> None:
         """Schedule nacked messages, and later unconfirmed ones, to be republished one at a time.
 
         Raises:
@@ -382,34 +393,34 @@ class Forwarder:
             EndFailed: Other publishes were not confirmed in time.
         """
         target, held = self._target, self._held
-        for outgoing in refused:
+        for outgoing in nacked:
             outgoing.number = 0  # its confirm has been consumed; do not ask for it again
-        text = f"the target nacked {self._describe(refused[0])}"
-        target.wait(0, 0 if self._stopping.is_set() else PATIENCE)
+        text = f"the target nacked {self._describe(nacked[0])}"
+        target.wait(0, 0 if self._stopping.is_set() else DRAIN_TIMEOUT)
         self._settle_confirmed()
-        held.sent.extendleft(reversed(refused))
+        held.sent.extendleft(reversed(nacked))
         if target.unconfirmed:
             raise EndFailed(
                 target, TimeoutError(f"no answer to the remaining publishes after {text}")
             )
-        held.one_by_one(len(held.take_back()))
-        self._window.under_way = 0
-        raise TargetBusy(f"to {target.where}: {text}")
+        held.slow_start(len(held.reset_sent()))
+        self._window.in_flight = 0
+        raise TargetBusy(f"to {target.url}: {text}")
 
     def _recover(self, error: Exception) -> None:
         """Record a failure, close the end that failed, and wait before the next attempt."""
         idle = not len(self._held) and self._target.is_open
         errors = self._health.errors
-        at_once = isinstance(error, EndFailed) and self._close_end(error)
+        retry_now = isinstance(error, EndFailed) and self._close_end(error)
         if self._health.errors == errors:  # otherwise a more specific error was just recorded
-            self._health.went_wrong(str(error))
-        if at_once or self._stopping.is_set():
+            self._health.record_error(str(error))
+        if retry_now or self._stopping.is_set():
             return
-        self._health.now_in("retrying")
+        self._health.set_state("retrying")
         if self._logged != "failure" and not idle:
             self._logged = "failure"
             logger.warning("bridge %s: %s; retrying", self.link.name, error)
-        self._pause(next(self._waits))
+        self._pause(next(self._retry_delays))
 
     def _close_end(self, failed: EndFailed) -> bool:
         """Close a failed end, so that its unsettled messages are delivered or published again.
@@ -422,8 +433,8 @@ class Forwarder:
             return self._close_target(failed.__cause__)
         failed.end.close()
         self._held.clear()
-        self._suspect.proven()
-        self._leaving = self._window.under_way = 0
+        self._suspect.pop_suspect()
+        self._confirmed_count = self._window.in_flight = 0
         return False
 
     def _close_target(self, error: BaseException | None) -> bool:
@@ -431,7 +442,7 @@ class Forwarder:
         was_open = target.is_open
         try:
             self._settle_confirmed()
-            unanswered = held.take_back()
+            unanswered = held.reset_sent()
             target.close()
             if not was_open:
                 self._source.pause()
@@ -440,29 +451,29 @@ class Forwarder:
             return self._close_end(failed)
         if not unanswered or isinstance(error, TimeoutError):
             return False
-        for_one = is_for_one_message(error)
+        for_one = is_message_error(error)
         if len(unanswered) > 1:
-            again = [each for each in unanswered if each.doubted]
-            held.one_by_one(len(again))
+            again = [each for each in unanswered if each.in_failed_batch]
+            held.slow_start(len(again))
             for each in unanswered:
-                each.doubted = True
+                each.in_failed_batch = True
             return for_one
         [outgoing] = unanswered
-        if for_one or outgoing.alone:
+        if for_one or outgoing.send_alone:
             held.unsent.remove(outgoing)
-            outgoing.alone = True
-            self._refuse(outgoing, str(error), self.link.unfit)
+            outgoing.send_alone = True
+            self._handle_rejection(outgoing, str(error), self.link.unfit)
             return True
         others_may_pass = self.link.confirm_window > 1 or self.link.unfit != "retry"
-        return self._suspect.lost_with(held, error, self._clock(), others_may_pass)
+        return self._suspect.on_connection_lost(held, error, self._clock(), others_may_pass)
 
     def _settle_confirmed(self) -> None:
         """Ack the messages that the target has already confirmed, without waiting for recovery."""
         held = self._held
         others = []
-        for outgoing, ok in held.answered(self._target.answer, 0):
+        for outgoing, ok in held.pop_answered(self._target.answer, 0):
             if ok and outgoing.returned is None:
-                self._taken(outgoing)
+                self._on_confirmed(outgoing)
             else:
                 outgoing.number = 0  # its confirm has been consumed; do not ask for it again
                 others.append(outgoing)
@@ -476,7 +487,7 @@ class Forwarder:
                 try:
                     self._measure()
                 except EndFailed as error:
-                    self._health.went_wrong(str(error))
+                    self._health.record_error(str(error))
                     self._close_end(error)
             step = min(seconds, self.link.lag_interval)
             self._stopping.wait(step)
@@ -487,25 +498,25 @@ class Forwarder:
         source, target = self._source, self._target
         with suppress(EndFailed, TargetBusy):
             if source.is_open and target.is_open:
-                target.wait(0, PATIENCE)
+                target.wait(0, DRAIN_TIMEOUT)
                 self._settle()
         with suppress(EndFailed):
             if source.is_open:
-                source.give_back()
+                source.requeue_unsettled()
                 self._held.clear()
                 self._measured_at = NEVER
                 self._measure()
-        self._health.now_in("stopped")
+        self._health.set_state("stopped")
         logger.info("bridge %s: stopped, %d forwarded", self.link.name, self._health.forwarded)
 
 
-def _doubling_waits(seconds: float) -> Iterator[float]:
+def _exponential_backoff(seconds: float) -> Iterator[float]:
     """Yield exponentially increasing retry delays for an unfit message.
 
     The target is unlikely ever to accept such a message. Each attempt sends the whole message and
     may cause the target to close the connection.
     """
-    seconds = max(seconds, SHORTEST)
+    seconds = max(seconds, MIN_BACKOFF)
     while True:
         yield seconds
-        seconds = min(2 * seconds, LONGEST)
+        seconds = min(2 * seconds, MAX_BACKOFF)

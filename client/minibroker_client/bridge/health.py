@@ -68,12 +68,12 @@ class Health:
     them. They stay unacked at the source.
     """
 
-    def now_in(self, state: State) -> None:
+    def set_state(self, state: State) -> None:
         """Set the state, and update `since` if the state changed."""
         if state != self.state:
             self.state, self.since = state, _now()
 
-    def went_wrong(self, error: str) -> None:
+    def record_error(self, error: str) -> None:
         """Count an error and store its message and time."""
         self.errors += 1
         self.last_error = error

@@ -27,22 +27,22 @@ from ..settings.spelling import spelled
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
 from ..transport.dialling import TLS_OPTIONS
-from .places import EndConnection, parameters_of
+from .locations import EndConnection, parameters_of
 
 SIDES = "from", "to"
-END = "bridge_end"
+END_OPTION = "bridge_end"
 """The transport option that passes `(link, side)` to a bridge-only transport such as MQTT."""
-NOTES = "bridge_notes"
+NOTES_OPTION = "bridge_notes"
 """The transport option with a dictionary in which such a transport keeps state across
 reconnects.
 """
 HEARTBEAT = 6
 """The default heartbeat interval, in seconds. A dead network is detected after two intervals."""
-FIRST_WAIT = 0.5
+DEFAULT_INTERVAL_START = 0.5
 """The default of `interval_start`, in seconds."""
 _SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.where.split())
 """The URL schemes for which all transport options are known, and can be validated."""
-_OURS = frozenset({"file", "memory"})
+_IN_PROCESS_SCHEMES = frozenset({"file", "memory"})
 """The URL schemes whose broker runs in this process."""
 Where = str | Sequence[str] | EmbeddedBroker
 """A URL, a list of URLs for failover, or an in-process broker."""
@@ -50,9 +50,9 @@ Policy = Literal["retry", "drop", "dead-letter"]
 """How to handle an undeliverable message: retry it indefinitely, delete it, or dead-letter it
 through the source queue's `x-dead-letter-exchange`.
 """
-_CALLED = {"source": "from", "target": "to"}
+_TOML_NAMES = {"source": "from", "target": "to"}
 """The fields that have another name in TOML and on the command line. `from` is a Python keyword."""
-_ALSO = {**_CALLED, "from_options": "source_options", "to_options": "target_options"}
+_SETTING_HINTS = {**_TOML_NAMES, "from_options": "source_options", "to_options": "target_options"}
 """Likely mistakes in setting names, mapped to the name to suggest."""
 _REQUIRED = ("from", "queue", "to", "exchange")
 
@@ -64,7 +64,7 @@ class LinkError(ValueError):
     """
 
 
-def _is_text(value: object) -> bool:
+def _is_string(value: object) -> bool:
     return isinstance(value, str)
 
 
@@ -72,34 +72,36 @@ def _is_table(value: object) -> bool:
     return isinstance(value, Mapping)
 
 
-def _are_texts(value: Any) -> bool:
-    return isinstance(value, Collection) and not _is_text(value) and all(map(_is_text, value))
+def _are_strings(value: Any) -> bool:
+    return isinstance(value, Collection) and not _is_string(value) and all(map(_is_string, value))
 
 
 def _are_sides(value: Any) -> bool:
-    return value is None or isinstance(value, bool) or (_are_texts(value) and {*value} <= {*SIDES})
+    return (
+        value is None or isinstance(value, bool) or (_are_strings(value) and {*value} <= {*SIDES})
+    )
 
 
 def _is_number(value: Any) -> bool:
     return isinstance(value, (int, float)) and not isinstance(value, bool) and value >= 0
 
 
-_WANTED: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
-    ("a string", _is_text, ("name",)),
-    ("a string", lambda value: value is None or _is_text(value), ("routing_key",)),
-    ("a queue name", lambda value: _is_text(value) and value != "", ("queue",)),
-    ("an exchange name", _is_text, ("exchange",)),
+_VALIDATORS: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
+    ("a string", _is_string, ("name",)),
+    ("a string", lambda value: value is None or _is_string(value), ("routing_key",)),
+    ("a queue name", lambda value: _is_string(value) and value != "", ("queue",)),
+    ("an exchange name", _is_string, ("exchange",)),
     ("a table", _is_table, ("routing_keys", "match_headers", "bindings")),
     ("a table", _is_table, ("source_options", "target_options")),
     ("a table", lambda value: value is None or _is_table(value), ("queue_arguments",)),
-    ("a table of strings", lambda value: _are_texts(value.values()), ("routing_keys",)),
+    ("a table of strings", lambda value: _are_strings(value.values()), ("routing_keys",)),
     (
         "a table of strings or lists of strings",
-        lambda value: all(_is_text(each) or _are_texts(each) for each in value.values()),
+        lambda value: all(_is_string(each) or _are_strings(each) for each in value.values()),
         ("bindings",),
     ),
-    ("a list of strings", lambda value: value is None or _are_texts(value), ("allow_headers",)),
-    ("a list of strings", _are_texts, ("deny_headers", "opposite")),
+    ("a list of strings", lambda value: value is None or _are_strings(value), ("allow_headers",)),
+    ("a list of strings", _are_strings, ("deny_headers", "opposite")),
     ("a non-negative number", _is_number, ("interval_start", "interval_step", "interval_max")),
     ("a non-negative number", _is_number, ("rate", "lag_interval", "confirm_timeout", "jitter")),
     ("greater than 0", lambda value: value > 0, ("rate", "lag_interval", "confirm_timeout")),
@@ -216,7 +218,7 @@ class BridgeLink:
     """How to handle a message that the target can never accept, such as an oversized one:
     `"retry"`, `"drop"` or `"dead-letter"`.
     """
-    interval_start: float = FIRST_WAIT
+    interval_start: float = DEFAULT_INTERVAL_START
     """Seconds to wait before the first retry, when the source or target is unreachable or returns
     an error.
     """
@@ -240,7 +242,7 @@ class BridgeLink:
         try:
             _check_settings(self)
             digest = self._check_ends()
-            _check_together(self)
+            _check_conflicts(self)
         except ValueError as error:
             raise LinkError(f"link {self.name!r}: {error}") from None
         if is_unnamed:
@@ -279,8 +281,8 @@ class BridgeLink:
         connection = EndConnection(where, transport_options=options, heartbeat=HEARTBEAT)
         for place in parameters_of(connection):
             if is_end(place.transport):
-                connection.transport_options[END] = self, side
-                connection.transport_options.setdefault(NOTES, {})
+                connection.transport_options[END_OPTION] = self, side
+                connection.transport_options.setdefault(NOTES_OPTION, {})
                 transport: Any = get_end(place.transport)
                 transport.check(replace(place, password=None).address(connection.transport_options))
         return connection
@@ -291,12 +293,12 @@ class BridgeLink:
             None, self.interval_start, self.interval_step, self.interval_max, jitter=self.jitter
         )
 
-    def tokens(self) -> float:
+    def burst_size(self) -> float:
         """Return `burst`, or its default if it is unset."""
         return self.burst if self.burst is not None else max(1.0, self.rate / 10)
 
 
-def sides(link: BridgeLink) -> tuple[str, ...]:
+def sides_to_declare(link: BridgeLink) -> tuple[str, ...]:
     """Return the sides, `"from"` and `"to"`, that the link's `declare` setting selects."""
     if isinstance(link.declare, bool) or link.declare is None:
         return SIDES if link.declare else ()
@@ -305,13 +307,13 @@ def sides(link: BridgeLink) -> tuple[str, ...]:
 
 def _check_settings(link: BridgeLink) -> None:
     """Raise `ValueError` for the first setting that has an invalid type or value."""
-    for wanted, is_it, settings in _WANTED:
+    for expected, is_valid, settings in _VALIDATORS:
         for setting in settings:
             value = getattr(link, setting)
-            if not is_it(value):
-                raise ValueError(f"{setting} must be {wanted}, got {value!r}")
+            if not is_valid(value):
+                raise ValueError(f"{setting} must be {expected}, got {value!r}")
     for side, where in (("from", link.source), ("to", link.target)):
-        is_wrong_list = isinstance(where, (list, tuple)) and not _are_texts(where)
+        is_wrong_list = isinstance(where, (list, tuple)) and not _are_strings(where)
         if is_wrong_list or isinstance(where, (bool, int, float, Mapping)) or not where:
             raise ValueError(f"{side} must be a URL, got {where!r}")
 
@@ -324,10 +326,10 @@ def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
     places = parameters_of(connection)
     families = {family_of(each.transport) for each in places}
     if families <= _SCHEMES:
-        mine = [option.name for option in OPTIONS if option.is_for_any(families)]
+        supported = [option.name for option in OPTIONS if option.is_for_any(families)]
         for name in options:
             if not any(name == option.name for option in (*OPTIONS, *KOMBUS)):
-                raise ValueError(f"unknown option {name!r}{meant(str(name), mine)}")
+                raise ValueError(f"unknown option {name!r}{meant(str(name), supported)}")
     for given in (options.get("ssl"), *(place.ssl for place in places)):
         for name in given if isinstance(given, Mapping) else ():
             if name not in TLS_OPTIONS:
@@ -335,9 +337,9 @@ def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
                 raise ValueError(f"unknown TLS option {name!r}{known}")
 
 
-def _check_together(link: BridgeLink) -> None:
+def _check_conflicts(link: BridgeLink) -> None:
     """Raise `ValueError` if settings conflict with each other, or `queue_arguments` is invalid."""
-    if link.interval_start != FIRST_WAIT and link.interval_start > link.interval_max:
+    if link.interval_start != DEFAULT_INTERVAL_START and link.interval_start > link.interval_max:
         raise ValueError(
             f"interval_start ({link.interval_start}) must not exceed interval_max "
             f"({link.interval_max})"
@@ -353,15 +355,15 @@ def _check_arguments(link: BridgeLink) -> None:
     if not arguments:
         return
     for name in arguments:
-        like = "" if name in QUEUE_ARGUMENTS else meant(str(name), QUEUE_ARGUMENTS)
-        if like:
-            raise ValueError(f"queue_arguments: unknown argument {name!r}{like}")
+        hint = "" if name in QUEUE_ARGUMENTS else meant(str(name), QUEUE_ARGUMENTS)
+        if hint:
+            raise ValueError(f"queue_arguments: unknown argument {name!r}{hint}")
     if arguments.get("x-queue-type") == "stream":
         raise ValueError(
             "queue_arguments: a stream cannot be a source, because acks do not remove its "
             "messages; use a classic or quorum queue"
         )
-    if link.source_connection().parameters.transport in _OURS:
+    if link.source_connection().parameters.transport in _IN_PROCESS_SCHEMES:
         declared = QueueDeclaration(link.queue, durable=True, arguments=dict(arguments))
         try:
             parse_queue(declared, get_profile())
@@ -408,25 +410,27 @@ def read_links(path: str | PathLike[str]) -> list[BridgeLink]:
     if not isinstance(tables, list) or not tables:
         raise LinkError(f"{path}: no [[link]] table found")
     try:
-        return [link_from(table) for table in tables]
+        return [link_from_table(table) for table in tables]
     except LinkError as error:
         raise LinkError(f"{path}: {error}") from None
 
 
-def link_from(table: Any) -> BridgeLink:
+def link_from_table(table: Any) -> BridgeLink:
     """Create a link from a `[[link]]` table. Raises `LinkError` if the table is invalid."""
     if not isinstance(table, Mapping):
         raise LinkError(f"a link must be a table, got {table!r}")
     named = f"link {table['name']!r}" if "name" in table else "unnamed link"
-    known = {_CALLED.get(each.name, each.name) for each in fields(BridgeLink)}
+    known = {_TOML_NAMES.get(each.name, each.name) for each in fields(BridgeLink)}
     for setting in sorted(table):
         if setting not in known:
-            like = _ALSO.get(str(setting)) or nearest(str(setting), known)
-            more = ", ".join(sorted(known)) if like is None else f"did you mean {like!r}?"
+            suggestion = _SETTING_HINTS.get(str(setting)) or nearest(str(setting), known)
+            more = (
+                ", ".join(sorted(known)) if suggestion is None else f"did you mean {suggestion!r}?"
+            )
             raise LinkError(f"{named}: unknown setting {setting!r} ({more})")
     for setting in _REQUIRED:
         if setting not in table:
             raise LinkError(f"{named}: {setting!r} is missing")
-    back = {called: setting for setting, called in _CALLED.items()}
-    settings = {back.get(str(each), str(each)): value for each, value in table.items()}
+    field_names = {called: setting for setting, called in _TOML_NAMES.items()}
+    settings = {field_names.get(str(each), str(each)): value for each, value in table.items()}
     return BridgeLink(**settings)

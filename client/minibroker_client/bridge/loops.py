@@ -18,7 +18,7 @@ from ..settings.options import family_of
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
 from .link import BridgeLink, LinkError
-from .places import places_of
+from .locations import locations_of
 from .transforms import key_map
 
 _THIS_PROCESS = secrets.token_hex(8)
@@ -32,45 +32,46 @@ def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
     A reverse link leads from the link's target to its source. Links within one broker get no
     opposites, because they typically pass messages on to each other.
     """
-    ways = [(one, _end(one.source_connection()), _end(one.target_connection())) for one in links]
-    made: list[BridgeLink] = []
-    for link, source, target in ways:
-        back = [other.name for other, begin, end in ways if begin & target and end & source]
+    routes = [
+        (one, _end_identity(one.source_connection()), _end_identity(one.target_connection()))
+        for one in links
+    ]
+    result: list[BridgeLink] = []
+    for link, source, target in routes:
+        back = [other.name for other, begin, end in routes if begin & target and end & source]
         is_within = {place for place, _ in source} & {place for place, _ in target}
-        made.append(replace(link, opposite=[*link.opposite, *(() if is_within else back)]))
-    return made
+        result.append(replace(link, opposite=[*link.opposite, *(() if is_within else back)]))
+    return result
 
 
-def _end(connection: Connection) -> set[tuple[object, str]]:
+def _end_identity(connection: Connection) -> set[tuple[object, str]]:
     """Return a connection's locations, each paired with the URL query.
 
     For MQTT, the query contains the protocol version or the prefix.
     """
-    return {(place, connection.parameters.query) for place in places_of(connection)}
+    return {(place, connection.parameters.query) for place in locations_of(connection)}
 
 
-def refuse_circles(links: Sequence[BridgeLink]) -> None:
+def reject_cycles(links: Sequence[BridgeLink]) -> None:
     """Raise `LinkError` if the links would forward a message back into a queue that
     it came from.
     """
-    targets = [(places_of(link.target_connection()), _feeds(link)) for link in links]
-    ways: TopologicalSorter[int] = TopologicalSorter()
+    targets = [(locations_of(link.target_connection()), _feeds(link)) for link in links]
+    graph: TopologicalSorter[int] = TopologicalSorter()
     for number, link in enumerate(links):
-        source = places_of(link.source_connection())
+        source = locations_of(link.source_connection())
         before = [other for other, (to, feeds) in enumerate(targets) if source & to and feeds(link)]
-        ways.add(number, *before)
+        graph.add(number, *before)
     try:
-        ways.prepare()
+        graph.prepare()
     except CycleError as error:
-        circle = [links[number] for number in error.args[1][:-1]]
-        first = circle[0]
+        cycle = [links[number] for number in error.args[1][:-1]]
+        first = cycle[0]
         place = f"queue {first.queue!r} of {first.source_connection().as_uri()}"
-        if len(circle) == 1:
+        if len(cycle) == 1:
             text = f"link {first.name!r} forwards"
         else:
-            text = (
-                f"links {', '.join(repr(each.name) for each in circle)} form a loop: they forward"
-            )
+            text = f"links {', '.join(repr(each.name) for each in cycle)} form a loop: they forward"
         raise LinkError(f"{text} from {place} back into the same queue") from None
 
 
@@ -91,7 +92,7 @@ def _family(connection: Connection) -> str:
     return family_of(connection.parameters.transport)
 
 
-def refuse_own_queue(connection: TransportConnection, link: BridgeLink, side: str) -> None:
+def reject_self_loop(connection: TransportConnection, link: BridgeLink, side: str) -> None:
     """Raise `NotAllowed` if the target is the link's own source queue under a different address.
 
     Comparing URLs cannot detect this. The source side therefore declares an exclusive marker queue,
@@ -100,10 +101,10 @@ def refuse_own_queue(connection: TransportConnection, link: BridgeLink, side: st
     families = {_family(link.source_connection()), _family(link.target_connection())}
     if not (families <= _BROKERS and _feeds(link)(link)):
         return
-    mark = f"minibroker-bridge-{_THIS_PROCESS}-{id(link):x}"
+    marker = f"minibroker-bridge-{_THIS_PROCESS}-{id(link):x}"
     channel = connection.channel(Listener())
     try:
-        channel.call(QueueDeclare(mark, exclusive=side == "from", passive=side == "to"))
+        channel.call(QueueDeclare(marker, exclusive=side == "from", passive=side == "to"))
     except NotFound:
         return
     except ChannelException:

@@ -9,7 +9,7 @@ from typing import Self
 from .forwarding import Forwarder
 from .health import Health
 from .link import BridgeLink, LinkError
-from .loops import refuse_circles, with_opposites
+from .loops import reject_cycles, with_opposites
 
 
 class Bridge:
@@ -53,9 +53,9 @@ class Bridge:
         for name in names:
             if names.count(name) > 1:
                 raise LinkError(f"two links are named {name!r}; give each link a unique name")
-        made = with_opposites(links)
-        refuse_circles(made)
-        self._forwarders = [Forwarder(link) for link in made]
+        linked = with_opposites(links)
+        reject_cycles(linked)
+        self._forwarders = [Forwarder(link) for link in linked]
         self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
@@ -101,10 +101,10 @@ class Bridge:
             `True` if no link is running, or `False` if the timeout expired first.
         """
         end = None if timeout is None else time.monotonic() + timeout
-        begun = self._forwarders if self._threads else []
-        for each in begun:
+        started = self._forwarders if self._threads else []
+        for each in started:
             each.ended.wait(None if end is None else max(0.0, end - time.monotonic()))
-        return all(each.ended.is_set() for each in begun)
+        return all(each.ended.is_set() for each in started)
 
     def health(self) -> dict[str, Health]:
         """Report the state and counters of each link.

@@ -18,19 +18,19 @@ from ..exceptions import MiniBrokerClientError
 from ..transport.base import Delivery, PropertyValues, PublishedMessage
 from .link import BridgeLink
 
-HIGH = 5
+QUORUM_HIGH_PRIORITY = 5
 """The lowest priority that a quorum queue treats as high."""
-HOPS = "x-minibroker-bridge"
+HOPS_HEADER = "x-minibroker-bridge"
 """The header that lists the names of the links that a message has passed through."""
-_ID = "mbb-"
+_ID_PREFIX = "mbb-"
 """The prefix of the message IDs that a link generates."""
-_KEPT = tuple(name for name in FIELDS if name not in {"headers", "user_id"})
+_FORWARDED_PROPERTIES = tuple(name for name in FIELDS if name not in {"headers", "user_id"})
 """The properties that are copied unchanged. `user_id` is omitted, because the target would compare
 it with the bridge's login.
 """
-_COUNTS = frozenset({"x-acquired-count", "x-delivery-count"})
+_DELIVERY_COUNT_HEADERS = frozenset({"x-acquired-count", "x-delivery-count"})
 """The headers that a queue updates on each redelivery."""
-OFTEN = 10
+DELIVERY_COUNT_WARNING = 10
 """The delivery count that triggers a warning: half of RabbitMQ 4's default delivery limit."""
 DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
@@ -43,10 +43,10 @@ class SourceQueue:
     def __init__(self, arguments: Mapping[str, Any] | None) -> None:
         """Derive the rules from the source queue's arguments, which are `None` if unknown."""
         known = arguments or {}
-        self._top = int(known.get("x-max-priority") or 0)
+        self._max_priority = int(known.get("x-max-priority") or 0)
         self._quorum = known.get("x-queue-type") == "quorum"
 
-    def note(self, outgoing: OutgoingMessage, delivery: Delivery, now: float) -> None:
+    def annotate(self, outgoing: OutgoingMessage, delivery: Delivery, now: float) -> None:
         """Set the priority level and expiry times of a message that was received at `now`."""
         priority = outgoing.values.get("priority")
         queue: Any = getattr(delivery, "queue", None)
@@ -61,17 +61,19 @@ class SourceQueue:
             left = (expires - queue.vhost.now()) / 1000
             outgoing.expires = now + left
             if own is not None:
-                outgoing.lives = now + max(left, _lives(int(own), queue.settings.message_ttl, left))
+                outgoing.target_expires = now + max(
+                    left, _remaining_ttl(int(own), queue.settings.message_ttl, left)
+                )
         elif own is not None and str(own).isdecimal():
-            outgoing.expires = outgoing.lives = now + int(own) / 1000
+            outgoing.expires = outgoing.target_expires = now + int(own) / 1000
 
     def _level(self, priority: int) -> int:
         if self._quorum:
-            return HIGH if priority >= HIGH else 0
-        return min(priority, self._top)
+            return QUORUM_HIGH_PRIORITY if priority >= QUORUM_HIGH_PRIORITY else 0
+        return min(priority, self._max_priority)
 
 
-def danger_in(queue: str, delivery: Delivery) -> str | None:
+def message_loss_warning(queue: str, delivery: Delivery) -> str | None:
     """Return a warning if a consumer's first delivery suggests that messages may be lost.
 
     AMQP does not report a queue's type, so the headers are the only evidence of a stream, or of a
@@ -87,7 +89,7 @@ def danger_in(queue: str, delivery: Delivery) -> str | None:
             "consuming are skipped"
         )
     returns = headers.get("x-delivery-count")
-    if delivery.redelivered and isinstance(returns, int) and returns >= OFTEN:
+    if delivery.redelivered and isinstance(returns, int) and returns >= DELIVERY_COUNT_WARNING:
         return (
             f"a message has been requeued {returns} times in queue {queue!r} and will be "
             "dead-lettered or dropped at the delivery limit (20 by default since RabbitMQ 4)"
@@ -95,14 +97,14 @@ def danger_in(queue: str, delivery: Delivery) -> str | None:
     return None
 
 
-def _lives(own: int, queues: int | None, left: float) -> float:
+def _remaining_ttl(message_ttl: int, queue_ttl: int | None, left: float) -> float:
     """Return the seconds that remain of a message's own TTL, after its time in the source queue.
 
     `message_ttl` and `queue_ttl` are in milliseconds. `left` is the number of seconds until the
     message expires in that queue.
     """
-    age = min(own, own if queues is None else queues) / 1000 - left
-    return own / 1000 - max(0.0, age)
+    age = min(message_ttl, message_ttl if queue_ttl is None else queue_ttl) / 1000 - left
+    return message_ttl / 1000 - max(0.0, age)
 
 
 @dataclass(slots=True, eq=False)
@@ -131,21 +133,21 @@ class OutgoingMessage:
     """The priority level in the source queue. Higher levels are published first."""
     expires: float | None = None
     """The time at which the message expires in the source queue."""
-    lives: float | None = None
+    target_expires: float | None = None
     """The time at which the message expires at the target, or `None` if it has no TTL
     of its own.
     """
     sent_at: float = 0.0
     """The time of the latest publish."""
-    answered_then: int = 0
+    answered_bytes_at_send: int = 0
     """The total bytes that the target had acked or nacked at the time of the latest publish."""
-    losses: int = 0
+    connection_losses: int = 0
     """The number of consecutive connection losses while only this message was in flight."""
-    doubted: bool = False
+    in_failed_batch: bool = False
     """Whether this was one of several messages in flight when a connection was lost."""
-    late: int = 0
+    confirm_timeouts: int = 0
     """The number of times that the confirm for this message has timed out."""
-    alone: bool = False
+    send_alone: bool = False
     """Whether this must be the only message in flight, because it has broken a
     connection before.
     """
@@ -171,7 +173,7 @@ class Transforms:
             text = f"cannot decode the message properties: {error}"
             return OutgoingMessage(delivery.tag, "", b"", {}, unfit=text)
         headers = properties.headers or {}
-        hops = headers.get(HOPS, ())
+        hops = headers.get(HOPS_HEADER, ())
         # an MQTT server turns a one-item list into a string
         if not isinstance(hops, (list, tuple)):
             hops = [hops] if isinstance(hops, str) else ()
@@ -180,14 +182,18 @@ class Transforms:
             return OutgoingMessage(delivery.tag, "", b"", {}, LOOPED)
         if self._match and not self._matches(headers):
             return OutgoingMessage(delivery.tag, "", b"", {}, FILTERED)
-        values = {name: value for name in _KEPT if (value := getattr(properties, name)) is not None}
+        values = {
+            name: value
+            for name in _FORWARDED_PROPERTIES
+            if (value := getattr(properties, name)) is not None
+        }
         passes = self._passes
         sent = dict(headers) if passes is None else {k: headers[k] for k in filter(passes, headers)}
-        sent[HOPS] = [*passed, self._name]
+        sent[HOPS_HEADER] = [*passed, self._name]
         values["headers"] = sent
         body = bytes(message.body)
         if not properties.message_id:
-            values["message_id"] = self._made_id(delivery, message, properties, body)
+            values["message_id"] = self._generate_id(delivery, message, properties, body)
         key = self._key(message.routing_key)
         return OutgoingMessage(delivery.tag, key, body, values, None, delivery.redelivered)
 
@@ -196,7 +202,7 @@ class Transforms:
             name in headers and headers[name] == value for name, value in self._match.items()
         )
 
-    def _made_id(
+    def _generate_id(
         self, delivery: Delivery, message: PublishedMessage, properties: PropertyValues, body: bytes
     ) -> str:
         """Generate a message ID that stays the same when the message is redelivered.
@@ -204,7 +210,11 @@ class Transforms:
         An in-process queue gives each entry a sequence number, `seq`, that survives a restart. If
         the source provides no such number, identical messages get identical IDs.
         """
-        headers = [each for each in (properties.headers or {}).items() if each[0] not in _COUNTS]
+        headers = [
+            each
+            for each in (properties.headers or {}).items()
+            if each[0] not in _DELIVERY_COUNT_HEADERS
+        ]
         parts = (
             self._name, self._queue, getattr(delivery, "seq", None), message.exchange,
             message.routing_key, str(properties.timestamp), properties.correlation_id,
@@ -212,7 +222,7 @@ class Transforms:
         )  # fmt: skip
         digest = blake2b(repr(parts).encode("utf-8", "surrogatepass"), digest_size=16)
         digest.update(body)
-        return _ID + digest.hexdigest()
+        return _ID_PREFIX + digest.hexdigest()
 
 
 def _name_filter(allow: Iterable[str] | None, deny: Iterable[str]) -> Callable[[str], bool] | None:
@@ -254,6 +264,6 @@ def topic_pattern(pattern: str) -> re.Pattern[str]:
 
     `*` matches exactly one word, and `#` matches zero or more words.
     """
-    signs = {"*": r"\.[^.]*", "#": r"(?:\.[^.]*)*"}
+    wildcards = {"*": r"\.[^.]*", "#": r"(?:\.[^.]*)*"}
     words = pattern.split(".")
-    return re.compile("".join(signs.get(word) or re.escape(f".{word}") for word in words))
+    return re.compile("".join(wildcards.get(word) or re.escape(f".{word}") for word in words))

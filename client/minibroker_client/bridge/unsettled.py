@@ -20,17 +20,17 @@ from ..transport.base import Returned
 from .transforms import OutgoingMessage
 
 _tag = attrgetter("tag")
-UNFIT = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid
+MESSAGE_ERRORS = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid
 """The errors with which a target closes a channel or connection because of a single message."""
-TOPIC = "access to topic"
+TOPIC_ACCESS_TEXT = "access to topic"
 """Identifies RabbitMQ's error for a forbidden routing key. Other keys may still be permitted."""
-STRIKES = 3
-SOON = 5.0
+LOSSES_BEFORE_SUSPECT = 3
+SUSPECT_WINDOW = 5.0
 """A connection loss within this many seconds of a publish may have been caused by that message."""
 
 
 @dataclass(slots=True, eq=False)
-class RefusedMessages:
+class RetryGroup:
     """A group of messages that the target rejects. Only the first is retried, as a
     probe for all.
     """
@@ -54,11 +54,11 @@ class UnsettledMessages:
         """The messages that are waiting to be published."""
         self.size = 0
         """The total size of all messages, in bytes."""
-        self._aside: dict[str | int, RefusedMessages] = {}
+        self._retry_groups: dict[str | int, RetryGroup] = {}
         """The messages set aside, by `_ordering_key` for a whole group, or else by delivery tag."""
-        self._step: int | None = None
+        self._in_flight_limit: int | None = None
         """The current limit on messages in flight. `None` means no limit."""
-        self._careful = 0
+        self._singles_left = 0
         """The number of messages still to be sent one at a time before the limit starts to grow."""
 
     def __len__(self) -> int:
@@ -72,16 +72,16 @@ class UnsettledMessages:
     def add(self, outgoing: OutgoingMessage) -> None:
         """Add a newly read message, ahead of any unsent messages with a lower priority."""
         self.size += outgoing.size
-        if self._aside and self._kind(outgoing) in self._aside:
-            self._aside[self._kind(outgoing)].messages.append(outgoing)
+        if self._retry_groups and self._ordering_key(outgoing) in self._retry_groups:
+            self._retry_groups[self._ordering_key(outgoing)].messages.append(outgoing)
             return
         unsent = self.unsent
-        place = len(unsent)
-        while place and unsent[place - 1].level < outgoing.level:
-            place -= 1
-        unsent.insert(place, outgoing)
+        index = len(unsent)
+        while index and unsent[index - 1].level < outgoing.level:
+            index -= 1
+        unsent.insert(index, outgoing)
 
-    def _kind(self, outgoing: OutgoingMessage) -> str:
+    def _ordering_key(self, outgoing: OutgoingMessage) -> str:
         """Return the key of the group within which this message must keep its order."""
         return "" if self._in_order else outgoing.routing_key
 
@@ -91,47 +91,49 @@ class UnsettledMessages:
         If the message was the probe of a retry group, the group's next message becomes due.
         """
         self.size -= outgoing.size
-        if self._aside:
-            for key in (self._kind(outgoing), outgoing.tag):
-                aside = self._aside.get(key)
+        if self._retry_groups:
+            for key in (self._ordering_key(outgoing), outgoing.tag):
+                aside = self._retry_groups.get(key)
                 if aside is not None and aside.due == inf:
                     aside.due = 0.0
                     if not aside.messages:
-                        del self._aside[key]
+                        del self._retry_groups[key]
 
     # -- Limit on messages in flight
 
-    def may_go(self, under_way: int) -> bool:
+    def can_publish(self, in_flight: int) -> bool:
         """Return whether the next unsent message may be published with `in_flight` unconfirmed."""
-        if self._step is not None and under_way >= self._step:
+        if self._in_flight_limit is not None and in_flight >= self._in_flight_limit:
             return False
         last = self.sent[-1] if self.sent else None
-        return last is None or not (last.alone or self.unsent[0].alone)
+        return last is None or not (last.send_alone or self.unsent[0].send_alone)
 
-    def one_by_one(self, count: int = 0) -> None:
+    def slow_start(self, count: int = 0) -> None:
         """Send the next `count` messages one at a time, then double the limit with each confirm."""
-        self._step, self._careful = 1, count
+        self._in_flight_limit, self._singles_left = 1, count
 
-    def _go_faster(self) -> None:
-        if self._careful:
-            self._careful -= 1
-        elif self._step is not None:
-            self._step = None if self._step > len(self) else 2 * self._step
+    def _ramp_up(self) -> None:
+        if self._singles_left:
+            self._singles_left -= 1
+        elif self._in_flight_limit is not None:
+            self._in_flight_limit = (
+                None if self._in_flight_limit > len(self) else 2 * self._in_flight_limit
+            )
 
     # -- Replies from the target
 
-    def came_back(self, returned: Returned) -> None:
+    def on_return(self, returned: Returned) -> None:
         """Mark the matching sent message as unroutable. The target still confirms it afterwards."""
         message = returned.message
-        named = message.properties.message_id, message.routing_key, message.body
+        identity = message.properties.message_id, message.routing_key, message.body
         for outgoing in tuple(self.sent):  # a copy, because any thread that reads may call this
-            is_it = outgoing.values.get("message_id"), outgoing.routing_key, outgoing.body
-            if outgoing.returned is None and is_it == named:
+            candidate = outgoing.values.get("message_id"), outgoing.routing_key, outgoing.body
+            if outgoing.returned is None and candidate == identity:
                 where = f"exchange {message.exchange!r}, routing key {message.routing_key!r}"
                 outgoing.returned = f"the message is unroutable ({returned.reply_text}; {where})"
                 return
 
-    def answered(
+    def pop_answered(
         self, answer: Callable[[int], bool | None], unanswered: int
     ) -> list[tuple[OutgoingMessage, bool]]:
         """Remove the sent messages that have been acked or nacked.
@@ -158,16 +160,16 @@ class UnsettledMessages:
         sent.extendleft(reversed(waiting))
         return found
 
-    def passed(self, outgoing: OutgoingMessage) -> None:
+    def on_confirmed(self, outgoing: OutgoingMessage) -> None:
         """Settle a message that the target accepted, and release its retry group, if any."""
-        if self._aside:
-            aside = self._aside.pop(self._kind(outgoing), None)
+        if self._retry_groups:
+            aside = self._retry_groups.pop(self._ordering_key(outgoing), None)
             if aside is not None:
                 self.unsent.extendleft(reversed(aside.messages))
         self.settled(outgoing)
-        self._go_faster()
+        self._ramp_up()
 
-    def take_back(self) -> list[OutgoingMessage]:
+    def reset_sent(self) -> list[OutgoingMessage]:
         """Move all sent messages back to the front of `unsent`, in order, and return them."""
         unanswered = list(self.sent)
         for outgoing in unanswered:
@@ -181,10 +183,10 @@ class UnsettledMessages:
     @property
     def aside(self) -> int:
         """The number of messages that are set aside, including any that are being retried."""
-        groups = self._aside.values()
+        groups = self._retry_groups.values()
         return sum(len(each.messages) + (each.due == inf) for each in groups)
 
-    def put_aside(
+    def set_aside(
         self, outgoing: OutgoingMessage, by_key: bool, waits: Iterator[float], now: float
     ) -> bool:
         """Set aside a rejected message, so that other messages can overtake it.
@@ -198,43 +200,47 @@ class UnsettledMessages:
         Returns:
             Whether a new retry group was created.
         """
-        kind = self._kind(outgoing)
-        together = by_key or self._in_order or kind in self._aside
+        kind = self._ordering_key(outgoing)
+        together = by_key or self._in_order or kind in self._retry_groups
         key = kind if together else outgoing.tag
-        aside = self._aside.get(key)
+        aside = self._retry_groups.get(key)
         if aside is not None:
             insort(aside.messages, outgoing, key=_tag)
             aside.due = min(aside.due, now + next(aside.waits))
             return False
-        self._aside[key] = RefusedMessages([outgoing], waits, now + next(waits))
+        self._retry_groups[key] = RetryGroup([outgoing], waits, now + next(waits))
         if key == kind:
-            self._aside[key].messages += [each for each in self.unsent if self._kind(each) == kind]
-            others = [each for each in self.unsent if self._kind(each) != kind]
+            self._retry_groups[key].messages += [
+                each for each in self.unsent if self._ordering_key(each) == kind
+            ]
+            others = [each for each in self.unsent if self._ordering_key(each) != kind]
             self.unsent.clear()  # modify in place: callers hold a reference to this deque
             self.unsent.extend(others)
         return True
 
     def retry_due(self, now: float) -> None:
         """Move the first message of each due retry group to the front of `unsent`."""
-        for aside in self._aside.values():
+        for aside in self._retry_groups.values():
             if aside.due <= now:
                 aside.due = inf
                 self.unsent.appendleft(aside.messages.pop(0))
 
     def _check(self) -> None:
-        aside = [each for group in self._aside.values() for each in group.messages]
+        aside = [each for group in self._retry_groups.values() for each in group.messages]
         held = [*self.sent, *self.unsent, *aside]
         assert len({each.tag for each in held}) == len(held), "a message is tracked twice"
         assert self.size >= sum(each.size for each in held), "the tracked size is too small"
         assert all(each.number for each in self.sent), "a sent message has no sequence number"
 
 
-def is_for_one_message(error: BaseException | None) -> bool:
+def is_message_error(error: BaseException | None) -> bool:
     """Return whether an error was caused by a single message, even if it does not say which."""
-    return isinstance(error, UNFIT) or (isinstance(error, AccessRefused) and TOPIC in str(error))
+    return isinstance(error, MESSAGE_ERRORS) or (
+        isinstance(error, AccessRefused) and TOPIC_ACCESS_TEXT in str(error)
+    )
 
 
-class SuspectMessage:
+class PoisonMessageDetector:
     """Determines whether a particular message causes the target to close the connection.
 
     A server may reject a message by closing the connection without an error, which looks the same
@@ -249,7 +255,7 @@ class SuspectMessage:
         self._suspect: OutgoingMessage | None = None
         self._reason = ""
 
-    def lost_with(
+    def on_connection_lost(
         self,
         held: UnsettledMessages,
         error: BaseException | None,
@@ -263,27 +269,29 @@ class SuspectMessage:
             ones.
         """
         outgoing = held.unsent[0]
-        if now - outgoing.sent_at > SOON:
+        if now - outgoing.sent_at > SUSPECT_WINDOW:
             return False
-        outgoing.losses += 1
-        if outgoing.losses < STRIKES and not isinstance(error, AccessRefused):
+        outgoing.connection_losses += 1
+        if outgoing.connection_losses < LOSSES_BEFORE_SUSPECT and not isinstance(
+            error, AccessRefused
+        ):
             return True
-        outgoing.losses = 0
+        outgoing.connection_losses = 0
         if self._suspect is not None:
-            self.acquit(held)
+            self.release_suspect(held)
             return False
         if len(held.unsent) == 1 or not others_may_pass:
             return False
         self._suspect, self._reason = held.unsent.popleft(), str(error)
         return True
 
-    def acquit(self, held: UnsettledMessages) -> None:
+    def release_suspect(self, held: UnsettledMessages) -> None:
         """Move the suspect, if there is one, back to the front of the unsent messages."""
         if self._suspect is not None:
             held.unsent.appendleft(self._suspect)
             self._suspect = None
 
-    def proven(self) -> tuple[OutgoingMessage, str] | None:
+    def pop_suspect(self) -> tuple[OutgoingMessage, str] | None:
         """Remove and return the suspect and its error message, or `None` if there is no suspect.
 
         If the target has just accepted another message, the suspect is proven to be the cause.

@@ -10,15 +10,15 @@ from math import inf
 
 from .transforms import OutgoingMessage
 
-SECONDS = 0.5
+TARGET_DELAY = 0.5
 """The time, in seconds, that the data in flight should take to send, beyond the round-trip time."""
-SMALL = 1 << 10
+SMALL_MESSAGE_SIZE = 1 << 10
 """The maximum size, in bytes, of a message whose confirm time measures latency, not bandwidth."""
-FARTHEST = 2.0
+MAX_ROUND_TRIP_TIME = 2.0
 """The upper bound for the round-trip time estimate, in seconds."""
-MOMENT = 1e-3
+MIN_DURATION = 1e-3
 """The shortest duration that can be measured reliably, in seconds."""
-FIRST, LEAST = 4 << 10, 2 << 10
+INITIAL_WINDOW, MIN_WINDOW = 4 << 10, 2 << 10
 """The initial and the minimum window size, in bytes."""
 
 
@@ -55,38 +55,40 @@ class SendWindow:
     the right size immediately.
     """
 
-    def __init__(self, distance: float = 0.0) -> None:
+    def __init__(self, round_trip_time: float = 0.0) -> None:
         """Create a window. `round_trip_time` is the initial estimate in seconds, or 0
         if unknown.
         """
-        self._distance = distance
+        self._round_trip_time = round_trip_time
         self._answered = 0
-        self.under_way = 0
+        self.in_flight = 0
         """The bytes that have been published but not confirmed."""
-        self.window: float = FIRST
+        self.window: float = INITIAL_WINDOW
 
     @property
     def is_full(self) -> bool:
         """Whether publishing must pause. An empty window admits one message of any size."""
-        return self.under_way >= self.window
+        return self.in_flight >= self.window
 
-    def went(self, outgoing: OutgoingMessage, now: float) -> None:
+    def on_publish(self, outgoing: OutgoingMessage, now: float) -> None:
         """Record that a message was published at `now`."""
         outgoing.sent_at = now
-        outgoing.answered_then = self._answered
-        self.under_way += outgoing.size
+        outgoing.answered_bytes_at_send = self._answered
+        self.in_flight += outgoing.size
 
-    def answered(self, outgoing: OutgoingMessage, now: float) -> None:
+    def on_answer(self, outgoing: OutgoingMessage, now: float) -> None:
         """Record an ack or nack for a message, and resize the window."""
-        in_use = 2 * self.under_way >= self.window
-        self.under_way -= outgoing.size
+        in_use = 2 * self.in_flight >= self.window
+        self.in_flight -= outgoing.size
         self._answered += outgoing.size
-        took = max(now - outgoing.sent_at, MOMENT)
-        if outgoing.size <= SMALL:
-            self._distance = min(self._distance or took, took)
-        distance = min(self._distance, FARTHEST)
-        speed = (self._answered - outgoing.answered_then) / took
-        window = max(LEAST, speed * (distance + SECONDS))
-        if in_use and took < distance + SECONDS / 2:  # latency is the limit, not bandwidth
+        took = max(now - outgoing.sent_at, MIN_DURATION)
+        if outgoing.size <= SMALL_MESSAGE_SIZE:
+            self._round_trip_time = min(self._round_trip_time or took, took)
+        round_trip_time = min(self._round_trip_time, MAX_ROUND_TRIP_TIME)
+        speed = (self._answered - outgoing.answered_bytes_at_send) / took
+        window = max(MIN_WINDOW, speed * (round_trip_time + TARGET_DELAY))
+        if (
+            in_use and took < round_trip_time + TARGET_DELAY / 2
+        ):  # latency is the limit, not bandwidth
             window = max(window, self.window + outgoing.size)
         self.window = window

@@ -11,13 +11,13 @@ from minibroker import Broker
 from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
-from minibroker_client.bridge.places import EndConnection, places_of
+from minibroker_client.bridge.locations import EndConnection, locations_of
 
 from .conftest import until
 
 
 def meet(one: Any, other: Any) -> bool:
-    return not places_of(EndConnection(one)).isdisjoint(places_of(EndConnection(other)))
+    return not locations_of(EndConnection(one)).isdisjoint(locations_of(EndConnection(other)))
 
 
 @pytest.mark.parametrize(

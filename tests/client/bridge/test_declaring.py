@@ -10,8 +10,8 @@ import pytest
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, LinkError
-from minibroker_client.bridge.declaring import in_directories
-from minibroker_client.bridge.link import sides
+from minibroker_client.bridge.declaring import with_directory_defaults
+from minibroker_client.bridge.link import sides_to_declare
 
 from .conftest import MakeLink, Side, until
 
@@ -68,9 +68,14 @@ def test_nothing_is_declared_by_default(far: Side, link: MakeLink) -> None:
 
 def test_a_dedicated_process_declares_in_data_directories(tmp_path: Path, link: MakeLink) -> None:
     up = link(source=f"file://{tmp_path}/spool", target="amqp://127.0.0.1:1/")
-    assert (sides(up), sides(in_directories(up))) == ((), ("from",))
-    assert sides(in_directories(link(source=f"file://{tmp_path}/spool", declare=False))) == ()
-    assert sides(link(declare=True)) == ("from", "to")
+    assert (sides_to_declare(up), sides_to_declare(with_directory_defaults(up))) == ((), ("from",))
+    assert (
+        sides_to_declare(
+            with_directory_defaults(link(source=f"file://{tmp_path}/spool", declare=False))
+        )
+        == ()
+    )
+    assert sides_to_declare(link(declare=True)) == ("from", "to")
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from minibroker.model.profile import PROFILES
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, QueueDelete
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.bridge.forwarding import Forwarder
-from minibroker_client.bridge.transforms import HOPS
+from minibroker_client.bridge.transforms import HOPS_HEADER
 from minibroker_client.transport.memory import MemoryChannel
 
 from ...proxy import Proxy
@@ -77,7 +77,7 @@ def test_unconfirmed_messages_stay_at_the_source(
 def test_stopping_before_a_confirm_leaves_the_message_at_the_source(
     near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.1)
+    monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.1)
     monkeypatch.setattr("minibroker_client.transport.socket_connection.PATIENCE", 0.1)
     with running(link(target=proxy.url())) as forwarder:
         until(lambda: forwarder.health().state == "running")
@@ -387,7 +387,7 @@ def test_filtered_and_looped_messages_are_deleted_and_counted(
 ) -> None:
     near.publish(b"1", headers={"go": True})
     near.publish(b"2")
-    near.publish(b"3", headers={"go": True, HOPS: ["up"]})
+    near.publish(b"3", headers={"go": True, HOPS_HEADER: ["up"]})
     near.publish(b"4", headers={"go": True})
     with running(link(match_headers={"go": True})) as forwarder:
         until(lambda: forwarder.health().forwarded == 2)

@@ -20,17 +20,17 @@ def it_is_later(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_since_is_when_the_state_changed() -> None:
     health = Health("up", since=THEN)
-    health.now_in("starting")
+    health.set_state("starting")
     assert health.since == THEN
-    health.now_in("running")
+    health.set_state("running")
     assert (health.state, health.since) == ("running", LATER)
 
 
 def test_the_last_error_stays_with_its_time() -> None:
     health = Health("up")
-    health.went_wrong("one")
-    health.went_wrong("two")
-    health.now_in("running")
+    health.record_error("one")
+    health.record_error("two")
+    health.set_state("running")
     assert (health.errors, health.last_error, health.last_error_at) == (2, "two", LATER)
 
 
@@ -45,7 +45,7 @@ def test_as_dict_is_json_serializable() -> None:
     health = Health("up", since=THEN)
     assert json.loads(json.dumps(health.as_dict()))["since"] == "2026-05-01T12:00:00+00:00"
     assert health.as_dict()["last_error_at"] is None
-    health.went_wrong("no")
+    health.record_error("no")
     assert health.as_dict()["last_error_at"] == "2026-05-01T12:00:09+00:00"
 
 
@@ -53,8 +53,8 @@ def test_str_shows_the_error_only_while_it_is_current() -> None:
     health = Health("up", since=THEN)
     assert str(health).endswith("0 forwarded, lag ?")
     health.lag = 7
-    health.went_wrong("it is away")
-    health.now_in("retrying")
+    health.record_error("it is away")
+    health.set_state("retrying")
     assert str(health).endswith("lag 7, last error: it is away")
-    health.now_in("running")
+    health.set_state("running")
     assert str(health).endswith("0 forwarded, lag 7")

@@ -12,7 +12,7 @@ from minibroker.wire.properties import FIELDS, Properties
 from minibroker_client.bridge.link import BridgeLink
 from minibroker_client.bridge.transforms import (
     FILTERED,
-    HOPS,
+    HOPS_HEADER,
     LOOPED,
     OutgoingMessage,
     Transforms,
@@ -53,7 +53,7 @@ def test_a_message_keeps_its_routing_key_body_and_properties() -> None:
     assert (made.routing_key, made.body) == ("k", b"b")
     assert made.values == {
         "content_type": "a/b", "priority": 3, "message_id": "m", "expiration": "9", "app_id": "a",
-        "headers": {HOPS: ["up"]},
+        "headers": {HOPS_HEADER: ["up"]},
     }  # fmt: skip
 
 
@@ -62,13 +62,15 @@ def test_user_id_is_not_forwarded() -> None:
 
 
 def test_the_hops_header_lists_the_links_in_order() -> None:
-    assert outgoing(headers={HOPS: ["first"]}).values["headers"] == {HOPS: ["first", "up"]}
-    assert outgoing(headers={HOPS: 7}).values["headers"] == {HOPS: ["up"]}
+    assert outgoing(headers={HOPS_HEADER: ["first"]}).values["headers"] == {
+        HOPS_HEADER: ["first", "up"]
+    }
+    assert outgoing(headers={HOPS_HEADER: 7}).values["headers"] == {HOPS_HEADER: ["up"]}
 
 
 @pytest.mark.parametrize("hops", [["up"], ["x", "down"], ("down",), "down"])
 def test_a_message_that_passed_this_link_or_its_opposite_is_skipped(hops: Any) -> None:
-    assert outgoing(headers={HOPS: hops}, opposite=["down"]).skipped == LOOPED
+    assert outgoing(headers={HOPS_HEADER: hops}, opposite=["down"]).skipped == LOOPED
 
 
 def test_only_messages_with_matching_headers_are_forwarded() -> None:
@@ -94,7 +96,7 @@ def test_headers_are_filtered_by_the_allow_and_deny_lists(
     settings: dict[str, Any], left: list[str]
 ) -> None:
     made = outgoing(headers={"a": 1, "b": 2, "x-1": 3}, **settings)
-    assert set(made.values["headers"]) == {*left, HOPS}
+    assert set(made.values["headers"]) == {*left, HOPS_HEADER}
 
 
 def test_a_fixed_routing_key_takes_precedence() -> None:

@@ -94,9 +94,9 @@ def test_an_invalid_setting_is_reported_with_its_value(
 
 
 def test_burst_defaults_to_a_tenth_of_the_rate() -> None:
-    assert BridgeLink(**USUAL, rate=50).tokens() == 5
-    assert BridgeLink(**USUAL, rate=2).tokens() == 1
-    assert BridgeLink(**USUAL, rate=2, burst=9).tokens() == 9
+    assert BridgeLink(**USUAL, rate=50).burst_size() == 5
+    assert BridgeLink(**USUAL, rate=2).burst_size() == 1
+    assert BridgeLink(**USUAL, rate=2, burst=9).burst_size() == 9
 
 
 def test_retry_delays_follow_the_settings() -> None:

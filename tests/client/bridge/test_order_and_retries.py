@@ -39,11 +39,11 @@ def test_confirmed_messages_are_removed_and_the_rest_is_republished_in_order(
     answers: list[bool | None], unsent: int
 ) -> None:
     state = held(len(answers), unsent)
-    found = state.answered(lambda number: answers[number - 1], answers.count(None))
+    found = state.pop_answered(lambda number: answers[number - 1], answers.count(None))
     expected = [(tag, ok) for tag, ok in enumerate(answers, 1) if ok is not None]
     assert [(outgoing.tag, ok) for outgoing, ok in found] == expected
     unanswered = [tag for tag, ok in enumerate(answers, 1) if ok is None]
-    assert tags(state.take_back()) == unanswered
+    assert tags(state.reset_sent()) == unanswered
     state._check()
     assert tags(state.unsent) == unanswered + [len(answers) + 1 + each for each in range(unsent)]
 
@@ -51,8 +51,8 @@ def test_confirmed_messages_are_removed_and_the_rest_is_republished_in_order(
 def test_a_failed_publish_has_no_confirm() -> None:
     state = held(1, 0)
     state.sent[0].number = -1
-    assert state.answered(lambda _: True, 0) == []
-    assert tags(state.take_back()) == [1]
+    assert state.pop_answered(lambda _: True, 0) == []
+    assert tags(state.reset_sent()) == [1]
 
 
 def test_a_message_overtakes_messages_of_a_lower_priority() -> None:
@@ -68,21 +68,21 @@ def returned(message_id: str) -> Returned:
 
 def test_a_returned_message_is_matched_by_its_id_and_republished() -> None:
     state = held(3, 0)
-    state.came_back(returned("2"))
-    state.came_back(returned("unknown"))
+    state.on_return(returned("2"))
+    state.on_return(returned("unknown"))
     assert [each.returned is not None for each in state.sent] == [False, True, False]
     assert state.sent[1].returned == (
         "the message is unroutable (NO_ROUTE; exchange 'e', routing key 'k')"
     )
-    assert [each.returned for each in state.take_back()] == [None, None, None]
+    assert [each.returned for each in state.reset_sent()] == [None, None, None]
 
 
 def test_two_messages_with_the_same_id_are_each_matched_to_one_return() -> None:
     state = held(2, 0)
     state.sent[1].values = state.sent[0].values
-    state.came_back(returned("1"))
+    state.on_return(returned("1"))
     assert state.sent[1].returned is None
-    state.came_back(returned("1"))
+    state.on_return(returned("1"))
     assert state.sent[1].returned is not None
 
 
@@ -90,54 +90,54 @@ def test_a_return_is_matched_by_body_if_two_messages_have_the_same_id() -> None:
     state = held(2, 0)
     state.sent[1].values = state.sent[0].values
     state.sent[0].body = b"routed"
-    state.came_back(returned("1"))
+    state.on_return(returned("1"))
     assert [each.returned is not None for each in state.sent] == [False, True]
 
 
 def test_the_in_flight_limit_ramps_up_after_a_connection_loss() -> None:
     state = held(0, 20)
-    state.one_by_one()
+    state.slow_start()
     at_once = []
     while state.unsent:
         sent = 0
-        while state.unsent and state.may_go(sent):
+        while state.unsent and state.can_publish(sent):
             outgoing = state.unsent.popleft()
             outgoing.number = outgoing.tag
             state.sent.append(outgoing)
             sent += 1
         at_once.append(sent)
-        for outgoing, _ in state.answered(lambda _: True, 0):
-            state.passed(outgoing)
+        for outgoing, _ in state.pop_answered(lambda _: True, 0):
+            state.on_confirmed(outgoing)
     assert at_once[0] == 1
     assert len(at_once) < 5
 
 
 def test_nacked_messages_are_republished_one_at_a_time() -> None:
     state = held(0, 5)
-    state.one_by_one(3)
+    state.slow_start(3)
     for _ in range(3):
-        assert state.may_go(0)
-        assert not state.may_go(1)
-        state.passed(state.unsent.popleft())
-    state.passed(state.unsent.popleft())
-    assert state.may_go(1)
+        assert state.can_publish(0)
+        assert not state.can_publish(1)
+        state.on_confirmed(state.unsent.popleft())
+    state.on_confirmed(state.unsent.popleft())
+    assert state.can_publish(1)
 
 
 def test_a_rejected_message_is_overtaken_and_retried() -> None:
     state = held(0, 3)
     refused = state.unsent.popleft()
-    assert state.put_aside(refused, False, repeat(5.0), now=0)
+    assert state.set_aside(refused, False, repeat(5.0), now=0)
     assert (tags(state.unsent), state.aside) == ([2, 3], 1)
     state.retry_due(4.0)
     assert tags(state.unsent) == [2, 3]
     state.retry_due(5.0)
     assert tags(state.unsent) == [1, 2, 3]
     assert state.aside == 1
-    assert not state.put_aside(state.unsent.popleft(), False, repeat(5.0), now=5)
+    assert not state.set_aside(state.unsent.popleft(), False, repeat(5.0), now=5)
     state.retry_due(9.0)
     assert tags(state.unsent) == [2, 3]
     state.retry_due(10.0)
-    state.passed(state.unsent.popleft())
+    state.on_confirmed(state.unsent.popleft())
     assert state.aside == 0
     state._check()
 
@@ -146,18 +146,18 @@ def test_messages_with_a_rejected_routing_key_wait_in_order() -> None:
     state = UnsettledMessages()
     for tag, key in enumerate("abab", 1):
         state.add(message(tag, key))
-    state.put_aside(state.unsent.popleft(), True, repeat(5.0), now=0)
+    state.set_aside(state.unsent.popleft(), True, repeat(5.0), now=0)
     state.add(message(5, "a"))
     assert (tags(state.unsent), state.aside) == ([2, 4], 3)
     state.retry_due(5.0)
     assert tags(state.unsent) == [1, 2, 4]
-    state.passed(state.unsent.popleft())
+    state.on_confirmed(state.unsent.popleft())
     assert (tags(state.unsent), state.aside) == ([3, 5, 2, 4], 0)
 
 
 def test_the_next_message_is_retried_when_the_probe_of_a_group_expires() -> None:
     state = held(0, 3)
-    state.put_aside(state.unsent.popleft(), True, repeat(5.0), now=0)
+    state.set_aside(state.unsent.popleft(), True, repeat(5.0), now=0)
     state.retry_due(5.0)
     for tag in (1, 2, 3):
         assert tags(state.unsent) == [tag]
@@ -170,25 +170,25 @@ def test_in_strict_order_all_messages_wait_for_a_rejected_one() -> None:
     state = UnsettledMessages(in_order=True)
     for tag, key in enumerate("abc", 1):
         state.add(message(tag, key))
-    state.put_aside(state.unsent.popleft(), False, repeat(5.0), now=0)
+    state.set_aside(state.unsent.popleft(), False, repeat(5.0), now=0)
     state.add(message(4))
     assert tags(state.unsent) == []
     state.retry_due(5.0)
     assert tags(state.unsent) == [1]
-    state.passed(state.unsent.popleft())
+    state.on_confirmed(state.unsent.popleft())
     assert tags(state.unsent) == [2, 3, 4]
 
 
 def test_a_message_that_broke_a_connection_is_sent_alone() -> None:
     state = held(0, 2)
-    state.unsent[0].alone = True
-    assert state.may_go(0)
+    state.unsent[0].send_alone = True
+    assert state.can_publish(0)
     state.sent.append(state.unsent.popleft())
-    assert not state.may_go(1)
+    assert not state.can_publish(1)
 
 
 def test_losing_the_source_clears_all_messages() -> None:
     state = held(2, 1)
-    state.one_by_one()
+    state.slow_start()
     state.clear()
     assert (len(state), state.size) == (0, 0)

@@ -61,7 +61,7 @@ def test_consuming_pauses_while_the_target_is_unreachable(
 def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
     near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.01)
+    monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.01)
     monkeypatch.setattr("minibroker_client.transport.socket_connection.PATIENCE", 0.01)
     near.raw.call(QueueDeclare("counted", durable=True, arguments=QUORUM))
     near.publish(*NUMBERS[:5], key="counted")
@@ -136,7 +136,7 @@ def test_a_missing_confirm_times_out(near: Side, link: MakeLink) -> None:
 def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
     near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.05)
+    monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.05)
     with TestBroker() as there, Connection(there.url) as own:
         raw = own.channel().raw
         raw.call(QueueDeclare("q", arguments={"x-max-length": 2, "x-overflow": "reject-publish"}))
@@ -292,8 +292,8 @@ def test_a_hanging_call_does_not_block_stopping(
     near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As of a library for some other system, that has a patience of its own."""
-    monkeypatch.setattr("minibroker_client.bridge.forwarding.GIVEN_UP", 0.1)
-    monkeypatch.setattr("minibroker_client.bridge.forwarding.MOMENT", 0.1)
+    monkeypatch.setattr("minibroker_client.bridge.forwarding.STOP_TIMEOUT", 0.1)
+    monkeypatch.setattr("minibroker_client.bridge.forwarding.ABORT_TIMEOUT", 0.1)
     begun, returns = threading.Event(), threading.Event()
 
     def publish(_: object, outgoing: object) -> None:
@@ -327,7 +327,7 @@ def test_a_hanging_call_is_reported_as_no_answer(
         really(target, outgoing)
 
     monkeypatch.setattr(TargetEnd, "publish", publish)
-    monkeypatch.setattr(TargetEnd, "has_own_patience", True)
+    monkeypatch.setattr(TargetEnd, "uses_driver_timeout", True)
     near.publish(b"1")
     with running(link(), clock=lambda: now[0]) as forwarder:
         assert begun.wait(20)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker_client.bridge.transforms import OutgoingMessage
-from minibroker_client.bridge.window import SECONDS, SendWindow, TokenBucket
+from minibroker_client.bridge.window import TARGET_DELAY, SendWindow, TokenBucket
 
 
 def longest_wait(speed: float, distance: float, size: int, seconds: float) -> tuple[float, float]:
@@ -23,12 +23,12 @@ def longest_wait(speed: float, distance: float, size: int, seconds: float) -> tu
     while now < seconds:
         while not window.is_full:
             outgoing = OutgoingMessage(1, "k", b"", {}, size=size)
-            window.went(outgoing, now)
+            window.on_publish(outgoing, now)
             free_at = max(free_at, now) + size / speed
             under_way.append((free_at + distance, outgoing))
             sent += size
         now, outgoing = under_way.popleft()
-        window.answered(outgoing, now)
+        window.on_answer(outgoing, now)
         longest = max(longest, now - outgoing.sent_at)
     return longest, sent / speed / seconds
 
@@ -40,7 +40,7 @@ def test_the_window_saturates_the_network_with_about_half_a_second_of_delay(
 ) -> None:
     longest, used = longest_wait(speed, distance, 300, 15)
     first = 4500 / speed  # before anything is known
-    assert longest < distance + max(2 * SECONDS, first) + 0.2
+    assert longest < distance + max(2 * TARGET_DELAY, first) + 0.2
     assert used > 0.6
 
 
@@ -48,16 +48,16 @@ def test_the_window_shrinks_immediately_when_the_network_slows_down() -> None:
     window, now = SendWindow(), 0.0
     for size, took in ((1000, 0.001), (1000, 0.001), (1000, 0.5)):
         outgoing = OutgoingMessage(1, "k", b"", {}, size=size)
-        window.went(outgoing, now)
+        window.on_publish(outgoing, now)
         now += took
-        window.answered(outgoing, now)
+        window.on_answer(outgoing, now)
     assert window.window == 2048
 
 
 def test_a_single_message_of_any_size_fits_the_window() -> None:
     window = SendWindow()
     assert not window.is_full
-    window.went(OutgoingMessage(1, "k", b"", {}, size=10**9), 0)
+    window.on_publish(OutgoingMessage(1, "k", b"", {}, size=10**9), 0)
     assert window.is_full
 
 

@@ -17,7 +17,7 @@ from minibroker_client.bridge.transforms import OutgoingMessage, SourceQueue
 def noted(delivery: Any, arguments: dict[str, Any] | None = None, **values: Any) -> OutgoingMessage:
     """At the time 100."""
     outgoing = OutgoingMessage(1, "k", b"", values)
-    SourceQueue(arguments).note(outgoing, delivery, 100.0)
+    SourceQueue(arguments).annotate(outgoing, delivery, 100.0)
     return outgoing
 
 
@@ -45,7 +45,7 @@ def test_on_a_backend_the_queue_arguments_determine_the_priority_level() -> None
 
 def test_over_tcp_the_ttl_counts_from_the_delivery() -> None:
     outgoing = noted(object(), expiration="5000")
-    assert (outgoing.expires, outgoing.lives) == (105.0, 105.0)
+    assert (outgoing.expires, outgoing.target_expires) == (105.0, 105.0)
     assert noted(object()).expires is None
 
 
@@ -72,4 +72,4 @@ def test_in_process_the_ttl_accounts_for_the_time_in_the_queue(
         fetched = raw.get("q")
         assert fetched is not None
         outgoing = noted(fetched.delivery, **values)
-    assert (outgoing.expires, outgoing.lives) == (expires, lives)
+    assert (outgoing.expires, outgoing.target_expires) == (expires, lives)

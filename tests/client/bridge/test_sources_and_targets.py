@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from minibroker.model.gate import MEMORY
 from minibroker.wire.amqp.spec import QueueDelete
 from minibroker_client.bridge.ends import (
+    AckTracker,
     EndFailed,
-    Receipts,
     SourceEnd,
     TargetBusy,
     TargetEnd,
@@ -33,7 +33,7 @@ def test_a_source_reads_up_to_the_limit_and_acks_cumulatively(near: Side, link: 
     source = SourceEnd(link())
     source.open()
     source.consume()
-    source.take(3, 1000)
+    source.fill_inbox(3, 1000)
     assert [each.message.body for each in source.inbox] == [b"1", b"2", b"3"]
     for delivery in list(source.inbox)[:2]:
         source.settle(delivery.tag)
@@ -48,14 +48,14 @@ def test_a_source_delivers_nothing_before_consume(near: Side, link: MakeLink) ->
     near.publish(b"1", b"2")
     source = SourceEnd(link())
     source.open()
-    assert (near.count(), source.waiting()) == (2, 2)
+    assert (near.count(), source.lag()) == (2, 2)
     source.consume()
-    source.take(1, 1000)
+    source.fill_inbox(1, 1000)
     assert near.count() == 0
     source.pause()
-    assert (near.count(), source.waiting()) == (1, 2)
+    assert (near.count(), source.lag()) == (1, 2)
     source.consume()
-    source.take(2, 1000)
+    source.fill_inbox(2, 1000)
     assert [each.message.body for each in source.inbox] == [b"1", b"2"]
     source.close()
 
@@ -66,7 +66,7 @@ def test_a_source_respects_the_byte_limit(near: Side, link: MakeLink) -> None:
     source.open()
     source.consume()
     assert 85 < near.count() < 95
-    source.take(100, 10_000)
+    source.fill_inbox(100, 10_000)
     assert 85 < near.count() < 95
     source.close()
 
@@ -79,9 +79,9 @@ def test_requeued_messages_do_not_count_as_delivered(near: Side, link: MakeLink)
         if not near.count("counted"):
             near.publish(b"1", key="counted")
         source.consume()
-        source.take(1, 1000)
+        source.fill_inbox(1, 1000)
         source.inbox.clear()
-        source.give_back()
+        source.requeue_unsettled()
         source.close()
     assert near.bodies("counted") == [b"1"]
 
@@ -101,8 +101,8 @@ def test_a_source_without_its_queue_fails(link: MakeLink) -> None:
         source.open()
     assert not source.is_open
     for use in (
-        source.waiting,
-        lambda: source.take(1, 1),
+        source.lag,
+        lambda: source.fill_inbox(1, 1),
         lambda: source.wait(0),
         source.consume,
     ):
@@ -120,7 +120,7 @@ def test_a_source_whose_queue_is_deleted_fails(near: Side, link: MakeLink) -> No
     with pytest.raises(EndFailed, match="queue 'q' was deleted"):
         source.wait(1)
     with pytest.raises(EndFailed, match="no queue 'q'"):
-        source.waiting()
+        source.lag()
 
 
 def test_a_source_counts_unsettled_messages(near: Side, link: MakeLink) -> None:
@@ -128,13 +128,13 @@ def test_a_source_counts_unsettled_messages(near: Side, link: MakeLink) -> None:
     source.open()
     source.consume()
     near.publish(b"1", b"2", b"3", b"4")
-    assert source.waiting() == 4
-    source.take(3, 1000)
+    assert source.lag() == 4
+    source.fill_inbox(3, 1000)
     source.settle(1)
     source.ack()
-    assert source.waiting() == 3
+    assert source.lag() == 3
     source.dead_letter(2)
-    assert source.waiting() == 2
+    assert source.lag() == 2
     source.close()
 
 
@@ -149,13 +149,13 @@ def test_a_target_confirms_and_returns(far: Side, link: MakeLink) -> None:
     assert [target.channel.answer(each.number) for each in (taken, lost)] == [True, True]
     assert [each.message.routing_key for each in returned] == ["nowhere"]
     assert target.unconfirmed == 0
-    target.read_answers()
+    target.read_confirms()
     target.close()
     assert target.unconfirmed == 0
     with pytest.raises(EndFailed, match="not open"):
         target.publish(taken)
     with pytest.raises(EndFailed, match="not open"):
-        target.read_answers()
+        target.read_confirms()
     with pytest.raises(EndFailed, match="not open"):
         target.wait(0, 0)
 
@@ -204,7 +204,7 @@ def test_each_settled_delivery_is_acked_once_and_no_other(
     order: list[int], elsewhere: set[int], in_order: bool
 ) -> None:
     """As a broker counts: an ack of several is for all that are unsettled up to it."""
-    receipts, unacked, settled = Receipts(in_order), set(range(1, 9)), set[int]()
+    receipts, unacked, settled = AckTracker(in_order), set(range(1, 9)), set[int]()
     for tag in order:
         rejected = tag in elsewhere and not in_order
         settled.add(tag)
@@ -227,7 +227,7 @@ def test_each_settled_delivery_is_acked_once_and_no_other(
 
 
 def test_deliveries_settled_after_an_unsettled_one_use_no_memory() -> None:
-    receipts = Receipts()
+    receipts = AckTracker()
     sizes = []
     for tag in range(2, 1000):
         receipts.add(tag)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from minibroker_client.bridge.link import LinkError, link_from, read_links
+from minibroker_client.bridge.link import LinkError, link_from_table, read_links
 
 FILE = """
 [[link]]
@@ -83,7 +83,7 @@ def test_a_missing_file_raises_os_error(tmp_path: Path) -> None:
 
 def test_a_link_can_be_created_from_a_table() -> None:
     table = {"from": "memory://a", "queue": "q", "to": "memory://b", "exchange": ""}
-    assert link_from(table).source == "memory://a"
+    assert link_from_table(table).source == "memory://a"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -23,13 +23,13 @@ from minibroker.wire.properties import Properties
 from ... import exceptions
 from ...transport.base import Address, Capabilities, Listener, TransportChannel, answer_to, name_of
 from ...transport.dialling import shown
-from ..link import NOTES
-from .client import PORT, ConnectUnanswered, MqttClient, OlderServer
+from ..link import NOTES_OPTION
+from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
 from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_of
-from .settings import MQTT3, ONLY, Settings, settings_of, shortfalls
+from .settings import BRIDGE_ONLY, MQTT3, Settings, limit_warnings, settings_of
 
 logger = logging.getLogger("minibroker_client.bridge")
-PATIENT = 3
+ATTEMPTS_BEFORE_FALLBACK = 3
 """The number of consecutive unanswered MQTT 5 connection attempts before trying MQTT 3.1.1. Some
 servers close the connection without a reply if they do not support the protocol version.
 """
@@ -54,10 +54,10 @@ class MqttChannel:
 
     channel_id = 1
 
-    def __init__(self, client: MqttClient, settings: Settings, patience: float | None) -> None:
+    def __init__(self, client: MqttClient, settings: Settings, timeout: float | None) -> None:
         self._client = client
         self._settings = settings
-        self._patience = patience
+        self._timeout = timeout
         self._callback: Callable[[Any], None] | None = None
         self._unacked: deque[tuple[int, int]] = deque()
         self.highest_tag = 0
@@ -84,7 +84,7 @@ class MqttChannel:
         if isinstance(method, (spec.BasicQos, spec.ConfirmSelect, spec.ExchangeDeclare)):
             return answer_to(method)
         if not isinstance(method, spec.QueueDeclare):
-            raise self._unknown(name_of(method))
+            raise self._unsupported(name_of(method))
         if not method.passive:
             raise exceptions.NotSupported(f"{self._client.where}: MQTT has no queues to declare")
         self._client.pump(0)
@@ -93,11 +93,11 @@ class MqttChannel:
     def __getattr__(self, name: str) -> Any:
         if not hasattr(TransportChannel, name):
             raise AttributeError(name)
-        raise self._unknown(name)
+        raise self._unsupported(name)
 
-    def _unknown(self, what: str) -> exceptions.NotSupported:
+    def _unsupported(self, operation: str) -> exceptions.NotSupported:
         return exceptions.NotSupported(
-            f"{self._client.where}: {what} is not supported: mqtt:// {ONLY}"
+            f"{self._client.where}: {operation} is not supported: mqtt:// {BRIDGE_ONLY}"
         )
 
     # -- Source operations
@@ -105,11 +105,11 @@ class MqttChannel:
     def consume(self, queue: str, callback: Callable[[Any], None], **_: Any) -> str:
         """Subscribe to the link's topic filter and pass each message to `callback`."""
         self._callback = callback
-        self._client.subscribe(self._settings.topic_filter, self._patience)
-        self.hand_out()
+        self._client.subscribe(self._settings.topic_filter, self._timeout)
+        self.dispatch()
         return "mqtt"
 
-    def hand_out(self) -> None:
+    def dispatch(self) -> None:
         """Pass all received messages to the consumer callback, if there is one."""
         messages, callback = self._client.messages, self._callback
         while messages and callback is not None:
@@ -192,11 +192,11 @@ class MqttChannel:
 class ServerNotes:
     """Information about one server that is kept across reconnects."""
 
-    said: set[str] = field(default_factory=set)
+    warnings: set[str] = field(default_factory=set)
     unanswered: int = 0
-    is_older: bool = False
+    mqtt3_only: bool = False
     """Whether the server supports only MQTT 3.1.1."""
-    had_state: bool = False
+    had_session: bool = False
     """Whether an earlier connection created a session, which the server should still have."""
 
 
@@ -206,59 +206,59 @@ class MqttConnection:
     def __init__(self, address: Address, settings: Settings) -> None:
         self._where = shown(address)
         # Notes are kept per server, because a link may fail over between several.
-        notes: dict[str, ServerNotes] = address.options.get(NOTES, {})
+        notes: dict[str, ServerNotes] = address.options.get(NOTES_OPTION, {})
         self._notes = notes.setdefault(self._where, ServerNotes())
         self._settings = settings
-        self._client = self._connected(address)
+        self._client = self._connect(address)
         self._channel = MqttChannel(self._client, settings, address.connect_timeout)
-        for text in shortfalls(settings, self._client.limits):
-            self._say_once(text)
+        for text in limit_warnings(settings, self._client.limits):
+            self._warn_once(text)
         if settings.side == "from":
-            self._tell_what_was_kept()
+            self._log_session_state()
 
-    def _connected(self, address: Address) -> MqttClient:
+    def _connect(self, address: Address) -> MqttClient:
         settings, notes = self._settings, self._notes
         older = replace(settings, protocol=MQTT3)
-        if notes.is_older:
+        if notes.mqtt3_only:
             return MqttClient(address, older)
         try:
             client = MqttClient(address, settings)
-        except OlderServer:
+        except UnsupportedProtocolVersion:
             if not settings.falls_back:
                 raise
             client = MqttClient(address, older)
-            notes.is_older = True
+            notes.mqtt3_only = True
         except ConnectUnanswered:
             notes.unanswered += 1
-            if not settings.falls_back or notes.unanswered < PATIENT:
+            if not settings.falls_back or notes.unanswered < ATTEMPTS_BEFORE_FALLBACK:
                 raise
             client = MqttClient(address, older)
         else:
             notes.unanswered = 0
             return client
-        self._say_once(
+        self._warn_once(
             f"the server supports only MQTT {MQTT3}, so properties and headers are not forwarded"
         )
         return client
 
-    def _say_once(self, text: str) -> None:
-        if text not in self._notes.said:
-            self._notes.said.add(text)
+    def _warn_once(self, text: str) -> None:
+        if text not in self._notes.warnings:
+            self._notes.warnings.add(text)
             logger.warning("bridge: %s %s: %s", self._settings.side, self._where, text)
 
-    def _tell_what_was_kept(self) -> None:
+    def _log_session_state(self) -> None:
         notes, client = self._notes, self._client
-        if notes.had_state and not client.kept:
+        if notes.had_session and not client.session_present:
             logger.warning(
                 "bridge: from %s: the server lost the session and messages of client ID %s",
                 client.where, self._settings.client_id,
             )  # fmt: skip
-        elif not client.kept:
+        elif not client.session_present:
             logger.info(
                 "bridge: from %s: the server has no session for client ID %s; starting one",
                 client.where, self._settings.client_id,
             )  # fmt: skip
-        notes.had_state = True
+        notes.had_session = True
 
     @property
     def closed(self) -> bool:
@@ -279,7 +279,7 @@ class MqttConnection:
             left = end - time.monotonic()
             if left <= 0:
                 raise TimeoutError("no packet was received in time")
-        self._channel.hand_out()
+        self._channel.dispatch()
 
     def heartbeat_check(self) -> None:
         """Do nothing, because `drain` keeps the connection alive."""

@@ -21,9 +21,9 @@ from ... import exceptions
 from ...transport.base import Address
 from ...transport.dialling import dial, shown
 from ...transport.nonblocking import AGAIN, Wire
-from .settings import MQTT5, Settings, refusal
+from .settings import MQTT5, Settings, incompatibility
 
-SOME = 128
+MIN_PROGRESS_BYTES = 128
 """The number of bytes that the peer must acknowledge at the TCP level to count as activity. A ping
 is smaller, even with TLS. That matters because the kernel of a hung server still acknowledges it.
 """
@@ -31,31 +31,33 @@ KEEPALIVE = 600
 """The keepalive interval sent to the server, in seconds. It is long because a large packet on a
 slow network only counts once it has arrived completely. `LivenessMonitor` pings much sooner.
 """
-INTERVAL = 6.0
+PING_INTERVAL = 6.0
 """Seconds of inactivity before a ping, unless the connection specifies a heartbeat interval."""
-FAREWELL = 1.0
+CLOSE_TIMEOUT = 1.0
 """Seconds to wait, when closing, for the server to receive the last acks."""
-BUFFER = 32768
+SEND_BUFFER_SIZE = 32768
 """The socket's send buffer size, on platforms that do not report unacknowledged bytes."""
-PATIENCE = 5.0
+CONNECT_TIMEOUT = 5.0
 """The default timeout for connecting and subscribing, in seconds."""
-LEAST = 0.25
+MIN_CONNACK_TIMEOUT = 0.25
 """The minimum time to wait for CONNACK, in seconds, even if the connect timeout is used up."""
-STEP = 0.5
+POLL_INTERVAL = 0.5
 """The longest wait in `pump`, in seconds, between keepalive checks."""
 PORT, PORT_TLS = 1883, 8883
-PING, GOODBYE = mqtt.packet(mqtt.PINGREQ), mqtt.packet(mqtt.DISCONNECT)
-AS_IN_MQTT5 = {1: 0x84, 2: 0x85, 3: 0x88, 4: 0x86, 5: 0x87}
+PING, DISCONNECT = mqtt.packet(mqtt.PINGREQ), mqtt.packet(mqtt.DISCONNECT)
+MQTT3_REASON_CODES = {1: 0x84, 2: 0x85, 3: 0x88, 4: 0x86, 5: 0x87}
 """Maps the CONNACK return codes of MQTT 3.1.1 to MQTT 5 reason codes."""
 FAILURE = Reason.UNSPECIFIED
 """The lowest reason code that indicates a failure."""
 PAYLOAD_FORMAT_INVALID = 0x99
-FOR_GOOD = frozenset({Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, PAYLOAD_FORMAT_INVALID})
+PERMANENT_FAILURES = frozenset(
+    {Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, PAYLOAD_FORMAT_INVALID}
+)
 """The PUBACK reason codes for which a retry would fail in the same way."""
-BY_A_MESSAGE: dict[int, type[Exception]] = {
+MESSAGE_ERRORS: dict[int, type[Exception]] = {
     Reason.MALFORMED_PACKET: exceptions.FrameInvalid,
     Reason.PACKET_TOO_LARGE: exceptions.ContentTooLarge,
-    **dict.fromkeys(FOR_GOOD, exceptions.PreconditionFailed),
+    **dict.fromkeys(PERMANENT_FAILURES, exceptions.PreconditionFailed),
 }
 """The DISCONNECT reason codes that a published message can cause, and the exception for each."""
 
@@ -67,7 +69,7 @@ except ImportError:  # not available on Windows
     ioctl = None  # type: ignore[assignment]  # a function on other platforms
 
 
-class OlderServer(exceptions.NotSupported):
+class UnsupportedProtocolVersion(exceptions.NotSupported):
     """The server does not support the requested MQTT version."""
 
 
@@ -75,41 +77,41 @@ class ConnectUnanswered(exceptions.ConnectionLost):
     """The connection was lost before the server sent CONNACK."""
 
 
-class AnswerTimeout:
+class LivenessMonitor:
     """Decides when to ping an inactive server and when to consider it dead. Times are seconds."""
 
     def __init__(self, interval: float, now: float) -> None:
         """Allow `interval` seconds of inactivity, then as long for a reply. 0 means no limit."""
         self._interval = interval
-        self._heard = now
-        self._asked: float | None = None
+        self._last_activity = now
+        self._pinged_at: float | None = None
         self._unsent = 0
         """The peak number of unacknowledged bytes since sending last made progress."""
 
-    def heard(self, now: float) -> None:
+    def record_activity(self, now: float) -> None:
         """Record that data was received or could be sent."""
-        self._heard = now
-        self._asked = None
+        self._last_activity = now
+        self._pinged_at = None
 
-    def look(self, now: float, unsent: int) -> Literal["", "ask", "lost"]:
+    def check(self, now: float, unsent: int) -> Literal["", "ask", "lost"]:
         """Return `"ask"` if a ping is due, `"lost"` if the server is dead, and otherwise `""`.
 
         `unsent` is the number of bytes that the peer has not acknowledged at the TCP level.
         """
-        if unsent <= self._unsent - SOME:
-            self.heard(now)
+        if unsent <= self._unsent - MIN_PROGRESS_BYTES:
+            self.record_activity(now)
             self._unsent = unsent
         self._unsent = max(self._unsent, unsent)
-        if not self._interval or now - self._heard < self._interval:
+        if not self._interval or now - self._last_activity < self._interval:
             return ""
-        if self._asked is None:
-            self._asked = now
+        if self._pinged_at is None:
+            self._pinged_at = now
             return "ask"
-        return "lost" if now - self._asked >= self._interval else ""
+        return "lost" if now - self._pinged_at >= self._interval else ""
 
-    def lasted(self, now: float) -> float:
+    def idle_time(self, now: float) -> float:
         """Return the seconds since the last activity."""
-        return now - self._heard
+        return now - self._last_activity
 
 
 class MqttClient:
@@ -132,7 +134,7 @@ class MqttClient:
         """The sequence number and topic of each unconfirmed publish, by packet identifier."""
         self.limits: dict[str, Any] = {}
         """The server's CONNACK properties, by name. A missing property means no limit."""
-        self.kept = False
+        self.session_present = False
         """Whether the server resumed a stored session for this client ID."""
         self._connack: int | None = None
         """The CONNACK reason code, where 0 means success."""
@@ -146,29 +148,29 @@ class MqttClient:
         self._identifier = 0
         self._waiting: deque[bytes] = deque()
         """PUBLISH packets that are held back by the window or the server's Receive Maximum."""
-        self._came = bytearray()
+        self._receive_buffer = bytearray()
         """The received bytes of an incomplete packet."""
-        self._going: deque[memoryview] = deque()
+        self._send_buffer: deque[memoryview] = deque()
         """Data that the socket has not accepted yet."""
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         """Serializes writes, because another thread may call `close`."""
         self._lost: Exception | None = None
         """The error that ended the connection."""
-        interval = INTERVAL if address.heartbeat is None else address.heartbeat
-        self.silence = AnswerTimeout(interval, time.monotonic())
+        interval = PING_INTERVAL if address.heartbeat is None else address.heartbeat
+        self.liveness = LivenessMonitor(interval, time.monotonic())
         self._keepalive = 0 if address.heartbeat == 0 else KEEPALIVE
         self._sent_at = 0.0
-        patience = address.connect_timeout or PATIENCE
+        timeout = address.connect_timeout or CONNECT_TIMEOUT
         begun = time.monotonic()
-        where = replace(address, ssl=settings.ssl, connect_timeout=patience)
+        where = replace(address, ssl=settings.ssl, connect_timeout=timeout)
         tls = bool(settings.ssl)
         self._socket = dial(where, PORT_TLS if tls else PORT, tls)
         self._wire = Wire(self._socket)
         # With a small buffer, a writable socket shows that data is getting through.
-        if _unsent(self._socket) is None:
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER)
+        if _unacknowledged_bytes(self._socket) is None:
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_SIZE)
         try:
-            self._connect(address, max(LEAST, begun + patience - time.monotonic()))
+            self._connect(address, max(MIN_CONNACK_TIMEOUT, begun + timeout - time.monotonic()))
         except BaseException:
             self.close()
             raise
@@ -177,28 +179,28 @@ class MqttClient:
         settings = self._settings
         clean = settings.side == "to"
         flags = clean << 1 | bool(address.userid) << 7
-        named = mqtt.text(settings.client_id)
+        payload = mqtt.text(settings.client_id)
         if address.userid:
-            named += mqtt.text(address.userid)
+            payload += mqtt.text(address.userid)
             if address.password is not None:
                 flags |= 1 << 6
-                named += mqtt.text(address.password)
+                payload += mqtt.text(address.password)
         asked = {"session_expiry": settings.state_expiry, "receive_maximum": settings.window}
         version = bytes((5 if self.is_mqtt5 else 4, flags)) + mqtt.number(self._keepalive)
         more = self._properties({} if clean else asked)
-        self._send(mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + version + more + named))
+        self._send(mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + version + more + payload))
         try:
-            self.until(lambda: self._connack is not None, seconds, "did not reply to CONNECT")
+            self.pump_until(lambda: self._connack is not None, seconds, "did not reply to CONNECT")
         except exceptions.ConnectionLost as error:
             raise ConnectUnanswered(str(error)) from error
-        said = f"{self.where} refused the connection: {self._last_reason}"
+        text = f"{self.where} refused the connection: {self._last_reason}"
         if self._connack == Reason.UNSUPPORTED_VERSION:
-            raise OlderServer(f"{said} (protocol {settings.protocol})")
+            raise UnsupportedProtocolVersion(f"{text} (protocol {settings.protocol})")
         if self._connack in {Reason.BAD_USER_NAME_OR_PASSWORD, Reason.NOT_AUTHORIZED}:
-            raise exceptions.AccessRefused(said)
+            raise exceptions.AccessRefused(text)
         if self._connack:
-            raise exceptions.ConnectionForced(said)
-        why = refusal(settings, self.limits)
+            raise exceptions.ConnectionForced(text)
+        why = incompatibility(settings, self.limits)
         if why:
             raise exceptions.NotSupported(f"{self.where}: {why}")
         self._keepalive = self.limits.get("server_keep_alive", self._keepalive)
@@ -225,14 +227,14 @@ class MqttClient:
         """
         self._ensure_open()
         before = self._events
-        is_ready = self._wire.wait(min(seconds, STEP), writing=bool(self._going))
+        is_ready = self._wire.wait(min(seconds, POLL_INTERVAL), writing=bool(self._send_buffer))
         now = time.monotonic()
         if is_ready:
             self._write()
             self._read()
-            self.silence.heard(now)
+            self.liveness.record_activity(now)
         else:
-            self._listen_for_life(now)
+            self._check_liveness(now)
         if self._keepalive and now - self._sent_at > self._keepalive / 2:
             self._send(PING)
         self._publish_waiting()
@@ -240,66 +242,66 @@ class MqttClient:
             self._ensure_open()
         return self._events > before
 
-    def _listen_for_life(self, now: float) -> None:
-        unsent = _unsent(self._socket) or 0
-        todo = self.silence.look(now, unsent)
-        if todo == "ask" and not unsent and not self._going:
+    def _check_liveness(self, now: float) -> None:
+        unsent = _unacknowledged_bytes(self._socket) or 0
+        todo = self.liveness.check(now, unsent)
+        if todo == "ask" and not unsent and not self._send_buffer:
             self._send(PING)
         elif todo == "lost":
-            seconds = self.silence.lasted(now)
-            self._lose(
+            seconds = self.liveness.idle_time(now)
+            self._fail(
                 exceptions.ConnectionLost(f"{self.where}: no answer for {seconds:.0f} seconds")
             )
 
     def _send(self, packet: bytes) -> None:
         self._sent_at = time.monotonic()
-        self._going.append(memoryview(packet))
-        if len(self._going) == 1:
+        self._send_buffer.append(memoryview(packet))
+        if len(self._send_buffer) == 1:
             self._write()
 
     def _write(self) -> None:
         """Write as much buffered data as the socket accepts."""
         try:
-            with self._writing:
-                while self._going and self._lost is None:
-                    rest = self._going[0][self._wire.write(self._going[0]) :]
+            with self._write_lock:
+                while self._send_buffer and self._lost is None:
+                    rest = self._send_buffer[0][self._wire.write(self._send_buffer[0]) :]
                     if rest:
-                        self._going[0] = rest
+                        self._send_buffer[0] = rest
                     else:
-                        self._going.popleft()
+                        self._send_buffer.popleft()
         except AGAIN:
             pass
         except OSError as error:
-            self._broke(error)
+            self._on_socket_error(error)
 
     def _read(self) -> None:
         read: list[bytes] = []
         try:
             self._wire.read(read)
         except OSError as error:
-            self._broke(error)
+            self._on_socket_error(error)
         if read == [b""]:
-            self._broke(None)
+            self._on_socket_error(None)
         elif read:
-            self._came += read[0]
-            self._take_packets()
+            self._receive_buffer += read[0]
+            self._parse_packets()
 
-    def _take_packets(self) -> None:
-        came, at = self._came, 0
+    def _parse_packets(self) -> None:
+        buffer, at = self._receive_buffer, 0
         try:
-            while (place := mqtt.split(bytes(came[at : at + 5]), 0, LARGEST)) is not None:
-                begin, end = at + place[0], at + place[1]
-                if end > len(came):
+            while (bounds := mqtt.split(bytes(buffer[at : at + 5]), 0, LARGEST)) is not None:
+                begin, end = at + bounds[0], at + bounds[1]
+                if end > len(buffer):
                     break
-                packet = mqtt.Reader(bytes(came[begin:end]), 0, end - begin)
-                self._take(came[at] >> 4, came[at] & 15, packet)
+                packet = mqtt.Reader(bytes(buffer[begin:end]), 0, end - begin)
+                self._handle_packet(buffer[at] >> 4, buffer[at] & 15, packet)
                 at = end
         except mqtt.MQTTError as error:
             text = f"{self.where} sent invalid MQTT data: {error}"
-            self._lose(exceptions.FrameInvalid(text))
-        del came[:at]
+            self._fail(exceptions.FrameInvalid(text))
+        del buffer[:at]
 
-    def _take(self, kind: int, flags: int, packet: mqtt.Reader) -> None:
+    def _handle_packet(self, kind: int, flags: int, packet: mqtt.Reader) -> None:
         """Process one received packet."""
         self._events += kind != mqtt.PINGRESP
         match kind:
@@ -310,18 +312,18 @@ class MqttClient:
                 reason = self._reason(packet)
                 if number:  # otherwise it matches no outstanding publish
                     self.answers[number] = reason < FAILURE
-                    if reason in FOR_GOOD:
+                    if reason in PERMANENT_FAILURES:
                         self.refusals[number] = f"topic {topic!r}: {self._last_reason}"
             case mqtt.CONNACK:
-                self.kept = bool(packet.byte() & 1)
+                self.session_present = bool(packet.byte() & 1)
                 self._connack = self._reason(packet)
             case mqtt.SUBACK:
                 packet.number()
-                said = packet.properties() if self.is_mqtt5 else {}
+                properties = packet.properties() if self.is_mqtt5 else {}
                 self._suback = packet.byte()
-                self._last_reason = _in_words(self._suback, said)
+                self._last_reason = _describe_reason(self._suback, properties)
             case mqtt.DISCONNECT:
-                self._ended(self._reason(packet))
+                self._on_disconnect(self._reason(packet))
 
     def _reason(self, packet: mqtt.Reader) -> int:
         """Read and return a packet's reason code, and update `_last_reason`.
@@ -329,24 +331,26 @@ class MqttClient:
         The properties of a CONNACK are stored in `limits`.
         """
         code = packet.byte() if packet.left else 0
-        code = AS_IN_MQTT5.get(code, code)
-        said = packet.properties() if self.is_mqtt5 and packet.left else {}
+        code = MQTT3_REASON_CODES.get(code, code)
+        properties = packet.properties() if self.is_mqtt5 and packet.left else {}
         if self._connack is None:
-            self.limits = said
-        self._last_reason = _in_words(code, said)
+            self.limits = properties
+        self._last_reason = _describe_reason(code, properties)
         return code
 
-    def _ended(self, code: int) -> None:
+    def _on_disconnect(self, code: int) -> None:
         """Handle a DISCONNECT packet from the server."""
-        if code in BY_A_MESSAGE:
-            self._lose(BY_A_MESSAGE[code](f"{self.where}: {self._last_reason}"))
+        if code in MESSAGE_ERRORS:
+            self._fail(MESSAGE_ERRORS[code](f"{self.where}: {self._last_reason}"))
             return
         text = f"{self.where} closed the connection: {self._last_reason}"
         if code == Reason.SESSION_TAKEN_OVER:
             text += f" (another client connected with client ID {self._settings.client_id!r})"
-        self._lose(exceptions.ConnectionForced(text))
+        self._fail(exceptions.ConnectionForced(text))
 
-    def until(self, condition: Callable[[], bool], seconds: float, otherwise: str = "") -> None:
+    def pump_until(
+        self, condition: Callable[[], bool], seconds: float, timeout_text: str = ""
+    ) -> None:
         """Call `pump` until `condition` returns true.
 
         The timeout restarts with each received packet, because a reply arrives only after all the
@@ -359,11 +363,11 @@ class MqttClient:
         while not condition():
             left = end - time.monotonic()
             if left < 0:
-                raise TimeoutError(f"{self.where} {otherwise}")
+                raise TimeoutError(f"{self.where} {timeout_text}")
             if self.pump(left):
                 end = time.monotonic() + seconds
 
-    def subscribe(self, topic_filter: str, patience: float | None) -> None:
+    def subscribe(self, topic_filter: str, timeout: float | None) -> None:
         """Subscribe to a topic filter with QoS 1, keeping the messages stored in the session.
 
         Raises:
@@ -373,19 +377,19 @@ class MqttClient:
         """
         self._suback = None
         # 0x18: keep the retain flag, and send retained messages only for a new subscription.
-        how = 0x19 if self.is_mqtt5 else 1
-        wanted = mqtt.text(topic_filter) + bytes((how,))
-        contents = mqtt.number(self._free_identifier()) + self._properties({}) + wanted
+        options = 0x19 if self.is_mqtt5 else 1
+        subscription = mqtt.text(topic_filter) + bytes((options,))
+        contents = mqtt.number(self._free_identifier()) + self._properties({}) + subscription
         self._send(mqtt.packet(mqtt.SUBSCRIBE, contents, 2))
-        seconds = patience or PATIENCE
-        self.until(lambda: self._suback is not None, seconds, "did not reply to SUBSCRIBE")
-        said = f"{self.where}: subscription to {topic_filter!r}"
+        seconds = timeout or CONNECT_TIMEOUT
+        self.pump_until(lambda: self._suback is not None, seconds, "did not reply to SUBSCRIBE")
+        subject = f"{self.where}: subscription to {topic_filter!r}"
         if not self._suback:
             raise exceptions.NotSupported(
-                f"{said} was granted only QoS 0, but a bridge requires QoS 1"
+                f"{subject} was granted only QoS 0, but a bridge requires QoS 1"
             )
         if self._suback >= FAILURE:
-            raise exceptions.AccessRefused(f"{said} was rejected: {self._last_reason}")
+            raise exceptions.AccessRefused(f"{subject} was rejected: {self._last_reason}")
 
     def _free_identifier(self) -> int:
         while True:
@@ -404,10 +408,10 @@ class MqttClient:
         retain = retain and bool(self.limits.get("retain_available", True))
         more = self._properties(fields)
         packet = mqtt.publish(topic.encode(), body, identifier, more, retain=retain)
-        most = self.limits.get("maximum_packet_size", LARGEST)
-        if len(packet) > most:
+        max_size = self.limits.get("maximum_packet_size", LARGEST)
+        if len(packet) > max_size:
             raise ValueError(
-                f"a packet of {len(packet)} bytes is too large: the server's limit is {most} bytes"
+                f"a packet of {len(packet)} bytes is too large: the server's limit is {max_size} bytes"
             )
         self._number += 1
         self.unanswered[identifier] = self._number, topic
@@ -434,36 +438,36 @@ class MqttClient:
     def close(self) -> None:
         """Send DISCONNECT and close the socket. The server keeps a source's session."""
         if self._lost is None and self._connack is not None:
-            end = time.monotonic() + FAREWELL
-            self._send(GOODBYE)
-            while self._going and not self.closed and time.monotonic() < end:
+            end = time.monotonic() + CLOSE_TIMEOUT
+            self._send(DISCONNECT)
+            while self._send_buffer and not self.closed and time.monotonic() < end:
                 time.sleep(0.01)
                 self._write()
-            if not self._going:
+            if not self._send_buffer:
                 self._wire.finish(end - time.monotonic())
-        self._lose(exceptions.ConnectionLost(f"{self.where}: the connection is closed"))
+        self._fail(exceptions.ConnectionLost(f"{self.where}: the connection is closed"))
 
-    def _broke(self, error: OSError | None) -> None:
+    def _on_socket_error(self, error: OSError | None) -> None:
         more = f" ({error})" if error else ""
-        self._lose(exceptions.ConnectionLost(f"the connection to {self.where} was lost{more}"))
+        self._fail(exceptions.ConnectionLost(f"the connection to {self.where} was lost{more}"))
 
-    def _lose(self, error: Exception) -> None:
+    def _fail(self, error: Exception) -> None:
         """Close the socket and store `error` as the cause, unless a cause is already stored."""
         self._lost = self._lost or error
         self._wire.close()
 
 
-def _in_words(code: int, said: mqtt.PropertyValues) -> str:
+def _describe_reason(code: int, properties: mqtt.PropertyValues) -> str:
     """Format a reason code with its name and the server's reason string, if there is one."""
     try:
         name = Reason(code).name.replace("_", " ").capitalize()
     except ValueError:
         name = "reason"
-    more = f": {said['reason']}" if "reason" in said else ""
+    more = f": {properties['reason']}" if "reason" in properties else ""
     return f"{name} ({code:#x}{more})"
 
 
-def _unsent(sock: socket.socket) -> int | None:
+def _unacknowledged_bytes(sock: socket.socket) -> int | None:
     """Return how many bytes the TCP peer has not acknowledged, or `None` if unknown."""
     if ioctl is None:
         return None

@@ -22,22 +22,22 @@ from typing import Any
 
 from minibroker.wire.properties import Properties
 
-from ..transforms import HOPS
+from ..transforms import HOPS_HEADER
 
-NAMED = {
+USER_PROPERTY_NAMES = {
     "content_encoding": "amqp-content-encoding", "delivery_mode": "amqp-delivery-mode",
     "priority": "amqp-priority", "message_id": "amqp-message-id", "timestamp": "amqp-timestamp",
     "type": "amqp-type", "app_id": "amqp-app-id",
 }  # fmt: skip
 """The user property name for each AMQP property that has no MQTT field."""
-_PROPERTY = {called: name for name, called in NAMED.items()}
+_PROPERTY = {called: name for name, called in USER_PROPERTY_NAMES.items()}
 RETAINED = "x-mqtt-retain"
 """The header that corresponds to MQTT's retain flag, in both directions."""
 CORRELATION = "x-mqtt-correlation-data"
 """The header that carries correlation data as bytes, if the data is not valid UTF-8."""
-LONGEST = 65535
+MAX_STRING_SIZE = 65535
 """The maximum size of an MQTT string, in bytes of UTF-8."""
-SHORT = LONGEST // 4
+SAFE_STRING_LENGTH = MAX_STRING_SIZE // 4
 """A string with at most this many characters always fits in `MAX_STRING_SIZE` bytes."""
 FOREVER = 2**32 - 1
 """The expiry interval that means "never expires" in MQTT 5."""
@@ -72,33 +72,33 @@ def to_mqtt(values: Properties, prefix: str = "") -> dict[str, Any]:
                 f"content type {values.content_type!r} contains a character that MQTT does not "
                 "allow"
             )
-        properties["content_type"] = _checked_text(values.content_type)
+        properties["content_type"] = _checked_string(values.content_type)
     if values.reply_to:
         properties["response_topic"] = topic_of(values.reply_to, prefix)
     if values.correlation_id is not None:
-        properties["correlation_data"] = _checked_text(values.correlation_id).encode()
+        properties["correlation_data"] = _checked_string(values.correlation_id).encode()
     if values.expiration is not None:
         properties["message_expiry"] = min(ceil(int(values.expiration) / 1000), FOREVER)
-    users = _named(values)
+    users = _as_user_properties(values)
     for name, value in (values.headers or {}).items():
         if name == CORRELATION and isinstance(value, bytes):
             properties["correlation_data"] = value
         elif name != RETAINED:
-            users += [(_escaped(name), _escaped(text)) for text in _texts(value)]
+            users += [(_escaped(name), _escaped(text)) for text in _header_strings(value)]
     if users:
         properties["user"] = users
     return properties
 
 
-def _named(values: Properties) -> list[tuple[str, str]]:
+def _as_user_properties(values: Properties) -> list[tuple[str, str]]:
     """Return the AMQP properties that have no MQTT field, as user properties."""
     users = []
-    for name, called in NAMED.items():
+    for name, user_name in USER_PROPERTY_NAMES.items():
         value = getattr(values, name)
         if isinstance(value, datetime):
             value = int(value.timestamp())
         if value is not None:
-            users.append((called, _escaped(str(value))))
+            users.append((user_name, _escaped(str(value))))
     return users
 
 
@@ -117,7 +117,7 @@ def to_amqp(
         if value is not None:
             values[_PROPERTY[name]] = value
         elif name not in headers:
-            headers[name] = [text] if name == HOPS else text
+            headers[name] = [text] if name == HOPS_HEADER else text
         elif isinstance(headers[name], list):
             headers[name].append(text)
         else:
@@ -155,16 +155,16 @@ def _property(name: str, text: str) -> Any:
         return None
 
 
-def _texts(value: object) -> list[str]:
+def _header_strings(value: object) -> list[str]:
     """Convert a header value to strings: one per item for a flat list, and otherwise just one."""
     if not isinstance(value, (list, tuple)) or not value:
-        return [_text(value)]
+        return [_header_string(value)]
     if any(isinstance(each, (list, tuple, Mapping)) for each in value):
-        return [_text(value)]
-    return [_text(each) for each in value]
+        return [_header_string(value)]
+    return [_header_string(each) for each in value]
 
 
-def _text(value: object) -> str:
+def _header_string(value: object) -> str:
     if value is None:
         return ""
     if isinstance(value, str):
@@ -178,7 +178,7 @@ def _text(value: object) -> str:
     if isinstance(value, (bytes, bytearray)):
         return base64.b64encode(value).decode()
     if isinstance(value, (Mapping, list, tuple)):
-        return json.dumps(value, default=_text)
+        return json.dumps(value, default=_header_string)
     raise TypeError(f"header value {value!r} cannot be converted to MQTT")
 
 
@@ -187,10 +187,10 @@ def _escaped(text: str) -> str:
 
     A string for which a server may disconnect, such as one with line breaks, is encoded as JSON.
     """
-    if text.isprintable() and len(text) <= SHORT and text[:1] != '"':
+    if text.isprintable() and len(text) <= SAFE_STRING_LENGTH and text[:1] != '"':
         return text  # fast path for the common case
-    _checked_text(text)
-    return text if is_safe(text) and not _is_json(text) else _checked_text(json.dumps(text))
+    _checked_string(text)
+    return text if is_safe(text) and not _is_json(text) else _checked_string(json.dumps(text))
 
 
 def _unescaped(text: str) -> str:
@@ -203,17 +203,17 @@ def _is_json(text: str) -> bool:
     if text[:1] != '"' or "\\" not in text:
         return False
     try:
-        meant = json.loads(text)
+        decoded = json.loads(text)
     except ValueError:
         return False
-    return not is_safe(meant) or _is_json(meant)
+    return not is_safe(decoded) or _is_json(decoded)
 
 
-def _checked_text(text: str) -> str:
+def _checked_string(text: str) -> str:
     if "\0" in text:
         raise ValueError(f"{text!r}: an MQTT string cannot contain a null character")
-    if len(text.encode()) > LONGEST:
-        raise ValueError(f"{text[:40]!r}…: an MQTT string is limited to {LONGEST} bytes")
+    if len(text.encode()) > MAX_STRING_SIZE:
+        raise ValueError(f"{text[:40]!r}…: an MQTT string is limited to {MAX_STRING_SIZE} bytes")
     return text
 
 
@@ -269,12 +269,12 @@ def filter_of(queue: str, prefix: str = "") -> str:
     return topic_filter
 
 
-def _check_topic(topic: str, what: str) -> None:
+def _check_topic(topic: str, subject: str) -> None:
     if not topic:
-        raise ValueError(f"{what}: an MQTT topic cannot be empty")
+        raise ValueError(f"{subject}: an MQTT topic cannot be empty")
     if "\0" in topic:
-        raise ValueError(f"{what}: an MQTT topic cannot contain a null character")
+        raise ValueError(f"{subject}: an MQTT topic cannot contain a null character")
     if not is_safe(topic):
-        raise ValueError(f"{what}: an MQTT topic cannot contain a control character")
-    if len(topic.encode()) > LONGEST:
-        raise ValueError(f"{what[:80]}…: an MQTT topic is limited to {LONGEST} bytes")
+        raise ValueError(f"{subject}: an MQTT topic cannot contain a control character")
+    if len(topic.encode()) > MAX_STRING_SIZE:
+        raise ValueError(f"{subject[:80]}…: an MQTT topic is limited to {MAX_STRING_SIZE} bytes")

@@ -20,17 +20,17 @@ from minibroker.wire.mqtt import PropertyValues
 from ...settings.options import flag_of
 from ...transport.base import Address
 from ...transport.dialling import TLS_OPTIONS
-from ..link import END, NOTES, BridgeLink
+from ..link import END_OPTION, NOTES_OPTION, BridgeLink
 from .conversion import FOREVER, filter_of, topic_of
 
 MQTT5, MQTT3 = "5", "3.1.1"
-ONLY = "can only be the source or target of a bridge, see docs/bridges.md"
-MOST = 65535
+BRIDGE_ONLY = "can only be the source or target of a bridge, see docs/bridges.md"
+MAX_WINDOW = 65535
 """The maximum number of unacked messages in each direction."""
 EXCHANGES = frozenset({"", "amq.topic"})
-OTHERS = frozenset({
+IGNORED_OPTIONS = frozenset({
     "callback", "connect_retries_timeout", "errback", "interval_max", "interval_start",
-    "interval_step", "jitter", "max_retries", END, NOTES,
+    "interval_step", "jitter", "max_retries", END_OPTION, NOTES_OPTION,
 })  # fmt: skip
 """Transport options that are handled elsewhere and ignored here."""
 
@@ -54,7 +54,7 @@ class Settings:
     """Whether to set the retain flag on all published messages."""
     state_expiry: int = FOREVER
     """The session expiry interval of a source, in seconds. MQTT 5 only."""
-    window: int = MOST
+    window: int = MAX_WINDOW
     """The maximum number of unacked messages."""
     ssl: bool | Mapping[str, Any] = field(default=False, repr=False)
 
@@ -65,13 +65,13 @@ def settings_of(address: Address) -> Settings:
     Raises:
         ValueError: A setting is invalid, or the connection does not belong to a link.
     """
-    if END not in address.options:
-        raise ValueError(f"{address.transport}:// {ONLY}")
-    link, side = address.options[END]
+    if END_OPTION not in address.options:
+        raise ValueError(f"{address.transport}:// {BRIDGE_ONLY}")
+    link, side = address.options[END_OPTION]
     if address.virtual_host != "/":
         raise ValueError(f"path {address.virtual_host!r}: MQTT has no virtual hosts (see `prefix`)")
     given = {**dict(parse_qsl(address.query, keep_blank_values=True)), **address.options}
-    unknown = sorted(set(given) - set(_READERS) - OTHERS)
+    unknown = sorted(set(given) - set(_READERS) - IGNORED_OPTIONS)
     if unknown:
         # also suggest the `ssl_*` URL parameters
         names = [*_READERS, *(f"ssl_{name}" for name in TLS_OPTIONS)]
@@ -85,7 +85,7 @@ def settings_of(address: Address) -> Settings:
         read["ssl"] = read["ssl"] or True
     needs_headers = bool(link.opposite or (side == "from" and link.match_headers))
     if needs_headers and read.get("protocol") == MQTT3:
-        _refuse_older(link)
+        _reject_mqtt3(link)
     read["falls_back"] = "protocol" not in read and not needs_headers
     if side == "from":
         return _source(link, read)
@@ -105,9 +105,9 @@ def _source(link: BridgeLink, read: dict[str, Any]) -> Settings:
                 f"{setting}: an MQTT source does not support dead-lettering; use 'retry' or 'drop'"
             )
     topic_filter = filter_of(link.queue, read.get("prefix", ""))
-    made = _client_id(link.name, topic_filter)
-    window = min(2 * link.confirm_window, MOST)
-    values = {"client_id": made, **read}
+    client_id = _client_id(link.name, topic_filter)
+    window = min(2 * link.confirm_window, MAX_WINDOW)
+    values = {"client_id": client_id, **read}
     return Settings(side="from", topic_filter=topic_filter, window=window, **values)
 
 
@@ -117,14 +117,14 @@ def _target(link: BridgeLink, read: dict[str, Any]) -> Settings:
             f"exchange {link.exchange!r}: MQTT has no exchanges; use '' or 'amq.topic' (see "
             "`prefix`)"
         )
-    if link.confirm_window > MOST:
+    if link.confirm_window > MAX_WINDOW:
         raise ValueError(
-            f"confirm_window must be at most {MOST} for MQTT, got {link.confirm_window}"
+            f"confirm_window must be at most {MAX_WINDOW} for MQTT, got {link.confirm_window}"
         )
     return Settings(side="to", window=link.confirm_window, **{"client_id": "", **read})
 
 
-def _refuse_older(link: BridgeLink) -> None:
+def _reject_mqtt3(link: BridgeLink) -> None:
     if link.opposite:
         why = f"messages would loop forever between this link and its opposite {link.opposite[0]!r}"
     else:
@@ -138,14 +138,14 @@ def _client_id(name: str, topic_filter: str) -> str:
     return f"minibroker-{re.sub(r'[^A-Za-z0-9]+', '-', name)[:40].strip('-')}-{digest}"
 
 
-def _text(name: str, value: object) -> str:
+def _string(name: str, value: object) -> str:
     if not isinstance(value, str):
         raise ValueError(f"option {name} must be a string, got {value!r}")
     return value
 
 
 def _prefix(name: str, value: object) -> str:
-    prefix = _text(name, value).rstrip("/")
+    prefix = _string(name, value).rstrip("/")
     if prefix:
         topic_of("", prefix)
     return prefix
@@ -173,12 +173,12 @@ def _tls(name: str, value: object) -> bool | Mapping[str, Any]:
 
 
 _READERS = {
-    "client_id": _text, "prefix": _prefix, "protocol": _protocol, "retain": flag_of,
+    "client_id": _string, "prefix": _prefix, "protocol": _protocol, "retain": flag_of,
     "ssl": _tls, "state_expiry": _seconds,
 }  # fmt: skip
 
 
-def refusal(settings: Settings, limits: PropertyValues) -> str:
+def incompatibility(settings: Settings, limits: PropertyValues) -> str:
     """Return the reason why the server's limits make the link impossible, or `""` if
     they do not.
     """
@@ -193,7 +193,7 @@ def refusal(settings: Settings, limits: PropertyValues) -> str:
     return ""
 
 
-def shortfalls(settings: Settings, limits: PropertyValues) -> Iterator[str]:
+def limit_warnings(settings: Settings, limits: PropertyValues) -> Iterator[str]:
     """Yield a warning for each server limit that restricts the link without preventing it."""
     expiry, asked = limits.get("session_expiry"), settings.state_expiry
     if settings.side == "from" and expiry is not None and expiry < asked:

@@ -64,7 +64,7 @@ def target(server: MqttServer, **settings: Any) -> Iterator[MqttChannel]:
 def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
     channel, client, inbox = source()
     client.messages.extend([message(8), message(0), message(9)])
-    channel.hand_out()
+    channel.dispatch()
     assert [each.tag for each in inbox] == [1, 2, 3, 4]
     assert inbox[0].message.routing_key == "a.b"
     channel.ack(3, True)
@@ -76,7 +76,7 @@ def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
 def test_the_packet_identifier_distinguishes_identical_messages() -> None:
     channel, client, inbox = source()
     client.messages.extend([message(7), message(8), message(0), message(0)])
-    channel.hand_out()
+    channel.dispatch()
     first, again, other, *lost = [each.seq for each in inbox]
     assert first == again != other
     assert len({first, other, *lost}) == 4

@@ -15,7 +15,7 @@ import trustme
 from minibroker.wire.amqp.spec import ConfirmSelect, ExchangeDeclare
 from minibroker_client import Connection, exceptions
 from minibroker_client.bridge import BridgeLink, LinkError
-from minibroker_client.bridge.link import END
+from minibroker_client.bridge.link import END_OPTION
 from minibroker_client.bridge.mqtt import transport
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
@@ -41,7 +41,7 @@ def opened(mosquitto: Roomy) -> Iterator[Callable[..., MqttClient]]:
 
 
 def answered(wire: MqttClient, number: int) -> None:
-    wire.until(lambda: len(wire.answers) == number, SECONDS)
+    wire.pump_until(lambda: len(wire.answers) == number, SECONDS)
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
@@ -49,19 +49,19 @@ def test_unacked_messages_are_redelivered_after_a_reconnect(
     opened: Callable[..., MqttClient], protocol: str
 ) -> None:
     source, target = opened(protocol=protocol), opened("to", protocol=protocol)
-    assert not source.kept
+    assert not source.session_present
     source.subscribe("a/#", 5)
     for number in (1, 2):
         target.publish("a/b", b"%d" % number, False, {})
     answered(target, 2)
     assert list(target.answers) == [1, 2]
-    source.until(lambda: len(source.messages) == 2, SECONDS)
+    source.pump_until(lambda: len(source.messages) == 2, SECONDS)
     source.ack(source.messages[0].identifier)
     source.close()
     again = opened(protocol=protocol)
-    assert again.kept
+    assert again.session_present
     again.subscribe("a/#", 5)
-    again.until(lambda: len(again.messages) == 1, SECONDS)
+    again.pump_until(lambda: len(again.messages) == 1, SECONDS)
     message = again.messages[0]
     assert (message.body, message.dup) == (b"2", True)
     assert message.identifier == source.messages[1].identifier
@@ -76,7 +76,7 @@ def test_publishes_beyond_the_receive_maximum_are_held_back(
         target.publish("a", b"%d" % number, False, {})
     answered(target, 100)
     assert list(target.answers) == list(range(1, 101))
-    source.until(lambda: len(source.messages) == 100, SECONDS)
+    source.pump_until(lambda: len(source.messages) == 100, SECONDS)
     assert [int(each.body) for each in source.messages] == list(range(1, 101))
 
 
@@ -87,7 +87,7 @@ def test_another_client_with_the_same_id_takes_over_the_session(
     opened()
     lost = exceptions.RecoverableConnectionError
     with pytest.raises(lost):  # Mosquitto 2.0.11 does not say why
-        first.until(lambda: False, SECONDS)
+        first.pump_until(lambda: False, SECONDS)
     assert first.closed
     for use in (lambda: first.pump(0), lambda: first.publish("a", b"", False, {})):
         with pytest.raises(lost):
@@ -213,8 +213,8 @@ def test_a_link_connects_to_any_transport() -> None:
     link = BridgeLink(source="memory://a", queue="q", target="mqtt://127.0.0.1/", exchange="")
     assert get_end("memory") is memory.transport
     source = link.source_connection()
-    assert END not in source.transport_options
-    assert link.target_connection().transport_options[END] == (link, "to")
+    assert END_OPTION not in source.transport_options
+    assert link.target_connection().transport_options[END_OPTION] == (link, "to")
     with source:
         assert source.connect().connected
 

@@ -94,7 +94,7 @@ def test_a_packet_may_be_as_large_as_the_maximum_packet_size() -> None:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         overhead = 1 + 2 + 2 + len("a/b") + 2 + 1
         wire.publish("a/b", b"x" * (200 - overhead), False, {})
-        wire.until(lambda: len(wire.answers) == 1, SECONDS)
+        wire.pump_until(lambda: len(wire.answers) == 1, SECONDS)
         assert server.came[0].size == 200
         with pytest.raises(
             ValueError, match="a packet of 201 bytes is too large: the server's limit is 200"
@@ -193,7 +193,7 @@ def test_an_unresponsive_server_is_detected_after_twelve_seconds(
         wire = MqttClient(address(server.url), Settings(side=side, client_id="c"))
         now = 6.0
         until(lambda: wire.pump(0) or server.pings == 1)  # it is asked, and answers
-        until(lambda: wire.pump(0) or wire.silence.lasted(now) == 0)
+        until(lambda: wire.pump(0) or wire.liveness.idle_time(now) == 0)
         server.silent = True
         now = 12.0
         wire.pump(0)
@@ -229,7 +229,7 @@ def test_a_connection_can_be_ended_from_another_thread(how: str, silent: bool) -
         other = threading.Timer(0.05, getattr(wire, how))
         other.start()
         with pytest.raises(exceptions.ConnectionLost):
-            wire.until(lambda: False, SECONDS)
+            wire.pump_until(lambda: False, SECONDS)
         other.join()  # an error in it fails the test
         wire.close()
 
@@ -287,7 +287,7 @@ def test_the_reason_for_a_server_disconnect_is_reported(
         wire.publish("a", b"x", False, {})
         for _ in range(2):  # the first reason stays
             with pytest.raises(error) as caught:
-                wire.until(lambda: False, SECONDS)
+                wire.pump_until(lambda: False, SECONDS)
             assert type(caught.value) is error
             assert text in str(caught.value)
         wire.close()
@@ -298,10 +298,10 @@ def test_a_large_message_is_sent_and_received_in_parts() -> None:
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire.publish("a", body, False, {})
-        wire.until(lambda: len(wire.answers) == 1, SECONDS)
+        wire.pump_until(lambda: len(wire.answers) == 1, SECONDS)
         assert server.came[0].body == body
         threading.Thread(target=server.publish, args=("b", body, b"next")).start()
-        wire.until(lambda: len(wire.messages) == 2, SECONDS)
+        wire.pump_until(lambda: len(wire.messages) == 2, SECONDS)
         assert [each.body for each in wire.messages] == [body, b"next"]
         wire.close()
 
@@ -312,6 +312,6 @@ def test_free_packet_identifiers_are_reused() -> None:
         wire._identifier = 0xFFFE
         for _ in range(3):
             wire.publish("a", b"", False, {})
-        wire.until(lambda: len(wire.answers) == 3, SECONDS)
+        wire.pump_until(lambda: len(wire.answers) == 3, SECONDS)
         assert list(wire.answers) == [1, 2, 3]
         wire.close()

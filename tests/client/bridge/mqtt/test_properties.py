@@ -17,7 +17,7 @@ from minibroker_client.bridge.mqtt.conversion import (
     to_amqp,
     to_mqtt,
 )
-from minibroker_client.bridge.transforms import HOPS
+from minibroker_client.bridge.transforms import HOPS_HEADER
 
 texts = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"))
 
@@ -28,7 +28,7 @@ def there_and_back(values: Properties, prefix: str = "") -> Properties:
 
 def test_all_properties_survive_a_round_trip() -> None:
     values = Properties(
-        content_type="text/plain", content_encoding="utf-8", headers={"a": "b", HOPS: ["up"]},
+        content_type="text/plain", content_encoding="utf-8", headers={"a": "b", HOPS_HEADER: ["up"]},
         delivery_mode=2, priority=7, correlation_id="c", reply_to="replies.me",
         expiration="60000", message_id="m", timestamp=datetime(2026, 1, 2, tzinfo=UTC),
         type="t", app_id="app",
@@ -72,8 +72,12 @@ def test_other_headers_arrive_as_strings(value: Any, text: Any) -> None:
 
 
 def test_the_names_of_links_stay_a_list() -> None:
-    assert there_and_back(Properties(headers={HOPS: ["up"]})).headers == {HOPS: ["up"]}
-    assert there_and_back(Properties(headers={HOPS: ["a", "b"]})).headers == {HOPS: ["a", "b"]}
+    assert there_and_back(Properties(headers={HOPS_HEADER: ["up"]})).headers == {
+        HOPS_HEADER: ["up"]
+    }
+    assert there_and_back(Properties(headers={HOPS_HEADER: ["a", "b"]})).headers == {
+        HOPS_HEADER: ["a", "b"]
+    }
     three = {"user": [("x", "1"), ("x", "2"), ("x", "3")]}
     assert to_amqp(three, True, False).headers == {"x": ["1", "2", "3"]}
 

@@ -17,11 +17,11 @@ from ..settings.parameters import Parameters
 from ..settings.paths import path_of
 from ..transport import get_end
 
-THIS_HOST = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
-_ONE_SERVER = {"minibroker": "amqp"}
+LOCAL_HOSTS = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
+_SAME_SERVER_SCHEMES = {"minibroker": "amqp"}
 """Maps a scheme to another scheme that the same broker serves on the same port."""
 _TLS_PORTS = {"amqp": 5671, "mqtt": 8883}
-_PARTS = ("prefix", "region")
+_NAMESPACE_OPTIONS = ("prefix", "region")
 """The options that select a separate namespace on the same host."""
 
 
@@ -37,16 +37,19 @@ def parameters_of(connection: Connection) -> list[Parameters]:
     return [connection.parameters, *(connection.base.with_url(url) for url in urls)]
 
 
-def places_of(connection: Connection) -> frozenset[tuple[object, ...]]:
+def locations_of(connection: Connection) -> frozenset[tuple[object, ...]]:
     """Return the normalized locations of a connection's URLs, ignoring credentials and TLS."""
     options = connection.transport_options
     return frozenset(
-        (*_place(each), *({**dict(parse_qsl(each.query)), **options}.get(name) for name in _PARTS))
+        (
+            *_location(each),
+            *({**dict(parse_qsl(each.query)), **options}.get(name) for name in _NAMESPACE_OPTIONS),
+        )
         for each in parameters_of(connection)
     )
 
 
-def _place(where: Parameters) -> tuple[object, ...]:
+def _location(where: Parameters) -> tuple[object, ...]:
     if where.broker is not None:
         return id(where.broker), where.virtual_host
     host = where.hostname or ""
@@ -55,12 +58,12 @@ def _place(where: Parameters) -> tuple[object, ...]:
     if where.transport == "memory":
         return "memory", host, where.virtual_host
     family = family_of(where.transport)
-    system = _ONE_SERVER.get(family, family)
+    system = _SAME_SERVER_SCHEMES.get(family, family)
     if host.startswith("/"):
         return system, os.path.realpath(host), where.virtual_host
     host = host.lower().rstrip(".")
     usual = {None, get_end(where.transport).default_port, _TLS_PORTS.get(system)}
     return (
-        system, "localhost" if host in THIS_HOST else host,
+        system, "localhost" if host in LOCAL_HOSTS else host,
         None if where.port in usual else where.port, where.virtual_host,
     )  # fmt: skip
