@@ -25,7 +25,7 @@ from ..exceptions import (
 )
 from ..message import returned_error
 from ..prefetching import QUORUM_PREFETCH
-from ..protocol.method_fields import content
+from ..protocol.method_fields import body_bytes
 from ..resilience import recovery
 from ..resilience.channel_state import ChannelState, StartedConsumer
 from ..resilience.leaving import nothing, requeue_unseen, stop_consumer
@@ -425,7 +425,7 @@ class Channel(ChannelState):
                 not set.
         """
         if type(body) is not bytes:
-            body = content(body)
+            body = body_bytes(body)
         connection = self.connection
         if asyncio._get_running_loop() is not connection.loop:
             connection.check_loop()  # raises

@@ -30,17 +30,17 @@ from minibroker.wire.properties import PLAIN, Properties
 
 from .. import exceptions
 from ..transport.base import Address, Fetched, Listener
-from .core import MOST_CHANNELS, ProtocolChannel, ProtocolConnection, asker_of
-from .deliveries import Route, SocketDelivery, Subscription, remember
+from .core import MAX_CHANNELS, ProtocolChannel, ProtocolConnection, pop_pending
+from .deliveries import Route, SocketDelivery, Subscription, cache_put
 from .login import check_offered, client_properties, sasl_response
-from .method_fields import check_names, content, is_finite
+from .method_fields import body_bytes, check_names, is_finite
 from .shell import Shell
 
 FRAME_MAX = 131_072
 """The largest frame size in bytes that the client negotiates."""
 OVERHEAD = 60
 """Approximate size in bytes of a publish, excluding its body and properties."""
-SHORT = 128
+MAX_CACHED_PROPERTIES = 128
 """Maximum size in bytes of encoded properties that are cached."""
 ACK = 60 << 16 | 80
 """The class and method IDs of `basic.ack`, whose frame has a fixed size."""
@@ -65,7 +65,7 @@ class AMQPChannel(ProtocolChannel):
         super().__init__(connection, number, listener)
         self.by_key: dict[bytes, Subscription] = {}
         """Consumers by their encoded consumer tag."""
-        self._begun: dict[tuple[str, str, bool], bytes] = {}
+        self._publish_prefixes: dict[tuple[str, str, bool], bytes] = {}
 
     def encode(self, properties: Properties) -> bytes:
         """Encode properties for a content header, and cache the result on the instance.
@@ -75,10 +75,10 @@ class AMQPChannel(ProtocolChannel):
         Erlang cannot represent.
         """
         data = properties.encoded or encode_properties(properties)
-        most = self.connection.most - 12
-        if len(data) > most:
+        max_size = self.connection.max_body_per_frame - 12
+        if len(data) > max_size:
             raise ValueError(
-                f"properties and headers take {len(data)} bytes, but only {most} fit in a frame"
+                f"properties and headers take {len(data)} bytes, but only {max_size} fit in a frame"
             )
         if self.connection.is_erlang and (0x7F in data or 0xFF in data):  # first byte of NaN or inf
             for name, value in (properties.headers or {}).items():
@@ -102,24 +102,24 @@ class AMQPChannel(ProtocolChannel):
         """
         connection = self.connection
         if type(body) is not bytes:
-            body = content(body)
+            body = body_bytes(body)
         shell = connection.shell
-        shell.look()
+        shell.read_available()
         if connection.blocked is not None:
             self.before_publish(timeout)
-        begun = self._begun.get((exchange, routing_key, mandatory))
-        if begun is None:
-            begun = self._begin(exchange, routing_key, mandatory)
+        prefix = self._publish_prefixes.get((exchange, routing_key, mandatory))
+        if prefix is None:
+            prefix = self._build_publish_prefix(exchange, routing_key, mandatory)
         encoded = properties.encoded or self.encode(properties)
         size = len(body)
         header = _pack_header(12 + len(encoded), BASIC, 0, size)
         pieces: Sequence[bytes | memoryview]
-        if 0 < size <= connection.most:
+        if 0 < size <= connection.max_body_per_frame:
             data = _pack_body(0xCE, BODY, self.number, size)
-            pieces = begun, header, encoded, data, body, _END
+            pieces = prefix, header, encoded, data, body, _END
         else:
             pieces = (
-                begun,
+                prefix,
                 header,
                 encoded,
                 _END,
@@ -131,7 +131,7 @@ class AMQPChannel(ProtocolChannel):
         confirming, number = self.confirming, 0
         with connection.guard:
             if self.closed:
-                raise self._why_closed()
+                raise self._closed_error()
             # No calls between these lines, for signal safety: see `ProtocolConnection`.
             if confirming:
                 confirms = self.confirms
@@ -143,34 +143,34 @@ class AMQPChannel(ProtocolChannel):
             connection.size += size
             done = shell.push(confirming)
         if not done:
-            shell.written()
+            shell.wait_until_sent()
         return number
 
-    def _begin(self, exchange: str, routing_key: str, mandatory: bool) -> bytes:
+    def _build_publish_prefix(self, exchange: str, routing_key: str, mandatory: bool) -> bytes:
         """Encode and cache the method frame and the constant start of the header frame."""
         check_names(exchange, routing_key)
         method = spec.BasicPublish(exchange, routing_key, mandatory)
-        begun = method_frame(self.number, method) + _pack_kind(HEADER, self.number)
-        remember(self._begun, (exchange, routing_key, mandatory), begun)
-        return begun
+        prefix = method_frame(self.number, method) + _pack_kind(HEADER, self.number)
+        cache_put(self._publish_prefixes, (exchange, routing_key, mandatory), prefix)
+        return prefix
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Send `basic.ack`. If the broker rejects it, `drain` or the next call raises the error."""
-        if self.base:
+        if self.tag_offset:
             self.ensure_open()
-            tag = self.own(tag)
+            tag = self.to_broker_tag(tag)
         if multiple:
             self.settled = tag or self.last_tag
         connection = self.connection
         data = _pack_ack(METHOD, self.number, 13, ACK, tag, multiple, 0xCE)
         with connection.guard:
             if self.closed:
-                raise self._why_closed()
+                raise self._closed_error()
             connection.out += (data,)
             connection.size += 21
             done = connection.shell.push()
         if not done:
-            connection.shell.written()
+            connection.shell.wait_until_sent()
 
     # -- Consumers
 
@@ -185,12 +185,12 @@ class AMQPChannel(ProtocolChannel):
         self.by_key.pop(tag.encode(), None)
 
 
-def decoded(payload: bytes) -> Properties:
+def decode_header_properties(payload: bytes) -> Properties:
     """Decode the properties of a content header."""
     return decode_properties(payload)[0] if payload else PLAIN
 
 
-class _Kind:
+class _DeliveryTemplate:
     """The constant bytes of deliveries that differ only in their delivery tags and bodies.
 
     A matching delivery is recognized by comparing bytes, without decoding it.
@@ -229,15 +229,15 @@ class AMQPConnection(ProtocolConnection):
     def __init__(self, address: Address, shell: Shell) -> None:
         super().__init__(address, shell)
         self._login = sasl_response(address)
-        self.most = FRAME_MAX - FRAME_OVERHEAD
+        self.max_body_per_frame = FRAME_MAX - FRAME_OVERHEAD
         """Maximum number of body bytes in one frame."""
         self.frame_max = FRAME_MAX
-        self._frames = FrameReader(self._take, self._often, FRAME_MAX)
+        self._frames = FrameReader(self._handle_frame, self._fast_path, FRAME_MAX)
         self._contents = Contents()
         self._routes: dict[tuple[bytes, bytes], Route] = {}
         self._last: tuple[Subscription, Route] | None = None
         """The consumer and route of the previous delivery."""
-        self._kind: _Kind | None = None
+        self._template: _DeliveryTemplate | None = None
         """The template of the last two deliveries, if they had the same consumer and route."""
         self.put(PROTOCOL_HEADER)
 
@@ -259,7 +259,7 @@ class AMQPConnection(ProtocolConnection):
                 text = error.why
             self.end(exceptions.error_for_code(code, text))
 
-    def _often(self, number: int, data: bytes, at: int) -> int:
+    def _fast_path(self, number: int, data: bytes, at: int) -> int:
         """Handle the deliveries or the confirm at offset `at`, if any.
 
         Returns the offset after the handled frames, or `at` if the fast path does not apply.
@@ -269,9 +269,9 @@ class AMQPConnection(ProtocolConnection):
             return at
         size, code = _read_method(data, at + 3)
         if code == DELIVER:
-            kind = self._kind
+            kind = self._template
             if kind is not None:
-                after = self._alike(kind, channel, data, at)
+                after = self._deliver_matching(kind, channel, data, at)
                 if after > at:
                     return after
             return self._deliver(channel, data, at, at + 7 + size)
@@ -281,22 +281,29 @@ class AMQPConnection(ProtocolConnection):
             return at + 21
         return at
 
-    def _alike(self, kind: _Kind, channel: AMQPChannel, data: bytes, at: int) -> int:
+    def _deliver_matching(
+        self, template: _DeliveryTemplate, channel: AMQPChannel, data: bytes, at: int
+    ) -> int:
         """Read deliveries for as long as they match the template; return the offset after them."""
-        read, size, route, consumer = kind.read, kind.size, kind.route, kind.consumer
-        append, base, end = self.inbox.append, channel.base, len(data)
+        read, size, route, consumer = (
+            template.read,
+            template.size,
+            template.route,
+            template.consumer,
+        )
+        append, base, end = self.inbox.append, channel.tag_offset, len(data)
         if channel.consumers.get(consumer.tag) is not consumer:
-            self._kind = None
+            self._template = None
             return at
         while end - at > size:
-            begin, tag, redelivered, middle, length, last, again = read(data, at)
+            begin, tag, redelivered, middle, length, last, frame_size = read(data, at)
             if (
-                begin != kind.begin
-                or middle != kind.middle
-                or last != kind.last
-                or not 0 < length == again
+                begin != template.begin
+                or middle != template.middle
+                or last != template.last
+                or not 0 < length == frame_size
             ):
-                self._kind = None
+                self._template = None
                 break
             start = at + size
             stop = start + length
@@ -342,11 +349,11 @@ class AMQPConnection(ProtocolConnection):
         if body and (consumer, route) == self._last:
             begin, middle = data[at:end_tag], data[end_tag + 9 : header + 11]
             last = data[header + 19 : header_end + 4]
-            self._kind = _Kind(consumer, route, begin, middle, last)
+            self._template = _DeliveryTemplate(consumer, route, begin, middle, last)
         self._last = consumer, route
         channel.last_tag = tag
         self.inbox.append(
-            SocketDelivery(tag + channel.base, bool(redelivered & 1), route, body, consumer)
+            SocketDelivery(tag + channel.tag_offset, bool(redelivered & 1), route, body, consumer)
         )
         return after
 
@@ -357,13 +364,13 @@ class AMQPConnection(ProtocolConnection):
             names[1 : size + 1].decode(errors="replace"),
             names[size + 2 :].decode(errors="replace"),
             properties,
-            decoded,
+            decode_header_properties,
         )
-        if len(properties) <= SHORT:
-            remember(self._routes, key, route)
+        if len(properties) <= MAX_CACHED_PROPERTIES:
+            cache_put(self._routes, key, route)
         return route
 
-    def _take(self, kind: int, number: int, payload: bytes) -> str | None:
+    def _handle_frame(self, kind: int, number: int, payload: bytes) -> str | None:
         """Handle one frame, and dispatch the command that it completes, if any."""
         command = self._contents.take(kind, number, payload)
         if command is not None:
@@ -376,18 +383,20 @@ class AMQPConnection(ProtocolConnection):
         return STOP if self.closed else None
 
     def _complete(self, channel: ProtocolChannel, method: Any, header: bytes, body: bytes) -> None:
-        route = Route(method.exchange, method.routing_key, header, decoded)
+        route = Route(method.exchange, method.routing_key, header, decode_header_properties)
         if isinstance(method, spec.BasicReturn):
             channel.returned(route, method.reply_code, method.reply_text, body)
             return
         channel.last_tag = method.delivery_tag
-        came = SocketDelivery(method.delivery_tag + channel.base, method.redelivered, route, body)
+        delivery = SocketDelivery(
+            method.delivery_tag + channel.tag_offset, method.redelivered, route, body
+        )
         if isinstance(method, spec.BasicDeliver):
-            came.consumer = channel.consumers.get(method.consumer_tag)
-            if came.consumer is not None:
-                self.inbox.append(came)
+            delivery.consumer = channel.consumers.get(method.consumer_tag)
+            if delivery.consumer is not None:
+                self.inbox.append(delivery)
         elif channel.waiting:
-            asker_of(channel.waiting, method).succeed(Fetched(came, method.message_count))
+            pop_pending(channel.waiting, method).succeed(Fetched(delivery, method.message_count))
 
     # -- Handshake
 
@@ -415,9 +424,9 @@ class AMQPConnection(ProtocolConnection):
         self.send(0, spec.ConnectionStartOk(properties, mechanism, response))
 
     def _tune(self, method: spec.ConnectionTune) -> None:
-        self.channel_max = method.channel_max or MOST_CHANNELS
+        self.channel_max = method.channel_max or MAX_CHANNELS
         self.frame_max = min(method.frame_max or FRAME_MAX, FRAME_MAX)
-        self.most = self.frame_max - FRAME_OVERHEAD
+        self.max_body_per_frame = self.frame_max - FRAME_OVERHEAD
         self._frames.limit = self.frame_max
         wanted = self.address.heartbeat
         self.heartbeat = method.heartbeat if wanted is None else ceil(wanted)

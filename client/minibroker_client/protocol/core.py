@@ -33,11 +33,11 @@ from ..transport.dialling import shown
 from ..transport.property_records import record_of, table_of
 from ..transport.released import ReleasedMethods
 from .deliveries import Inbox, Route, SocketDelivery, Subscription
-from .method_fields import told
+from .method_fields import validate_fields
 from .shell import PendingAnswer, Shell, answered
 
 logger = logging.getLogger(__name__)
-MOST_CHANNELS = 0xFFFF
+MAX_CHANNELS = 0xFFFF
 WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
 """RabbitMQ versions that close the connection when a stream delivery is nacked."""
 
@@ -75,7 +75,7 @@ class ProtocolChannel(ReleasedMethods):
         self.consumers: dict[str, Subscription] = {}
         self.confirms = Confirms()
         self.confirming = False
-        self.base = 0
+        self.tag_offset = 0
         """The offset added to the broker's delivery tags. After a reconnect, tags continue from the
         previous channel's, so that a late ack cannot settle a different message.
         """
@@ -99,11 +99,11 @@ class ProtocolChannel(ReleasedMethods):
     @property
     def highest_tag(self) -> int:
         """The highest delivery tag so far, as the application sees it."""
-        return self.base + self.last_tag
+        return self.tag_offset + self.last_tag
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue delivery tags after those of a lost channel. See `TransportChannel`."""
-        self.base = lost.highest_tag
+        self.tag_offset = lost.highest_tag
 
     # -- Requests
 
@@ -118,7 +118,7 @@ class ProtocolChannel(ReleasedMethods):
         self, method: MethodRecord, convert: Callable[[Any], Any] | None = None
     ) -> PendingAnswer:
         """Queue a method that expects a reply, and return the pending reply."""
-        method = told(method)
+        method = validate_fields(method)
         pending = PendingAnswer(name_of(method), convert, getattr(method, "consumer_tag", ""))
         data = self.connection.encode(self.number, method)
         with self.connection.guard:
@@ -129,12 +129,12 @@ class ProtocolChannel(ReleasedMethods):
     def ensure_open(self) -> None:
         """Raise if the channel is closed. The first such call raises the broker's error, if any."""
         if self.closed:
-            raise self._why_closed()
+            raise self._closed_error()
 
-    def _why_closed(self) -> Exception:
+    def _closed_error(self) -> Exception:
         error, self.error = self.error, None
         if error is None and self.connection.closed:
-            return self.connection.why_closed()
+            return self.connection.closed_error()
         return error or exceptions.RecoverableConnectionError("the channel is closed")
 
     # -- Publishing
@@ -192,7 +192,7 @@ class ProtocolChannel(ReleasedMethods):
             if is_there:
                 pending.succeed(result())
             else:
-                pending.fail(self._why_closed())
+                pending.fail(self._closed_error())
 
         with self.connection.guard:
             when(waiter)
@@ -225,9 +225,9 @@ class ProtocolChannel(ReleasedMethods):
             return answer.consumer_tag
 
         method = spec.BasicConsume(queue, tag, False, no_ack, exclusive, False, table_of(arguments))
-        return self._claim(self.request(method, started), self._not_wanted)
+        return self._wait_or_undo(self.request(method, started), self._cancel_abandoned)
 
-    def _claim(self, pending: PendingAnswer, undo: Callable[[Any], None]) -> Any:
+    def _wait_or_undo(self, pending: PendingAnswer, undo: Callable[[Any], None]) -> Any:
         """Wait for a reply that transfers a resource, such as a consumer or a message.
 
         If the wait is interrupted, `undo` receives the reply's value when it arrives. This method
@@ -247,19 +247,21 @@ class ProtocolChannel(ReleasedMethods):
                 pending.callback = come
             raise
 
-    def _not_wanted(self, tag: str) -> None:
+    def _cancel_abandoned(self, tag: str) -> None:
         """Cancel a consumer whose `consume` call was interrupted, and requeue its deliveries."""
 
         def cancelled(_: spec.BasicCancelOk) -> None:
-            self._return([each.tag for each in self._cancelled(tag)])
+            self._requeue([each.tag for each in self._cancelled(tag)])
 
         self.request(spec.BasicCancel(tag), cancelled)
 
-    def _return(self, tags: Sequence[int]) -> None:
+    def _requeue(self, tags: Sequence[int]) -> None:
         """Queue a requeuing `basic.nack` for each tag. They are sent with the next write."""
         with self.connection.guard:
             for tag in () if self.closed else tags:
-                self.connection.send(self.number, spec.BasicNack(tag - self.base, False, True))
+                self.connection.send(
+                    self.number, spec.BasicNack(tag - self.tag_offset, False, True)
+                )
 
     def subscribed(self, consumer: Subscription) -> None:
         """Register a consumer that the broker has confirmed."""
@@ -274,18 +276,20 @@ class ProtocolChannel(ReleasedMethods):
         if self.closed:
             return self.connection.shell.perform(answered("basic.cancel", self._cancelled(tag)))
         pending = self.request(spec.BasicCancel(tag), lambda _: self._cancelled(tag))
-        return self._claim(pending, self._not_taken)
+        return self._wait_or_undo(pending, self._requeue_abandoned)
 
-    def _not_taken(self, came: list[SocketDelivery]) -> None:
+    def _requeue_abandoned(self, deliveries: list[SocketDelivery]) -> None:
         """Requeue the deliveries of an interrupted `cancel`; return auto-ack ones to the inbox."""
-        self._return([each.tag for each in came if each.consumer and not each.consumer.no_ack])
-        forgotten = [each for each in came if each.consumer and each.consumer.no_ack]
+        self._requeue(
+            [each.tag for each in deliveries if each.consumer and not each.consumer.no_ack]
+        )
+        forgotten = [each for each in deliveries if each.consumer and each.consumer.no_ack]
         self.connection.inbox.extendleft(reversed(forgotten))
 
     def _cancelled(self, tag: str) -> list[SocketDelivery]:
         consumer = self.consumers.get(tag)
         self.unsubscribed(tag)
-        return [] if consumer is None else self.connection.take_back([consumer])
+        return [] if consumer is None else self.connection.take_prefetched([consumer])
 
     def may_refuse_nack(self, delivery: SocketDelivery) -> bool:
         """Return whether nacking this delivery might make the broker close the connection.
@@ -300,22 +304,24 @@ class ProtocolChannel(ReleasedMethods):
 
     def has_come(self, tag: str) -> bool:
         """Return whether the inbox holds a prefetched delivery for this consumer."""
-        consumer, came = self.consumers.get(tag), list(self.connection.inbox)
-        return any(isinstance(each, SocketDelivery) and each.consumer is consumer for each in came)
+        consumer, deliveries = self.consumers.get(tag), list(self.connection.inbox)
+        return any(
+            isinstance(each, SocketDelivery) and each.consumer is consumer for each in deliveries
+        )
 
     def unsettled(self, tags: Sequence[int]) -> list[int]:
         """Return the tags not settled by `multiple`, `recover` or the loss of an earlier channel.
 
         Settling any other tag again would make the broker close this channel.
         """
-        return [tag for tag in tags if tag > self.base + self.settled]
+        return [tag for tag in tags if tag > self.tag_offset + self.settled]
 
     def requeue_unseen(self, tags: Sequence[int]) -> Any:
         """Requeue deliveries with `basic.nack`, and wait until the broker has handled that."""
         mine = self.unsettled(tags)
         if self.closed or not mine:
             return self.connection.shell.perform(answered("basic.nack"))
-        self._return(mine)
+        self._requeue(mine)
         # Cancelling an unknown consumer tag is a harmless round trip (amqp 1.8.3.5).
         return self.call(spec.BasicCancel(""))
 
@@ -325,17 +331,17 @@ class ProtocolChannel(ReleasedMethods):
 
         def not_got(fetched: Fetched | None) -> None:
             if fetched is not None and not no_ack:  # an auto-ack message cannot be requeued
-                self._return([fetched.delivery.tag])
+                self._requeue([fetched.delivery.tag])
 
-        return self._claim(pending, not_got)
+        return self._wait_or_undo(pending, not_got)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """Send `basic.nack`.
 
         If the broker rejects it, `drain` or the next call raises the error.
         """
-        tag = self.own(tag)
-        self.tell(spec.BasicNack(tag, multiple, requeue))
+        tag = self.to_broker_tag(tag)
+        self.send_nowait(spec.BasicNack(tag, multiple, requeue))
         if multiple:
             self.settled = tag or self.last_tag
 
@@ -344,23 +350,23 @@ class ProtocolChannel(ReleasedMethods):
 
         If the broker rejects it, `drain` or the next call raises the error.
         """
-        self.tell(spec.BasicReject(self.own(tag), requeue))
+        self.send_nowait(spec.BasicReject(self.to_broker_tag(tag), requeue))
 
-    def tell(self, method: MethodRecord) -> None:
+    def send_nowait(self, method: MethodRecord) -> None:
         """Send a method that has no reply."""
         with self.connection.guard:
             self.ensure_open()
             self.connection.send(self.number, method)
-        self.connection.shell.written()
+        self.connection.shell.wait_until_sent()
 
-    def own(self, tag: int) -> int:
+    def to_broker_tag(self, tag: int) -> int:
         """Convert an application's delivery tag to the broker's.
 
         Raises `LeaseLost` if the tag belongs to a connection that was lost.
         """
-        if tag and tag <= self.base:
+        if tag and tag <= self.tag_offset:
             raise exceptions.LeaseLost.of(tag)
-        return tag - self.base if tag else 0
+        return tag - self.tag_offset if tag else 0
 
     # -- Input
 
@@ -373,7 +379,9 @@ class ProtocolChannel(ReleasedMethods):
                 self.confirms.answered(method.delivery_tag, method.multiple, ok)
             case spec.BasicCancel():
                 tag = method.consumer_tag
-                connection.inbox.append(partial(self._tell_cancelled, tag, self.consumers.get(tag)))
+                connection.inbox.append(
+                    partial(self._notify_cancelled, tag, self.consumers.get(tag))
+                )
                 if not method.nowait:
                     connection.send(self.number, spec.BasicCancelOk(tag))
             case spec.ChannelFlow():
@@ -386,11 +394,11 @@ class ProtocolChannel(ReleasedMethods):
                 else:
                     self._closed_by_broker(error)
             case spec.ChannelCloseOk():
-                self._closed_from_here()
+                self._on_close_ok()
             case _:
-                asker_of(self.waiting, method).succeed(self._noted(method))
+                pop_pending(self.waiting, method).succeed(self._apply_reply(method))
 
-    def _noted(self, answer: MethodRecord) -> MethodRecord | None:
+    def _apply_reply(self, answer: MethodRecord) -> MethodRecord | None:
         """Update the channel's state for a reply, and return the value for the caller."""
         match answer:
             case spec.BasicGetEmpty():
@@ -400,7 +408,7 @@ class ProtocolChannel(ReleasedMethods):
             case spec.BasicCancelOk():
                 self.connection.cancelled += 1
             case spec.BasicRecoverOk():
-                self._withdraw()  # the broker redelivers these after the reply
+                self._discard_prefetched()  # the broker redelivers these after the reply
                 self.settled = self._committed = self.last_tag
             case spec.TxSelectOk() | spec.TxCommitOk():
                 self._committed = self.settled
@@ -416,7 +424,7 @@ class ProtocolChannel(ReleasedMethods):
         else:
             self.connection.urgent.append(partial(self.listener.returned, returned))
 
-    def _tell_cancelled(self, tag: str, ended: Subscription | None) -> None:
+    def _notify_cancelled(self, tag: str, ended: Subscription | None) -> None:
         if self.consumers.get(tag, ended) is ended:  # otherwise a new consumer has reused the tag
             self.unsubscribed(tag)
             self.listener.cancelled(tag)
@@ -432,29 +440,31 @@ class ProtocolChannel(ReleasedMethods):
         self.closed = True
         return self.connection.shell.perform(pending)
 
-    def _withdraw(self) -> None:
+    def _discard_prefetched(self) -> None:
         """Drop prefetched deliveries that require an ack, because the broker has requeued them."""
-        self.connection.take_back([each for each in self.consumers.values() if not each.no_ack])
+        self.connection.take_prefetched(
+            [each for each in self.consumers.values() if not each.no_ack]
+        )
 
-    def _closed_from_here(self) -> None:
+    def _on_close_ok(self) -> None:
         """Handle `channel.close-ok`, and fail all other pending requests, which get no reply."""
         del self.connection.channels[self.number]
         self.closed = True
-        self._withdraw()
+        self._discard_prefetched()
         for pending in self.waiting:
             if pending.method == "channel.close":
                 pending.succeed(None)
-        self.fail_all(self._why_closed())
+        self.fail_all(self._closed_error())
 
     def _closed_by_broker(self, error: Exception) -> None:
         """Handle the broker's `channel.close`: fail a waiting call, or else the next call."""
         del self.connection.channels[self.number]
         self.closed = True
-        self._withdraw()
+        self._discard_prefetched()
         if not self.fail_all(error):
             self.error = error
         if self.error is not None or self.listener.closed is not None:
-            self.connection.inbox.append(partial(self._tell, error))
+            self.connection.inbox.append(partial(self._notify_closed, error))
         self.listener.ended()
 
     def fail_all(self, error: Exception) -> bool:
@@ -465,22 +475,28 @@ class ProtocolChannel(ReleasedMethods):
         """
         waiting, self.waiting = self.waiting, deque()
         method = getattr(error, "method", "")
-        meant = next((each for each in waiting if each.method == method), None)
-        if meant is None and waiting and not (method == "basic.publish" and self.confirms.awaited):
-            meant = waiting[0]
-        self.error = error if meant is None else None
+        recipient = next((each for each in waiting if each.method == method), None)
+        if (
+            recipient is None
+            and waiting
+            and not (method == "basic.publish" and self.confirms.awaited)
+        ):
+            recipient = waiting[0]
+        self.error = error if recipient is None else None
         for pending in waiting:
-            gone = exceptions.RecoverableConnectionError("the channel is closed", pending.method)
-            pending.fail(error if pending is meant else gone)
+            closed_error = exceptions.RecoverableConnectionError(
+                "the channel is closed", pending.method
+            )
+            pending.fail(error if pending is recipient else closed_error)
         self.confirms.abandon()  # the first confirm waiter receives the error
-        told = self.error is None
+        reported = self.error is None
         self.error = None
-        return told
+        return reported
 
-    def _tell(self, why: Exception) -> None:
-        told = self.listener.closed is not None and self.listener.closed(why)
+    def _notify_closed(self, why: Exception) -> None:
+        reported = self.listener.closed is not None and self.listener.closed(why)
         error, self.error = self.error, None
-        if error is not None and not told:
+        if error is not None and not reported:
             raise error
 
 
@@ -534,13 +550,13 @@ class ProtocolConnection:
         self._unblocking: list[PendingAnswer] = []
         self.heartbeat = 0.0
         """The negotiated heartbeat timeout in seconds; 0 disables heartbeats."""
-        self.channel_max = MOST_CHANNELS
+        self.channel_max = MAX_CHANNELS
         self.server_properties: dict[str, Any] = {}
         self._last_channel = 0
 
     # -- Output
 
-    def settle(self) -> None:
+    def flush_batch(self) -> None:
         """Move any batched publishes into `out`. The caller must hold the guard."""
 
     def send(self, number: int, method: MethodRecord) -> None:
@@ -556,24 +572,24 @@ class ProtocolConnection:
         """Add a frame to the output buffer and, atomically, its pending reply to `waiting`."""
         size = len(data)
         with self.guard:
-            self.settle()
+            self.flush_batch()
             if pending is not None and waiting is not None:
                 waiting += (pending,)
             self.out += (data,)
             self.size += size
 
-    def beat(self) -> None:
+    def send_heartbeat(self) -> None:
         """Add a heartbeat frame to the output buffer."""
         self.put(self.heartbeat_frame)
 
     def take_pieces(self) -> list[bytes | memoryview]:
         """Return and clear all pending output, in few chunks. The caller must hold the guard."""
-        self.settle()
+        self.flush_batch()
         out, self.out = self.out, []
         size, self.size = self.size, 0
         return self.joined(out, size)
 
-    def forget(self) -> None:
+    def discard_output(self) -> None:
         """Discard all pending output."""
         self.out, self.size = [], 0
 
@@ -587,11 +603,11 @@ class ProtocolConnection:
 
     # -- Input (most of it goes through `receive`)
 
-    def place(self) -> memoryview | None:
+    def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         return None
 
-    def placed(self, size: int) -> None:
+    def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
 
     def method(self, number: int, method: MethodRecord) -> None:
@@ -610,7 +626,7 @@ class ProtocolConnection:
         elif isinstance(method, spec.ConnectionUnblocked):
             self._block(None)
         else:
-            asker_of(self.waiting, method).succeed(method)
+            pop_pending(self.waiting, method).succeed(method)
 
     def _block(self, reason: str | None) -> None:
         self.blocked = reason
@@ -626,7 +642,7 @@ class ProtocolConnection:
         if on_unblocked is not None:
             self.urgent.append(on_unblocked)
 
-    def unblocking(self) -> PendingAnswer:
+    def when_unblocked(self) -> PendingAnswer:
         """Return a pending result that completes when the broker unblocks the connection."""
         pending = PendingAnswer("basic.publish")
         with self.guard:  # otherwise the reading thread could unblock before this is registered
@@ -641,26 +657,26 @@ class ProtocolConnection:
 
         The waiter is removed on timeout, so that neither it nor its message stays in memory.
         """
-        pending = self.unblocking()
+        pending = self.when_unblocked()
         try:
             self.shell.perform(pending, timeout)
         finally:
             with self.guard, suppress(ValueError):
                 self._unblocking.remove(pending)
 
-    def handed_out(self, size: int) -> None:
+    def on_consumed(self, size: int) -> None:
         """Account for `size` bytes of deliveries that were passed to the application."""
 
-    def passed_over(self, size: int) -> None:
+    def on_discarded(self, size: int) -> None:
         """Account for `size` bytes of deliveries that were discarded.
 
         Does not write to the socket.
         """
 
-    def take_back(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
+    def take_prefetched(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
         """Remove and return the prefetched deliveries of the given consumers, in order."""
         taken = self.inbox.take(consumers)
-        self.passed_over(sum(len(each.body) for each in taken))
+        self.on_discarded(sum(len(each.body) for each in taken))
         return taken
 
     # -- Channels
@@ -690,9 +706,9 @@ class ProtocolConnection:
         The first such call raises the original error, if any.
         """
         if self.closed:
-            raise self.why_closed()
+            raise self.closed_error()
 
-    def why_closed(self) -> Exception:
+    def closed_error(self) -> Exception:
         """Return the error for a closed connection: the original once, then a generic one."""
         error, self.error = self.error, None
         return error or exceptions.RecoverableConnectionError("the connection is closed")
@@ -725,22 +741,22 @@ class ProtocolConnection:
         self.closed = True
         self.reason = error
         if not arrived:
-            self._tell_doubts()
+            self._warn_in_doubt()
         self.inbox.end()
         gone = error or exceptions.RecoverableConnectionError("the connection is closed")
-        told = bool(self.waiting) or not self.opened.done
+        reported = bool(self.waiting) or not self.opened.done
         for channel in list(self.channels.values()):
             channel.lost = not channel.closed
             channel.closed = True
-            told |= channel.fail_all(gone)
+            reported |= channel.fail_all(gone)
         for pending in (self.opened, *self.waiting, *self._unblocking):
             pending.fail(gone)
         self.waiting.clear()
         self._unblocking.clear()
-        if not told:
+        if not reported:
             self.error = error
 
-    def _tell_doubts(self) -> None:
+    def _warn_in_doubt(self) -> None:
         in_doubt, options = self.in_doubt, self.address.options
         if options.get("confirm_window") and not options.get("buffer"):
             in_doubt += sum(channel.unconfirmed for channel in self.channels.values())
@@ -753,7 +769,7 @@ class ProtocolConnection:
             )  # fmt: skip
 
 
-def asker_of(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
+def pop_pending(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
     """Remove and return the pending request that a reply belongs to. Raises `UnexpectedFrame`.
 
     RabbitMQ may answer consume, cancel and commit after methods that were sent later.

@@ -19,15 +19,15 @@ from ..exceptions import SyntaxInvalid
 
 K = TypeVar("K")
 V = TypeVar("V")
-REMEMBERED = 1000
+CACHE_SIZE = 1000
 """Maximum number of entries in a cache of delivery routes or publish prefixes."""
 
 
-def remember(known: dict[K, V], key: K, value: V) -> None:
+def cache_put(cache: dict[K, V], key: K, value: V) -> None:
     """Add an entry to a bounded cache, clearing the cache first if it is full."""
-    if len(known) >= REMEMBERED:
-        known.clear()
-    known[key] = value
+    if len(cache) >= CACHE_SIZE:
+        cache.clear()
+    cache[key] = value
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -104,7 +104,7 @@ class Inbox(deque["SocketDelivery | Callable[[], None]"]):
             return []
         taken: list[SocketDelivery] = []
         kept: list[SocketDelivery | Callable[[], None]] = []
-        for item in self._emptied():
+        for item in self._pop_all():
             if isinstance(item, SocketDelivery) and item.consumer in consumers:
                 taken.append(item)
             else:
@@ -112,7 +112,7 @@ class Inbox(deque["SocketDelivery | Callable[[], None]"]):
         self.extend(kept)
         return taken
 
-    def _emptied(self) -> list[SocketDelivery | Callable[[], None]]:
+    def _pop_all(self) -> list[SocketDelivery | Callable[[], None]]:
         """Remove and return all items.
 
         Popping from the end keeps the order for a concurrent drain.
@@ -126,7 +126,7 @@ class Inbox(deque["SocketDelivery | Callable[[], None]"]):
         """Drop all but auto-ack deliveries on close: the broker will not resend auto-ack ones."""
         kept = [
             item
-            for item in self._emptied()
+            for item in self._pop_all()
             if isinstance(item, SocketDelivery)
             and item.consumer is not None
             and item.consumer.no_ack

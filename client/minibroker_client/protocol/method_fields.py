@@ -11,7 +11,7 @@ from minibroker.wire.amqp.spec import LAYOUTS, MethodRecord, method_name
 SIZES = {"octet": 1 << 8, "short": 1 << 16, "long": 1 << 32, "longlong": 1 << 64}
 
 
-def told(method: MethodRecord) -> MethodRecord:
+def validate_fields(method: MethodRecord) -> MethodRecord:
     """Return a copy of the method with validated fields, and with flags converted to `bool`.
 
     Raises `TypeError` or `ValueError`, naming the field. If it were sent, the broker would close
@@ -22,7 +22,7 @@ def told(method: MethodRecord) -> MethodRecord:
     values: list[Any] = []
     for name, domain, value in zip(record._fields, layout.domains, method, strict=True):
         try:
-            values.append(_told(domain, value))
+            values.append(_validate_field(domain, value))
         except (TypeError, ValueError) as error:
             where = method_name(class_id, method_id)
             raise type(error)(f"{where}: {name} is {value!r}, {error}") from None
@@ -30,7 +30,7 @@ def told(method: MethodRecord) -> MethodRecord:
     return given
 
 
-def content(body: object) -> bytes:
+def body_bytes(body: object) -> bytes:
     """Return a message body as immutable bytes. Raises `TypeError` if it is not bytes-like."""
     if isinstance(body, (bytes, bytearray, memoryview)):
         return bytes(body)
@@ -51,7 +51,7 @@ def is_finite(value: Any) -> bool:
     return not isinstance(value, float) or math.isfinite(value)
 
 
-def _told(domain: str, value: Any) -> Any:
+def _validate_field(domain: str, value: Any) -> Any:
     if domain == "bit":
         return bool(value)
     if domain == "shortstr":

@@ -46,12 +46,12 @@ from minibroker.wire.properties import Properties
 from .. import exceptions
 from ..transport.base import Address, Fetched, Listener
 from .core import ProtocolChannel, ProtocolConnection
-from .deliveries import Route, SocketDelivery, remember
+from .deliveries import Route, SocketDelivery, cache_put
 from .login import check_offered, client_properties, sasl_response
-from .method_fields import check_names, content
+from .method_fields import body_bytes, check_names
 from .shell import Shell
 
-Place: TypeAlias = "tuple[str, str, Properties | None, bool, list[Any], bytes]"
+PublishRoute: TypeAlias = "tuple[str, str, Properties | None, bool, list[Any], bytes]"
 """A cached publish route: exchange, routing key, properties, `mandatory`, the route as it is sent,
 and the encoded payload of a single publish up to its body.
 """
@@ -59,18 +59,25 @@ LONG = 1 << 63
 """An integer that msgpack encodes at its full 64-bit width."""
 MAX_SHORT = 255
 """Maximum size of an exchange name or routing key, in bytes."""
-SLACK = 1024
+FRAME_RESERVE = 1024
 """Bytes per frame reserved for everything other than bodies and properties."""
 BATCH = 64 << 10
 """Maximum size of a batch of publishes, in bytes. A single message may be larger."""
 OVERHEAD = 5
 CREDIT_SIZE = 16 << 20
 """The default credit in bytes, which bounds the size of the deliveries in the inbox."""
-SHORT = 256
+MAX_CACHED_PROPERTIES = 256
 """Maximum size in bytes of encoded properties that are cached."""
-MISSHAPEN = AttributeError, LookupError, MemoryError, OverflowError, TypeError, ValueError
+MALFORMED_FRAME_ERRORS = (
+    AttributeError,
+    LookupError,
+    MemoryError,
+    OverflowError,
+    TypeError,
+    ValueError,
+)
 """The exceptions that a frame with unexpected values can cause while it is handled."""
-DIRECT = 64 << 10
+DIRECT_READ_SIZE = 64 << 10
 """A PART with at least this many bytes outstanding is read directly into the body's buffer."""
 _pack_tags = struct.Struct(">BQBQ").pack
 _pack_size = struct.Struct(">I").pack
@@ -87,9 +94,9 @@ class NativeChannel(ProtocolChannel):
         super().__init__(connection, number, listener)
         self.large: tuple[LongBody, Callable[[bytes], None]] | None = None
         """The multi-part body being received, and the callback for its completion."""
-        self._place: Place = ("", "", None, False, [], b"")
+        self._last_route: PublishRoute = ("", "", None, False, [], b"")
         """The route of the last publish by any thread. One tuple, so that access is atomic."""
-        self._ack = frame([ACK, number, [LONG, LONG]])[:-18]
+        self._ack_prefix = frame([ACK, number, [LONG, LONG]])[:-18]
         """The encoded ACK frame, up to its two tags."""
 
     def encode(self, properties: Properties) -> bytes:
@@ -113,23 +120,23 @@ class NativeChannel(ProtocolChannel):
         """
         connection = self.connection
         if type(body) is not bytes:
-            body = content(body)
+            body = body_bytes(body)
         shell = connection.shell
-        shell.look()
+        shell.read_available()
         if connection.blocked is not None:
             self.before_publish(timeout)
-        route = self._place
+        route = self._last_route
         if not (
             properties is route[2]
             and routing_key == route[1]
             and exchange == route[0]
             and mandatory is route[3]
         ):
-            route = self._begin(exchange, routing_key, properties, mandatory)
+            route = self._build_route(exchange, routing_key, properties, mandatory)
         size, confirming, number = len(body), self.confirming, 0
         pieces: tuple[bytes | memoryview, ...] = ()
         if size >= BATCH:  # send it in PART frames, without copying
-            parts = part_frames(self.number, body, connection.frame_max - SLACK)
+            parts = part_frames(self.number, body, connection.frame_max - FRAME_RESERVE)
             pieces = frame([PUBLISH, self.number, [route[4], size]]), *parts
         elif not confirming:  # without confirms, it is sent immediately
             head = _pack_short(0xC4, size) if size < 256 else _pack_long(0xC5, size)
@@ -137,12 +144,12 @@ class NativeChannel(ProtocolChannel):
             pieces = (b"".join((_pack_size(size), route[5], head, body)),)
         with connection.guard:
             if self.closed:
-                raise self._why_closed()
+                raise self._closed_error()
             if not pieces:
                 number = self._add_to_batch(route[4], body)
             else:
                 if connection.batch:
-                    connection.settle()
+                    connection.flush_batch()
                 # No calls between these lines, for signal safety: see `ProtocolConnection`.
                 if confirming:
                     number = self.confirms.last = self.confirms.last + 1
@@ -153,12 +160,12 @@ class NativeChannel(ProtocolChannel):
                 connection.size += size
             done = shell.push(confirming)
         if not done:
-            shell.written()
+            shell.wait_until_sent()
         return number
 
-    def _begin(
+    def _build_route(
         self, exchange: str, routing_key: str, properties: Properties, mandatory: bool
-    ) -> Place:
+    ) -> PublishRoute:
         """Validate, encode and cache a new publish route."""
         check_names(exchange, routing_key)
         for name in (exchange, routing_key):
@@ -167,7 +174,7 @@ class NativeChannel(ProtocolChannel):
         item = [exchange, routing_key, pack_properties(properties), mandatory]
         begun = pack([PUBLISH, self.number, [item, b""]])[:-2]
         route = exchange, routing_key, properties, mandatory, item, begun
-        self._place = route
+        self._last_route = route
         return route
 
     def _add_to_batch(self, item: list[Any], body: bytes) -> int:
@@ -177,7 +184,7 @@ class NativeChannel(ProtocolChannel):
         if connection.batch and (
             connection.batch_channel != self.number or connection.batch_size + size + more >= BATCH
         ):
-            connection.settle()
+            connection.flush_batch()
         # No calls between these lines, for signal safety: see `ProtocolConnection`.
         number = confirms.last = confirms.last + 1
         confirms.outstanding[number] = None
@@ -196,26 +203,26 @@ class NativeChannel(ProtocolChannel):
 
         If the broker rejects the ack, `drain` or the next call raises the error.
         """
-        if self.base:
+        if self.tag_offset:
             self.ensure_open()
-            tag = self.own(tag)
+            tag = self.to_broker_tag(tag)
         if multiple:
             self.settled = tag or self.last_tag
-            self.tell(BasicAck(tag, multiple=True))
+            self.send_nowait(BasicAck(tag, multiple=True))
             return
         connection = self.connection
-        data = self._ack + _pack_tags(0xCF, tag, 0xCF, tag)
+        data = self._ack_prefix + _pack_tags(0xCF, tag, 0xCF, tag)
         size = len(data)
         with connection.guard:
             if self.closed:
-                raise self._why_closed()
+                raise self._closed_error()
             if connection.batch:
-                connection.settle()
+                connection.flush_batch()
             connection.out += (data,)
             connection.size += size
             done = connection.shell.push()
         if not done:
-            connection.shell.written()
+            connection.shell.wait_until_sent()
 
     # -- Incoming frames
 
@@ -223,8 +230,8 @@ class NativeChannel(ProtocolChannel):
         """Handle a DELIVER frame: one consumer's bodies, each using the preceding route."""
         connection = self.connection
         consumer = self.consumers.get(payload[2])
-        tag: int = payload[3] + self.base
-        append = connection.inbox.append if consumer is not None else self._pass_over
+        tag: int = payload[3] + self.tag_offset
+        append = connection.inbox.append if consumer is not None else self._discard
         redelivered, route = False, None
         for item in payload[4]:
             if item.__class__ is bytes and route is not None:
@@ -239,11 +246,11 @@ class NativeChannel(ProtocolChannel):
                 large = SocketDelivery(tag, redelivered, route, b"", consumer)
                 self._expect(item, partial(_with_body, append, large))
                 tag += 1
-        self.last_tag = tag - 1 - self.base
+        self.last_tag = tag - 1 - self.tag_offset
 
-    def _pass_over(self, delivery: SocketDelivery) -> None:
+    def _discard(self, delivery: SocketDelivery) -> None:
         """Discard a delivery for a consumer that is no longer registered, and return its credit."""
-        self.connection.passed_over(len(delivery.body))
+        self.connection.on_discarded(len(delivery.body))
 
     def on_got(self, payload: list[Any]) -> None:
         """Handle a GOT frame, the reply to `get`."""
@@ -252,7 +259,7 @@ class NativeChannel(ProtocolChannel):
         route = self.connection.route_of(item)
 
         def complete(body: bytes) -> None:
-            delivery = SocketDelivery(tag + self.base, item[3], route, body)
+            delivery = SocketDelivery(tag + self.tag_offset, item[3], route, body)
             self.waiting.popleft().succeed(Fetched(delivery, left))
 
         self._expect(body, complete)
@@ -277,9 +284,9 @@ class NativeChannel(ProtocolChannel):
         if len(part) > body.waiting:
             raise exceptions.FrameInvalid("body is longer than announced")
         body.room(len(part))[:] = part
-        self.placed(len(part))
+        self.direct_buffer_updated(len(part))
 
-    def placed(self, size: int) -> None:
+    def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` more bytes of the large body, and complete it if none are missing."""
         assert self.large is not None
         body, complete = self.large
@@ -296,7 +303,7 @@ def _with_body(
     take(delivery)
 
 
-_OF_CHANNELS = {
+_CONTENT_HANDLERS = {
     DELIVER: NativeChannel.on_deliver,
     GOT: NativeChannel.on_got,
     PART: NativeChannel.on_part,
@@ -316,7 +323,7 @@ class NativeConnection(ProtocolConnection):
         super().__init__(address, shell)
         self._login = sasl_response(address)
         self._reader = Reader(2 * FRAME_MAX)
-        self._greeting = b""
+        self._protocol_header = b""
         self.frame_max = FRAME_MAX
         self._routes: dict[tuple[str, str, bytes], Route] = {}
         self.batch_item: list[Any] = []
@@ -330,7 +337,7 @@ class NativeConnection(ProtocolConnection):
 
     # -- Output
 
-    def settle(self) -> None:
+    def flush_batch(self) -> None:
         """Encode the batched publishes as one frame in `out`."""
         while self.batch:
             batch, size = self.batch, self.batch_size
@@ -339,20 +346,20 @@ class NativeConnection(ProtocolConnection):
                 self.out += (data,)
                 self.batch, self.batch_size = [], 0
 
-    def forget(self) -> None:
+    def discard_output(self) -> None:
         """Discard all pending output, including batched publishes."""
-        super().forget()
+        super().discard_output()
         self.batch, self.batch_size = [], 0
 
-    def handed_out(self, size: int) -> None:
+    def on_consumed(self, size: int) -> None:
         """Count consumed bytes, and send a credit grant once half of the credit is used."""
         self._taken += size
         if self._taken * 2 >= self._credit:
             self._grant()
             with suppress(exceptions.AMQPError, OSError):  # the next read detects a lost socket
-                self.shell.written()
+                self.shell.wait_until_sent()
 
-    def passed_over(self, size: int) -> None:
+    def on_discarded(self, size: int) -> None:
         """Count discarded bytes, and queue a credit grant once half of the credit is used."""
         self._taken += size
         if self._taken * 2 >= self._credit:
@@ -369,10 +376,10 @@ class NativeConnection(ProtocolConnection):
         if self.closed:
             return
         try:
-            if self._greeting != MAGIC:
-                data = self._greet(data)
+            if self._protocol_header != MAGIC:
+                data = self._read_protocol_header(data)
             for payload in self._reader.feed(data):
-                self._take(payload)
+                self._handle_payload(payload)
                 if self.closed:
                     return
             if self._reader.failure is not None:
@@ -381,15 +388,15 @@ class NativeConnection(ProtocolConnection):
             self.end(exceptions.error_for_code(error.reply_code, error.reply_text))
         except exceptions.AMQPError as error:
             self.end(error)
-        except MISSHAPEN as error:
+        except MALFORMED_FRAME_ERRORS as error:
             self.end(exceptions.SyntaxInvalid(f"malformed frame: {error}"))
 
-    def _take(self, payload: list[Any]) -> None:
+    def _handle_payload(self, payload: list[Any]) -> None:
         kind = payload[0]
-        if kind in _OF_CHANNELS:
+        if kind in _CONTENT_HANDLERS:
             channel: Any = self.channels.get(payload[1])
             if channel is not None:  # ignore a closed channel
-                _OF_CHANNELS[kind](channel, payload)
+                _CONTENT_HANDLERS[kind](channel, payload)
         elif kind == METHOD:
             self.method(payload[1], method_of(payload[2], payload[3:]))
         elif kind == HELLO:
@@ -405,14 +412,14 @@ class NativeConnection(ProtocolConnection):
         route = self._routes.get(key)
         if route is None:
             route = Route(*key, unpack_properties)
-            if len(item[2]) <= SHORT:
-                remember(self._routes, key, route)
+            if len(item[2]) <= MAX_CACHED_PROPERTIES:
+                cache_put(self._routes, key, route)
         return route
 
-    def place(self) -> memoryview | None:
+    def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         number, left = self._reader.part
-        if left < DIRECT or self.closed:
+        if left < DIRECT_READ_SIZE or self.closed:
             return None
         channel: Any = self.channels.get(number)
         if channel is None or channel.large is None:
@@ -420,20 +427,20 @@ class NativeConnection(ProtocolConnection):
         body: LongBody = channel.large[0]
         return body.room(left) if left <= body.waiting else None
 
-    def placed(self, size: int) -> None:
+    def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
         number, _ = self._reader.part
         self._reader.passed(size)
         channel: Any = self.channels[number]
-        channel.placed(size)
+        channel.direct_buffer_updated(size)
 
-    def _greet(self, data: bytes) -> bytes:
+    def _read_protocol_header(self, data: bytes) -> bytes:
         """Validate the broker's protocol header, and return the data that follows it."""
-        whole = self._greeting + data
-        self._greeting, rest = whole[: len(MAGIC)], whole[len(MAGIC) :]
-        if not MAGIC.startswith(self._greeting):
-            if self._greeting[:7] == MAGIC[:7]:
-                text = f"the broker uses version {self._greeting[7]} of the native protocol"
+        whole = self._protocol_header + data
+        self._protocol_header, rest = whole[: len(MAGIC)], whole[len(MAGIC) :]
+        if not MAGIC.startswith(self._protocol_header):
+            if self._protocol_header[:7] == MAGIC[:7]:
+                text = f"the broker uses version {self._protocol_header[7]} of the native protocol"
             else:
                 text = (
                     "the server's response is not the native protocol: it begins with "
@@ -442,14 +449,14 @@ class NativeConnection(ProtocolConnection):
             raise exceptions.FrameInvalid(f"{text}; expected version {MAGIC[7]}")
         return rest
 
-    def _hello(self, said: dict[str, Any]) -> None:
+    def _hello(self, info: dict[str, Any]) -> None:
         """Handle HELLO: record the server's properties and send LOGIN."""
-        self.server_properties = said
+        self.server_properties = info
         mechanism, response = self._login
-        check_offered(mechanism, said["mechanisms"])
-        self.channel_max = said["channel_max"]
+        check_offered(mechanism, info["mechanisms"])
+        self.channel_max = info["channel_max"]
         wanted = self.address.heartbeat
-        beat = said["heartbeat"] if wanted is None else wanted
+        beat = info["heartbeat"] if wanted is None else wanted
         fields = {
             "mechanism": mechanism,
             "response": response,
@@ -461,9 +468,9 @@ class NativeConnection(ProtocolConnection):
         }
         self.put(frame([LOGIN, 0, fields]))
 
-    def _open(self, said: dict[str, Any]) -> None:
+    def _open(self, info: dict[str, Any]) -> None:
         """Handle OPEN: apply the negotiated limits and complete the handshake."""
-        self.frame_max = said["frame_max"]
-        self.heartbeat = said["heartbeat"]
-        self._reader.limit = max(2 * self.frame_max, self.frame_max + SLACK)
+        self.frame_max = info["frame_max"]
+        self.heartbeat = info["heartbeat"]
+        self._reader.limit = max(2 * self.frame_max, self.frame_max + FRAME_RESERVE)
         self.opened.succeed(self)

@@ -76,7 +76,7 @@ class Shell(Protocol):
         `timeout` is in seconds. Raises the reply's error, or `TimeoutError`.
         """
 
-    def look(self) -> None:
+    def read_available(self) -> None:
         """Read any available input without blocking.
 
         Called before each publish, so that nothing is sent to a broker that has disconnected.
@@ -91,7 +91,7 @@ class Shell(Protocol):
         """
         ...
 
-    def written(self) -> None:
+    def wait_until_sent(self) -> None:
         """Return once all pending output has been passed to the operating system.
 
         Raises the error that ended the connection, if any.

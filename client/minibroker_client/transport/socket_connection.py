@@ -134,7 +134,7 @@ class Sender:
             self._piece, self._behind = self._behind[:1], self._behind[1:]
             return self._piece
         if output.batch:
-            output.settle()
+            output.flush_batch()
         out, size = output.out, output.size
         pieces = out if len(out) == 1 else output.joined(out, size)
         unchanged = output.out is out and output.size == size and not output.batch
@@ -146,7 +146,7 @@ class Sender:
     def forget(self) -> None:
         """Discard all unsent data."""
         self._piece, self._behind = None, []
-        self._output.forget()
+        self._output.discard_output()
 
 
 class SocketConnection:
@@ -187,7 +187,7 @@ class SocketConnection:
         self._inbox = self.protocol.inbox
         self._urgent = self.protocol.urgent
         self._popleft = self.protocol.inbox.popleft
-        self._handed_out = self.protocol.handed_out
+        self._handed_out = self.protocol.on_consumed
         try:
             self._open(address.connect_timeout)
         except BaseException:
@@ -430,7 +430,7 @@ class SocketConnection:
                 return
             self._reading = True
             try:
-                place = self.protocol.place()
+                place = self.protocol.direct_buffer()
                 if place is None:
                     self._wire.read(came)
                 else:
@@ -468,7 +468,7 @@ class SocketConnection:
             self._lost(None)
             return
         self._heard = monotonic()
-        self.protocol.placed(size)
+        self.protocol.direct_buffer_updated(size)
         self.protocol.in_doubt = 0
 
     # -- Called by the background thread
@@ -485,7 +485,7 @@ class SocketConnection:
             if self._wrote:
                 self._wrote, self._sent = False, now
             elif self._beats_at() <= now:
-                self.protocol.beat()
+                self.protocol.send_heartbeat()
                 self._sent = now
             if not self._sending.idle:
                 self._sending.push()

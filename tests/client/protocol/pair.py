@@ -120,7 +120,7 @@ class Pair:
             queue: Any = self.client.urgent or self.client.inbox
             item = queue.popleft()
             if hasattr(item, "consumer"):
-                self.client.handed_out(len(item.body))
+                self.client.on_consumed(len(item.body))
                 item.consumer.callback(item)
             else:
                 item()

@@ -175,13 +175,13 @@ def test_a_hard_error_names_the_method(pair: Pair, channel: ProtocolChannel) -> 
 
 def test_a_heartbeat_is_added_to_the_output(pair: Pair) -> None:
     assert not pair.client.size
-    pair.client.beat()
+    pair.client.send_heartbeat()
     assert pair.client.size
     assert pair.take() == pair.client.heartbeat_frame
 
 
 def test_when_unblocked_is_already_done_if_not_blocked(pair: Pair) -> None:
-    assert pair.client.unblocking().done
+    assert pair.client.when_unblocked().done
 
 
 def test_a_broken_frame_ends_the_connection(pair: Pair, channel: ProtocolChannel) -> None:

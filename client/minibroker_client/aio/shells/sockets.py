@@ -222,7 +222,7 @@ class SocketShell(asyncio.BufferedProtocol):
             return False
         item: Any = protocol.inbox.popleft()
         if hasattr(item, "consumer"):
-            protocol.handed_out(len(item.body))
+            protocol.on_consumed(len(item.body))
             item.consumer.callback(item)
         else:
             item()
@@ -252,7 +252,7 @@ class SocketShell(asyncio.BufferedProtocol):
         if self.protocol.blocked is not None:
             try:
                 async with asyncio.timeout(timeout):
-                    await self.perform(self.protocol.unblocking())
+                    await self.perform(self.protocol.when_unblocked())
             except TimeoutError:
                 text = f"the broker is blocking publishers: {self.protocol.blocked}"
                 raise exceptions.PublisherBlocked(text) from None
@@ -384,7 +384,7 @@ class SocketShell(asyncio.BufferedProtocol):
             self._lost(f"no data received for {beat * SILENT:g} seconds, heartbeats were missed")
             return
         if now - self._sent >= beat / 2:
-            self.protocol.beat()
+            self.protocol.send_heartbeat()
             self._flush()
         self._timer = self._loop.call_later(beat / 4, self._watch)
 

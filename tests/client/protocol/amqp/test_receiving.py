@@ -14,8 +14,8 @@ from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.frames import content_frames, method_frame
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid
-from minibroker_client.protocol.amqp_client import decoded
-from minibroker_client.protocol.deliveries import REMEMBERED, Route
+from minibroker_client.protocol.amqp_client import decode_header_properties
+from minibroker_client.protocol.deliveries import CACHE_SIZE, Route
 
 from ..pair import Pair
 
@@ -76,10 +76,10 @@ def test_repeated_routes_share_one_object(pair: Pair, channel: ProtocolChannel) 
 def test_the_route_cache_is_bounded_and_skips_long_routes(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
-    for number in range(REMEMBERED + 10):
+    for number in range(CACHE_SIZE + 10):
         method = spec.BasicDeliver("t", number + 1, False, "e", str(number))
         pair.client.receive(b"".join(content_frames(1, method, PLAIN, b"x", 131_072)))
-    assert len(pair.client._routes) <= REMEMBERED
+    assert len(pair.client._routes) <= CACHE_SIZE
     known = len(pair.client._routes)
     long = encode_properties(Properties(headers={"h": "x" * 200}))
     method = spec.BasicDeliver("t", 9999, False, "e", "k")
@@ -157,10 +157,10 @@ def test_an_unrequested_get_ok_is_dropped(pair: Pair, channel: ProtocolChannel) 
 
 
 def test_properties_are_decoded_or_rejected() -> None:
-    assert decoded(b"") == Properties()
-    assert decoded(encode_properties(Properties(type="x"))).type == "x"
+    assert decode_header_properties(b"") == Properties()
+    assert decode_header_properties(encode_properties(Properties(type="x"))).type == "x"
     with pytest.raises(SyntaxInvalid):
-        _ = Route("e", "k", b"\xff", decoded).properties
+        _ = Route("e", "k", b"\xff", decode_header_properties).properties
 
 
 def test_nothing_is_read_after_the_connection_closes(pair: Pair) -> None:

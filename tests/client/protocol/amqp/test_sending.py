@@ -14,7 +14,7 @@ from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.lettered import Float
 from minibroker_client.exceptions import NotImplementedByBroker
 from minibroker_client.protocol.amqp_client import FRAME_MAX
-from minibroker_client.protocol.deliveries import REMEMBERED
+from minibroker_client.protocol.deliveries import CACHE_SIZE
 from minibroker_client.protocol.login import client_properties, sasl_response
 from minibroker_client.transport.base import Address, Listener
 
@@ -61,9 +61,9 @@ def test_publish_prefixes_are_cached_and_a_full_cache_is_cleared(broker: Broker)
     pair = Pair(broker).open()
     channel: Any = pair.channel()
     record = channel.properties({})
-    for number in range(REMEMBERED + 5):
+    for number in range(CACHE_SIZE + 5):
         channel.publish("", str(number), b"", record)
-    assert len(channel._begun) <= REMEMBERED
+    assert len(channel._publish_prefixes) <= CACHE_SIZE
 
 
 def test_properties_that_exceed_a_frame_are_rejected_before_sending(broker: Broker) -> None:

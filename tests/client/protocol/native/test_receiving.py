@@ -22,8 +22,8 @@ from minibroker.wire.native import (
     pack_properties,
 )
 from minibroker_client.exceptions import AMQPError, SyntaxInvalid, UnexpectedFrame
-from minibroker_client.protocol.deliveries import REMEMBERED
-from minibroker_client.protocol.native_client import SHORT
+from minibroker_client.protocol.deliveries import CACHE_SIZE
+from minibroker_client.protocol.native_client import MAX_CACHED_PROPERTIES
 
 from ..pair import Pair
 
@@ -137,10 +137,10 @@ def test_the_same_three_fields_are_the_same_route(pair: Pair) -> None:
 
 def test_long_routes_are_not_cached_and_a_full_cache_is_cleared(pair: Pair) -> None:
     route_of = pair.client.route_of
-    long = pack_properties(Properties(headers={"h": "x" * SHORT}))
+    long = pack_properties(Properties(headers={"h": "x" * MAX_CACHED_PROPERTIES}))
     assert route_of(["e", "k", long]) is not route_of(["e", "k", long])
     first = route_of(["first", "k", b""])
-    for number in range(REMEMBERED):
+    for number in range(CACHE_SIZE):
         route_of(["e", str(number), b""])
     assert route_of(["first", "k", b""]) is not first
 
