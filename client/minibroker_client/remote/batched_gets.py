@@ -24,20 +24,20 @@ class BatchedGets:
 
     def __init__(self, connection: RemoteConnection, queues: Iterable[str]) -> None:
         self._connection = connection
-        self._left = Counter(queues)
+        self._remaining = Counter(queues)
         self._leased: dict[RemoteQueue, deque[RemoteEntry]] = {}
         self._empty: set[RemoteQueue] = set()
 
     def __enter__(self) -> None:
-        self._connection.getting = self
+        self._connection.batched_gets = self
 
     def __exit__(self, *_: object) -> None:
         """Requeue the leased messages that no `get` has taken."""
         connection = self._connection
-        connection.getting = None
-        left = [entry for entries in self._leased.values() for entry in entries]
-        if left:  # a channel was closed during the batch
-            connection.return_later(left)
+        connection.batched_gets = None
+        unused = [entry for entries in self._leased.values() for entry in entries]
+        if unused:  # a channel was closed during the batch
+            connection.schedule_requeue(unused)
             # connection lost: they are redelivered when their leases expire
             with suppress(AMQPError):
                 connection.flush()
@@ -46,12 +46,12 @@ class BatchedGets:
         """Return the next leased message of `queue`, or `None` if the queue is empty."""
         leased = self._leased.setdefault(queue, deque())
         if not leased and queue not in self._empty:
-            leased += self._connection.take(queue, max(self._left[queue.name], 1))
+            leased += self._connection.take(queue, max(self._remaining[queue.name], 1))
             if not leased:
                 self._empty.add(queue)
             else:  # one size request gives the remaining count for every leased message
                 behind = queue.count_behind(leased[-1])
-                for place, entry in enumerate(reversed(leased)):
-                    entry.behind = behind + place
-        self._left[queue.name] -= 1
+                for index, entry in enumerate(reversed(leased)):
+                    entry.remaining = behind + index
+        self._remaining[queue.name] -= 1
         return leased.popleft() if leased else None

@@ -17,27 +17,29 @@ from minibroker.model.message import Message
 
 from .driver import Leased
 
-MOST = 100_000
+MAX_CACHED_IDS = 100_000
 """Maximum number of cached message IDs. The least recently leased IDs are evicted first."""
 # Shared by all connections: a program may consume on one and publish on another.
-_leased: OrderedDict[str, None] = OrderedDict()
+_leased_ids: OrderedDict[str, None] = OrderedDict()
 _lock = threading.RLock()
 
 
-def note_leased(leases: Iterable[Leased]) -> None:
+def record_leased_ids(leases: Iterable[Leased]) -> None:
     """Cache the IDs of leased messages, so that republishing one does not count as a duplicate."""
-    names = [name for each in leases if (name := each.message.properties.message_id)]
+    message_ids = [
+        message_id for each in leases if (message_id := each.message.properties.message_id)
+    ]
     with _lock:
-        for name in names:
-            _leased[name] = None
-            _leased.move_to_end(name)
-        while len(_leased) > MOST:
-            _leased.popitem(last=False)
+        for message_id in message_ids:
+            _leased_ids[message_id] = None
+            _leased_ids.move_to_end(message_id)
+        while len(_leased_ids) > MAX_CACHED_IDS:
+            _leased_ids.popitem(last=False)
 
 
-def name_of(message: Message) -> str:
+def deduplication_id(message: Message) -> str:
     """Return the message's `message_id`, or a random ID if it has none or was in a queue before."""
-    name = message.properties.message_id
-    if not name or "x-death" in message.headers or name in _leased:
+    message_id = message.properties.message_id
+    if not message_id or "x-death" in message.headers or message_id in _leased_ids:
         return secrets.token_hex(16)
-    return name
+    return message_id

@@ -208,7 +208,7 @@ Facts = TopologyStore
 
 
 @runtime_checkable
-class Counted(TopologyStore, Protocol):
+class CountingTopologyStore(TopologyStore, Protocol):
     """A topology store whose version advances by one step with each new entry or `remove` call."""
 
     def next_version(self, version: object) -> object:
@@ -382,7 +382,7 @@ class Interruptible(Protocol):
 
 
 @runtime_checkable
-class Abandoning(Protocol):
+class SupportsAbandon(Protocol):
     """Optional interface for drivers that can find their own leases in the backend."""
 
     def abandon(self) -> None:
@@ -391,7 +391,7 @@ class Abandoning(Protocol):
 
 
 @runtime_checkable
-class Forgetting(Protocol):
+class SupportsForget(Protocol):
     """Optional interface for drivers that keep per-queue state."""
 
     def forget(self, queue: str) -> None:
@@ -400,9 +400,9 @@ class Forgetting(Protocol):
 
 
 @runtime_checkable
-class Placing(Protocol):
+class SupportsQueueLocation(Protocol):
     """Optional interface for drivers where a queue's arguments determine its storage location."""
 
-    def place_of(self, queue: str) -> str:
+    def queue_location(self, queue: str) -> str:
         """Return where `put` stores the queue's messages, without calling the backend."""
         ...

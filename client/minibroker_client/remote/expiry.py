@@ -13,8 +13,8 @@ from collections.abc import Iterable
 
 from .remote_queue import RemoteQueue
 
-AT_ONCE = 50
-SHORTEST, LONGEST = 0.05, 15.0
+MAX_SWEEP_BATCH = 50
+MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL = 0.05, 15.0
 """Bounds, in seconds, for the interval between sweeps of a queue (by default a quarter
 of its TTL).
 """
@@ -26,7 +26,7 @@ def sweep(queues: Iterable[RemoteQueue]) -> float:
     The result is at most `MAX_SWEEP_INTERVAL`.
     """
     now = time.monotonic()
-    soonest = now + LONGEST
+    soonest = now + MAX_SWEEP_INTERVAL
     for queue in list(queues):
         if not queue.consumers.all and not queue.deleted:
             if queue.next_sweep <= now:
@@ -37,19 +37,19 @@ def sweep(queues: Iterable[RemoteQueue]) -> float:
 
 def _expire_head(queue: RemoteQueue) -> float:
     """Dead-letter the expired messages at the head, and return the seconds until the next sweep."""
-    most = 1
+    limit = 1
     while True:
-        entries = queue.remote.take(queue, most)
+        entries = queue.remote.take(queue, limit)
         with queue.vhost.guard:
-            left = [entry for entry in entries if not queue.drop_if_overdue(entry)]
-            queue.remote.return_later(left)
+            unexpired = [entry for entry in entries if not queue.drop_if_overdue(entry)]
+            queue.remote.schedule_requeue(unexpired)
             queue.remote.flush()
-        if left or len(entries) < most:
+        if unexpired or len(entries) < limit:
             break
         # Start small and double: each message that is leased and requeued counts as delivered.
-        most = min(most * 2, AT_ONCE)
+        limit = min(limit * 2, MAX_SWEEP_BATCH)
     pause = (queue.settings.message_ttl or 0) / 4000
-    first = min((entry.expires for entry in left if entry.expires is not None), default=None)
+    first = min((entry.expires for entry in unexpired if entry.expires is not None), default=None)
     if first is not None:  # wait until the head message expires
         pause = (first - queue.vhost.now()) / 1000
-    return min(max(pause, SHORTEST), LONGEST)
+    return min(max(pause, MIN_SWEEP_INTERVAL), MAX_SWEEP_INTERVAL)

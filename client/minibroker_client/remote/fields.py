@@ -38,7 +38,7 @@ TEXTS = (
 """The names of the string properties."""
 NUMBERS = ("delivery_mode", "priority")
 """The names of the integer properties."""
-UNREADABLE = (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, AttributeError)
+PARSE_ERRORS = (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, AttributeError)
 """The exceptions that parsing a value from another program, such as typed JSON, can raise."""
 
 
@@ -61,13 +61,13 @@ def message_to_fields(message: Message) -> dict[str, str]:
         if value is not None:
             fields[name] = str(value)
     if properties.timestamp is not None:
-        fields["timestamp"] = str(seconds_of(properties.timestamp))
+        fields["timestamp"] = str(epoch_seconds(properties.timestamp))
     if properties.headers:
         fields["headers"] = typed_json.encode(properties.headers)
     return fields
 
 
-def fields_of(outgoing: Outgoing, due: int | None = None) -> dict[str, str]:
+def outgoing_to_fields(outgoing: Outgoing, due: int | None = None) -> dict[str, str]:
     """Return the message's string fields, with its expiry time and the optional `due` time."""
     fields = message_to_fields(outgoing.message)
     if outgoing.expires is not None:
@@ -77,7 +77,7 @@ def fields_of(outgoing: Outgoing, due: int | None = None) -> dict[str, str]:
     return fields
 
 
-def seconds_of(timestamp: Any) -> int:
+def epoch_seconds(timestamp: Any) -> int:
     """Convert a `datetime` or numeric timestamp to whole seconds since the epoch."""
     return int(timestamp.timestamp() if isinstance(timestamp, datetime) else timestamp)
 
@@ -100,8 +100,8 @@ def message_from_fields(fields: Mapping[str, str], body: bytes, queue: str) -> M
     for name in (*NUMBERS, "timestamp", "headers"):
         if name in fields:
             try:
-                values[name] = READ[name](fields[name])
-            except UNREADABLE as error:
+                values[name] = FIELD_PARSERS[name](fields[name])
+            except PARSE_ERRORS as error:
                 text = "queue %r: ignoring a message's unreadable %s %r: %s"
                 logger.warning(text, queue, name, fields[name], error)
     properties = Properties(**values) if values else PLAIN
@@ -113,14 +113,14 @@ message_of = message_from_fields
 texts_of = message_to_fields
 
 
-def _number(value: Any) -> int:
+def _parse_octet(value: Any) -> int:
     number = int(value)
     if not 0 <= number <= 255:
         raise ValueError("out of range")
     return number
 
 
-def _timestamp(value: Any) -> datetime | FarTimestamp:
+def _parse_timestamp(value: Any) -> datetime | FarTimestamp:
     if isinstance(value, datetime):
         value = (value if value.tzinfo else value.replace(tzinfo=UTC)).timestamp()
     seconds = int(value)
@@ -130,23 +130,23 @@ def _timestamp(value: Any) -> datetime | FarTimestamp:
         return FarTimestamp(seconds)
 
 
-def _headers(text: str) -> dict[str, Any]:
+def _parse_headers(text: str) -> dict[str, Any]:
     headers = typed_json.decode(text)
     if not isinstance(headers, dict):
         raise ValueError("not a JSON object")
     return headers
 
 
-READ: dict[str, Any] = {
-    "delivery_mode": _number,
-    "priority": _number,
-    "timestamp": _timestamp,
-    "headers": _headers,
+FIELD_PARSERS: dict[str, Any] = {
+    "delivery_mode": _parse_octet,
+    "priority": _parse_octet,
+    "timestamp": _parse_timestamp,
+    "headers": _parse_headers,
 }
 """The parser for each property that is not a string."""
 
 
-def number_in(text: str | None) -> int | None:
+def parse_uint(text: str | None) -> int | None:
     """Parse a non-negative integer such as a time or count. Returns `None` for any other input."""
     return int(text) if text is not None and text.isdecimal() and len(text) < 20 else None
 

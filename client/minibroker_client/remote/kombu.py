@@ -23,19 +23,19 @@ from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 
 from ..serialization import typed_json
-from .driver import Counted, Leased
-from .facts import BindingFact, read_key
-from .fields import NUMBERS, READ, TEXTS, UNREADABLE, foreign, seconds_of
+from .driver import CountingTopologyStore, Leased
+from .fields import FIELD_PARSERS, NUMBERS, PARSE_ERRORS, TEXTS, epoch_seconds, foreign
+from .topology import BindingEntry, parse_key
 
 logger = logging.getLogger(__name__)
 EXPIRES = "x-minibroker-expires"
 DUE = "x-minibroker-due"
-STANDING = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}
+PREDECLARED_EXCHANGES = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}
 """The exchanges that exist without a topology entry, one for each type that Kombu supports."""
-WILD = {"*": r"[^\.]+", "#": r".*?"}
+WILDCARD_PATTERNS = {"*": r"[^\.]+", "#": r".*?"}
 
 
-def is_asked_for(options: Mapping[str, Any]) -> bool:
+def uses_kombu_envelope(options: Mapping[str, Any]) -> bool:
     """Return whether the transport options contain `envelope="kombu"`.
 
     Raises:
@@ -47,7 +47,7 @@ def is_asked_for(options: Mapping[str, Any]) -> bool:
     return asked is not None
 
 
-def envelope_of(message: Message, expires: int | None = None, due: int | None = None) -> str:
+def encode_envelope(message: Message, expires: int | None = None, due: int | None = None) -> str:
     """Encode a message as a Kombu envelope for one queue, with a new delivery tag."""
     found = message.properties
     properties: dict[str, Any] = {
@@ -57,7 +57,7 @@ def envelope_of(message: Message, expires: int | None = None, due: int | None = 
         and (value := getattr(found, name)) is not None
     }
     if found.timestamp is not None:
-        properties["timestamp"] = seconds_of(found.timestamp)
+        properties["timestamp"] = epoch_seconds(found.timestamp)
     properties["body_encoding"] = "base64"
     properties["delivery_tag"] = str(uuid.uuid4())
     properties["delivery_info"] = {"exchange": message.exchange, "routing_key": message.routing_key}
@@ -76,21 +76,23 @@ def envelope_of(message: Message, expires: int | None = None, due: int | None = 
     )
 
 
-def envelope_in(text: str | bytes, queue: str, token: Any = None, count: int = 0) -> Leased | None:
+def decode_envelope(
+    text: str | bytes, queue: str, token: Any = None, count: int = 0
+) -> Leased | None:
     """Decode a leased Kombu envelope, or return `None` if `text` is not an envelope.
 
     `count` is the number of earlier deliveries. A property that cannot be parsed is skipped and a
     warning is logged.
     """
-    found = _object(text)
+    found = _parse_json_object(text)
     if found is None or "body" not in found or not isinstance(found.get("properties"), dict):
         return None
     given: dict[str, Any] = found["properties"]
-    body = _body(found["body"], given.get("body_encoding"))
+    body = _decode_body(found["body"], given.get("body_encoding"))
     information = given.get("delivery_info")
     if body is None or not isinstance(information, dict) or "delivery_tag" not in given:
         return None
-    values = _properties(given, queue)
+    values = _parse_properties(given, queue)
     for name, key in (("content_type", "content-type"), ("content_encoding", "content-encoding")):
         if isinstance(found.get(key), str):
             values[name] = found[key]
@@ -105,10 +107,12 @@ def envelope_in(text: str | bytes, queue: str, token: Any = None, count: int = 0
     )
     if information.get("redelivered") or found.get("redelivered"):  # Kombu has delivered it
         count = max(count, 1)
-    return Leased(queue, token, message, count, _time(given.get(EXPIRES)), _time(given.get(DUE)))
+    return Leased(
+        queue, token, message, count, _parse_time(given.get(EXPIRES)), _parse_time(given.get(DUE))
+    )
 
 
-def _object(text: str | bytes) -> dict[str, Any] | None:
+def _parse_json_object(text: str | bytes) -> dict[str, Any] | None:
     try:
         written = text.decode() if isinstance(text, bytes) else text
     except UnicodeDecodeError:
@@ -117,7 +121,7 @@ def _object(text: str | bytes) -> dict[str, Any] | None:
         return None
     try:
         found: Any = typed_json.decode(written)
-    except UNREADABLE:
+    except PARSE_ERRORS:
         try:  # it has a type tag that is unknown here; only the final consumer needs that type
             found = json.loads(written)
         except (ValueError, RecursionError):
@@ -125,7 +129,7 @@ def _object(text: str | bytes) -> dict[str, Any] | None:
     return found if isinstance(found, dict) else None
 
 
-def _body(body: Any, encoding: Any) -> bytes | None:
+def _decode_body(body: Any, encoding: Any) -> bytes | None:
     """Decode an envelope's body, or return `None` if it is not in Kombu's format."""
     if body is None:
         return b""
@@ -140,44 +144,44 @@ def _body(body: Any, encoding: Any) -> bytes | None:
     return data if encoding is None or str(encoding).lower() == "utf-8" else None
 
 
-def _properties(given: Mapping[str, Any], queue: str) -> dict[str, Any]:
+def _parse_properties(given: Mapping[str, Any], queue: str) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for name in (*TEXTS, *NUMBERS, "timestamp"):
         value = given.get(name)
         if value is None:
             continue
         try:
-            values[name] = READ.get(name, _text)(value)
-        except UNREADABLE as error:
+            values[name] = FIELD_PARSERS.get(name, _parse_string)(value)
+        except PARSE_ERRORS as error:
             text = "queue %r: ignoring a Kombu envelope's unreadable %s %r: %s"
             logger.warning(text, queue, name, value, error)
     return values
 
 
-def _text(value: Any) -> str:
+def _parse_string(value: Any) -> str:
     if isinstance(value, (dict, list)):
         raise ValueError("not a string")
     return value.decode() if isinstance(value, bytes) else str(value)
 
 
-def _time(value: Any) -> int | None:
+def _parse_time(value: Any) -> int | None:
     return value if isinstance(value, int) and not isinstance(value, bool) else None
 
 
-def leased_of_envelope(
+def parse_envelope_or_raw(
     queue: str, token: Any, text: str | bytes, count: int, content_type: str | None = None
 ) -> Leased:
     """Decode leased data as a Kombu envelope, or else as another program's raw message.
 
     `count` is the number of earlier deliveries.
     """
-    if found := envelope_in(text, queue, token, count):
+    if found := decode_envelope(text, queue, token, count):
         return found
     body = text.encode() if isinstance(text, str) else text
     return Leased(queue, token, foreign(body, queue, content_type), count)
 
 
-class Row(NamedTuple):
+class KombuBinding(NamedTuple):
     """A row of Kombu's binding table."""
 
     exchange: str
@@ -187,72 +191,76 @@ class Row(NamedTuple):
     queue: str
 
 
-class KombuFacts:
+class KombuTopology:
     """A topology store that mirrors its bindings into Kombu's binding table.
 
     It is thread-safe if the wrapped store is.
     """
 
-    def __init__(self, facts: Counted, change: Callable[[Row, bool], None]) -> None:
+    def __init__(
+        self, store: CountingTopologyStore, set_binding: Callable[[KombuBinding, bool], None]
+    ) -> None:
         """Wrap `store`. `set_binding(row, exists)` adds or removes a row in Kombu's table."""
-        self._facts = facts
-        self._change = change
-        self._types = dict(STANDING)
+        self._store = store
+        self._set_binding = set_binding
+        self._exchange_types = dict(PREDECLARED_EXCHANGES)
 
     def version(self) -> object:
         """Return the version of the wrapped store."""
-        return self._facts.version()
+        return self._store.version()
 
     def next_version(self, version: object) -> object:
         """Return the next version of the wrapped store."""
-        return self._facts.next_version(version)
+        return self._store.next_version(version)
 
     def load(self) -> dict[str, str]:
         """Return all topology entries. Bindings made by Kombu programs are not included."""
-        found = self._facts.load()
+        found = self._store.load()
         for key, value in found.items():
-            self._note(key, value)
+            self._record_exchange_type(key, value)
         return found
 
     def add(self, key: str, value: str) -> str:
         """Add an entry and return the stored value. A binding is also added to Kombu's table."""
-        there = self._facts.add(key, value)
-        self._note(key, there)
-        self._mirror(key, True)
-        return there
+        stored = self._store.add(key, value)
+        self._record_exchange_type(key, stored)
+        self._mirror_binding(key, True)
+        return stored
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove entries. Bindings are also removed from Kombu's table."""
         for key in keys:
-            self._mirror(key, False)
-        self._facts.remove(keys)
+            self._mirror_binding(key, False)
+        self._store.remove(keys)
 
-    def _note(self, key: str, value: str) -> None:
-        what = read_key(key)
-        if not isinstance(what, BindingFact) and what[0] == "e":
-            self._types[what[1]] = str(typed_json.decode(value).get("type"))
+    def _record_exchange_type(self, key: str, value: str) -> None:
+        parsed = parse_key(key)
+        if not isinstance(parsed, BindingEntry) and parsed[0] == "e":
+            self._exchange_types[parsed[1]] = str(typed_json.decode(value).get("type"))
 
-    def _mirror(self, key: str, stands: bool) -> None:
+    def _mirror_binding(self, key: str, exists: bool) -> None:
         """Add or remove a binding's row in Kombu's table, if Kombu supports its type."""
-        what = read_key(key)
-        if not isinstance(what, BindingFact) or what.to_exchange:
+        parsed = parse_key(key)
+        if not isinstance(parsed, BindingEntry) or parsed.to_exchange:
             return
-        kind = self._types.get(what.source)
-        if kind in STANDING.values():
-            pattern = pattern_of(what.routing_key) if kind == "topic" else ""
-            self._change(Row(what.source, what.routing_key, pattern, what.destination), stands)
+        kind = self._exchange_types.get(parsed.source)
+        if kind in PREDECLARED_EXCHANGES.values():
+            pattern = topic_pattern(parsed.routing_key) if kind == "topic" else ""
+            self._set_binding(
+                KombuBinding(parsed.source, parsed.routing_key, pattern, parsed.destination), exists
+            )
 
 
-def pattern_of(routing_key: str) -> str:
+def topic_pattern(routing_key: str) -> str:
     """Return the regular expression that Kombu stores for a binding to a topic exchange.
 
     The result matches Kombu's character for character, so that both write identical rows. As in
     Kombu, `a.#` does not match `a`.
     """
-    words = [WILD.get(word, _escaped(word)) for word in routing_key.split(".")]
+    words = [WILDCARD_PATTERNS.get(word, _escape_word(word)) for word in routing_key.split(".")]
     return "^" + r"\.".join(words) + "$"
 
 
-def _escaped(word: str) -> str:
+def _escape_word(word: str) -> str:
     marked = "".join(each if each.isalnum() or each in "#*" else "\\" + each for each in word)
     return marked.replace("\0", "000")

@@ -23,17 +23,17 @@ from .. import exceptions
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, translated
 from .driver import Features
-from .levels import HIGHEST, levels_of
-from .remote_connection import AwaitedPublish, RemoteConnection
+from .priority_levels import MAX_PRIORITY, level_names
+from .remote_connection import PendingPublish, RemoteConnection
 from .remote_queue import RemoteEntry
 from .remote_vhost import OtherConnection
 
-TOPOLOGY = (
+TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
     spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
 )  # fmt: skip
 """The methods that depend on topology that other clients may have changed."""
-REFUSED = {
+UNSUPPORTED_ARGUMENTS = {
     "x-max-length": "a queue length limit",
     "x-max-length-bytes": "a queue length limit",
     "x-overflow": "a queue length limit",
@@ -50,22 +50,24 @@ class NoJournal:
         self.confirms: dict[Any, int] = {}
         self.committer = self
 
-    def has_work(self) -> None:
+    def notify_work(self) -> None:
         """Do nothing: the connection sends confirms once the backend has the messages."""
 
 
 class RemoteChannel(MemoryChannel):
     """A `TransportChannel` on a backend connection, with that connection's thread safety."""
 
-    connection: RemoteLink
+    connection: RemoteTransportConnection
 
-    def __init__(self, connection: RemoteLink, inner: Channel, listener: Listener) -> None:
+    def __init__(
+        self, connection: RemoteTransportConnection, inner: Channel, listener: Listener
+    ) -> None:
         super().__init__(connection, inner, listener)
         self.remote: RemoteConnection = connection.remote
         features = self.remote.driver.features
         inner.max_message_size = min(inner.max_message_size, features.max_message_size)
         self._batch = features.batch
-        self._facts_age = features.refresh > 0
+        self._polls_topology = features.refresh > 0
         journal: Any = NoJournal()
         inner.journal = self._journal = journal
 
@@ -73,36 +75,40 @@ class RemoteChannel(MemoryChannel):
         """Continue the delivery tags of a lost channel, and requeue its connection's leases."""
         super().continue_delivery_tags(lost)
         if isinstance(lost, RemoteChannel) and lost.remote.driver is not self.remote.driver:
-            self.attempt("channel.open", self.remote.take_over, lost.remote)
+            self.attempt("channel.open", self.remote.requeue_leases_of, lost.remote)
 
     def call(self, method: spec.MethodRecord) -> Any:
         """Execute an AMQP method. Raises `NotSupported` for features that the backend lacks."""
-        if isinstance(method, TOPOLOGY):
-            self.read_declarations(name_of(method))
+        if isinstance(method, TOPOLOGY_METHODS):
+            self.refresh_topology(name_of(method))
         if isinstance(method, spec.QueueDeclare) and not method.passive:
             features, queues = self.remote.driver.features, self.remote.vhost.queues
-            self._refuse(check_queue(method, features) or check_levels(method, queues, features))
+            self._raise_if_unsupported(
+                check_queue(method, features) or check_levels(method, queues, features)
+            )
         elif isinstance(method, spec.TxSelect):  # no backend can implement transactions faithfully
-            self._refuse("transactions are not supported on this backend: use publisher confirms")
+            self._raise_if_unsupported(
+                "transactions are not supported on this backend: use publisher confirms"
+            )
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
         return answer
 
-    def _read_if_unknown(self, method: str, queue: str) -> None:
+    def _refresh_if_unknown(self, method: str, queue: str) -> None:
         """Refresh the topology if the queue is unknown or was exclusive to another client."""
         found = self.inner.vhost.queues.get(queue)
         if found is None or isinstance(found.owner, OtherConnection):
-            self.read_declarations(method)
+            self.refresh_topology(method)
 
-    def _refuse(self, why: str | None) -> None:
+    def _raise_if_unsupported(self, reason: str | None) -> None:
         """Close the channel and raise `NotSupported`, unless `reason` is `None`."""
-        if why is not None and not self.inner.closed:
+        if reason is not None and not self.inner.closed:
             self.close()
             self.listener.ended()
-            raise exceptions.NotSupported(why)
+            raise exceptions.NotSupported(reason)
 
-    def read_declarations(self, method: str) -> None:
+    def refresh_topology(self, method: str) -> None:
         """Load topology changes from the backend. `method` is the AMQP method named in errors."""
         if not self.inner.closed:
             self.attempt(method, self.remote.refresh, True)
@@ -110,7 +116,7 @@ class RemoteChannel(MemoryChannel):
     def flush(self, method: str) -> None:
         """Send pending publishes, acks and requeues. Errors name the AMQP `method`."""
         if method != "basic.cancel":
-            self.remote.return_together(False)
+            self.remote.defer_requeues(False)
         self.attempt(method, self.remote.flush)
 
     # -- Publishing
@@ -128,44 +134,44 @@ class RemoteChannel(MemoryChannel):
         remote = self.remote
         try:
             with remote.vhost.guard:
-                self._read_if_unroutable(exchange, routing_key, body, properties)
-                first = len(remote.going)
+                self._refresh_if_unroutable(exchange, routing_key, body, properties)
+                first = len(remote.pending_puts)
                 try:
                     number = super().publish(
                         exchange, routing_key, body, properties, mandatory, timeout
                     )
                 except BaseException:  # the message goes to all of its queues or to none
-                    del remote.going[first:]
+                    del remote.pending_puts[first:]
                     raise
                 # under the lock, so that no other thread receives this publish's rejection
-                self._send(number, first)
+                self._send_or_batch(number, first)
                 return number
         except MiniBrokerError as error:  # in a forked child, acquiring the lock raises
             raise self.connection.failed(error, "basic.publish", self.inner) from error
 
-    def _read_if_unroutable(
+    def _refresh_if_unroutable(
         self, exchange: str, key: str, body: bytes, properties: Properties
     ) -> None:
         """Refresh the topology if the cached copy is stale or the message is unroutable."""
-        if self._facts_age:
+        if self._polls_topology:
             self.attempt("basic.publish", self.remote.refresh)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.memo.get(key):
             return
         if not self.remote.routes(Message(exchange, key, properties, body)):
-            self.read_declarations("basic.publish")
+            self.refresh_topology("basic.publish")
 
-    def _send(self, number: int, first: int) -> None:
+    def _send_or_batch(self, number: int, first: int) -> None:
         """Send the pending puts of a publish (from index `first`), unless they can be batched."""
         remote = self.remote
-        end = len(remote.going)
+        end = len(remote.pending_puts)
         if end > first:
             self._journal.confirms.clear()
-            remote.awaited.append(AwaitedPublish(self.inner, number, first, end))
-            more = remote.is_busy if remote.more_follows is None else remote.more_follows
+            remote.pending_publishes.append(PendingPublish(self.inner, number, first, end))
+            more = remote.published_recently if remote.more_follows is None else remote.more_follows
             if number and end < self._batch and more:
                 if not first:
-                    remote.renewer.send_soon()
+                    remote.renewer.flush_soon()
                 return
         self.flush("basic.publish")
 
@@ -201,15 +207,15 @@ class RemoteChannel(MemoryChannel):
         arguments: Arguments = None,
     ) -> str:
         """Start a consumer. Exclusive consumers and direct reply-to are not supported."""
-        self._refuse(check_consumer(queue, exclusive))
-        self._read_if_unknown("basic.consume", queue)
+        self._raise_if_unsupported(check_consumer(queue, exclusive))
+        self._refresh_if_unknown("basic.consume", queue)
         return super().consume(
             queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
         )
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """Fetch one message, or return `None` if the queue is empty."""
-        self._read_if_unknown("basic.get", queue)
+        self._refresh_if_unknown("basic.get", queue)
         found = self.inner.vhost.queues.get(queue)
         if found is not None and found.settings.dead_letter_exchange is not None:
             self.attempt("basic.get", self.remote.refresh)  # as for a consumer
@@ -227,15 +233,15 @@ class RemoteChannel(MemoryChannel):
         remote = self.remote
         if remote.vhost.broker.elsewhere:
             return []
-        remote.return_together(True)
+        remote.defer_requeues(True)
         try:
-            came = super().cancel(tag)
+            prefetched = super().cancel(tag)
             remote.interrupt()
             remote.wait_for_fetches()
         finally:
-            remote.return_together(bool(self.inner.unacked))
+            remote.defer_requeues(bool(self.inner.unacked))
         self.flush("basic.cancel")
-        return came
+        return prefetched
 
     def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue the given deliveries in one backend call."""
@@ -249,39 +255,43 @@ class RemoteChannel(MemoryChannel):
         Raises:
             LeaseLost: The lease expired, so another consumer may have the message.
         """
-        lost = self._mark_ended(tag, multiple)
+        lost = self._mark_expired_leases(tag, multiple)
         super().ack(tag, multiple)
         remote = self.remote
         if not remote.more_follows:
-            if not remote.held or len(remote.settled) >= self.connection.ack_window:
+            if not remote.held or len(remote.pending_acks) >= self.connection.ack_window:
                 self.flush("basic.ack")
-            elif len(remote.settled) == 1:
-                remote.renewer.send_soon()
-            remote.has_settled()
-        if lost is not None or remote.losses:
+            elif len(remote.pending_acks) == 1:
+                remote.renewer.flush_soon()
+            remote.notify_credit()
+        if lost is not None or remote.lost_acks:
             self._raise_if_lost(lost)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """Nack deliveries immediately. Raises `LeaseLost` if a lease has expired."""
-        if not requeue and not self.attempt("basic.nack", self._letters_arrive, tag, multiple):
-            self.read_declarations("basic.nack")
-        lost = self._mark_ended(tag, multiple)
+        if not requeue and not self.attempt(
+            "basic.nack", self._dead_letters_routable, tag, multiple
+        ):
+            self.refresh_topology("basic.nack")
+        lost = self._mark_expired_leases(tag, multiple)
         super().nack(tag, multiple, requeue)
         self.flush("basic.nack")
-        self.remote.has_settled()
+        self.remote.notify_credit()
         self._raise_if_lost(lost)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """Reject a delivery immediately. Raises `LeaseLost` if its lease has expired."""
-        if not requeue and not self.attempt("basic.reject", self._letters_arrive, tag, False):
-            self.read_declarations("basic.reject")
-        lost = self._mark_ended(tag, False)
+        if not requeue and not self.attempt(
+            "basic.reject", self._dead_letters_routable, tag, False
+        ):
+            self.refresh_topology("basic.reject")
+        lost = self._mark_expired_leases(tag, False)
         super().reject(tag, requeue)
         self.flush("basic.reject")
-        self.remote.has_settled()
+        self.remote.notify_credit()
         self._raise_if_lost(lost)
 
-    def _letters_arrive(self, tag: int, multiple: bool) -> bool:
+    def _dead_letters_routable(self, tag: int, multiple: bool) -> bool:
         """Return whether the cached topology can route the dead letters for these deliveries."""
         unacked = self.inner.unacked
         with self.remote.lock:
@@ -289,20 +299,22 @@ class RemoteChannel(MemoryChannel):
                 entry = unacked.get(each)
                 if (
                     entry is not None
-                    and (to := entry.queue.settings).dead_letter_exchange is not None
+                    and (settings := entry.queue.settings).dead_letter_exchange is not None
                 ):
-                    key, message = to.dead_letter_routing_key, entry.message
+                    key, message = settings.dead_letter_routing_key, entry.message
                     key = message.routing_key if key is None else key
-                    letter = Message(to.dead_letter_exchange, key, message.properties, b"")
+                    letter = Message(settings.dead_letter_exchange, key, message.properties, b"")
                     if not self.remote.routes(letter):
                         return False
         return True
 
-    def _mark_ended(self, tag: int, multiple: bool) -> int | None:
+    def _mark_expired_leases(self, tag: int, multiple: bool) -> int | None:
         """Mark the selected deliveries whose lease has expired, and return the lowest such tag."""
         if multiple:
             tags = [each for each in self.inner.unacked if not tag or each <= tag]
-            return min([each for each in tags if self._mark_ended(each, False)], default=None)
+            return min(
+                [each for each in tags if self._mark_expired_leases(each, False)], default=None
+            )
         entry = self.inner.unacked.get(tag)
         if isinstance(entry, RemoteEntry) and (entry.lost or entry.deadline < time.monotonic()):
             entry.lost = True
@@ -312,8 +324,8 @@ class RemoteChannel(MemoryChannel):
     def _raise_if_lost(self, lost: int | None) -> None:
         if lost is not None:
             raise exceptions.LeaseLost.expired(lost)
-        if self.remote.losses:
-            count = self.remote.take_losses()
+        if self.remote.lost_acks:
+            count = self.remote.take_lost_acks()
             text = (
                 f"{count} deliveries were acked after their leases had expired and will be "
                 "redelivered"
@@ -330,7 +342,7 @@ class RemoteChannel(MemoryChannel):
             self.flush("channel.close")
 
 
-class RemoteLink(MemoryConnection):
+class RemoteTransportConnection(MemoryConnection):
     """A transport `Connection` to a backend.
 
     Only one thread at a time may drain it. Publishing is thread-safe.
@@ -353,9 +365,9 @@ class RemoteLink(MemoryConnection):
         return channel
 
     @property
-    def consumes(self) -> bool:
+    def has_consumers(self) -> bool:
         """Whether any channel has a consumer."""
-        return self.remote.consumes
+        return self.remote.has_consumers
 
     def fetch(self, wait: float) -> None:
         """Lease messages up to the consumers' credit, and queue them for `dispatch_one`."""
@@ -377,20 +389,20 @@ class RemoteLink(MemoryConnection):
 def check_queue(method: QueueDeclare, features: Features) -> str | None:
     """Return the reason why a queue declaration is not supported, or `None` if it is."""
     name, arguments = method.queue, method.arguments
-    for argument, what in REFUSED.items():
+    for argument, feature in UNSUPPORTED_ARGUMENTS.items():
         if argument in arguments:
             return (
-                f"queue {name!r}: {argument} is not supported on this backend: enforcing {what} "
+                f"queue {name!r}: {argument} is not supported on this backend: enforcing {feature} "
                 "requires a central broker"
             )
     if arguments.get("x-queue-type") == "stream":
         return f"queue {name!r}: streams are not supported on this backend: use a classic queue"
     highest = arguments.get("x-max-priority")
-    most = features.highest_priority if features.priority else HIGHEST
-    if isinstance(highest, int) and highest > most:
+    limit = features.highest_priority if features.priority else MAX_PRIORITY
+    if isinstance(highest, int) and highest > limit:
         return (
             f"queue {name!r}: x-max-priority {highest} is not supported on this backend: the "
-            f"maximum is {most}"
+            f"maximum is {limit}"
         )
     if "x-delivery-limit" in arguments and not features.delivery_count:
         return (
@@ -415,7 +427,7 @@ def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Feat
         return None
     base = name.rpartition(".")[0]
     shared = [(name, base)] if base in queues and name in queues[base].levels else []
-    shared += [(at, name) for at in levels_of(name, method.arguments, features) if at in queues]
+    shared += [(at, name) for at in level_names(name, method.arguments, features) if at in queues]
     if not shared:
         return None
     text = (

@@ -32,37 +32,37 @@ from minibroker.model.queues import Entry
 from ..transport.renamed import implemented_name
 from .batched_gets import BatchedGets
 from .driver import (
-    Abandoning,
     AckWriter,
-    Counted,
+    CountingTopologyStore,
     Driver,
     DriverError,
     Interruptible,
     Leased,
     Outgoing,
-    Placing,
     Put,
     Refused,
+    SupportsAbandon,
+    SupportsQueueLocation,
     TopologyStore,
 )
 from .expiry import sweep
-from .levels import lease_by_levels
+from .priority_levels import lease_by_levels
 from .remote_queue import RemoteEntry, RemoteQueue
 from .remote_vhost import PROFILE, RemoteVHost
-from .renewer import MOMENT, LeaseRenewer
-from .shared import grouped, wall_clock
+from .renewer import BATCH_DELAY, LeaseRenewer
+from .shared import group_by, wall_clock
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
-READ_AGAIN = 1.0
+TOPOLOGY_REFRESH_INTERVAL = 1.0
 """Seconds between a consumer's topology refreshes, unless `Features.refresh` is set."""
-RETURN_WAIT = 1.0
+REQUEUE_BATCH_TIMEOUT = 1.0
 """Maximum seconds to defer requeues so that a consumer's messages are requeued together."""
-PATIENCE = 2.0
+CLOSE_TIMEOUT = 2.0
 """Seconds that closing waits for threads that are blocked in `lease`."""
-CANCEL_WAIT = 10.0
+CANCEL_TIMEOUT = 10.0
 """Seconds that cancelling a consumer waits for another thread's fetch to finish."""
-POLL_FIRST, POLL_MOST = 0.005, 0.25
+MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.005, 0.25
 """The range of the polling interval, in seconds, for backends that cannot block. It doubles while
 no message arrives.
 """
@@ -76,7 +76,7 @@ class Phase(Enum):
     """The shutdown phase of a connection. `closed` separately tracks its channels."""
 
     OPEN = auto()
-    CLOSE_WANTED = auto()
+    CLOSE_REQUESTED = auto()
     """A signal handler has called `close`, which runs once the interrupted call has finished."""
     CLOSING = auto()
     """No new lease is started."""
@@ -84,7 +84,7 @@ class Phase(Enum):
     """The driver is closed."""
 
 
-class AwaitedPublish(NamedTuple):
+class PendingPublish(NamedTuple):
     """An unsent publish. Its outgoing messages are `pending_puts[first:end]`."""
 
     channel: Channel
@@ -115,41 +115,43 @@ class RemoteConnection(Connection):
         self.renewer = LeaseRenewer(self)
         self.held: dict[int, RemoteEntry] = {}
         """The leased and unsettled entries, keyed by the `id()` of their lease."""
-        self.going: list[Outgoing] = []
+        self.pending_puts: list[Outgoing] = []
         """The messages that the next `flush` stores."""
-        self.settled: list[Leased] = []
+        self.pending_acks: list[Leased] = []
         """The leases that the next `flush` acks."""
-        self.returned: list[Leased] = []
+        self.pending_requeues: list[Leased] = []
         """The leases that the next `flush` requeues."""
         self.abandoned: list[Leased] = []
         """The leases that were held when the connection to the backend was lost."""
         self.version: object = None
         """The version of the cached topology."""
-        self._read_at = 0.0
-        self._in_step: list[int] = []
+        self._refreshed_at = 0.0
+        self._busy_threads: list[int] = []
         """The threads that are currently in a driver call or in `wait`."""
         self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
-        self._place_of = driver.place_of if isinstance(driver, Placing) else str
-        self.awaited: list[AwaitedPublish] = []
+        self._queue_location = (
+            driver.queue_location if isinstance(driver, SupportsQueueLocation) else str
+        )
+        self.pending_publishes: list[PendingPublish] = []
         self.more_follows: bool | None = None
         """Whether another publish or ack follows immediately and can share a batch; `None` if
         unknown.
         """
         self._put_at = float("-inf")
-        self._more_returns_by = float("-inf")
-        self.losses = 0
+        self._defer_requeues_until = float("-inf")
+        self.lost_acks = 0
         """The number of acks whose lease turned out to be lost."""
         self._changed = threading.Condition(lock)
-        self._poll = POLL_FIRST
-        self._leasing: list[int] = []
+        self._poll_interval = MIN_POLL_INTERVAL
+        self._leasing_threads: list[int] = []
         """The threads that are currently in `Driver.lease`."""
         self._fetching: dict[object, int] = {}
         """The thread of each `fetch` call whose messages have not been delivered yet."""
-        self.getting: BatchedGets | None = None
+        self.batched_gets: BatchedGets | None = None
         """The active batch of `get` calls, if any."""
-        self.fetched_apart = False
+        self.has_fetch_thread = False
         """Whether one thread fetches messages while another thread dispatches them."""
-        self._broken_off = False
+        self._lease_interrupted = False
         """Whether an exception interrupted `lease`, which may have left untracked leases behind."""
         self._phase = Phase.OPEN
 
@@ -161,65 +163,65 @@ class RemoteConnection(Connection):
         store: TopologyStore = getattr(self.driver, self._topology_name)
         return store
 
-    def ask(self, function: Callable[..., T], *arguments: Any) -> T:
+    def call_driver(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a driver method. On `DriverError`, close the connection and raise `AMQPError`."""
         thread = threading.get_ident()
-        self._in_step.append(thread)
+        self._busy_threads.append(thread)
         try:
             return function(*arguments)
         except DriverError as error:
-            raise self.lost(error) from error
+            raise self.on_backend_lost(error) from error
         except Exception as error:
             if not self.closed:
                 raise
             # Another thread closed the connection, and libraries then raise arbitrary errors.
             raise self.ended_by() from error
         finally:
-            self._end_step(thread)
+            self._leave_call(thread)
 
     def ended_by(self) -> AMQPError:
         """Return the error that explains why the connection is closed."""
         return self.error or ConnectionForced("the connection is closed")
 
-    def _end_step(self, thread: int) -> None:
+    def _leave_call(self, thread: int) -> None:
         """Mark a thread's driver call or wait as finished, and run a deferred `close`."""
-        self._in_step.remove(thread)
-        if self._phase is Phase.CLOSE_WANTED and thread not in self._in_step:
+        self._busy_threads.remove(thread)
+        if self._phase is Phase.CLOSE_REQUESTED and thread not in self._busy_threads:
             self.close()
 
-    def lost(self, error: Exception) -> AMQPError:
+    def on_backend_lost(self, error: Exception) -> AMQPError:
         """Close the connection without further backend calls, and return the error to raise."""
         failure = ConnectionForced(str(error))
         with self.lock:
-            self.vhost.reading = True  # remove exclusive queues locally only
+            self.vhost.local_only = True  # remove exclusive queues locally only
             if not self.closed:
                 self.abandoned = [entry.lease for entry in self.held.values() if not entry.lost]
-            self.going, self.settled, self.returned = [], [], []
+            self.pending_puts, self.pending_acks, self.pending_requeues = [], [], []
             self.close(failure)
         return self.error or failure
 
-    def refresh(self, at_once: bool = False) -> None:
+    def refresh(self, force: bool = False) -> None:
         """Reload the topology if it has changed. Without `force`, skip this if checked recently."""
-        age = time.monotonic() - self._read_at
-        if not at_once and age < (self.driver.features.refresh or READ_AGAIN):
+        age = time.monotonic() - self._refreshed_at
+        if not force and age < (self.driver.features.refresh or TOPOLOGY_REFRESH_INTERVAL):
             return
         with self.lock:
-            version = self.ask(self.topology.version)
-            if self.going and version != self.version:
+            version = self.call_driver(self.topology.version)
+            if self.pending_puts and version != self.version:
                 self.flush()  # routed with the old topology; `_flush_puts` adds the missing queues
             if version is None or version != self.version:
-                self.read(version)
-            self._read_at = time.monotonic()
+                self.load_topology(version)
+            self._refreshed_at = time.monotonic()
 
-    def read(self, version: object) -> None:
+    def load_topology(self, version: object) -> None:
         """Load the topology from the backend. `version` must have been read before this call."""
-        self.vhost.read(self.ask(self.topology.load))
+        self.vhost.apply_topology(self.call_driver(self.topology.load))
         self.version = version
 
-    def count_change(self) -> None:
+    def record_own_change(self) -> None:
         """Advance the cached version after this connection's own change, to avoid a reload."""
         store = self.topology
-        if self.version is not None and isinstance(store, Counted):
+        if self.version is not None and isinstance(store, CountingTopologyStore):
             self.version = store.next_version(self.version)
 
     def routes(self, message: Message) -> tuple[Any, ...]:
@@ -235,58 +237,60 @@ class RemoteConnection(Connection):
 
     # -- Callbacks from the queues
 
-    def return_later(self, entries: Iterable[Entry]) -> None:
+    def schedule_requeue(self, entries: Iterable[Entry]) -> None:
         """Schedule entries to be requeued by the next `flush`."""
         for entry in entries:
             assert isinstance(entry, RemoteEntry)
             if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
-                self.returned.append(entry.lease)
+                self.pending_requeues.append(entry.lease)
 
-    def entered(self, entry: Entry) -> None:
+    def on_enqueue(self, entry: Entry) -> None:
         """Do nothing: a published message is stored in the backend."""
 
-    def handed(self, entry: Entry) -> None:
+    def on_deliver(self, entry: Entry) -> None:
         """Do nothing: the entry has been tracked since it was leased."""
 
-    def left(self, entry: Entry) -> None:
+    def on_remove(self, entry: Entry) -> None:
         """Schedule an entry to be acked by the next `flush`."""
         assert isinstance(entry, RemoteEntry)
         if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
-            self.settled.append(entry.lease)
+            self.pending_acks.append(entry.lease)
 
-    def return_together(self, more: bool) -> None:
+    def defer_requeues(self, more: bool) -> None:
         """Hold back requeues while `more` are expected, so that one call keeps their order."""
-        self._more_returns_by = time.monotonic() + RETURN_WAIT if more else float("-inf")
+        self._defer_requeues_until = (
+            time.monotonic() + REQUEUE_BATCH_TIMEOUT if more else float("-inf")
+        )
 
     # -- Flushing
 
     @property
-    def waits(self) -> bool:
+    def has_pending(self) -> bool:
         """Whether any puts, acks or requeues are waiting to be sent."""
-        return bool(self.going or self.settled or self.returned)
+        return bool(self.pending_puts or self.pending_acks or self.pending_requeues)
 
     @property
-    def is_busy(self) -> bool:
+    def published_recently(self) -> bool:
         """Whether the last put was less than `BATCH_DELAY` seconds ago.
 
         After a longer pause, the backend may have become unreachable. The next publish is then sent
         immediately, so that it detects the failure.
         """
-        return time.monotonic() - self._put_at < MOMENT
+        return time.monotonic() - self._put_at < BATCH_DELAY
 
     def has_work(self) -> bool:
         """Return whether the renewer has leases to renew or pending operations to send."""
-        return bool(self.held) or self.waits
+        return bool(self.held) or self.has_pending
 
-    def keep_up(self) -> None:
+    def flush_and_renew(self) -> None:
         """Run one renewer cycle: send pending operations, and renew the leases that are due."""
-        if self.waits:
+        if self.has_pending:
             self.flush_or_log()
         self.renew()
 
     def flush_or_log(self) -> None:
         """Flush outside an application call. On failure, log how many publishes may be lost."""
-        unconfirmed = sum(each.number > 0 for each in self.awaited)
+        unconfirmed = sum(each.number > 0 for each in self.pending_publishes)
         try:
             self.flush()
         except AMQPError:
@@ -308,89 +312,96 @@ class RemoteConnection(Connection):
         with self.lock:
             if self.closed:
                 return
-            refused = self._put() if self.going else []
-            if self.settled:
-                settled, self.settled = self.settled, []
+            refused = self._flush_puts() if self.pending_puts else []
+            if self.pending_acks:
+                settled, self.pending_acks = self.pending_acks, []
                 # Wait for the reply if no lease remains: no later call may report a lost lease.
                 ack = self._write_ack if self.held else self.driver.ack
-                self.mark_lost(self.ask(ack, settled))
-            if self.returned and time.monotonic() > self._more_returns_by:
-                self._return()
+                self.mark_lost(self.call_driver(ack, settled))
+            if self.pending_requeues and time.monotonic() > self._defer_requeues_until:
+                self._flush_requeues()
             if refused:
                 raise PreconditionFailed(refused[0].reason)
 
-    def _return(self) -> None:
-        returned, self.returned = self.returned, []
+    def _flush_requeues(self) -> None:
+        returned, self.pending_requeues = self.pending_requeues, []
         try:
-            self.ask(self.driver.nack, returned)
+            self.call_driver(self.driver.nack, returned)
         except AMQPError:
             raise
         except BaseException:  # interrupted: the next flush retries
-            self.returned[:0] = returned
+            self.pending_requeues[:0] = returned
             raise
 
-    def _put(self) -> list[Refused]:
+    def _flush_puts(self) -> list[Refused]:
         """Store the pending messages, and return the rejections of publishes without confirms."""
-        going, self.going = self.going, []
-        awaited, self.awaited = self.awaited, []
+        puts, self.pending_puts = self.pending_puts, []
+        publishes, self.pending_publishes = self.pending_publishes, []
         try:
-            answer = self.ask(self.driver.put, going)
+            answer = self.call_driver(self.driver.put, puts)
         except AMQPError:
             raise
         except BaseException:  # interrupted: it is unknown which messages were stored
-            if any(each.number for each in awaited):
-                self._put_again(going, awaited)
+            if any(each.number for each in publishes):
+                self._restore_pending_puts(puts, publishes)
             raise
         self._put_at = time.monotonic()
-        self._put_into_new_queues(going, answer)
-        left = {each.place: each for each in answer.refused}
+        self._put_into_new_queues(puts, answer)
+        refused_by_index = {each.place: each for each in answer.refused}
         refused: list[Refused] = []
-        for each in awaited:
-            mine = [left.pop(place) for place in range(each.first, each.end) if place in left]
+        for each in publishes:
+            rejections = [
+                refused_by_index.pop(index)
+                for index in range(each.first, each.end)
+                if index in refused_by_index
+            ]
             if each.number:
-                self.send(Confirmed(each.channel, each.number, False, not mine))
+                self.send(Confirmed(each.channel, each.number, False, not rejections))
             else:
-                refused += mine
-        for place, lost in left.items():
+                refused += rejections
+        for index, lost in refused_by_index.items():
             if lost.full:
-                raise self.lost(DriverError(lost.reason))
-            logger.warning("queue %r rejected a dead letter: %s", going[place].queue, lost.reason)
+                raise self.on_backend_lost(DriverError(lost.reason))
+            logger.warning("queue %r rejected a dead letter: %s", puts[index].queue, lost.reason)
         return refused
 
-    def _put_again(self, going: list[Outgoing], awaited: list[AwaitedPublish]) -> None:
+    def _restore_pending_puts(self, puts: list[Outgoing], publishes: list[PendingPublish]) -> None:
         """Put a failed batch back in front of newer publishes, for the next `flush` to retry."""
-        count = len(going)
+        count = len(puts)
         since = [
-            AwaitedPublish(*each[:2], each.first + count, each.end + count) for each in self.awaited
+            PendingPublish(*each[:2], each.first + count, each.end + count)
+            for each in self.pending_publishes
         ]
-        self.awaited = [*awaited, *since]
-        self.going[:0] = going
+        self.pending_publishes = [*publishes, *since]
+        self.pending_puts[:0] = puts
 
-    def _put_into_new_queues(self, going: list[Outgoing], answer: Put) -> None:
+    def _put_into_new_queues(self, puts: list[Outgoing], answer: Put) -> None:
         """Also store the messages in queues that other clients have bound since the last refresh.
 
         Rejections by these queues are added to `answer`.
         """
         refused = answer.refused
-        places = {id(each.message): place for place, each in enumerate(going)}
-        missing = going
-        there: set[tuple[int, str]] = set()
+        indexes = {id(each.message): index for index, each in enumerate(puts)}
+        missing = puts
+        stored: set[tuple[int, str]] = set()
         while answer.version is not None and answer.version != self.version:
             # Before reloading: a queue may have been recreated with another location or levels.
-            there |= {(id(each.message), self._place_of(each.queue)) for each in missing}
-            self.read(answer.version)
+            stored |= {(id(each.message), self._queue_location(each.queue)) for each in missing}
+            self.load_topology(answer.version)
             missing = [
                 queue.outgoing(each.message, each.delay)
-                for each in map(going.__getitem__, places.values())
+                for each in map(puts.__getitem__, indexes.values())
                 for queue in self.routes(each.message)
                 if isinstance(queue, RemoteQueue)
-                and there.isdisjoint((id(each.message), self._place_of(at)) for at in queue.levels)
+                and stored.isdisjoint(
+                    (id(each.message), self._queue_location(at)) for at in queue.levels
+                )
             ]
             if not missing:
                 return
-            answer = self.ask(self.driver.put, missing)
+            answer = self.call_driver(self.driver.put, missing)
             refused += [
-                each._replace(place=places[id(missing[each.place].message)])
+                each._replace(place=indexes[id(missing[each.place].message)])
                 for each in answer.refused
             ]
 
@@ -402,31 +413,31 @@ class RemoteConnection(Connection):
             if (entry := self.held.get(id(each))) is not None:
                 entry.lost = True
             else:  # already settled
-                self.losses += 1
+                self.lost_acks += 1
 
-    def take_losses(self) -> int:
+    def take_lost_acks(self) -> int:
         """Return and reset the number of acks whose lease turned out to be lost."""
         with self.lock:
-            count, self.losses = self.losses, 0
+            count, self.lost_acks = self.lost_acks, 0
             return count
 
-    def take_over(self, lost: RemoteConnection) -> None:
+    def requeue_leases_of(self, lost: RemoteConnection) -> None:
         """Requeue the messages that a lost connection had leased, without waiting for expiry."""
         self.refresh(True)
         with self.lock:
-            left, lost.abandoned = lost.abandoned, []
-            self.returned += left
+            leases, lost.abandoned = lost.abandoned, []
+            self.pending_requeues += leases
         self.flush()
 
     # -- Requests from the queues
 
-    def take(self, queue: RemoteQueue, most: int) -> list[RemoteEntry]:
+    def take(self, queue: RemoteQueue, limit: int) -> list[RemoteEntry]:
         """Lease up to `limit` ready messages from a queue, without waiting."""
         self.flush()
-        leased = self.lease({queue: most}, 0.0)
+        leased = self.lease({queue: limit}, 0.0)
         # The driver may return more if another thread is leasing at the same time.
-        self.return_later(leased[most:])
-        return leased[:most]
+        self.schedule_requeue(leased[limit:])
+        return leased[:limit]
 
     # -- Waiting for deliveries
 
@@ -438,11 +449,11 @@ class RemoteConnection(Connection):
             ConnectionForced: The connection is closed.
         """
         thread = threading.get_ident()
-        self._in_step.append(thread)
+        self._busy_threads.append(thread)
         try:
-            self._fetch_until_something_came(timeout)
+            self._fetch_until_event(timeout)
         finally:
-            self._end_step(thread)
+            self._leave_call(thread)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
         """Flush, which produces all confirms, then sleep briefly if `condition` is still false."""
@@ -450,40 +461,40 @@ class RemoteConnection(Connection):
         if not condition():  # another thread is dispatching the confirms
             if self.closed:
                 raise self.ended_by()
-            time.sleep(min(seconds, POLL_FIRST))
+            time.sleep(min(seconds, MIN_POLL_INTERVAL))
 
-    def _fetch_until_something_came(self, timeout: float | None) -> None:
+    def _fetch_until_event(self, timeout: float | None) -> None:
         end = None if timeout is None else time.monotonic() + timeout
         longest = self.driver.features.longest_wait
-        is_over = False
+        timed_out = False
         while True:
             self.flush()
-            if self._phase is Phase.CLOSE_WANTED:
+            if self._phase is Phase.CLOSE_REQUESTED:
                 raise self.ended_by()
             if self.outbox:
                 return
             if self.closed:
                 raise self.ended_by()
-            if is_over:
+            if timed_out:
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
             left = longest if end is None else min(end - time.monotonic(), longest)
             found = self.fetch(max(left, 0.0))
             # The fetched messages may all have expired, so also check the ones behind them.
-            is_over = not found and end is not None and time.monotonic() >= end
+            timed_out = not found and end is not None and time.monotonic() >= end
 
     def fetch(self, wait: float) -> bool:
         """Lease as many messages as consumers have credit for, and return whether there were any.
 
         Waits up to `wait` seconds for the first message.
         """
-        if self.consumes:  # a publish-only connection refreshes when it publishes
+        if self.has_consumers:  # a publish-only connection refreshes when it publishes
             self.refresh()
             wait = min(wait, sweep(self.vhost.expiring))
         with self.lock:
             if self._phase is Phase.CLOSING:  # another thread is closing, and notifies when done
-                self._changed.wait_for(lambda: self.closed, PATIENCE)
+                self._changed.wait_for(lambda: self.closed, CLOSE_TIMEOUT)
                 return False
-            wanted = self._wanted()
+            wanted = self._demand()
             if not wanted:
                 self._wait_for_credit(wait)
                 return False
@@ -492,25 +503,25 @@ class RemoteConnection(Connection):
         wakes = self.driver.features.wake_up
         try:
             entries = self.lease(wanted, wait if wakes and self._phase is Phase.OPEN else 0.0)
-            self._deal(entries)
+            self._deliver(entries)
         finally:
             with self.lock:
                 del self._fetching[this]
                 self._changed.notify_all()
         if entries:
-            self._poll = POLL_FIRST
+            self._poll_interval = MIN_POLL_INTERVAL
         elif wait and not wakes:
-            time.sleep(min(self._poll, wait))
-            self._poll = min(self._poll * 2, POLL_MOST)
+            time.sleep(min(self._poll_interval, wait))
+            self._poll_interval = min(self._poll_interval * 2, MAX_POLL_INTERVAL)
         return bool(entries)
 
-    def _deal(self, entries: list[RemoteEntry]) -> None:
+    def _deliver(self, entries: list[RemoteEntry]) -> None:
         """Deliver leased entries to consumers, and requeue them if no consumer is left."""
         with self.lock:
-            for mine in grouped(entries, attrgetter("queue")).values():
-                mine[0].queue.arrived(mine)
+            for mine in group_by(entries, attrgetter("queue")).values():
+                mine[0].queue.deliver_leased(mine)
         # auto-ack consumers get a message only after it is deleted
-        if self.settled or self.returned:
+        if self.pending_acks or self.pending_requeues:
             self.flush()
 
     def wait_for_fetches(self) -> None:
@@ -520,17 +531,17 @@ class RemoteConnection(Connection):
             # Fetches that start later already exclude the cancelled consumer.
             others = {each for each, by in self._fetching.items() if by != thread}
             self._changed.wait_for(
-                lambda: self.closed or others.isdisjoint(self._fetching), CANCEL_WAIT
+                lambda: self.closed or others.isdisjoint(self._fetching), CANCEL_TIMEOUT
             )
 
     @property
-    def consumes(self) -> bool:
+    def has_consumers(self) -> bool:
         """Whether any channel has a consumer."""
         return any(channel.consumers for channel in self.channels)
 
     def _wait_for_credit(self, wait: float) -> None:
         """Wait up to `wait` seconds for another thread to give a consumer credit."""
-        if wait and (self.fetched_apart or not self.outbox) and not self.closed:
+        if wait and (self.has_fetch_thread or not self.outbox) and not self.closed:
             self.wakes = True
             self._changed.wait(wait)
             self.wakes = False
@@ -538,13 +549,13 @@ class RemoteConnection(Connection):
     def _wake_owner(self) -> None:
         self._changed.notify_all()
 
-    def has_settled(self) -> None:
+    def notify_credit(self) -> None:
         """Wake a thread that is waiting for consumer credit."""
         if self.wakes:
             with self.lock:
                 self._changed.notify_all()
 
-    def _wanted(self) -> dict[RemoteQueue, int]:
+    def _demand(self) -> dict[RemoteQueue, int]:
         """Return the number of messages that local consumers can accept from each queue."""
         queues = {
             consumer.queue: None
@@ -552,7 +563,7 @@ class RemoteConnection(Connection):
             for consumer in channel.consumers.values()
         }
         wanted = {queue: queue.demand for queue in queues if isinstance(queue, RemoteQueue)}
-        return {queue: most for queue, most in wanted.items() if most > 0}
+        return {queue: limit for queue, limit in wanted.items() if limit > 0}
 
     # -- Leases
 
@@ -560,23 +571,23 @@ class RemoteConnection(Connection):
         """Lease messages as in `Driver.lease`, and return them as tracked entries."""
         begun = time.monotonic()
         thread = threading.get_ident()
-        self._leasing.append(thread)
+        self._leasing_threads.append(thread)
         try:
-            leased = self.ask(lease_by_levels, self.driver, wanted, wait)
+            leased = self.call_driver(lease_by_levels, self.driver, wanted, wait)
             deadline = (time.monotonic() if wait else begun) + self.driver.lease_seconds
-            return self._hold(leased, wanted, deadline) if leased else []
+            return self._track_leases(leased, wanted, deadline) if leased else []
         except BaseException:
-            self._broken_off = True
+            self._lease_interrupted = True
             raise
         finally:
-            self._leasing.remove(thread)
+            self._leasing_threads.remove(thread)
             if self.closed:  # closed during the call
-                self._end()
+                self._close_driver()
             elif self._phase is Phase.CLOSING:
                 with self.lock:
                     self._changed.notify_all()
 
-    def _hold(
+    def _track_leases(
         self, leased: list[Leased], wanted: Iterable[RemoteQueue], deadline: float
     ) -> list[RemoteEntry]:
         """Create entries for new leases. Requeue messages that are not due or have no queue."""
@@ -591,14 +602,14 @@ class RemoteConnection(Connection):
             for each in leased:
                 queue = queues.get(each.queue)
                 if each.due is not None and each.due > now:
-                    self.ask(self.driver.nack, [each], each.due - now)
+                    self.call_driver(self.driver.nack, [each], each.due - now)
                 elif queue is not None and not queue.deleted and not self.closed:
                     entry = RemoteEntry(queue, each, deadline)
                     self.held[id(each)] = entry
                     entries.append(entry)
                 else:
-                    self.returned.append(each)
-        self.renewer.hold()
+                    self.pending_requeues.append(each)
+        self.renewer.ensure_running()
         return entries
 
     def renew(self) -> None:
@@ -609,7 +620,7 @@ class RemoteConnection(Connection):
             due = [entry for entry in self.held.values() if entry.deadline - begun < 2 * third]
         if not due:
             return
-        lost = self.ask(self.driver.renew, [entry.lease for entry in due])
+        lost = self.call_driver(self.driver.renew, [entry.lease for entry in due])
         with self.lock:
             # Ignore leases that were settled during the call.
             self.mark_lost([each for each in lost if id(each) in self.held])
@@ -628,12 +639,12 @@ class RemoteConnection(Connection):
         """
         if self.vhost.broker.elsewhere:
             return
-        if error is None and threading.get_ident() in self._in_step:
+        if error is None and threading.get_ident() in self._busy_threads:
             if self._phase is Phase.OPEN:
-                self._phase = Phase.CLOSE_WANTED
-            if threading.get_ident() in self._leasing:
+                self._phase = Phase.CLOSE_REQUESTED
+            if threading.get_ident() in self._leasing_threads:
                 self.interrupt()
-            self.has_settled()
+            self.notify_credit()
             return
         if error is None:
             self._stop_leasing()
@@ -642,7 +653,7 @@ class RemoteConnection(Connection):
                 if not self.closed:
                     self._close(error)
         finally:
-            self._end()
+            self._close_driver()
 
     def _close(self, error: AMQPError | None) -> None:
         try:
@@ -650,14 +661,14 @@ class RemoteConnection(Connection):
                 self.flush_or_log()
             super().close(error)
             if error is None:  # closing the channels has added acks and requeues
-                self.return_later(list(self.held.values()))  # leased but not yet delivered
-                settled, self.settled = self.settled, []
-                returned, self.returned = self.returned, []
+                self.schedule_requeue(list(self.held.values()))  # leased but not yet delivered
+                settled, self.pending_acks = self.pending_acks, []
+                returned, self.pending_requeues = self.pending_requeues, []
                 if settled:
                     self.driver.ack(settled)
                 if returned:
                     self.driver.nack(returned)
-                if self._broken_off and isinstance(self.driver, Abandoning):
+                if self._lease_interrupted and isinstance(self.driver, SupportsAbandon):
                     self.driver.abandon()
         except (ConnectionForced, DriverError):
             pass  # connection lost: held messages are redelivered when their leases expire
@@ -693,7 +704,7 @@ class RemoteConnection(Connection):
                 late = self.driver.interrupt()
                 if late:
                     with self.lock:
-                        self.returned += late
+                        self.pending_requeues += late
 
     def _stop_leasing(self) -> None:
         """End all waits for messages, including abandoned ones, before requeueing starts."""
@@ -704,11 +715,11 @@ class RemoteConnection(Connection):
                 return
             self._phase = Phase.CLOSING
             self.interrupt()
-            self._changed.wait_for(lambda: this.issuperset(self._leasing), PATIENCE)
+            self._changed.wait_for(lambda: this.issuperset(self._leasing_threads), CLOSE_TIMEOUT)
 
-    def _end(self) -> None:
+    def _close_driver(self) -> None:
         self.renewer.stop()
         # else the last leasing thread does
-        if self._phase is not Phase.ENDED and not self._leasing:
+        if self._phase is not Phase.ENDED and not self._leasing_threads:
             self._phase = Phase.ENDED
             self.driver.close()

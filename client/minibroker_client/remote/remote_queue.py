@@ -16,18 +16,18 @@ from minibroker.model.queues.entry import MarkedEntry
 from minibroker.wire.lettered import Long
 
 from .driver import Leased, Outgoing
-from .levels import levels_of
+from .priority_levels import level_names
 
 if TYPE_CHECKING:
     from .remote_connection import RemoteConnection
 
-UNLIMITED_AT_ONCE = 500
+MAX_PREFETCH_COUNT = 500
 """The maximum number of messages to lease ahead of the consumers."""
-BYTES_AT_ONCE = 8 << 20
+MAX_PREFETCH_BYTES = 8 << 20
 """The maximum total size to lease ahead, estimated from recent messages. One message
 may exceed it.
 """
-LONG, COUNT_HOLDS = 1000, 1000
+COUNT_CACHE_THRESHOLD, COUNT_CACHE_TTL_MS = 1000, 1000
 """For a queue longer than the threshold, `get` caches the message count for this many milliseconds.
 A backend may have to scan every message to count them.
 """
@@ -36,7 +36,7 @@ A backend may have to scan every message to count them.
 class RemoteEntry(MarkedEntry):
     """The queue entry of a leased message."""
 
-    __slots__ = ("behind", "deadline", "lease", "lost")
+    __slots__ = ("deadline", "lease", "lost", "remaining")
 
     queue: RemoteQueue
 
@@ -53,7 +53,7 @@ class RemoteEntry(MarkedEntry):
         self.lease = lease
         self.deadline = deadline
         """The monotonic time by which the lease has certainly expired."""
-        self.behind = lease.left
+        self.remaining = lease.left
         """The number of ready messages behind this one, if known."""
         self.lost = False
         """Whether the lease is known to be lost."""
@@ -86,20 +86,20 @@ class RemoteQueue(BaseQueue):
     ) -> None:
         super().__init__(declaration, settings, remote.vhost, owner)
         self.remote = self.ledger = remote
-        self.levels = levels_of(declaration.name, declaration.arguments, remote.driver.features)
+        self.levels = level_names(declaration.name, declaration.arguments, remote.driver.features)
         """The backend queue names: one per priority level if priorities are emulated."""
         self.consumers = RemoteConsumers()
         self.waiting = self.consumers.waiting
         self.ready: deque[RemoteEntry] = deque()
         """Leased entries that have not been delivered to a consumer yet."""
-        self._pace = 1
+        self._lease_batch_size = 1
         """The number of messages to lease at once. It starts at 1 and doubles while consumers keep
         up, so that a consumer that stops after one message has not withheld many from other
         consumers.
         """
         self.next_sweep = 0.0
         """The monotonic time at which `expiry.sweep` next checks the head of the queue."""
-        self._counted = (0, 0, 0)
+        self._cached_count = (0, 0, 0)
         """The cached ready count, the `seq` at that time, and the time at which it expires."""
 
     # -- Publishing
@@ -107,14 +107,14 @@ class RemoteQueue(BaseQueue):
     def push(self, message: Message) -> bool:
         """Add a message to the pending puts. A rejection is only detected when they are flushed."""
         message.position = -1  # defers the confirm, as for a write to the append-only log
-        self.remote.going.append(self.outgoing(message, self.remote.vhost.delay))
+        self.remote.pending_puts.append(self.outgoing(message, self.remote.vhost.delay))
         return True
 
     def outgoing(self, message: Message, delay: int) -> Outgoing:
         """Build the `Outgoing` record for this queue, with a delay in milliseconds."""
-        ttl, own = message.ttl, self.settings.message_ttl
-        if own is not None and (ttl is None or own < ttl):
-            ttl = own
+        ttl, queue_ttl = message.ttl, self.settings.message_ttl
+        if queue_ttl is not None and (ttl is None or queue_ttl < ttl):
+            ttl = queue_ttl
         expires = None if ttl is None else self.vhost.now() + delay + ttl
         priority = message.properties.priority
         level = self.levels[min(priority, len(self.levels) - 1)] if priority else self.name
@@ -136,35 +136,37 @@ class RemoteQueue(BaseQueue):
     @property
     def demand(self) -> int:
         """The number of messages that this queue's consumers can accept now."""
-        most = self._pace - len(self.ready)
+        batch_room = self._lease_batch_size - len(self.ready)
         wanted = -len(self.ready)
         shared: dict[Channel, int] = {}
         for consumer in self.waiting:
             channel = consumer.channel
             limit = channel.shared.most
             if limit is None or not consumer.shares:
-                wanted += min(consumer.credit, UNLIMITED_AT_ONCE)
+                wanted += min(consumer.credit, MAX_PREFETCH_COUNT)
                 continue
             left = shared.setdefault(channel, limit - channel.shared.held)
-            some = min(consumer.credit, left)
-            shared[channel] -= some
-            wanted += some
-        return min(wanted, most)
+            credit = min(consumer.credit, left)
+            shared[channel] -= credit
+            wanted += credit
+        return min(wanted, batch_room)
 
-    def arrived(self, entries: list[RemoteEntry]) -> None:
+    def deliver_leased(self, entries: list[RemoteEntry]) -> None:
         """Deliver leased entries to the consumers, or requeue them if no consumer is left."""
         self.ready += [entry for entry in entries if not self.drop_if_overdue(entry)]
         self.pump()
-        self.speed_up([len(entry.message.body) for entry in entries])
+        self.grow_lease_batch([len(entry.message.body) for entry in entries])
         self._release_if_unused()
 
-    def speed_up(self, sizes: list[int]) -> None:
+    def grow_lease_batch(self, sizes: list[int]) -> None:
         """Double the lease batch size, within the count and size limits.
 
         `sizes` are the body sizes of the last batch, in bytes.
         """
-        fitting = BYTES_AT_ONCE * len(sizes) // max(sum(sizes), 1)
-        self._pace = max(1, min(2 * self._pace, UNLIMITED_AT_ONCE, fitting))
+        fitting = MAX_PREFETCH_BYTES * len(sizes) // max(sum(sizes), 1)
+        self._lease_batch_size = max(
+            1, min(2 * self._lease_batch_size, MAX_PREFETCH_COUNT, fitting)
+        )
 
     def pump(self, resumed: Consumer | None = None) -> None:
         """Deliver leased entries to the waiting consumers, round-robin."""
@@ -181,15 +183,15 @@ class RemoteQueue(BaseQueue):
         return None
 
     def _take_one(self) -> RemoteEntry | None:
-        if self.remote.getting is not None:
-            return self.remote.getting.take(self)
+        if self.remote.batched_gets is not None:
+            return self.remote.batched_gets.take(self)
         return next(iter(self.remote.take(self, 1)), None)
 
     # -- Requeueing
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
         """Schedule entries to be requeued in the backend, in order."""
-        self.remote.return_later(entries)
+        self.remote.schedule_requeue(entries)
         self.pump()
 
     def original(self, entry: Entry) -> Message:
@@ -200,30 +202,30 @@ class RemoteQueue(BaseQueue):
     def lose(self, consumer: Consumer) -> None:
         """Remove a consumer. After the last one, requeue all undelivered entries."""
         super().lose(consumer)
-        self._pace = 1
+        self._lease_batch_size = 1
         self._release_if_unused()
 
     def _release_if_unused(self) -> None:
         if not self.consumers.all:
-            self.remote.return_later(self.ready)
+            self.remote.schedule_requeue(self.ready)
             self.ready.clear()
 
     def purge(self) -> int:
         """Delete the ready messages and return their number."""
-        self._counted = (0, 0, 0)
-        return self._ask(self.remote.driver.purge)
+        self._cached_count = (0, 0, 0)
+        return self._sum_over_levels(self.remote.driver.purge)
 
     @property
     def message_count(self) -> int:
         """The number of ready messages, as reported by the backend."""
-        return self._ask(self.remote.driver.size)
+        return self._sum_over_levels(self.remote.driver.size)
 
-    def _ask(self, count: Callable[[str], int]) -> int:
+    def _sum_over_levels(self, count: Callable[[str], int]) -> int:
         if not self.deleted:
             self.remote.flush()  # may discover that the queue was deleted
         if self.deleted:
             return 0
-        return sum(self.remote.ask(count, level) for level in self.levels)
+        return sum(self.remote.call_driver(count, level) for level in self.levels)
 
     @property
     def passed(self) -> int:
@@ -236,11 +238,11 @@ class RemoteQueue(BaseQueue):
         Uses the count that the backend returned with the lease, if there is one.
         """
         assert isinstance(entry, RemoteEntry)
-        if entry.behind is not None:
-            return entry.behind
-        count, seq, until = self._counted
+        if entry.remaining is not None:
+            return entry.remaining
+        count, seq, until = self._cached_count
         count -= self.seq - seq
-        if count <= LONG or self.vhost.now() >= until:
+        if count <= COUNT_CACHE_THRESHOLD or self.vhost.now() >= until:
             count = self.message_count
-            self._counted = count, self.seq, self.vhost.now() + COUNT_HOLDS
+            self._cached_count = count, self.seq, self.vhost.now() + COUNT_CACHE_TTL_MS
         return count

@@ -31,20 +31,20 @@ from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 
 from ..transport.renamed import implemented_name
-from .driver import Forgetting, QueueInfo
-from .facts import (
-    BindingFact,
-    binding_key,
-    describe_exchange,
-    describe_queue,
-    key_of,
-    names_in,
-    read_exchange,
-    read_key,
-    read_queue,
-)
-from .levels import levels_of
+from .driver import QueueInfo, SupportsForget
+from .priority_levels import level_names
 from .remote_queue import RemoteQueue
+from .topology import (
+    BindingEntry,
+    binding_key,
+    decode_exchange,
+    decode_queue,
+    encode_exchange,
+    encode_queue,
+    entity_key,
+    names_in_key,
+    parse_key,
+)
 
 if TYPE_CHECKING:
     from .remote_connection import RemoteConnection
@@ -81,152 +81,158 @@ class RemoteVHost(VHost):
         self._register_queue = getattr(self.driver, implemented_name(self.driver, "register_queue"))
         self.owner = secrets.token_hex(8)
         """The ID that marks this connection's exclusive queues."""
-        self.facts: dict[str, str] = {}
+        self.topology_entries: dict[str, str] = {}
         """The cached copy of the backend's topology entries."""
-        self._about: dict[Hashable, set[str]] = {}
+        self._keys_by_name: dict[Hashable, set[str]] = {}
         """For each name, the keys of the topology entries that refer to it."""
-        self._dropped: list[str] = []
+        self._dropped_exchanges: list[str] = []
         """Exchanges deleted locally whose topology entries have not been checked yet."""
         self.expiring: set[RemoteQueue] = set()
         """The queues that have both a message TTL and a dead-letter exchange."""
-        self.reading = True
+        self.local_only = True
         """Whether changes are applied only locally, for example because they came from
         the backend.
         """
         self.delay = 0
         """The delay of the message that is being routed, in milliseconds."""
         super().__init__(name, model)
-        self.reading = False
+        self.local_only = False
 
     # -- Reading the topology
 
-    def read(self, facts: dict[str, str]) -> None:
+    def apply_topology(self, entries: dict[str, str]) -> None:
         """Add and remove exchanges, queues and bindings to match the given topology entries."""
-        before, self.facts = self.facts, dict(facts)
-        gone = [key for key, _ in before.items() - facts.items()]
-        come = {key for key, _ in facts.items() - before.items()}
-        self.reading = True
+        before, self.topology_entries = self.topology_entries, dict(entries)
+        gone = [key for key, _ in before.items() - entries.items()]
+        added = {key for key, _ in entries.items() - before.items()}
+        self.local_only = True
         try:
             for key in sorted(gone):  # sorts bindings first, then exchanges, then queues
                 self._remove(key)
-                self._unlist(key)
-            for key in come:
-                self._list(key)
+                self._unindex_key(key)
+            for key in added:
+                self._index_key(key)
             # Re-add the bindings of new queues and exchanges. They were removed with an earlier one
             # of that name, or were read before it existed.
-            made = [what[1] for what in map(read_key, come) if not isinstance(what, BindingFact)]
-            come |= self._keys_about(made)
-            for key in sorted(come, key=_by_kind):
-                self._add(key, facts[key])
+            made = [
+                parsed[1]
+                for parsed in map(parse_key, added)
+                if not isinstance(parsed, BindingEntry)
+            ]
+            added |= self._keys_for_names(made)
+            for key in sorted(added, key=_creation_order):
+                self._add(key, entries[key])
         finally:
-            self.reading = False
+            self.local_only = False
 
-    def _list(self, key: str) -> None:
-        for name in names_in(key):
-            self._about.setdefault(name, set()).add(key)
+    def _index_key(self, key: str) -> None:
+        for name in names_in_key(key):
+            self._keys_by_name.setdefault(name, set()).add(key)
 
-    def _unlist(self, key: str) -> None:
-        for name in names_in(key):
-            keys = self._about.get(name, set())
+    def _unindex_key(self, key: str) -> None:
+        for name in names_in_key(key):
+            keys = self._keys_by_name.get(name, set())
             keys.discard(key)
             if not keys:
-                self._about.pop(name, None)
+                self._keys_by_name.pop(name, None)
 
-    def _keys_about(self, names: Iterable[Hashable]) -> set[str]:
+    def _keys_for_names(self, names: Iterable[Hashable]) -> set[str]:
         """Return the keys that refer to one of `names` or to a recently dropped exchange."""
-        dropped, self._dropped = self._dropped, []
-        return {key for name in (*names, *dropped) for key in self._about.get(name, ())}
+        dropped, self._dropped_exchanges = self._dropped_exchanges, []
+        return {key for name in (*names, *dropped) for key in self._keys_by_name.get(name, ())}
 
     def _remove(self, key: str) -> None:
-        what = read_key(key)
-        if isinstance(what, BindingFact):
-            if ends := self._ends(what):
-                self.unbind(*ends, what.routing_key, what.arguments)
-        elif what[0] == "e":
-            if (exchange := self.exchanges.get(what[1])) is not None:
+        parsed = parse_key(key)
+        if isinstance(parsed, BindingEntry):
+            if ends := self._resolve_binding(parsed):
+                self.unbind(*ends, parsed.routing_key, parsed.arguments)
+        elif parsed[0] == "e":
+            if (exchange := self.exchanges.get(parsed[1])) is not None:
                 self.remove_exchange(exchange)
-        elif (queue := self.queues.get(what[1])) is not None:
+        elif (queue := self.queues.get(parsed[1])) is not None:
             self.remove_queue(queue)
 
     def _add(self, key: str, value: str) -> None:
-        what = read_key(key)
-        if isinstance(what, BindingFact):
-            if ends := self._ends(what):
-                self.bind(*ends, what.routing_key, what.arguments)
-        elif what[0] == "e":
-            if what[1] not in self.exchanges:
-                self.add_exchange(read_exchange(what[1], value))
-        elif what[1] not in self.queues:
-            declaration = read_queue(what[1], value, self.name)
+        parsed = parse_key(key)
+        if isinstance(parsed, BindingEntry):
+            if ends := self._resolve_binding(parsed):
+                self.bind(*ends, parsed.routing_key, parsed.arguments)
+        elif parsed[0] == "e":
+            if parsed[1] not in self.exchanges:
+                self.add_exchange(decode_exchange(parsed[1], value))
+        elif parsed[1] not in self.queues:
+            declaration = decode_queue(parsed[1], value, self.name)
             owner: Any = OtherConnection() if declaration.exclusive else None
-            self._tell_driver(declaration)
+            self._register_levels(declaration)
             settings = parse_queue(declaration, self.profile)
             self.install_queue(declaration, settings, owner, None)
 
-    def _tell_driver(self, declaration: QueueDeclaration) -> list[QueueInfo]:
+    def _register_levels(self, declaration: QueueDeclaration) -> list[QueueInfo]:
         """Register a queue's backend queues (one per priority level) and return them."""
-        names = levels_of(declaration.name, declaration.arguments, self.driver.features)
+        names = level_names(declaration.name, declaration.arguments, self.driver.features)
         levels = [QueueInfo(name, declaration.arguments) for name in names]
         for level in levels:
             self._register_queue(level)
         return levels
 
-    def _ends(self, what: BindingFact) -> tuple[Exchange, Destination] | None:
-        source = self.exchanges.get(what.source)
-        there: Any = self.exchanges if what.to_exchange else self.queues
-        destination = there.get(what.destination)
+    def _resolve_binding(self, parsed: BindingEntry) -> tuple[Exchange, Destination] | None:
+        source = self.exchanges.get(parsed.source)
+        destinations: Any = self.exchanges if parsed.to_exchange else self.queues
+        destination = destinations.get(parsed.destination)
         return None if source is None or destination is None else (source, destination)
 
     # -- Writing the topology
 
-    def _write(self, key: str, value: str) -> str:
+    def _store_entry(self, key: str, value: str) -> str:
         """Add a topology entry, and return the stored value, which may be another client's."""
-        there = self.connection.ask(self.connection.topology.add, key, value)
-        if key not in self.facts:
-            self._list(key)
-            self.connection.count_change()
-        self.facts[key] = there
-        return there
+        stored = self.connection.call_driver(self.connection.topology.add, key, value)
+        if key not in self.topology_entries:
+            self._index_key(key)
+            self.connection.record_own_change()
+        self.topology_entries[key] = stored
+        return stored
 
-    def _withdraw(self, name: Hashable) -> None:
+    def _remove_stale_entries(self, name: Hashable) -> None:
         """Remove the entries of deleted objects that refer to `name` or to a dropped exchange."""
-        if self.reading:
+        if self.local_only:
             return
-        gone = [key for key in sorted(self._keys_about([name])) if not self._stands(key)]
+        gone = [
+            key for key in sorted(self._keys_for_names([name])) if not self._exists_locally(key)
+        ]
         if gone:
-            self.connection.ask(self.connection.topology.remove, gone)
-            self.connection.count_change()
+            self.connection.call_driver(self.connection.topology.remove, gone)
+            self.connection.record_own_change()
             for key in gone:
-                del self.facts[key]
-                self._unlist(key)
+                del self.topology_entries[key]
+                self._unindex_key(key)
 
-    def _stands(self, key: str) -> bool:
-        what = read_key(key)
-        if isinstance(what, BindingFact):
-            ends = self._ends(what)
+    def _exists_locally(self, key: str) -> bool:
+        parsed = parse_key(key)
+        if isinstance(parsed, BindingEntry):
+            ends = self._resolve_binding(parsed)
             if ends is None:
                 return False
-            return ends[0].find(ends[1], what.routing_key, what.arguments) is not None
-        return what[1] in (self.exchanges if what[0] == "e" else self.queues)
+            return ends[0].find(ends[1], parsed.routing_key, parsed.arguments) is not None
+        return parsed[1] in (self.exchanges if parsed[0] == "e" else self.queues)
 
     # -- Changes made by the model
 
     def add_exchange(self, declaration: ExchangeDeclaration) -> Exchange:
         """Create an exchange, locally and in the backend."""
-        exchange = self._add_here(declaration)  # first, because the model may reject it
-        if self.reading:
+        exchange = self._add_local_exchange(declaration)  # first, because the model may reject it
+        if self.local_only:
             return exchange
-        there = self._write(key_of("e", declaration.name), describe_exchange(declaration))
-        theirs = read_exchange(declaration.name, there)
+        stored = self._store_entry(entity_key("e", declaration.name), encode_exchange(declaration))
+        existing = decode_exchange(declaration.name, stored)
         try:
-            check_equivalent_exchange(theirs, declaration, self.name)
+            check_equivalent_exchange(existing, declaration, self.name)
         except BaseException:
             super().remove_exchange(exchange)
-            self._add_here(theirs)
+            self._add_local_exchange(existing)
             raise
         return exchange
 
-    def _add_here(self, declaration: ExchangeDeclaration) -> Exchange:
+    def _add_local_exchange(self, declaration: ExchangeDeclaration) -> Exchange:
         made = super().add_exchange(declaration)
         if not isinstance(made, DelayedExchange):
             return made
@@ -238,22 +244,22 @@ class RemoteVHost(VHost):
     def remove_exchange(self, exchange: Exchange) -> None:
         """Delete an exchange, locally and in the backend."""
         super().remove_exchange(exchange)
-        self._withdraw(exchange.name)
+        self._remove_stale_entries(exchange.name)
 
     def _drop_exchange(self, exchange: Exchange) -> None:
         super()._drop_exchange(exchange)
-        self._dropped.append(exchange.name)
+        self._dropped_exchanges.append(exchange.name)
 
     def bind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table
     ) -> None:
         """Create a binding, locally and in the backend."""
-        if not self.reading:
+        if not self.local_only:
             to_exchange = isinstance(destination, Exchange)
-            fact = BindingFact(
+            binding = BindingEntry(
                 source.name, to_exchange, destination.name, routing_key, dict(arguments)
             )
-            self._write(binding_key(fact), "")
+            self._store_entry(binding_key(binding), "")
         super().bind(source, destination, routing_key, arguments)
 
     def unbind(
@@ -261,7 +267,7 @@ class RemoteVHost(VHost):
     ) -> None:
         """Delete a binding, locally and in the backend."""
         super().unbind(source, destination, routing_key, arguments)
-        self._withdraw((source.name, destination.name, routing_key))
+        self._remove_stale_entries((source.name, destination.name, routing_key))
 
     def add_queue(
         self,
@@ -270,13 +276,13 @@ class RemoteVHost(VHost):
         owner: Connection | None = None,
     ) -> BaseQueue:
         """Create a queue, locally and in the backend."""
-        for level in self._tell_driver(declaration):
-            self.connection.ask(self.driver.declare, level)
-        key = key_of("q", declaration.name)
-        mine = describe_queue(declaration, self.owner)
-        there = self._write(key, mine)
-        if there != mine:  # another client declared it first
-            self._add(key, there)
+        for level in self._register_levels(declaration):
+            self.connection.call_driver(self.driver.declare, level)
+        key = entity_key("q", declaration.name)
+        value = encode_queue(declaration, self.owner)
+        stored = self._store_entry(key, value)
+        if stored != value:  # another client declared it first
+            self._add(key, stored)
             found = self.queues[declaration.name]
             if found.owner is not None or owner is not None:
                 raise ResourceLocked(
@@ -308,11 +314,11 @@ class RemoteVHost(VHost):
         super().remove_queue(queue)
         assert isinstance(queue, RemoteQueue)
         self.expiring.discard(queue)
-        self._withdraw(queue.name)
+        self._remove_stale_entries(queue.name)
         for level in queue.levels:
-            if not self.reading:
-                self.connection.ask(self.driver.delete, level)
-            elif isinstance(self.driver, Forgetting):
+            if not self.local_only:
+                self.connection.call_driver(self.driver.delete, level)
+            elif isinstance(self.driver, SupportsForget):
                 self.driver.forget(level)
 
     def release(self, exchange: Exchange, held: Message, message: Message) -> None:
@@ -331,6 +337,6 @@ class OtherConnection:
         self.exclusive: dict[str, BaseQueue] = {}
 
 
-def _by_kind(key: str) -> tuple[int, str]:
+def _creation_order(key: str) -> tuple[int, str]:
     """Return a sort key that orders exchanges first, then queues, then bindings."""
     return "eqb".find(key[2:3]), key  # an invalid key sorts first and is rejected

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from .remote_connection import RemoteConnection
 
 logger = logging.getLogger(__name__)
-MOMENT = 0.02
+BATCH_DELAY = 0.02
 """Seconds for which a publish or ack may wait to be batched with later ones."""
 
 
@@ -28,14 +28,14 @@ class LeaseRenewer:
     def __init__(self, connection: RemoteConnection) -> None:
         # A weak reference, so that an unreferenced connection can be garbage-collected.
         self._connection = ref(connection)
-        self._pause = connection.driver.lease_seconds / 6
+        self._interval = connection.driver.lease_seconds / 6
         # Both must be reentrant for signal handlers, which rules out `Event` and `Lock`.
         self._wake: SimpleQueue[None] = SimpleQueue()
         self._lock = threading.RLock()
         self._running = False
         self._stopped = False
 
-    def hold(self) -> None:
+    def ensure_running(self) -> None:
         """Start the thread unless it is running or was stopped."""
         with self._lock:
             if not self._running and not self._stopped:
@@ -43,9 +43,9 @@ class LeaseRenewer:
                 run = threading.Thread(target=self._run, name="minibroker-leases", daemon=True)
                 run.start()
 
-    def send_soon(self) -> None:
+    def flush_soon(self) -> None:
         """Ask the thread to flush pending operations after `BATCH_DELAY`."""
-        self.hold()
+        self.ensure_running()
         self._wake.put(None)
 
     def stop(self) -> None:
@@ -57,13 +57,13 @@ class LeaseRenewer:
         idle = 0
         while not self._stopped:
             with suppress(Empty):
-                self._wake.get(timeout=self._pause)
-                time.sleep(MOMENT)  # let the batch fill
+                self._wake.get(timeout=self._interval)
+                time.sleep(BATCH_DELAY)  # let the batch fill
             connection = self._connection()
             if connection is None or connection.closed:
                 return
             # A driver may only find out the real lease duration from its first lease.
-            self._pause = connection.driver.lease_seconds / 6
+            self._interval = connection.driver.lease_seconds / 6
             idle = 0 if connection.has_work() else idle + 1
             if idle > 60:
                 with self._lock:  # after this, `ensure_running` starts a new thread
@@ -71,7 +71,7 @@ class LeaseRenewer:
                     if not self._running:
                         return
             try:
-                connection.keep_up()
+                connection.flush_and_renew()
             except Exception as error:  # noqa: BLE001 -- the application's next call raises it
                 logger.warning("leases could not be renewed: %s", error)
             del connection

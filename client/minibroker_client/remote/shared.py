@@ -18,7 +18,7 @@ T = TypeVar("T")
 K = TypeVar("K")
 
 
-def needed(module: str, extra: str) -> Any:
+def import_optional(module: str, extra: str) -> Any:
     """Import a driver's library, or raise an `ImportError` that names the extra to install."""
     try:
         return import_module(module)
@@ -30,7 +30,7 @@ def needed(module: str, extra: str) -> Any:
         raise ImportError(f"this URL requires the package {package}: {how}") from error
 
 
-def lease_of(address: Address) -> float:
+def lease_option(address: Address) -> float:
     """Return the `lease` option in seconds. Raises `ValueError` for an invalid value."""
     seconds = float(address.options.get("lease", 30))
     if not 0 < seconds < float("inf"):
@@ -38,7 +38,7 @@ def lease_of(address: Address) -> float:
     return seconds
 
 
-def prefix_of_names(address: Address) -> str:
+def queue_name_prefix(address: Address) -> str:
     """Return the queue name prefix, for backends whose namespace is shared with other programs."""
     if address.options.get("envelope") and "queue_name_prefix" in address.options:
         return str(address.options["queue_name_prefix"])
@@ -53,7 +53,7 @@ def tls_options(address: Address) -> dict[str, Any]:
     return {**given, **tls_files(given)}
 
 
-def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
+def group_by(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """Group items by `key`, preserving their order."""
     groups: dict[K, list[T]] = defaultdict(list)
     for each in items:
@@ -61,14 +61,14 @@ def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     return groups
 
 
-def by_queue(leases: Iterable[Leased]) -> dict[str, list[Leased]]:
+def group_by_queue(leases: Iterable[Leased]) -> dict[str, list[Leased]]:
     """Group leases by queue, preserving their order. Backends settle one queue per call."""
-    return grouped(leases, attrgetter("queue"))
+    return group_by(leases, attrgetter("queue"))
 
 
-def in_batches(items: Sequence[T], most: int) -> list[Sequence[T]]:
+def in_batches(items: Sequence[T], size: int) -> list[Sequence[T]]:
     """Split items into consecutive batches of at most `size`."""
-    return [items[start : start + most] for start in range(0, len(items), most)]
+    return [items[start : start + size] for start in range(0, len(items), size)]
 
 
 def wall_clock() -> int:
@@ -76,13 +76,13 @@ def wall_clock() -> int:
     return time.time_ns() // 1_000_000
 
 
-def purge_by_leasing(driver: Driver, queue: str, at_once: int) -> int:
+def purge_by_leasing(driver: Driver, queue: str, batch_size: int) -> int:
     """Purge a queue by leasing and acking its ready messages, and return their number.
 
     This is for backends whose native purge would also delete messages leased by other clients.
     """
     count = 0
-    while leased := driver.lease([(queue, at_once)], 0.0):
+    while leased := driver.lease([(queue, batch_size)], 0.0):
         now = wall_clock()
         ready = []
         for each in leased:

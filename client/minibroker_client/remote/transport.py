@@ -15,7 +15,7 @@ from .. import exceptions
 from ..transport.base import Address, Capabilities
 from ..transport.memory import translated
 from .driver import Driver, DriverError, Features
-from .remote_channel import RemoteLink
+from .remote_channel import RemoteTransportConnection
 from .remote_connection import RemoteConnection
 
 
@@ -55,7 +55,7 @@ class RemoteTransport:
             wake_up=features.wake_up,
         )
 
-    def connect(self, address: Address) -> RemoteLink:
+    def connect(self, address: Address) -> RemoteTransportConnection:
         """Connect to the backend and load its topology.
 
         Args:
@@ -75,7 +75,7 @@ class RemoteTransport:
         try:
             connection = RemoteConnection(driver, address.virtual_host)
             try:
-                connection.read(connection.ask(connection.topology.version))
+                connection.load_topology(connection.call_driver(connection.topology.version))
             except AMQPError as error:
                 raise translated(error, "connection.open") from error
         except BaseException:
@@ -83,7 +83,7 @@ class RemoteTransport:
             raise
         _open.add(connection)
         forks.on_fork(connection)
-        return RemoteLink(connection, address)
+        return RemoteTransportConnection(connection, address)
 
 
 _open: WeakSet[RemoteConnection] = WeakSet()

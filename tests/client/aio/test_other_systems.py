@@ -408,7 +408,7 @@ def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> No
             await channel.declare_queue("q")
             tag = await channel.consume("q", print)
             shell: Any = connection.shell
-            shell._inner.remote.lost(OSError("it is gone"))
+            shell._inner.remote.on_backend_lost(OSError("it is gone"))
             shell._look()
             await channel.cancel(tag)
             await channel.close()

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from minibroker_client.remote.driver import Counted
+from minibroker_client.remote.driver import CountingTopologyStore
 
 __all__ = ["FactsContract"]
 
@@ -59,6 +59,6 @@ class FactsContract:
         for change in (lambda: facts.add("k", "v"), lambda: facts.remove(["k"])):
             before = facts.version()
             change()
-            if isinstance(facts, Counted):
+            if isinstance(facts, CountingTopologyStore):
                 assert facts.next_version(before) == facts.version()
             assert facts.version() != before

@@ -266,7 +266,7 @@ class FakeSide(Side):
     def hurry(self, queue: str = "q") -> None:
         """Let as many messages be leased at once as for consumers that took many."""
         for _ in range(10):
-            self.remote.vhost.queues[queue].speed_up([1])  # type: ignore[attr-defined]  # ours
+            self.remote.vhost.queues[queue].grow_lease_batch([1])  # type: ignore[attr-defined]  # ours
 
     def confirm(self) -> None:
         """Begin with confirms, in the middle of other work."""

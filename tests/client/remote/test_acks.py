@@ -21,7 +21,7 @@ def gets_at_the_last_moment(side: FakeSide, count: int) -> None:
     """Another thread waits for messages, and has some when it is interrupted."""
     driver: Any = side.driver
     queue: Any = side.remote.vhost.queues["q"]
-    driver.interrupt = lambda: side.remote._deal(side.remote.lease({queue: count}, 0))
+    driver.interrupt = lambda: side.remote._deliver(side.remote.lease({queue: count}, 0))
 
 
 def test_an_ack_has_reached_the_backend_when_it_returns(side: FakeSide) -> None:

@@ -11,8 +11,8 @@ import trustme
 
 from minibroker.server.tls import server_context
 from minibroker_client.remote.mongodb import MongoDriver
-from minibroker_client.remote.mongodb.database import for_pymongo
-from minibroker_client.remote.servicebus.namespace import for_azure
+from minibroker_client.remote.mongodb.database import pymongo_tls_options
+from minibroker_client.remote.servicebus.namespace import azure_tls_options
 from minibroker_client.remote.sqs import SQSDriver
 from minibroker_client.settings.parameters import Parameters
 
@@ -76,7 +76,7 @@ def test_sqs_presents_the_client_certificate_and_trusts_the_ca(
 
 def test_mongodb_gets_the_options_under_pymongos_names(files: dict[str, str]) -> None:
     own = {"ca_certs": files["ca"], "certfile": files["client"], "check_hostname": False}
-    assert for_pymongo(address("mongodb://h/", own)) == {
+    assert pymongo_tls_options(address("mongodb://h/", own)) == {
         "tlsCAFile": files["ca"], "tlsCertificateKeyFile": files["client"],
         "tlsAllowInvalidHostnames": True,
     }  # fmt: skip
@@ -86,7 +86,9 @@ def test_mongodb_gets_the_options_under_pymongos_names(files: dict[str, str]) ->
 
 def test_service_bus_gets_the_ca_and_rejects_client_certificates(files: dict[str, str]) -> None:
     url = "azureservicebus://name:key@h/"
-    assert for_azure(address(url, {"ca_certs": files["ca"]})) == {"connection_verify": files["ca"]}
-    assert for_azure(address(url, True)) == {}
+    assert azure_tls_options(address(url, {"ca_certs": files["ca"]})) == {
+        "connection_verify": files["ca"]
+    }
+    assert azure_tls_options(address(url, True)) == {}
     with pytest.raises(ValueError, match="does not support client certificates"):
-        for_azure(address(url, {"certfile": files["client"]}))
+        azure_tls_options(address(url, {"certfile": files["client"]}))

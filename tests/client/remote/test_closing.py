@@ -144,7 +144,7 @@ def test_a_library_error_during_a_concurrent_close_is_reported_as_closed(
         raise AttributeError("'NoneType' object has no attribute 'recv'")
 
     side.consume()
-    monkeypatch.setattr(remote_connection, "PATIENCE", 0.01)
+    monkeypatch.setattr(remote_connection, "CLOSE_TIMEOUT", 0.01)
     monkeypatch.setattr(side.driver, "lease", closed_meanwhile)
     with pytest.raises(exceptions.RecoverableConnectionError, match="connection is closed"):
         side.connection.drain(0)
@@ -205,7 +205,7 @@ def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
     assert all(side.connection.closed for side in sides)
 
 
-@pytest.mark.parametrize("step", ["_hold", "_deal"])
+@pytest.mark.parametrize("step", ["_track_leases", "_deliver"])
 def test_messages_being_leased_are_requeued_when_another_thread_closes(
     side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -220,7 +220,7 @@ def test_messages_being_leased_are_requeued_when_another_thread_closes(
 
     side.publish("q", b"1")
     side.consume()
-    monkeypatch.setattr(remote_connection, "PATIENCE", 0.01)
+    monkeypatch.setattr(remote_connection, "CLOSE_TIMEOUT", 0.01)
     monkeypatch.setattr(side.remote, step, closed_before)
     with pytest.raises(exceptions.RecoverableConnectionError):
         side.connection.drain(0)
@@ -236,13 +236,13 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
     side.driver.before["lease"] = side.connection.close
     waits: list[object] = []
     monkeypatch.setattr(side.remote._changed, "wait", waits.append)
-    monkeypatch.setattr(remote_connection, "PATIENCE", 0.01)
+    monkeypatch.setattr(remote_connection, "CLOSE_TIMEOUT", 0.01)
     with pytest.raises(exceptions.RecoverableConnectionError):
         side.connection.drain(0)
     assert (waits, system.bodies("q")) == ([], [b"1"])
 
 
-@pytest.mark.parametrize("step", ["_wanted", "_hold", "_deal", "flush"])
+@pytest.mark.parametrize("step", ["_demand", "_track_leases", "_deliver", "flush"])
 def test_a_signal_handlers_close_runs_after_the_current_drain_step(
     side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:

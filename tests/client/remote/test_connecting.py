@@ -10,7 +10,7 @@ import pytest
 
 from minibroker_client import exceptions
 from minibroker_client.remote import DriverError, Features, RemoteTransport
-from minibroker_client.remote.shared import needed
+from minibroker_client.remote.shared import import_optional
 from minibroker_client.transport import get_transport
 from minibroker_client.transport.base import Address
 
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 def test_a_missing_package_gives_installation_advice() -> None:
     with pytest.raises(ImportError) as caught:
-        needed("minibroker_not_there.errors", "extra")
+        import_optional("minibroker_not_there.errors", "extra")
     assert str(caught.value) == (
         "this URL requires the package minibroker_not_there: pip install 'minibroker[extra]'"
     )
 
 
 def test_an_installed_package_is_imported() -> None:
-    assert needed("json.decoder", "extra").JSONDecodeError is not None
+    assert import_optional("json.decoder", "extra").JSONDecodeError is not None
 
 
 def test_an_unreachable_backend_is_a_connection_error() -> None:

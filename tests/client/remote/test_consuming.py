@@ -11,7 +11,11 @@ import pytest
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
 from minibroker_client.remote import remote_queue
-from minibroker_client.remote.remote_connection import POLL_FIRST, POLL_MOST, READ_AGAIN
+from minibroker_client.remote.remote_connection import (
+    MAX_POLL_INTERVAL,
+    MIN_POLL_INTERVAL,
+    TOPOLOGY_REFRESH_INTERVAL,
+)
 
 from .fake import FEATURES
 
@@ -60,9 +64,9 @@ def test_polling_backs_off_while_no_message_arrives(opened: Opened, clock: Clock
     side.consume()
     with pytest.raises(TimeoutError):
         side.connection.drain(2)
-    doubled = [POLL_FIRST * 2**step for step in range(6)]
+    doubled = [MIN_POLL_INTERVAL * 2**step for step in range(6)]
     assert clock.slept[:6] == pytest.approx(doubled)
-    assert max(clock.slept) == POLL_MOST
+    assert max(clock.slept) == MAX_POLL_INTERVAL
     assert sum(clock.slept) == pytest.approx(2)
 
 
@@ -77,7 +81,7 @@ def test_a_message_resets_the_polling_interval(opened: Opened, clock: Clock) -> 
     clock.slept.clear()
     with pytest.raises(TimeoutError):
         side.connection.drain(0.02)
-    assert clock.slept[0] == POLL_FIRST
+    assert clock.slept[0] == MIN_POLL_INTERVAL
 
 
 def test_a_blocking_backend_is_not_polled_with_sleeps(side: FakeSide, clock: Clock) -> None:
@@ -160,7 +164,7 @@ def test_a_message_leased_from_a_just_deleted_queue_is_requeued(
 
     def delete() -> None:
         other.channel.call(QueueDelete("q"))
-        side.remote.refresh(at_once=True)
+        side.remote.refresh(force=True)
         side.driver.system.queues["q"] = kept  # it was on its way
 
     side.driver.before["lease"] = delete
@@ -188,9 +192,9 @@ def test_taking_events_keeps_deliveries_and_their_order(side: FakeSide) -> None:
 def test_fetched_messages_stay_queued_until_dispatched(side: FakeSide) -> None:
     link: Any = side.connection
     side.publish("q")
-    assert not link.consumes
+    assert not link.has_consumers
     side.consume()
-    assert link.consumes
+    assert link.has_consumers
     link.fetch(0.0)
     assert side.deliveries == []
     assert link.dispatch_one()
@@ -232,7 +236,7 @@ def test_get_requests_the_size_only_if_the_lease_does_not_report_it(
 def test_get_counts_a_long_queue_once_a_second_and_a_short_one_each_time(
     side: FakeSide, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(remote_queue, "LONG", 3)
+    monkeypatch.setattr(remote_queue, "COUNT_CACHE_THRESHOLD", 3)
     for _ in range(9):
         side.publish("q")
 
@@ -292,6 +296,6 @@ def test_a_connection_without_consumers_makes_no_backend_calls_while_waiting(
     side: FakeSide, clock: Clock
 ) -> None:
     side.driver.calls.clear()
-    clock.seconds += READ_AGAIN
+    clock.seconds += TOPOLOGY_REFRESH_INTERVAL
     side.drain_all()
     assert side.driver.calls == []

@@ -10,7 +10,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client import exceptions
-from minibroker_client.remote.expiry import LONGEST, sweep
+from minibroker_client.remote.expiry import MAX_SWEEP_INTERVAL, sweep
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
@@ -197,8 +197,8 @@ def test_an_unexpired_message_keeps_its_position_and_is_swept_when_it_expires(
     remote: Any = side.connection
     queues = remote.remote.vhost.queues
     before = time.monotonic()
-    assert sweep(remote.remote.vhost.expiring) <= LONGEST
-    assert queues["long"].next_sweep - before == pytest.approx(LONGEST, abs=1)
+    assert sweep(remote.remote.vhost.expiring) <= MAX_SWEEP_INTERVAL
+    assert queues["long"].next_sweep - before == pytest.approx(MAX_SWEEP_INTERVAL, abs=1)
     got = side.channel.get("long")
     assert got is not None
     assert got.delivery.message.body == b"1"

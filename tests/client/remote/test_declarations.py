@@ -20,8 +20,8 @@ from minibroker.wire.amqp.spec import (
 )
 from minibroker.wire.properties import PLAIN
 from minibroker_client import exceptions
-from minibroker_client.remote.facts import key_of
-from minibroker_client.remote.remote_connection import READ_AGAIN
+from minibroker_client.remote.remote_connection import TOPOLOGY_REFRESH_INTERVAL
+from minibroker_client.remote.topology import entity_key
 
 from ...counting import calls
 from .fake import FEATURES
@@ -47,7 +47,7 @@ def send(side: FakeSide, exchange: str = "e", body: bytes = b"hello", key: str =
 
 
 def read(side: FakeSide) -> None:
-    side.remote.refresh(at_once=True)
+    side.remote.refresh(force=True)
 
 
 def test_another_clients_declarations_are_visible(opened: Opened) -> None:
@@ -180,7 +180,7 @@ def test_the_second_of_two_concurrent_exclusive_declarations_fails(
     with pytest.raises(exceptions.ResourceLocked):
         second.channel.call(QueueDeclare("q", exclusive=True))
     second.connection.close()
-    assert key_of("q", "q") in first.driver.system.facts
+    assert entity_key("q", "q") in first.driver.system.facts
 
 
 def test_exclusive_queues_are_deleted_with_their_connection(opened: Opened) -> None:
@@ -203,10 +203,10 @@ def test_binding_entries_are_removed_with_their_exchange_or_queue(
     assert len(facts) == 3
     if what == "exchange":
         side.channel.call(ExchangeDelete("e"))
-        assert list(facts) == [key_of("q", "q")]
+        assert list(facts) == [entity_key("q", "q")]
     else:
         side.channel.call(QueueDelete("q"))
-        assert list(facts) == [key_of("e", "e")]
+        assert list(facts) == [entity_key("e", "e")]
 
 
 def test_an_auto_delete_exchange_is_removed_from_the_backend_with_its_last_binding(
@@ -215,7 +215,7 @@ def test_an_auto_delete_exchange_is_removed_from_the_backend_with_its_last_bindi
     side.channel.call(ExchangeDeclare("e", "fanout", auto_delete=True))
     side.channel.call(QueueBind("q", "e"))
     side.channel.call(QueueUnbind("q", "e"))
-    assert list(side.driver.system.facts) == [key_of("q", "q")]
+    assert list(side.driver.system.facts) == [entity_key("q", "q")]
     assert "e" not in side.remote.vhost.exchanges
 
 
@@ -320,7 +320,7 @@ def test_a_consumer_refreshes_the_topology_periodically(side: FakeSide, clock: C
     side.drain_all()
     side.driver.calls.clear()
     side.drain_all()
-    clock.seconds += READ_AGAIN - 0.1
+    clock.seconds += TOPOLOGY_REFRESH_INTERVAL - 0.1
     side.drain_all()
     assert side.driver.taken("version") == []
     clock.seconds += 0.1
@@ -332,12 +332,12 @@ def test_a_consumer_refreshes_the_topology_periodically(side: FakeSide, clock: C
 def test_the_topology_is_loaded_only_when_its_version_changed(
     side: FakeSide, opened: Opened
 ) -> None:
-    side.remote.refresh(at_once=True)
+    side.remote.refresh(force=True)
     side.driver.calls.clear()
-    side.remote.refresh(at_once=True)
+    side.remote.refresh(force=True)
     assert side.driver.taken("version", "load") == [("version",)]
     opened().channel.call(QueueDeclare("another"))
-    side.remote.refresh(at_once=True)
+    side.remote.refresh(force=True)
     assert side.driver.taken("version", "load") == [("version",), ("load",)]
 
 
@@ -345,8 +345,8 @@ def test_a_topology_without_a_version_is_loaded_each_time(
     side: FakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(side.driver, "version", lambda: None)
-    side.remote.refresh(at_once=True)
-    side.remote.refresh(at_once=True)
+    side.remote.refresh(force=True)
+    side.remote.refresh(force=True)
     assert side.driver.taken("load") == [("load",), ("load",)]
 
 
@@ -379,7 +379,7 @@ def test_looking_up_routes_has_no_side_effects(side: FakeSide) -> None:
     assert side.remote.routes(Message("", "nowhere", PLAIN, b"")) == ()
     assert side.remote.routes(Message("not there", "q", PLAIN, b"")) == ()
     assert side.driver.calls == []
-    assert side.remote.going == []
+    assert side.remote.pending_puts == []
 
 
 def test_a_queue_just_declared_by_another_client_is_found(opened: Opened) -> None:
@@ -466,7 +466,9 @@ def test_a_binding_read_before_its_queue_applies_once_the_queue_is_read(opened: 
     other, side = opened(), opened()
     bound(other)
     facts = other.driver.system.facts
-    side.remote.vhost.read({key: facts[key] for key in facts if key != key_of("q", "q")})
+    side.remote.vhost.apply_topology(
+        {key: facts[key] for key in facts if key != entity_key("q", "q")}
+    )
     read(side)
     send(side)
     assert side.driver.system.bodies("q") == [b"hello"]

@@ -8,7 +8,7 @@ import pytest
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote import deduplication
-from minibroker_client.remote.deduplication import name_of, note_leased
+from minibroker_client.remote.deduplication import deduplication_id, record_leased_ids
 from minibroker_client.remote.driver import Leased
 
 
@@ -18,24 +18,26 @@ def message(**values: Any) -> Message:
 
 def test_a_resent_message_has_the_same_deduplication_id() -> None:
     name = secrets.token_hex(8)
-    assert name_of(message(message_id=name)) == name
-    assert name_of(message(message_id=name)) == name
-    assert name_of(message()) != name_of(message())
+    assert deduplication_id(message(message_id=name)) == name
+    assert deduplication_id(message(message_id=name)) == name
+    assert deduplication_id(message()) != deduplication_id(message())
 
 
 def test_a_message_that_was_in_a_queue_gets_a_new_id_each_time() -> None:
     name = secrets.token_hex(8)
     dead = message(message_id=name, headers={"x-death": []})
-    names = {name, name_of(dead), name_of(dead)}
-    note_leased([Leased("q", None, message(message_id=name))])
-    names |= {name_of(message(message_id=name)) for _ in range(2)}
+    names = {name, deduplication_id(dead), deduplication_id(dead)}
+    record_leased_ids([Leased("q", None, message(message_id=name))])
+    names |= {deduplication_id(message(message_id=name)) for _ in range(2)}
     assert len(names) == 5
 
 
 def test_the_most_recently_leased_ids_are_cached(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(deduplication, "MOST", 2)
+    monkeypatch.setattr(deduplication, "MAX_CACHED_IDS", 2)
     names = [secrets.token_hex(8) for _ in range(3)]
     leases = [Leased("q", None, message(message_id=name)) for name in names]
-    note_leased([*leases[:2], leases[0], leases[2]])
-    sent = [name_of(each.message) == name for name, each in zip(names, leases, strict=True)]
+    record_leased_ids([*leases[:2], leases[0], leases[2]])
+    sent = [
+        deduplication_id(each.message) == name for name, each in zip(names, leases, strict=True)
+    ]
     assert sent == [False, True, False]

@@ -11,14 +11,14 @@ from hypothesis import strategies as st
 
 from minibroker.model.arguments import QueueDeclaration
 from minibroker.model.exchanges import ExchangeDeclaration
-from minibroker_client.remote.facts import (
-    BindingFact,
-    LocalFacts,
+from minibroker_client.remote.topology import (
+    BindingEntry,
+    LocalTopology,
     binding_key,
-    describe_exchange,
-    describe_queue,
-    key_of,
-    read_key,
+    encode_exchange,
+    encode_queue,
+    entity_key,
+    parse_key,
 )
 from minibroker_client.serialization import typed_json
 
@@ -29,38 +29,38 @@ ARGUMENTS = st.dictionaries(NAMES, VALUES | st.lists(VALUES, max_size=2), max_si
 )
 
 
-def new() -> LocalFacts:
-    return LocalFacts.of(secrets.token_hex(8))
+def new() -> LocalTopology:
+    return LocalTopology.for_endpoint(secrets.token_hex(8))
 
 
 @given(st.sampled_from("eq"), NAMES)
 def test_any_name_round_trips_through_its_key(kind: str, name: str) -> None:
-    assert read_key(key_of(kind, name)) == (kind, name)
+    assert parse_key(entity_key(kind, name)) == (kind, name)
 
 
 @given(NAMES, st.booleans(), NAMES, NAMES, ARGUMENTS)
 def test_any_binding_round_trips_through_its_key(
     source: str, to_exchange: bool, destination: str, key: str, arguments: dict[str, Any]
 ) -> None:
-    fact = BindingFact(source, to_exchange, destination, key, arguments)
-    assert read_key(binding_key(fact)) == fact
+    fact = BindingEntry(source, to_exchange, destination, key, arguments)
+    assert parse_key(binding_key(fact)) == fact
 
 
 def test_a_bindings_key_does_not_depend_on_argument_order() -> None:
     one = {"x-match": "all", "a": 1, "table": {"x": 1, "y": [{"p": 1, "q": 2}]}}
     other = {"table": {"y": [{"q": 2, "p": 1}], "x": 1}, "a": 1, "x-match": "all"}
-    keys = {binding_key(BindingFact("e", False, "q", "k", each)) for each in (one, other)}
+    keys = {binding_key(BindingEntry("e", False, "q", "k", each)) for each in (one, other)}
     assert len(keys) == 1
 
 
 def test_no_two_bindings_have_the_same_key() -> None:
     facts = [
-        BindingFact("a", False, "b", "c", {}),
-        BindingFact("a", True, "b", "c", {}),
-        BindingFact("a", False, 'b","c', "", {}),
-        BindingFact("a", False, "b", "c", {"n": 1}),
-        BindingFact("a", False, "b", "c", {"n": "1"}),
-        BindingFact("", False, "ab", "c", {}),
+        BindingEntry("a", False, "b", "c", {}),
+        BindingEntry("a", True, "b", "c", {}),
+        BindingEntry("a", False, 'b","c', "", {}),
+        BindingEntry("a", False, "b", "c", {"n": 1}),
+        BindingEntry("a", False, "b", "c", {"n": "1"}),
+        BindingEntry("", False, "ab", "c", {}),
     ]
     assert len({binding_key(each) for each in facts}) == len(facts)
 
@@ -70,15 +70,15 @@ def test_no_two_bindings_have_the_same_key() -> None:
 )
 def test_an_unknown_key_is_rejected(key: str) -> None:
     with pytest.raises(ValueError, match="."):
-        read_key(key)
+        parse_key(key)
 
 
 def test_a_queues_value_contains_only_non_default_settings() -> None:
     plain = QueueDeclaration("q")
-    assert typed_json.decode(describe_queue(plain, "me")) == {}
+    assert typed_json.decode(encode_queue(plain, "me")) == {}
     full = QueueDeclaration("q", True, True, True, {"b": 1, "a": 2})
     said = {"owner": "me", "durable": True, "auto_delete": True, "exclusive": True}
-    assert typed_json.decode(describe_queue(full, "me")) == {
+    assert typed_json.decode(encode_queue(full, "me")) == {
         **said,
         "arguments": {"a": 2, "b": 1},
     }
@@ -86,9 +86,9 @@ def test_a_queues_value_contains_only_non_default_settings() -> None:
 
 def test_an_exchanges_value_contains_its_type_and_non_default_settings() -> None:
     plain = ExchangeDeclaration("e", "topic")
-    assert typed_json.decode(describe_exchange(plain)) == {"type": "topic"}
+    assert typed_json.decode(encode_exchange(plain)) == {"type": "topic"}
     full = ExchangeDeclaration("e", "fanout", True, True, True, {"alternate-exchange": "a"})
-    assert typed_json.decode(describe_exchange(full)) == {
+    assert typed_json.decode(encode_exchange(full)) == {
         "type": "fanout",
         "durable": True,
         "auto_delete": True,
@@ -100,13 +100,13 @@ def test_an_exchanges_value_contains_its_type_and_non_default_settings() -> None
 def test_a_declarations_value_does_not_depend_on_argument_order() -> None:
     one = QueueDeclaration("q", arguments={"x-message-ttl": 1, "x-max-priority": 2})
     other = QueueDeclaration("q", arguments={"x-max-priority": 2, "x-message-ttl": 1})
-    assert describe_queue(one, "me") == describe_queue(other, "me")
+    assert encode_queue(one, "me") == encode_queue(other, "me")
 
 
 def test_a_local_store_is_shared_per_endpoint() -> None:
     place = secrets.token_hex(8)
-    LocalFacts.of(place).add("k", "v")
-    assert LocalFacts.of(place).load() == {"k": "v"}
+    LocalTopology.for_endpoint(place).add("k", "v")
+    assert LocalTopology.for_endpoint(place).load() == {"k": "v"}
     assert new().load() == {}
 
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker_client.remote.facts import BindingFact, binding_key, key_of
-from minibroker_client.remote.kombu import KombuFacts, Row, pattern_of
+from minibroker_client.remote.kombu import KombuBinding, KombuTopology, topic_pattern
+from minibroker_client.remote.topology import BindingEntry, binding_key, entity_key
 
 from ...interop.needed import needed_module
 
@@ -21,9 +21,9 @@ class Kept:
 
     def __init__(self) -> None:
         self.entries: dict[str, str] = {}
-        self.rows: list[Row] = []
+        self.rows: list[KombuBinding] = []
 
-    def change(self, row: Row, stands: bool) -> None:
+    def change(self, row: KombuBinding, stands: bool) -> None:
         (self.rows.append if stands else self.rows.remove)(row)
 
     def version(self) -> object:
@@ -44,47 +44,47 @@ class Kept:
 
 
 def bound(source: str, key: str = "k", *, to_exchange: bool = False) -> str:
-    return binding_key(BindingFact(source, to_exchange, "q", key, {}))
+    return binding_key(BindingEntry(source, to_exchange, "q", key, {}))
 
 
 @given(st.lists(st.sampled_from([*"*#.+[a\0é- "])).map("".join) | st.text())
 def test_a_topic_pattern_matches_kombus(routing_key: str) -> None:
     with kombu.Connection("memory://") as connection:
         topic = connection.default_channel.exchange_types["topic"]
-        assert pattern_of(routing_key) == topic.key_to_pattern(routing_key)
+        assert topic_pattern(routing_key) == topic.key_to_pattern(routing_key)
 
 
 @pytest.mark.parametrize("kind", ["direct", "topic", "fanout"])
 def test_a_binding_is_a_row_until_it_is_removed(kind: str) -> None:
     kept = Kept()
-    facts = KombuFacts(kept, kept.change)
-    facts.add(key_of("e", "x"), f'{{"type": "{kind}"}}')
+    facts = KombuTopology(kept, kept.change)
+    facts.add(entity_key("e", "x"), f'{{"type": "{kind}"}}')
     assert facts.add(bound("x"), "") == ""
-    assert kept.rows == [Row("x", "k", "^k$" if kind == "topic" else "", "q")]
+    assert kept.rows == [KombuBinding("x", "k", "^k$" if kind == "topic" else "", "q")]
     assert len(facts.load()) == facts.version() == facts.next_version(1) == 2
-    facts.remove([bound("x"), key_of("e", "x")])
+    facts.remove([bound("x"), entity_key("e", "x")])
     assert (kept.rows, kept.entries) == ([], {})
 
 
 def test_exchange_types_are_learned_from_other_clients_declarations() -> None:
     kept = Kept()
-    kept.add(key_of("e", "x"), '{"type": "topic"}')
-    facts = KombuFacts(kept, kept.change)
+    kept.add(entity_key("e", "x"), '{"type": "topic"}')
+    facts = KombuTopology(kept, kept.change)
     facts.load()
     facts.add(bound("x", "a.*"), "")
-    assert kept.rows == [Row("x", "a.*", r"^a\.[^\.]+$", "q")]
+    assert kept.rows == [KombuBinding("x", "a.*", r"^a\.[^\.]+$", "q")]
 
 
 def test_bindings_of_predeclared_exchanges_are_mirrored() -> None:
     kept = Kept()
-    KombuFacts(kept, kept.change).add(bound("amq.direct"), "")
-    assert kept.rows == [Row("amq.direct", "k", "", "q")]
+    KombuTopology(kept, kept.change).add(bound("amq.direct"), "")
+    assert kept.rows == [KombuBinding("amq.direct", "k", "", "q")]
 
 
 def test_bindings_that_kombu_does_not_support_are_not_mirrored() -> None:
     kept = Kept()
-    facts = KombuFacts(kept, kept.change)
-    facts.add(key_of("e", "x"), '{"type": "headers"}')
+    facts = KombuTopology(kept, kept.change)
+    facts.add(entity_key("e", "x"), '{"type": "headers"}')
     facts.add(bound("x"), "")
     facts.add(bound("amq.direct", to_exchange=True), "")
     assert kept.rows == []

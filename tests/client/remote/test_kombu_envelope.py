@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import Properties
-from minibroker_client.remote.kombu import envelope_in, envelope_of, is_asked_for
+from minibroker_client.remote.kombu import decode_envelope, encode_envelope, uses_kombu_envelope
 
 from ...interop.needed import needed_module
 
@@ -60,7 +60,7 @@ def channel() -> Iterator[Any]:
 
 
 def message_of_envelope(text: str, queue: str) -> Message | None:
-    found = envelope_in(text, queue)
+    found = decode_envelope(text, queue)
     return None if found is None else found.message
 
 
@@ -72,14 +72,14 @@ def parts(message: Message) -> tuple[Any, ...]:
 
 @given(messages)
 def test_a_message_round_trips_through_its_envelope(message: Message) -> None:
-    found = message_of_envelope(envelope_of(message), "q")
+    found = message_of_envelope(encode_envelope(message), "q")
     assert found is not None
     assert parts(found) == parts(message)
 
 
 @given(messages)
 def test_kombu_decodes_our_envelope(channel: Any, message: Message) -> None:
-    found = channel.message_to_python(kombu_json.loads(envelope_of(message)))
+    found = channel.message_to_python(kombu_json.loads(encode_envelope(message)))
     assert (found.body or b"") == message.body
     assert found.headers == message.headers
     assert found.content_type == message.properties.content_type
@@ -137,34 +137,34 @@ keys = st.sampled_from(["body", "properties", "headers", "delivery_tag", "delive
 
 @given(st.recursive(scalars, lambda inner: st.dictionaries(keys, inner)))
 def test_decoding_arbitrary_json_does_not_raise(value: Any) -> None:
-    envelope_in(json.dumps(value), "q")
+    decode_envelope(json.dumps(value), "q")
 
 
 def test_each_envelope_has_a_unique_delivery_tag() -> None:
     message = Message("", "q", Properties(), b"")
-    tags = {json.loads(envelope_of(message))["properties"]["delivery_tag"] for _ in range(3)}
+    tags = {json.loads(encode_envelope(message))["properties"]["delivery_tag"] for _ in range(3)}
     assert len(tags) == 3
 
 
 def test_expiry_and_due_times_are_preserved() -> None:
-    text = envelope_of(Message("", "q", Properties(), b""), expires=5, due=3)
-    found = envelope_in(text, "q")
+    text = encode_envelope(Message("", "q", Properties(), b""), expires=5, due=3)
+    found = decode_envelope(text, "q")
     assert found is not None
     assert (found.expires, found.due, found.deliveries) == (5, 3, 0)
 
 
 @pytest.mark.parametrize("where", ["delivery_info", "top"])
 def test_an_envelopes_redelivered_flag_is_read(where: str) -> None:
-    raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
+    raw = json.loads(encode_envelope(Message("", "q", Properties(), b"")))
     (raw["properties"]["delivery_info"] if where == "delivery_info" else raw)["redelivered"] = True
-    found = envelope_in(json.dumps(raw), "q")
+    found = decode_envelope(json.dumps(raw), "q")
     assert found is not None
     assert found.deliveries == 1
 
 
 @pytest.mark.parametrize("encoding", [None, "utf-8", "UTF-8"])
 def test_a_plain_text_body_is_decoded(encoding: str | None) -> None:
-    raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
+    raw = json.loads(encode_envelope(Message("", "q", Properties(), b"")))
     raw["body"], raw["properties"]["body_encoding"] = "grün", encoding
     found = message_of_envelope(json.dumps(raw), "q")
     assert found is not None
@@ -175,13 +175,13 @@ def test_a_plain_text_body_is_decoded(encoding: str | None) -> None:
     ("body", "encoding"), [("a", "base64"), ("a", "rot13"), (5, None), ({"a": 1}, "base64")]
 )
 def test_an_unreadable_body_is_not_an_envelope(body: Any, encoding: str | None) -> None:
-    raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
+    raw = json.loads(encode_envelope(Message("", "q", Properties(), b"")))
     raw["body"], raw["properties"]["body_encoding"] = body, encoding
     assert message_of_envelope(json.dumps(raw), "q") is None
 
 
 def test_a_header_of_an_unknown_type_is_left_undecoded() -> None:
-    raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
+    raw = json.loads(encode_envelope(Message("", "q", Properties(), b"")))
     raw["headers"] = odd = {"h": {"__type__": "complex", "__value__": "1j"}}
     found = message_of_envelope(json.dumps(raw), "q")
     assert found is not None
@@ -191,7 +191,7 @@ def test_a_header_of_an_unknown_type_is_left_undecoded() -> None:
 def test_an_unreadable_property_is_skipped_with_a_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    raw = json.loads(envelope_of(Message("", "q", Properties(type="t"), b"")))
+    raw = json.loads(encode_envelope(Message("", "q", Properties(type="t"), b"")))
     raw["properties"] |= {"priority": -1, "reply_to": {}, "timestamp": "soon", "message_id": 7}
     found = message_of_envelope(json.dumps(raw), "q")
     assert found is not None
@@ -209,7 +209,7 @@ def test_an_unreadable_property_is_skipped_with_a_warning(
     ],
 )  # fmt: skip
 def test_a_timestamp_may_be_a_number_or_a_time(written: Any, read: Any) -> None:
-    raw = json.loads(envelope_of(Message("", "q", Properties(), b"")))
+    raw = json.loads(encode_envelope(Message("", "q", Properties(), b"")))
     raw["properties"]["timestamp"] = written
     found = message_of_envelope(json.dumps(raw), "q")
     assert found is not None
@@ -217,7 +217,7 @@ def test_a_timestamp_may_be_a_number_or_a_time(written: Any, read: Any) -> None:
 
 
 def test_the_envelope_option_must_be_kombu_or_omitted() -> None:
-    assert is_asked_for({"envelope": "kombu"})
-    assert not is_asked_for({})
+    assert uses_kombu_envelope({"envelope": "kombu"})
+    assert not uses_kombu_envelope({})
     with pytest.raises(ValueError, match="'celery'"):
-        is_asked_for({"envelope": "celery"})
+        uses_kombu_envelope({"envelope": "celery"})

@@ -277,7 +277,7 @@ def test_a_lost_connections_messages_are_requeued_by_its_replacement(opened: Ope
     first.channel.consume("q", first.deliveries.append)
     delivery = next_of(first)
     lost: Any = first.connection
-    lost.remote.lost(RuntimeError("the cable was cut"))
+    lost.remote.on_backend_lost(RuntimeError("the cable was cut"))
     second.channel.continue_delivery_tags(first.channel)
     with pytest.raises(exceptions.LeaseLost):
         second.channel.ack(delivery.tag)

@@ -64,7 +64,7 @@ def test_a_lost_backend_receives_no_more_calls(side: FakeSide) -> None:
     side.consume()
     side.drain_all()
     side.driver.calls.clear()
-    side.remote.lost(RuntimeError("the cable was cut"))
+    side.remote.on_backend_lost(RuntimeError("the cable was cut"))
     assert side.driver.calls == [("close",)]
     with pytest.raises(exceptions.RecoverableConnectionError):
         side.publish("q")
@@ -73,9 +73,9 @@ def test_a_lost_backend_receives_no_more_calls(side: FakeSide) -> None:
 
 
 def test_the_first_close_reason_is_kept(side: FakeSide) -> None:
-    first = side.remote.lost(RuntimeError("first"))
+    first = side.remote.on_backend_lost(RuntimeError("first"))
     assert isinstance(first, ConnectionForced)
-    assert side.remote.lost(RuntimeError("second")) is first is side.remote.error
+    assert side.remote.on_backend_lost(RuntimeError("second")) is first is side.remote.error
 
 
 def test_a_driver_bug_is_not_treated_as_a_lost_backend(
@@ -100,7 +100,7 @@ def test_every_call_reports_why_the_connection_was_lost(side: FakeSide) -> None:
 
 def test_drain_reports_a_loss_detected_in_the_background(side: FakeSide) -> None:
     side.consume()
-    side.remote.lost(RuntimeError("the cable was cut"))
+    side.remote.on_backend_lost(RuntimeError("the cable was cut"))
     with pytest.raises(exceptions.ConnectionForced, match="the cable was cut"):
         side.connection.drain(0)
     assert side.channel.lost
@@ -123,7 +123,7 @@ def test_a_lost_connections_leases_are_requeued_by_the_next_connection(opened: O
     first.consume()
     first.hurry()
     first.connection.drain(0)
-    first.remote.lost(RuntimeError("the cable was cut"))
+    first.remote.on_backend_lost(RuntimeError("the cable was cut"))
     assert first.driver.system.bodies("q") == []
     second.channel.continue_delivery_tags(first.channel)
     assert second.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
@@ -138,7 +138,7 @@ def test_losing_the_backend_again_during_channel_recovery_is_retried(
     side: FakeSide, opened: Opened, method: str
 ) -> None:
     side.hold(1)
-    side.remote.lost(OSError("it is gone"))
+    side.remote.on_backend_lost(OSError("it is gone"))
     second = opened()
     second.driver.fails.add(method)
     with pytest.raises(exceptions.RecoverableConnectionError):

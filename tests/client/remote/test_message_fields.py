@@ -15,7 +15,7 @@ from minibroker_client.remote.fields import (
     foreign,
     message_from_fields,
     message_to_fields,
-    number_in,
+    parse_uint,
 )
 
 MOMENTS = st.datetimes(datetime(1970, 1, 2), datetime(9999, 12, 30), timezones=st.just(UTC)).map(  # noqa: DTZ001 -- the zone is added
@@ -118,4 +118,4 @@ def test_a_foreign_message_has_the_queue_as_its_routing_key() -> None:
     "text", [None, "", "soon", "-1", "9" * 5000], ids=lambda text: str(text)[:4]
 )
 def test_an_invalid_time_or_count_parses_as_none(text: str | None) -> None:
-    assert number_in(text) is None
+    assert parse_uint(text) is None

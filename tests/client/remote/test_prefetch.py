@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from minibroker.wire.amqp.spec import BasicQos
-from minibroker_client.remote.remote_queue import BYTES_AT_ONCE, UNLIMITED_AT_ONCE
+from minibroker_client.remote.remote_queue import MAX_PREFETCH_BYTES, MAX_PREFETCH_COUNT
 
 if TYPE_CHECKING:
     from .fake import FakeSide, FakeSystem
@@ -42,9 +42,9 @@ def test_a_consumer_at_its_prefetch_limit_leases_nothing(side: FakeSide) -> None
 def test_a_consumer_without_a_limit_leases_a_bounded_batch(side: FakeSide) -> None:
     side.consume()
     side.hurry()
-    assert asked(side) == [("q", UNLIMITED_AT_ONCE)]
+    assert asked(side) == [("q", MAX_PREFETCH_COUNT)]
     side.consume()
-    assert asked(side) == [("q", UNLIMITED_AT_ONCE)]
+    assert asked(side) == [("q", MAX_PREFETCH_COUNT)]
 
 
 def test_the_batch_size_grows_while_the_consumer_keeps_up(side: FakeSide) -> None:
@@ -59,7 +59,7 @@ def test_the_batch_size_grows_while_the_consumer_keeps_up(side: FakeSide) -> Non
 
 
 def test_the_batch_size_is_limited_by_bytes(side: FakeSide, system: FakeSystem) -> None:
-    for size in [BYTES_AT_ONCE // 3] * 8 + [2 * BYTES_AT_ONCE]:
+    for size in [MAX_PREFETCH_BYTES // 3] * 8 + [2 * MAX_PREFETCH_BYTES]:
         side.channel.publish("", "q", bytes(size), side.channel.properties({}))
     side.consume()
     side.drain_all()

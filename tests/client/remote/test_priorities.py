@@ -9,7 +9,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
-from minibroker_client.remote.facts import key_of
+from minibroker_client.remote.topology import entity_key
 
 from .drivers import outgoing
 from .fake import FEATURES
@@ -132,7 +132,7 @@ def test_a_queue_cannot_have_the_name_of_another_queues_level(
 
 
 def test_existing_queues_with_colliding_names_can_be_declared_and_read(side: FakeSide) -> None:
-    side.driver.topology.add(key_of("q", "jobs.p1"), "{}")
+    side.driver.topology.add(entity_key("q", "jobs.p1"), "{}")
     publish(side, 1)
     assert side.channel.call(QueueDeclare("jobs.p1")).message_count == 1
     assert side.channel.call(JOBS).message_count == 1

@@ -287,14 +287,14 @@ def test_a_message_to_a_missing_exchange_leaves_nothing_behind(
     confirming.publish("q", b"1")
     with pytest.raises(exceptions.NotFound):
         confirming.channel.publish("not there", "", b"2", confirming.channel.properties({}))
-    assert [each.message.body for each in confirming.remote.going] == [b"1"]
+    assert [each.message.body for each in confirming.remote.pending_puts] == [b"1"]
 
 
 def test_an_invalid_cc_header_leaves_no_pending_put(confirming: FakeSide) -> None:
     record = confirming.channel.properties({"headers": {"CC": "no list"}})
     with pytest.raises(exceptions.PreconditionFailed):
         confirming.channel.publish("", "q", b"1", record)
-    assert confirming.remote.going == []
+    assert confirming.remote.pending_puts == []
 
 
 def test_a_message_that_one_of_its_queues_rejects_is_in_none(
@@ -312,7 +312,7 @@ def test_a_message_that_one_of_its_queues_rejects_is_in_none(
     monkeypatch.setattr(confirming.remote.vhost.queues["r"], "push", full)
     with pytest.raises(exceptions.PreconditionFailed, match="full"):
         channel.publish("e", "", b"1", channel.properties({}))
-    assert [each.message.body for each in confirming.remote.going] == [b"before"]
+    assert [each.message.body for each in confirming.remote.pending_puts] == [b"before"]
 
 
 def test_a_delayed_message_is_confirmed_when_the_backend_has_it(

@@ -12,7 +12,7 @@ import pytest
 from minibroker.errors import ConnectionForced
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import exceptions
-from minibroker_client.remote.renewer import MOMENT, LeaseRenewer
+from minibroker_client.remote.renewer import BATCH_DELAY, LeaseRenewer
 
 from .fake import FakeDriver
 
@@ -161,14 +161,14 @@ def test_a_lease_found_lost_by_a_renewal_cannot_be_settled_and_affects_no_other(
         side.channel.nack(1)
     assert side.driver.taken("ack", "nack") == []
     assert side.remote.held == {}
-    assert side.remote.take_losses() == 0
+    assert side.remote.take_lost_acks() == 0
 
 
 def test_the_thread_does_not_start_before_the_first_lease() -> None:
     renewer = renewer_of(FakeConnection(), LONG)
     assert threads() == []
-    renewer.hold()
-    renewer.hold()
+    renewer.ensure_running()
+    renewer.ensure_running()
     assert len(threads()) == 1
     stopped(renewer)
 
@@ -176,7 +176,7 @@ def test_the_thread_does_not_start_before_the_first_lease() -> None:
 def test_leases_are_renewed_while_nothing_else_happens() -> None:
     connection = FakeConnection()
     renewer = renewer_of(connection, SHORT)
-    renewer.hold()
+    renewer.ensure_running()
     for _ in range(3):
         assert connection.renewed.wait(PATIENCE)
         connection.renewed.clear()
@@ -188,8 +188,8 @@ def test_leases_that_turn_out_to_be_shorter_are_renewed_more_often() -> None:
     connection = FakeConnection()
     renewer = renewer_of(connection, LONG)
     connection.driver.lease_seconds = SHORT
-    renewer.hold()
-    renewer.send_soon()
+    renewer.ensure_running()
+    renewer.flush_soon()
     for _ in range(3):
         assert connection.renewed.wait(PATIENCE)
         connection.renewed.clear()
@@ -199,9 +199,9 @@ def test_leases_that_turn_out_to_be_shorter_are_renewed_more_often() -> None:
 def test_pending_acks_are_flushed_after_the_batch_delay() -> None:
     connection = FakeConnection()
     renewer = renewer_of(connection, LONG)
-    renewer.hold()
+    renewer.ensure_running()
     connection.settled.append("ack")
-    renewer.send_soon()
+    renewer.flush_soon()
     assert connection.flushed.wait(PATIENCE)
     stopped(renewer)
 
@@ -221,11 +221,11 @@ def test_acks_added_during_the_batch_delay_join_the_flush(monkeypatch: pytest.Mo
     sent: list[list[object]] = []
     monkeypatch.setattr("minibroker_client.remote.renewer.time", Clock)
     renewer = renewer_of(connection, LONG)
-    renewer.hold()
-    renewer.send_soon()
+    renewer.ensure_running()
+    renewer.flush_soon()
     assert connection.flushed.wait(PATIENCE)
     stopped(renewer)
-    assert slept[0] == MOMENT
+    assert slept[0] == BATCH_DELAY
     assert sent[0] == ["ack", "another"]
     assert connection.done[0] == "flush"
 
@@ -235,7 +235,7 @@ def test_a_failure_is_logged_and_the_thread_continues(caplog: pytest.LogCaptureF
     connection.error = ConnectionForced("the cable was cut")
     renewer = renewer_of(connection, SHORT)
     with caplog.at_level(logging.WARNING):
-        renewer.hold()
+        renewer.ensure_running()
         for _ in range(2):
             assert connection.renewed.wait(PATIENCE)
             connection.renewed.clear()
@@ -248,10 +248,10 @@ def test_the_thread_exits_when_idle_and_restarts_on_demand() -> None:
     connection = FakeConnection()
     renewer = renewer_of(connection, SHORT)
     connection.held.clear()
-    renewer.hold()
+    renewer.ensure_running()
     until_gone()
     connection.renewed.clear()
-    renewer.hold()
+    renewer.ensure_running()
     assert connection.renewed.wait(PATIENCE)
     stopped(renewer)
 
@@ -261,7 +261,7 @@ def test_the_thread_ends_with_its_connection(end: str) -> None:
     connection: FakeConnection | None = FakeConnection()
     assert connection is not None
     renewer = renewer_of(connection, SHORT)
-    renewer.hold()
+    renewer.ensure_running()
     if end == "closed":
         connection.closed = True
     else:
@@ -273,7 +273,7 @@ def test_the_thread_ends_with_its_connection(end: str) -> None:
 def test_a_stopped_renewer_does_not_restart() -> None:
     renewer = renewer_of(FakeConnection(), LONG)
     renewer.stop()
-    renewer.hold()
+    renewer.ensure_running()
     assert threads() == []
 
 
@@ -308,7 +308,7 @@ def test_a_lease_taken_while_the_thread_is_exiting_is_renewed() -> None:
         def __enter__(self) -> None:
             if threading.current_thread().name == "minibroker-leases" and not connection.held:
                 connection.held[1] = "leased"
-                renewer.hold()
+                renewer.ensure_running()
             self.inner.acquire()
 
         def __exit__(self, *_: object) -> None:
@@ -316,7 +316,7 @@ def test_a_lease_taken_while_the_thread_is_exiting_is_renewed() -> None:
 
     lock: Any = Lock()
     renewer._lock = lock
-    renewer.hold()
+    renewer.ensure_running()
     while not connection.held:
         connection.renewed.wait(0.01)
     for _ in range(3):

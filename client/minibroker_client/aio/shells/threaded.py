@@ -100,7 +100,7 @@ class CallQueue:
             else:
                 for each in wanted:
                     self._make([each])
-            self._remote.has_settled()  # or begun to consume
+            self._remote.notify_credit()  # or begun to consume
 
     def _send(self, run: Sequence[Call]) -> None:
         """Make calls that wait for the last of them to be sent."""
@@ -110,8 +110,8 @@ class CallQueue:
             failed = self._make(run, lambda place: setattr(remote, "more_follows", place < last))
         finally:
             remote.more_follows = None
-        if failed and remote.waits:  # the last one, with which the others would have gone
-            remote.renewer.send_soon()
+        if failed and remote.has_pending:  # the last one, with which the others would have gone
+            remote.renewer.flush_soon()
 
     def _make(self, run: Sequence[Call], begin: Callable[[int], None] = lambda _: None) -> bool:
         """Make calls, then tell the loop what came of them; whether any of them failed."""
@@ -262,7 +262,7 @@ class ThreadedShell:
     # -- what comes
 
     def _fetch(self) -> None:
-        if self._fetching is None and self._inner.consumes:
+        if self._fetching is None and self._inner.has_consumers:
             self._fetching = threading.Thread(
                 target=self._fetch_on, name="minibroker-leasing", daemon=True
             )
@@ -270,7 +270,7 @@ class ThreadedShell:
 
     def _fetch_on(self) -> None:
         remote = self._inner.remote
-        remote.fetched_apart = True
+        remote.has_fetch_thread = True
         wait = min(LOOK, remote.driver.features.longest_wait / 2)
         while not self._closing and not self._inner.closed:
             self._may_lease.wait()
@@ -341,7 +341,7 @@ class ThreadedShell:
             with suppress(MiniBrokerClientError):  # it is closed by that
                 self._inner.remote.interrupt()
             while self._fetching.is_alive():  # it may have looked a moment before `_closing`
-                self._inner.remote.has_settled()
+                self._inner.remote.notify_credit()
                 self._fetching.join(0.05)
         if not self._inner.closed:
             self._inner.close()

@@ -15,13 +15,13 @@ from urllib.parse import quote
 
 from ...transport.base import Address
 from ..driver import DriverError
-from ..shared import needed, tls_options
+from ..shared import import_optional, tls_options
 
-ANSWER = 12_000
+SOCKET_TIMEOUT_MS = 12_000
 """Milliseconds to wait for a reply before the connection counts as dead."""
-MAJORITY = 10_000
+WRITE_CONCERN_TIMEOUT_MS = 10_000
 """Milliseconds to wait until a majority of the replica set has a write."""
-FAREWELL = 0.5
+CLOSE_TIMEOUT = 0.5
 """Seconds to spend ending the server sessions on close. They also expire by themselves."""
 AUTHENTICATION_FAILED = 18
 
@@ -31,8 +31,8 @@ class Database:
 
     def __init__(self, address: Address, default: str) -> None:
         """Connect and authenticate. The database is the URL's virtual host, or else `default`."""
-        self.pymongo = needed("pymongo", "mongodb")
-        self.errors = needed("pymongo.errors", "mongodb")
+        self.pymongo = import_optional("pymongo", "mongodb")
+        self.errors = import_optional("pymongo.errors", "mongodb")
         self.is_lost = False
         """Whether the server has failed to reply. Another request could block just as long."""
         name = address.virtual_host.strip("/")
@@ -55,51 +55,61 @@ class Database:
                 retryReads=False,
                 serverSelectionTimeoutMS=milliseconds,
                 connectTimeoutMS=milliseconds,
-                **({} if "sockettimeoutms" in url.lower() else {"socketTimeoutMS": ANSWER}),
+                **(
+                    {}
+                    if "sockettimeoutms" in url.lower()
+                    else {"socketTimeoutMS": SOCKET_TIMEOUT_MS}
+                ),
                 tz_aware=True,
-                **for_pymongo(address),
+                **pymongo_tls_options(address),
             )
         except (self.errors.PyMongoError, ValueError) as error:
             raise ValueError(f"mongodb:// {error}") from error
         try:
-            self._database = self.ask(
+            self._database = self.call(
                 self.client.get_database,
                 name,
-                write_concern=self.pymongo.WriteConcern("majority", wtimeout=MAJORITY),
-                read_concern=needed("pymongo.read_concern", "mongodb").ReadConcern("majority"),
+                write_concern=self.pymongo.WriteConcern(
+                    "majority", wtimeout=WRITE_CONCERN_TIMEOUT_MS
+                ),
+                read_concern=import_optional("pymongo.read_concern", "mongodb").ReadConcern(
+                    "majority"
+                ),
                 read_preference=self.pymongo.ReadPreference.PRIMARY,
             )
-            self.ask(self.client.admin.command, "ping")
+            self.call(self.client.admin.command, "ping")
         except BaseException:
             self.close()
             raise
 
     def collection(self, name: object) -> Any:
         """Return the named collection. Raises `ValueError` for an invalid name."""
-        return self.ask(self._database.get_collection, str(name))
+        return self.call(self._database.get_collection, str(name))
 
-    def ask(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+    def call(self, function: Callable[..., Any], *arguments: Any, **kwargs: Any) -> Any:
         """Call a pymongo function and convert its errors to `DriverError`."""
         try:
-            return function(*arguments, **named)
+            return function(*arguments, **kwargs)
         except self.errors.InvalidName as error:
             raise ValueError(f"mongodb:// {error}") from error
         except self.errors.PyMongoError as error:
             self.is_lost |= isinstance(error, self.errors.ConnectionFailure)
             raise DriverError(f"MongoDB: {str(error).partition(', full error: ')[0]}") from error
 
-    def find(self, collection: Any, meant: dict[str, Any], *fields: Any, **how: Any) -> list[Any]:
+    def find(
+        self, collection: Any, query: dict[str, Any], *fields: Any, **options: Any
+    ) -> list[Any]:
         """Return all documents that match `query`."""
-        found: list[Any] = self.ask(list, collection.find(meant, *fields, **how))
+        found: list[Any] = self.call(list, collection.find(query, *fields, **options))
         return found
 
     def close(self) -> None:
         """Close the client, without waiting long for an unreachable server."""
-        with self.pymongo.timeout(FAREWELL):
+        with self.pymongo.timeout(CLOSE_TIMEOUT):
             self.client.close()
 
 
-def for_pymongo(address: Address) -> dict[str, Any]:
+def pymongo_tls_options(address: Address) -> dict[str, Any]:
     """Convert the address's TLS options to `MongoClient` arguments."""
     given = tls_options(address)
     if given.get("keyfile") not in {None, given.get("certfile")}:

@@ -22,26 +22,26 @@ from typing import Any
 
 from ..driver import Leased, Outgoing, QueueInfo
 from ..fields import TEXTS, foreign, message_from_fields, message_to_fields
-from ..kombu import envelope_of, leased_of_envelope
-from ..shared import needed
+from ..kombu import encode_envelope, parse_envelope_or_raw
+from ..shared import import_optional
 
-Fields = list[tuple[str, int]]
+SortSpec = list[tuple[str, int]]
 """A sort order: field names, each with 1 for ascending."""
 
-OURS = frozenset(
+INTERNAL_FIELDS = frozenset(
     {"_id", "queue", "seq", "order", "until", "token", "count", "expires", "body", "fields"}
 )
-TRUSTED = 300.0
+CLOCK_SYNC_INTERVAL = 300.0
 """Seconds after which the server's time is read again, because clocks drift."""
-STEP = 500
+MAX_CLOCK_JUMP_MS = 500
 """Milliseconds that the local clock may jump (when it is set, or after a suspend)
 without a resync.
 """
-HIDDEN = "minibroker-leased:"
-HIGHEST = 9
+HIDDEN_PREFIX = "minibroker-leased:"
+MAX_KOMBU_PRIORITY = 9
 
 
-def document_of(outgoing: Outgoing, seq: int, highest: int, now: int) -> dict[str, Any]:
+def encode_document(outgoing: Outgoing, seq: int, highest: int, now: int) -> dict[str, Any]:
     """Encode a message as a native document. A higher priority gives a lower `order`."""
     document: dict[str, Any] = {
         "_id": secrets.token_hex(12),
@@ -59,147 +59,150 @@ def document_of(outgoing: Outgoing, seq: int, highest: int, now: int) -> dict[st
     return document
 
 
-def leased_of(document: dict[str, Any]) -> Leased:
+def decode_document(document: dict[str, Any]) -> Leased:
     """Decode a leased native document. Its `count` field includes the current delivery."""
     queue = document["queue"]
     body = document.get("body")
-    texts = {
+    fields = {
         name: value
         for name, value in document.items()
-        if isinstance(value, str) and name not in OURS
+        if isinstance(value, str) and name not in INTERNAL_FIELDS
     }
     token = (document["_id"], document["token"])
     count = int(document.get("count", 1)) - 1
     expires: Any = document.get("expires")
     is_time = isinstance(expires, int | float) and math.isfinite(expires)
     if isinstance(body, bytes):
-        message = message_from_fields(texts, body, queue)
+        message = message_from_fields(fields, body, queue)
     else:  # written by another program, possibly as a string
         text = body if isinstance(body, str) else str(body)
-        values = {name: texts[name] for name in TEXTS if name in texts and name != "content_type"}
-        message = foreign(text.encode(), queue, texts.get("content_type", "text/plain"), **values)
+        values = {name: fields[name] for name in TEXTS if name in fields and name != "content_type"}
+        message = foreign(text.encode(), queue, fields.get("content_type", "text/plain"), **values)
     return Leased(queue, token, message, count, int(expires) if is_time else None)
 
 
-class OwnForm:
+class NativeFormat:
     """The native document format, with the queries that operate on it. Thread-safe."""
 
     def __init__(self, clock: ServerClock) -> None:
-        self.order: Fields = [("order", 1), ("seq", 1)]
+        self.order: SortSpec = [("order", 1), ("seq", 1)]
         """The order in which messages are leased."""
         self.indexes: list[dict[str, Any]] = [
             {"name": "ready", "keys": [("queue", 1), ("until", 1), *self.order]}
         ]
         self._clock = clock
-        self._highest: dict[str, int] = {}
+        self._max_priorities: dict[str, int] = {}
         self._seq = 0
         self._lock = threading.Lock()
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Record the queue's maximum priority."""
-        self._highest.pop(queue.name, None)
+        self._max_priorities.pop(queue.name, None)
         if highest := queue.arguments.get("x-max-priority"):
-            self._highest[queue.name] = int(highest)
+            self._max_priorities[queue.name] = int(highest)
 
     def documents(self, batch: Sequence[Outgoing]) -> list[dict[str, Any]]:
         """Build the documents to insert, with increasing sequence numbers based on the clock."""
         now = self._clock.now()
         with self._lock:
-            self._seq = first = max(self._seq, time.time_ns() + self._clock.ahead * 1_000_000)
+            self._seq = first = max(self._seq, time.time_ns() + self._clock.offset_ms * 1_000_000)
             self._seq += len(batch)
         return [
-            document_of(each, first + place, self._highest.get(each.queue, 0), now)
-            for place, each in enumerate(batch)
+            encode_document(each, first + index, self._max_priorities.get(each.queue, 0), now)
+            for index, each in enumerate(batch)
         ]
 
-    def all(self, queue: str) -> dict[str, Any]:
+    def all_filter(self, queue: str) -> dict[str, Any]:
         """Return the filter for all messages of a queue."""
         return {"queue": queue}
 
-    def older(self) -> dict[str, Any]:
+    def published_before_now_filter(self) -> dict[str, Any]:
         """Return the filter for messages published before now, by the publishers' clocks."""
         return {"seq": {"$lt": self._clock.now() * 1_000_000}}
 
-    def ready(self, queue: str) -> dict[str, Any]:
+    def ready_filter(self, queue: str) -> dict[str, Any]:
         """Return the filter for the ready messages of a queue."""
         return {"queue": queue, "until": 0}
 
-    def over(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
+    def release_due(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return the filter and update that make messages ready after their lease or delay."""
-        over = {"queue": queue, "until": {"$ne": 0, "$lte": self._clock.now()}}
-        return over, {"$set": {"until": 0}}
+        due = {"queue": queue, "until": {"$ne": 0, "$lte": self._clock.now()}}
+        return due, {"$set": {"until": 0}}
 
-    def still(self, meant: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
+    def recheck_filter(self, query: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
         """Return the filter for the documents in `ids` that still match `query`.
 
         The queue name is omitted. Otherwise the server may choose that index and scan the whole
         backlog.
         """
-        return {"_id": {"$in": ids}} | {name: meant[name] for name in meant if name != "queue"}
+        return {"_id": {"$in": ids}} | {name: query[name] for name in query if name != "queue"}
 
-    def taken(self, queue: str, token: str, until: int) -> dict[str, Any]:
+    def lease_fields(self, queue: str, token: str, until: int) -> dict[str, Any]:
         """Return the fields that mark a document as leased until the server time `until`."""
         return {"queue": queue, "until": until, "token": token}
 
-    def returning(self, queue: str, delay: int) -> dict[str, Any]:
+    def requeue_update(self, queue: str, delay: int) -> dict[str, Any]:
         """Return the update that requeues a document after `delay` milliseconds."""
         until = self._clock.now() + delay if delay else 0
         return {"$set": {"until": until, "token": ""}}
 
-    def leased(self, queue: str, document: dict[str, Any]) -> Leased:
+    def decode(self, queue: str, document: dict[str, Any]) -> Leased:
         """Decode a leased document."""
-        return leased_of(document)
+        return decode_document(document)
 
 
 class ServerClock:
     """An estimate of the server's clock, based on the last time that the server reported."""
 
     def __init__(self) -> None:
-        self.ahead = 0
+        self.offset_ms = 0
         """Milliseconds by which the server's clock is ahead of the local clock."""
-        self._asked = float("-inf")
+        self._synced_at = float("-inf")
         self._epoch = 0.0
         """The wall-clock time, in milliseconds, at which the monotonic clock was 0."""
 
     @property
-    def is_doubtful(self) -> bool:
+    def needs_sync(self) -> bool:
         """Whether the last sync is too old, or the local clock has jumped since then."""
         begun = time.monotonic()
         epoch = time.time_ns() / 1_000_000 - begun * 1000
-        return begun - self._asked > TRUSTED or abs(epoch - self._epoch) > STEP
+        return (
+            begun - self._synced_at > CLOCK_SYNC_INTERVAL
+            or abs(epoch - self._epoch) > MAX_CLOCK_JUMP_MS
+        )
 
-    def ask(self, client: Any) -> None:
+    def sync(self, client: Any) -> None:
         """Read the server's time. If the server reports none, the clocks are assumed to agree."""
         begun = time.time_ns()
-        told = client.admin.command("hello").get("localTime")
+        server_time = client.admin.command("hello").get("localTime")
         ended = time.time_ns()
-        if told is not None:
-            self.ahead = int(told.timestamp() * 1000) - (begun + ended) // 2_000_000
-        self._asked = time.monotonic()
-        self._epoch = ended / 1_000_000 - self._asked * 1000
+        if server_time is not None:
+            self.offset_ms = int(server_time.timestamp() * 1000) - (begun + ended) // 2_000_000
+        self._synced_at = time.monotonic()
+        self._epoch = ended / 1_000_000 - self._synced_at * 1000
 
     def now(self) -> int:
         """Return the server's time in milliseconds since the epoch."""
-        return time.time_ns() // 1_000_000 + self.ahead
+        return time.time_ns() // 1_000_000 + self.offset_ms
 
 
-def hidden(queue: str) -> str:
+def hidden_queue_name(queue: str) -> str:
     """Return the queue name that hides leased and delayed messages from Kombu."""
-    return HIDDEN + queue
+    return HIDDEN_PREFIX + queue
 
 
-class KombuForm:
+class KombuFormat:
     """Kombu's document format, with extra fields for leased and delayed messages."""
 
     def __init__(self, clock: ServerClock) -> None:
-        self.order: Fields = [("priority", 1), ("_id", 1)]
+        self.order: SortSpec = [("priority", 1), ("_id", 1)]
         self.indexes: list[dict[str, Any]] = [
             {"keys": [("queue", 1), *self.order]},  # Kombu's index, under its default name
             {"name": "minibroker_leasing", "keys": [("queue", 1), ("priority", 1), ("until", 1)]},
         ]
         self._clock = clock
 
-    def know(self, queue: QueueInfo) -> None:
+    def register_queue(self, queue: QueueInfo) -> None:
         """Do nothing: in Kombu's format all queues have the same priority range."""
 
     def documents(self, batch: Sequence[Outgoing]) -> list[dict[str, Any]]:
@@ -207,56 +210,56 @@ class KombuForm:
         return [self._document(each) for each in batch]
 
     def _document(self, outgoing: Outgoing) -> dict[str, Any]:
-        priority = min(outgoing.message.properties.priority or 0, HIGHEST)
+        priority = min(outgoing.message.properties.priority or 0, MAX_KOMBU_PRIORITY)
         document: dict[str, Any] = {
-            "payload": envelope_of(outgoing.message, outgoing.expires),
+            "payload": encode_envelope(outgoing.message, outgoing.expires),
             "queue": outgoing.queue,
-            "priority": HIGHEST - priority,
+            "priority": MAX_KOMBU_PRIORITY - priority,
         }
         if outgoing.delay:
-            document["queue"] = hidden(outgoing.queue)
+            document["queue"] = hidden_queue_name(outgoing.queue)
             document["until"] = self._clock.now() + outgoing.delay
         return document
 
-    def all(self, queue: str) -> dict[str, Any]:
+    def all_filter(self, queue: str) -> dict[str, Any]:
         """Return the filter for all messages of a queue, under its real or its hidden name."""
-        return {"queue": {"$in": [queue, hidden(queue)]}}
+        return {"queue": {"$in": [queue, hidden_queue_name(queue)]}}
 
-    def older(self) -> dict[str, Any]:
+    def published_before_now_filter(self) -> dict[str, Any]:
         """Return the filter for messages published before now. An `_id` starts with a timestamp."""
         now = datetime.fromtimestamp(self._clock.now() // 1000, UTC)
-        return {"_id": {"$lt": needed("bson", "mongodb").ObjectId.from_datetime(now)}}
+        return {"_id": {"$lt": import_optional("bson", "mongodb").ObjectId.from_datetime(now)}}
 
-    def ready(self, queue: str) -> dict[str, Any]:
+    def ready_filter(self, queue: str) -> dict[str, Any]:
         """Return the filter for ready messages, which are also visible to Kombu."""
         return {"queue": queue}
 
-    def over(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
+    def release_due(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return the filter and update that unhide messages after their lease or delay."""
-        over = {"queue": hidden(queue), "until": {"$lte": self._clock.now()}}
-        return over, {"$set": {"queue": queue, "token": ""}}
+        due = {"queue": hidden_queue_name(queue), "until": {"$lte": self._clock.now()}}
+        return due, {"$set": {"queue": queue, "token": ""}}
 
-    def still(self, meant: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
+    def recheck_filter(self, query: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
         """Return the filter for the documents in `ids` that still match `query`.
 
         The queue name stays in the filter, because leasing changes it.
         """
-        return meant | {"_id": {"$in": ids}}
+        return query | {"_id": {"$in": ids}}
 
-    def taken(self, queue: str, token: str, until: int) -> dict[str, Any]:
+    def lease_fields(self, queue: str, token: str, until: int) -> dict[str, Any]:
         """Return the fields that mark a document as leased and hide it from Kombu."""
-        return {"queue": hidden(queue), "until": until, "token": token}
+        return {"queue": hidden_queue_name(queue), "until": until, "token": token}
 
-    def returning(self, queue: str, delay: int) -> dict[str, Any]:
+    def requeue_update(self, queue: str, delay: int) -> dict[str, Any]:
         """Return the update that unhides a document, now or after `delay` milliseconds."""
         if delay:
             return {"$set": {"until": self._clock.now() + delay, "token": ""}}
         return {"$set": {"queue": queue, "token": ""}}
 
-    def leased(self, queue: str, document: dict[str, Any]) -> Leased:
+    def decode(self, queue: str, document: dict[str, Any]) -> Leased:
         """Decode a leased document as a Kombu envelope, or else as a raw message."""
         token = (document["_id"], document["token"])
         count = int(document.get("count", 1)) - 1
         payload = document.get("payload")
         text = payload if isinstance(payload, (str, bytes)) else str(payload)
-        return leased_of_envelope(queue, token, text, count, "text/plain")
+        return parse_envelope_or_raw(queue, token, text, count, "text/plain")

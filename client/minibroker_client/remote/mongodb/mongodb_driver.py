@@ -30,13 +30,13 @@ from ..driver import (
     Refused,
     TopologyStore,
 )
-from ..facts import key_of
-from ..kombu import KombuFacts, Row, is_asked_for
-from ..shared import grouped, lease_of, needed
+from ..kombu import KombuBinding, KombuTopology, uses_kombu_envelope
+from ..shared import group_by, import_optional, lease_option
+from ..topology import entity_key
 from ..transport import RemoteTransport
 from .database import Database
-from .documents import KombuForm, OwnForm, ServerClock
-from .fact_documents import MongoFacts
+from .documents import KombuFormat, NativeFormat, ServerClock
+from .topology_collection import MongoTopology
 
 logger = logging.getLogger(__name__)
 FEATURES = Features(
@@ -47,14 +47,14 @@ FEATURES = Features(
     refresh=1.0,
 )
 # An envelope stores the body as base64.
-SHARED_FEATURES = replace(FEATURES, max_message_size=12 * MIB - 65536)
-LARGEST = 16 * MIB - 512
+KOMBU_FEATURES = replace(FEATURES, max_message_size=12 * MIB - 65536)
+MAX_DOCUMENT_SIZE = 16 * MIB - 512
 """The largest document to insert, in bytes. Leasing adds a few more bytes."""
-AT_ONCE = 2000
+UPDATE_BATCH_SIZE = 2000
 """Documents to change per call. Changing a whole backlog could exceed the socket timeout."""
-BUSY = 0.05
+DUE_CHECK_INTERVAL = 0.05
 """Seconds between checks for expired leases and delays, while a queue has ready messages."""
-LAST_LOOK = 3.0
+CLEANUP_TIMEOUT = 3.0
 """Seconds allowed for deleting messages that were published to deleted queues."""
 
 
@@ -70,13 +70,13 @@ class MongoDriver:
         The transport options are `lease`, `prefix` (for collection names) and `envelope`. With
         `envelope`, Kombu's `messages_collection` and `routing_collection` also apply.
         """
-        self._is_shared = is_shared = is_asked_for(address.options)
-        self.lease_seconds = lease_of(address)
+        self._uses_kombu_format = is_shared = uses_kombu_envelope(address.options)
+        self.lease_seconds = lease_option(address)
         self.clock = ServerClock()
-        self.form = KombuForm(self.clock) if is_shared else OwnForm(self.clock)
-        self._taken: list[tuple[str, dict[str, Any]]] = []
+        self.format = KombuFormat(self.clock) if is_shared else NativeFormat(self.clock)
+        self._last_lease_fields: list[tuple[str, dict[str, Any]]] = []
         """For each queue, the fields that the last `lease` call wrote to its documents."""
-        self._busy_until: dict[str, float] = {}
+        self._next_due_check: dict[str, float] = {}
         self._is_indexed = False
         self._put_ids: defaultdict[str, list[Any]] = defaultdict(list)
         """By queue, the IDs inserted since the last topology check. The queue may be
@@ -85,52 +85,52 @@ class MongoDriver:
         self._earlier_ids: Mapping[str, list[Any]] = {}
         """The IDs inserted before the last topology check, which may report the deletion."""
         self.database = Database(address, "kombu_default" if is_shared else "minibroker")
-        self._ask = self.database.ask
+        self._call = self.database.call
         try:
             prefix = address.options.get("prefix", "minibroker")
             name = f"{prefix}_kombu_facts" if is_shared else f"{prefix}_facts"
-            self._facts = MongoFacts(self.database, name, self._looking)
-            self.topology: TopologyStore = self._facts
+            self._topology_collection = MongoTopology(self.database, name, self._rotate_put_ids)
+            self.topology: TopologyStore = self._topology_collection
             if is_shared:
-                self._share(address.options)
+                self._use_kombu_collections(address.options)
             else:
                 self.messages = self.database.collection(f"{prefix}_messages")
-            self._look_at_clock()
+            self._sync_clock()
         except BaseException:
             self.database.close()
             raise
 
-    def _share(self, options: Mapping[str, Any]) -> None:
-        self.features = SHARED_FEATURES
+    def _use_kombu_collections(self, options: Mapping[str, Any]) -> None:
+        self.features = KOMBU_FEATURES
         self.messages = self.database.collection(options.get("messages_collection", "messages"))
         routing = self.database.collection(options.get("routing_collection", "messages.routing"))
 
-        def change(row: Row, stands: bool) -> None:
+        def change(row: KombuBinding, exists: bool) -> None:
             document = {**row._asdict(), "pattern": row.pattern or None}
-            if stands:
-                self._ask(routing.update_one, document, {"$set": document}, upsert=True)
+            if exists:
+                self._call(routing.update_one, document, {"$set": document}, upsert=True)
             else:
-                self._ask(routing.delete_many, document)
+                self._call(routing.delete_many, document)
 
-        self.topology = KombuFacts(self._facts, change)
+        self.topology = KombuTopology(self._topology_collection, change)
 
-    def _look_at_clock(self) -> None:
-        if self.clock.is_doubtful:
-            self._ask(self.clock.ask, self.database.client)
+    def _sync_clock(self) -> None:
+        if self.clock.needs_sync:
+            self._call(self.clock.sync, self.database.client)
 
     # -- Queues
 
     def register_queue(self, queue: QueueInfo) -> None:
         """Record the queue arguments that affect its documents."""
-        self.form.know(queue)
+        self.format.register_queue(queue)
 
     def declare(self, queue: QueueInfo) -> None:
         """Create the indexes for leasing. If that is not possible, log a warning and continue."""
         self._is_indexed = True
         errors = self.database.errors
-        indexes = [self.database.pymongo.IndexModel(**each) for each in self.form.indexes]
+        indexes = [self.database.pymongo.IndexModel(**each) for each in self.format.indexes]
         try:
-            self._ask(self.messages.create_indexes, indexes)
+            self._call(self.messages.create_indexes, indexes)
         except DriverError as error:  # not permitted, or the index is still being built
             if not isinstance(error.__cause__, errors.OperationFailure | errors.NetworkTimeout):
                 raise
@@ -142,136 +142,150 @@ class MongoDriver:
 
     def delete(self, queue: str) -> None:
         """Delete the queue's messages. If it is redeclared meanwhile, keep the newer ones."""
-        self._busy_until.pop(queue, None)
-        everything, older = self.form.all(queue), self.form.older()
-        for some in self._in_steps(everything):
-            if self._facts.among([key_of("q", queue)]):
+        self._next_due_check.pop(queue, None)
+        everything, older = self.format.all_filter(queue), self.format.published_before_now_filter()
+        for batch_filter in self._batched_filters(everything):
+            if self._topology_collection.load_keys([entity_key("q", queue)]):
                 self._delete(everything | older)
                 return
-            self._ask(self.messages.delete_many, some)
+            self._call(self.messages.delete_many, batch_filter)
 
     def size(self, queue: str) -> int:
         """Return the number of ready messages."""
-        due = self.form.ready(queue)
-        if self._is_shared:
-            self._make_ready(queue)
+        due = self.format.ready_filter(queue)
+        if self._uses_kombu_format:
+            self._release_due(queue)
         else:  # use a single call, because every `get` needs the count
             due["until"] = {"$lte": self.clock.now()}
-        return int(self._ask(self.messages.count_documents, due))
+        return int(self._call(self.messages.count_documents, due))
 
     def purge(self, queue: str) -> int:
         """Delete the ready messages and return their number."""
-        self._make_ready(queue)
-        return self._delete(self.form.ready(queue))
+        self._release_due(queue)
+        return self._delete(self.format.ready_filter(queue))
 
-    def _make_ready(self, queue: str) -> None:
+    def _release_due(self, queue: str) -> None:
         """Make the messages ready whose lease or delay has ended."""
         if not self._is_indexed:  # the queue may have been declared by an older version
             self.declare(QueueInfo(queue, {}))
-        over, change = self.form.over(queue)
-        for some in self._in_steps(over):
-            self._ask(self.messages.update_many, some, change)
+        due, change = self.format.release_due(queue)
+        for batch_filter in self._batched_filters(due):
+            self._call(self.messages.update_many, batch_filter, change)
 
-    def _delete(self, meant: dict[str, Any]) -> int:
+    def _delete(self, query: dict[str, Any]) -> int:
         delete = self.messages.delete_many
-        return sum(self._ask(delete, some).deleted_count for some in self._in_steps(meant))
+        return sum(
+            self._call(delete, batch_filter).deleted_count
+            for batch_filter in self._batched_filters(query)
+        )
 
-    def _in_steps(self, meant: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    def _batched_filters(self, query: dict[str, Any]) -> Iterator[dict[str, Any]]:
         """Yield filters that each select one batch of the documents that match `query`.
 
         The caller must update or delete each batch so that it no longer matches.
         """
-        while ids := self._ids(meant, limit=AT_ONCE):
-            yield self.form.still(meant, ids)
-            if len(ids) < AT_ONCE:
+        while ids := self._ids(query, limit=UPDATE_BATCH_SIZE):
+            yield self.format.recheck_filter(query, ids)
+            if len(ids) < UPDATE_BATCH_SIZE:
                 return
 
-    def _ids(self, meant: dict[str, Any], **how: Any) -> list[Any]:
-        return [each["_id"] for each in self.database.find(self.messages, meant, ["_id"], **how)]
+    def _ids(self, query: dict[str, Any], **options: Any) -> list[Any]:
+        return [
+            each["_id"] for each in self.database.find(self.messages, query, ["_id"], **options)
+        ]
 
     # -- Messages published to a queue that another client had deleted
 
-    def _looking(self) -> None:
+    def _rotate_put_ids(self) -> None:
         self._earlier_ids, self._put_ids = self._put_ids, defaultdict(list)
 
     def forget(self, queue: str) -> None:
         """Delete the messages that this client published after the queue was deleted."""
-        self._busy_until.pop(queue, None)
+        self._next_due_check.pop(queue, None)
         if queue in self._put_ids or queue in self._earlier_ids:
-            self._take_back([queue])
+            self._delete_orphans([queue])
 
-    def _take_back(self, queues: Sequence[str]) -> None:
+    def _delete_orphans(self, queues: Sequence[str]) -> None:
         """Delete this client's recent messages from the given queues, if they are not declared.
 
         A queue that was redeclared is skipped, because the messages may belong to the new queue.
         """
         if not queues or self.database.is_lost:
             return
-        with suppress(DriverError), self.database.pymongo.timeout(LAST_LOOK):
-            there = self._facts.among([key_of("q", queue) for queue in queues])
+        with suppress(DriverError), self.database.pymongo.timeout(CLEANUP_TIMEOUT):
+            declared = self._topology_collection.load_keys(
+                [entity_key("q", queue) for queue in queues]
+            )
             for queue in queues:
-                if key_of("q", queue) not in there:
+                if entity_key("q", queue) not in declared:
                     ids = [*self._earlier_ids.get(queue, ()), *self._put_ids.pop(queue, ())]
-                    self._ask(self.messages.delete_many, {"_id": {"$in": ids}})
+                    self._call(self.messages.delete_many, {"_id": {"$in": ids}})
 
     # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """Insert the messages, and reject any that exceed the document size limit."""
-        self._look_at_clock()
+        self._sync_clock()
         answer = Put()
         documents = []
-        for place, each in enumerate(self.form.documents(batch)):
+        for index, each in enumerate(self.format.documents(batch)):
             size = len(each.get("payload") or each["body"]) + len(each.get("headers", ""))
             # A character takes up to four bytes.
-            if size > 3 * MIB and len(needed("bson", "mongodb").encode(each)) > LARGEST:
+            if (
+                size > 3 * MIB
+                and len(import_optional("bson", "mongodb").encode(each)) > MAX_DOCUMENT_SIZE
+            ):
                 reason = "the message with its headers exceeds MongoDB's document limit of 16 MiB"
-                answer.refused.append(Refused(place, reason))
+                answer.refused.append(Refused(index, reason))
             else:
                 documents.append(each)
-                if not self._is_shared:  # declarations by Kombu programs are not visible here
-                    self._put_ids[batch[place].queue].append(each["_id"])
+                if (
+                    not self._uses_kombu_format
+                ):  # declarations by Kombu programs are not visible here
+                    self._put_ids[batch[index].queue].append(each["_id"])
         if len(documents) == 1:
-            self._ask(self.messages.insert_one, documents[0])
+            self._call(self.messages.insert_one, documents[0])
         elif documents:
-            self._ask(self.messages.insert_many, documents, ordered=True)
+            self._call(self.messages.insert_many, documents, ordered=True)
         return answer
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Lease ready messages. Never blocks, regardless of `wait`."""
-        self._look_at_clock()
-        self._taken = []
+        self._sync_clock()
+        self._last_lease_fields = []
         leased: list[Leased] = []
-        for queue, most in wanted:
-            is_busy = time.monotonic() < self._busy_until.get(queue, 0.0)
-            found = self._take(queue, most) if is_busy else []
+        for queue, limit in wanted:
+            is_busy = time.monotonic() < self._next_due_check.get(queue, 0.0)
+            found = self._lease_documents(queue, limit) if is_busy else []
             if not found:
-                self._make_ready(queue)
-                found = self._take(queue, most)
-                self._busy_until[queue] = time.monotonic() + BUSY if found else 0.0
-            leased += [self.form.leased(queue, each) for each in found]
+                self._release_due(queue)
+                found = self._lease_documents(queue, limit)
+                self._next_due_check[queue] = (
+                    time.monotonic() + DUE_CHECK_INTERVAL if found else 0.0
+                )
+            leased += [self.format.decode(queue, each) for each in found]
         return leased
 
-    def _take(self, queue: str, most: int) -> list[Any]:
+    def _lease_documents(self, queue: str, limit: int) -> list[Any]:
         """Lease up to `limit` documents.
 
         For more than one, find the first ready IDs and then lease the documents that are still
         ready.
         """
-        ready, order = self.form.ready(queue), self.form.order
-        taken = self.form.taken(queue, secrets.token_hex(8), self._lease_end())
+        ready, order = self.format.ready_filter(queue), self.format.order
+        taken = self.format.lease_fields(queue, secrets.token_hex(8), self._lease_end())
         taking = {"$set": taken, "$inc": {"count": 1}}
-        self._taken.append((queue, taken))
-        if most == 1:
+        self._last_lease_fields.append((queue, taken))
+        if limit == 1:
             update = self.messages.find_one_and_update
-            one = self._ask(update, ready, taking, sort=order, return_document=True)
+            one = self._call(update, ready, taking, sort=order, return_document=True)
             return [] if one is None else [one]
-        while first := self._ids(ready, sort=order, limit=most):
-            still = self.form.still(ready, first)
-            if self._ask(self.messages.update_many, still, taking).matched_count:
-                places = {each: place for place, each in enumerate(first)}
-                mine = {"_id": {"$in": first}, "token": taken["token"]}
-                found = self.database.find(self.messages, mine)
+        while first := self._ids(ready, sort=order, limit=limit):
+            still = self.format.recheck_filter(ready, first)
+            if self._call(self.messages.update_many, still, taking).matched_count:
+                places = {each: index for index, each in enumerate(first)}
+                group = {"_id": {"$in": first}, "token": taken["token"]}
+                found = self.database.find(self.messages, group)
                 return sorted(found, key=lambda each: places[each["_id"]])
         return []
 
@@ -281,51 +295,51 @@ class MongoDriver:
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Delete the messages whose tokens still match, and return the lost leases."""
         lost: list[Leased] = []
-        for meant, mine in _by_token(leases):
-            missing = len(mine) - self._ask(self.messages.delete_many, meant).deleted_count
+        for query, group in _group_by_token(leases):
+            missing = len(group) - self._call(self.messages.delete_many, query).deleted_count
             if missing:
                 # Report messages that another consumer holds first. Among the deleted ones, the
                 # lost leases cannot be identified.
-                there = self._ids({"_id": meant["_id"]})
-                taken = [each for each in mine if each.token[0] in there]
-                gone = [each for each in mine if each.token[0] not in there]
+                existing = self._ids({"_id": query["_id"]})
+                taken = [each for each in group if each.token[0] in existing]
+                gone = [each for each in group if each.token[0] not in existing]
                 lost += [*taken, *gone][:missing]
         return lost
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Requeue the messages whose tokens still match, after `delay` milliseconds."""
-        for meant, mine in _by_token(leases):
-            change = self.form.returning(mine[0].queue, delay)
-            self._ask(self.messages.update_many, meant, change)
+        for query, group in _group_by_token(leases):
+            change = self.format.requeue_update(group[0].queue, delay)
+            self._call(self.messages.update_many, query, change)
 
     def abandon(self) -> None:
         """Requeue the messages taken by the last `lease` call."""
-        for queue, taken in self._taken:
-            self._ask(self.messages.update_many, taken, self.form.returning(queue, 0))
+        for queue, taken in self._last_lease_fields:
+            self._call(self.messages.update_many, taken, self.format.requeue_update(queue, 0))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Extend the leases whose tokens still match, and return the lost leases."""
-        self._look_at_clock()
+        self._sync_clock()
         lost: list[Leased] = []
         until = self._lease_end()
-        for meant, mine in _by_token(leases):
-            done = self._ask(self.messages.update_many, meant, {"$set": {"until": until}})
-            if done.matched_count < len(mine):
-                still = self._ids(meant)
-                lost += [each for each in mine if each.token[0] not in still]
+        for query, group in _group_by_token(leases):
+            done = self._call(self.messages.update_many, query, {"$set": {"until": until}})
+            if done.matched_count < len(group):
+                still = self._ids(query)
+                lost += [each for each in group if each.token[0] not in still]
         return lost
 
     def close(self) -> None:
         """Remove messages published to deleted queues, then close the connections."""
-        self._take_back(list(self._put_ids))
+        self._delete_orphans(list(self._put_ids))
         self.database.close()
 
 
-def _by_token(leases: Sequence[Leased]) -> list[tuple[dict[str, Any], list[Leased]]]:
+def _group_by_token(leases: Sequence[Leased]) -> list[tuple[dict[str, Any], list[Leased]]]:
     """Group leases by token, and return a filter and the leases for each group."""
     return [
-        ({"_id": {"$in": [each.token[0] for each in mine]}, "token": token}, mine)
-        for token, mine in grouped(leases, lambda each: each.token[1]).items()
+        ({"_id": {"$in": [each.token[0] for each in group]}, "token": token}, group)
+        for token, group in group_by(leases, lambda each: each.token[1]).items()
     ]
 
 

@@ -42,7 +42,7 @@ class LoopThread:
                 if not self._end.alive or not self._thread.is_alive():
                     coroutine.close()
                     raise LoopEndedError("the connection is closed")
-                self._loop.call_soon_threadsafe(_begin, coroutine, done, tasks)
+                self._loop.call_soon_threadsafe(_start_task, coroutine, done, tasks)
             task = done.get()
         except BaseException:
             # The interrupt can come anywhere above. Only the loop can see if the task has started.
@@ -60,7 +60,9 @@ class LoopThread:
         self._thread.join(5)
 
 
-def _begin(coroutine: Coroutine[Any, Any, T], done: SimpleQueue[Any], tasks: list[Any]) -> None:
+def _start_task(
+    coroutine: Coroutine[Any, Any, T], done: SimpleQueue[Any], tasks: list[Any]
+) -> None:
     task = asyncio.ensure_future(coroutine)
     tasks.append(task)
     task.add_done_callback(done.put)

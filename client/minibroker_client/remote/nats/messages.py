@@ -14,9 +14,9 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from ..driver import Leased, Outgoing
-from ..fields import fields_of, foreign, message_from_fields, number_in
+from ..fields import foreign, message_from_fields, outgoing_to_fields, parse_uint
 
-PLAIN = re.compile(r"[!-~](?:[ -~]*[!-~])?")
+PLAIN_HEADER_VALUE = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"
 MESSAGE_ID = "Nats-Msg-Id"
 CONTENT_TYPE = "content-type"
@@ -29,46 +29,46 @@ class Token:
 
     reply: str
     """The subject to which acks for this delivery are sent."""
-    number: int
+    stream_sequence: int
     """The message's sequence number in its stream."""
-    until: float
+    deadline: float
     """The time at which the lease expires, in seconds on the event loop's clock."""
 
 
-def headers_of(outgoing: Outgoing, due: int | None) -> dict[str, str]:
+def encode_headers(outgoing: Outgoing, due: int | None) -> dict[str, str]:
     """Build a message's NATS headers. Pass `due` if the server cannot delay messages."""
     headers: dict[str, str] = {}
-    for name, value in fields_of(outgoing, due).items():
-        if PLAIN.fullmatch(value):
+    for name, value in outgoing_to_fields(outgoing, due).items():
+        if PLAIN_HEADER_VALUE.fullmatch(value):
             headers[name] = value
         else:
             headers[name + "*"] = UTF_8 + quote(value)
     return headers
 
 
-def size_of(headers: Mapping[str, str], body: bytes) -> int:
+def payload_size(headers: Mapping[str, str], body: bytes) -> int:
     """Return the message size in bytes, as the server counts it."""
     # The header block is NATS/1.0, one `name: value` line per header, and an empty line.
     return 12 + sum(len(name) + len(value) + 4 for name, value in headers.items()) + len(body)
 
 
-def leased_of(queue: str, found: Any, until: float) -> Leased:
+def decode_message(queue: str, received: Any, deadline: float) -> Leased:
     """Decode a pulled nats-py message into a lease that expires at `deadline`."""
-    delivered, number, left = _numbers(found)
-    token = Token(found.reply, number, until)
-    headers = found.headers or {}
+    delivered, number, left = _delivery_metadata(received)
+    token = Token(received.reply, number, deadline)
+    headers = received.headers or {}
     fields = {name: value for name, value in headers.items() if not name.endswith("*")}
     for name in headers.keys() - fields.keys():
         fields[name[:-1]] = unquote(headers[name].removeprefix(UTF_8))
     if "routing_key" not in fields:
-        message = _foreign(queue, found.data, headers)
+        message = _decode_foreign(queue, received.data, headers)
         return Leased(queue, token, message, delivered - 1, left=left)
-    expires, due = number_in(fields.get("expires")), number_in(fields.get("due"))
-    message = message_from_fields(fields, found.data, queue)
+    expires, due = parse_uint(fields.get("expires")), parse_uint(fields.get("due"))
+    message = message_from_fields(fields, received.data, queue)
     return Leased(queue, token, message, delivered - 1, expires, due, left)
 
 
-def _numbers(found: Any) -> tuple[int, int, int]:
+def _delivery_metadata(found: Any) -> tuple[int, int, int]:
     """Return a message's delivery count, stream sequence, and the number of pending messages."""
     parts = found.reply.split(".")
     if len(parts) == 9:  # $JS.ACK.stream.consumer.delivered.stream_seq.consumer_seq.time.pending
@@ -77,7 +77,7 @@ def _numbers(found: Any) -> tuple[int, int, int]:
     return metadata.num_delivered, metadata.sequence.stream, metadata.num_pending
 
 
-def _foreign(queue: str, body: bytes, headers: Mapping[str, str]) -> Any:
+def _decode_foreign(queue: str, body: bytes, headers: Mapping[str, str]) -> Any:
     content_type = None
     others: dict[str, str] = {}
     for name, value in headers.items():

@@ -17,15 +17,15 @@ from typing import Any, TypeVar
 
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
-from ..deduplication import note_leased
+from ..deduplication import record_leased_ids
 from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo
-from ..shared import lease_of, needed, purge_by_leasing
+from ..shared import import_optional, lease_option, purge_by_leasing
 from ..transport import RemoteTransport
 from .bucket import Bucket
+from .connection import PORT, NatsConnection
 from .loop_thread import LoopEndedError, LoopThread
 from .pulls import NAK, Puller, PullRequest
 from .streams import Streams, bucket_name
-from .wire import PORT, Wire
 
 FEATURES = Features(
     fenced=False,
@@ -35,11 +35,11 @@ FEATURES = Features(
 )
 PREFIX = "minibroker"
 ACK, PROGRESS = b"+ACK", b"+WPI"
-PAUSE = 0.25
+PULL_RETRY_DELAY = 0.25
 """Seconds to wait before pulling again from a queue whose pull failed."""
-CATCH_UP = 0.1
+CONSUMER_CATCH_UP_TIMEOUT = 0.1
 """Seconds that a JetStream consumer may lag behind its stream."""
-AT_ONCE = 500
+PURGE_BATCH_SIZE = 500
 """Messages that a purge leases per request."""
 
 T = TypeVar("T")
@@ -58,16 +58,16 @@ class NatsDriver:
         `max_bytes` (per queue, for accounts that require a limit) and `deduplicate` (NATS drops a
         message whose ID it has seen in the last two minutes).
         """
-        nats = needed("nats", "nats")
+        nats = import_optional("nats", "nats")
         options = address.options
-        self.lease_seconds = lease_of(address)
+        self.lease_seconds = lease_option(address)
         self.prefix = str(options.get("prefix", PREFIX))
         if address.virtual_host not in {"", "/"}:
             self.prefix += f"/{address.virtual_host}"
         self._errors = (nats.errors.Error, OSError, TimeoutError, LoopEndedError)
         self._thread = LoopThread()
         self._client: Any = nats.aio.client.Client()
-        self._wire = Wire(self._client)
+        self._wire = NatsConnection(self._client)
         self._puller = Puller(self._wire, self.lease_seconds)
         self._streams = Streams(self._wire, self.prefix, self.lease_seconds, options)
         try:
@@ -95,7 +95,7 @@ class NatsDriver:
 
     def register_queue(self, queue: QueueInfo) -> None:
         """Compute and cache the queue's stream and subject names."""
-        self._streams.of(queue.name)
+        self._streams.get(queue.name)
 
     def declare(self, queue: QueueInfo) -> None:
         """Create the queue's stream and consumer."""
@@ -118,7 +118,7 @@ class NatsDriver:
 
     def purge(self, queue: str) -> int:
         """Lease and ack all ready messages, and return their number."""
-        return purge_by_leasing(self, queue, AT_ONCE)
+        return purge_by_leasing(self, queue, PURGE_BATCH_SIZE)
 
     # -- Messages
 
@@ -133,13 +133,13 @@ class NatsDriver:
         try:
             self._call(self._lease(wanted, wait, taken))
             if self._streams.deduplicates:
-                note_leased(taken)
+                record_leased_ids(taken)
             return taken
         except DriverError:
             raise
         except BaseException:  # such as KeyboardInterrupt: the caller never gets the messages
             with suppress(DriverError):  # on failure they are redelivered when their leases expire
-                self._call(self._puller.give_back(taken))
+                self._call(self._puller.requeue(taken))
             raise
 
     async def _lease(
@@ -148,30 +148,30 @@ class NatsDriver:
         loop = asyncio.get_running_loop()
         end = loop.time() + wait
         pulls: list[PullRequest] = []
-        for queue, most in wanted:
-            if await self._streams.find(self._streams.of(queue)):
-                pulls.append(self._wanted(queue, most))
-        odd = await self._take(pulls, wait, taken) if pulls else set()
-        for queue in odd:
-            self._streams.of(queue).known = False
+        for queue, limit in wanted:
+            if await self._streams.ensure_consumer(self._streams.get(queue)):
+                pulls.append(self._pull_request(queue, limit))
+        failed = await self._take(pulls, wait, taken) if pulls else set()
+        for queue in failed:
+            self._streams.get(queue).exists = False
         left = end - loop.time()
-        if left > 0 and not taken and len(odd) == len(pulls):
+        if left > 0 and not taken and len(failed) == len(pulls):
             # Either the queue was deleted, which a topology update will report, or its leader is
             # changing.
-            await self.topology.change(min(left, PAUSE))
+            await self.topology.wait_for_change(min(left, PULL_RETRY_DELAY))
 
-    def _wanted(self, queue: str, most: int) -> PullRequest:
-        names = self._streams.of(queue).names
-        return PullRequest(queue, names.stream, names.subject, most)
+    def _pull_request(self, queue: str, limit: int) -> PullRequest:
+        names = self._streams.get(queue).names
+        return PullRequest(queue, names.stream, names.subject, limit)
 
     async def _take(self, wanted: list[PullRequest], wait: float, taken: list[Leased]) -> set[str]:
-        odd = await self._puller.take(wanted, wait, taken)
+        failed = await self._puller.take(wanted, wait, taken)
         if wait <= 0 and not taken:
             # A new message can be in the stream before the JetStream consumer has seen it.
-            there = [each for each in wanted if await self._streams.size(each.queue)]
-            if there:
-                odd |= await self._puller.take(there, CATCH_UP, taken)
-        return odd
+            nonempty = [each for each in wanted if await self._streams.size(each.queue)]
+            if nonempty:
+                failed |= await self._puller.take(nonempty, CONSUMER_CATCH_UP_TIMEOUT, taken)
+        return failed
 
     def interrupt(self) -> list[Leased]:
         """Cancel all pulls, and return the messages that arrived late.
@@ -187,7 +187,7 @@ class NatsDriver:
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Nak the messages in queue order, with an optional delay in milliseconds."""
-        ordered = sorted(leases, key=lambda each: each.token.number)
+        ordered = sorted(leases, key=lambda each: each.token.stream_sequence)
         later = b" " + json.dumps({"delay": delay * 1_000_000}).encode() if delay > 0 else b""
         self._call(self._settle(NAK + later, ordered))
 
@@ -195,19 +195,21 @@ class NatsDriver:
         """Send an in-progress ack for each lease, and return the expired ones."""
         return self._call(self._settle(PROGRESS, leases))
 
-    async def _settle(self, word: bytes, leases: Sequence[Leased]) -> list[Leased]:
+    async def _settle(self, ack_type: bytes, leases: Sequence[Leased]) -> list[Leased]:
         now = asyncio.get_running_loop().time()
-        lost = [each for each in leases if each.token.until <= now]
-        held = [each for each in leases if each.token.until > now]
+        lost = [each for each in leases if each.token.deadline <= now]
+        held = [each for each in leases if each.token.deadline > now]
         # A JetStream consumer processes acks in order, so the last reply covers all of them.
         last = {each.queue: index for index, each in enumerate(held)}
         for index, each in enumerate(held):
             if last[each.queue] != index:
-                await self._wire.tell(each.token.reply, word)
-        await self._wire.ask([(held[index].token.reply, word, None) for index in last.values()])
-        if word is PROGRESS:
+                await self._wire.send(each.token.reply, ack_type)
+        await self._wire.request_all(
+            [(held[index].token.reply, ack_type, None) for index in last.values()]
+        )
+        if ack_type is PROGRESS:
             for each in held:
-                each.token.until = now + self.lease_seconds
+                each.token.deadline = now + self.lease_seconds
         return lost
 
     async def _close(self) -> None:

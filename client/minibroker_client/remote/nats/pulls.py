@@ -16,21 +16,21 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ..driver import Leased
-from .messages import Token, leased_of
-from .wire import PATIENCE, APIError, Wire, status_of
+from .connection import REQUEST_TIMEOUT, APIError, NatsConnection, status_of
+from .messages import Token, decode_message
 
 CONSUMER = "minibroker"
 """The name of each queue's durable consumer, which all clients share."""
 NAK = b"-NAK"
-MOMENT = 0.05
+BATCH_TIMEOUT = 0.05
 """Seconds to wait for the rest of a batch, if the server does not signal its end."""
-HOLD = 1.0
+LATE_MESSAGE_HOLD = 1.0
 """Maximum seconds to hold a late message for the next caller."""
-ON_ITS_WAY = 0.1
+TRANSIT_ALLOWANCE = 0.1
 """The fraction of a lease assumed to be used up in transit. The server's timer starts when it sends
 the message.
 """
-NOTHING = frozenset({"404", "408"})
+EMPTY_STATUSES = frozenset({"404", "408"})
 """The statuses of a pull that ended normally without a full batch: no messages, or timeout."""
 
 
@@ -40,7 +40,7 @@ class PullRequest(NamedTuple):
     queue: str
     stream: str
     subject: str
-    most: int
+    limit: int
 
 
 @dataclass(slots=True, eq=False)
@@ -49,19 +49,19 @@ class Pull:
 
     queue: str
     stream: str
-    left: int
-    end: float
+    remaining: int
+    deadline: float
     """The latest time at which the pull ends, on the event loop's clock."""
-    came: bool = False
+    received: bool = False
     """Whether the pull has delivered a message."""
     status: str = ""
     """The status with which the server ended the pull."""
     ended: bool = False
 
     @property
-    def is_odd(self) -> bool:
+    def failed(self) -> bool:
         """Whether the pull ended for a reason other than an empty queue."""
-        return self.status != "" and self.status not in NOTHING
+        return self.status != "" and self.status not in EMPTY_STATUSES
 
 
 class Inbox:
@@ -69,10 +69,10 @@ class Inbox:
 
     def __init__(
         self,
-        wire: Wire,
+        wire: NatsConnection,
         lease_seconds: float,
-        changed: Callable[[], None],
-        came_late: Callable[[Leased], None],
+        on_change: Callable[[], None],
+        on_late_message: Callable[[Leased], None],
     ) -> None:
         """Create an inbox.
 
@@ -81,8 +81,8 @@ class Inbox:
         """
         self._wire = wire
         self._lease_seconds = lease_seconds
-        self._changed = changed
-        self._came_late = came_late
+        self._on_change = on_change
+        self._on_late_message = on_late_message
         self._name: str = wire.client.new_inbox()
         self._pulls: dict[str, Pull] = {}
         """The pulls, keyed by both the queue's subject and the reply subject for the status."""
@@ -94,10 +94,10 @@ class Inbox:
     async def open(self) -> None:
         """Subscribe to the inbox's reply subjects."""
         self._subscription = await self._wire.client.subscribe(
-            f"{self._name}.*", cb=self._came, pending_msgs_limit=0, pending_bytes_limit=0
+            f"{self._name}.*", cb=self._on_message, pending_msgs_limit=0, pending_bytes_limit=0
         )
 
-    async def _came(self, message: Any) -> None:
+    async def _on_message(self, message: Any) -> None:
         pull = self._pulls.get(message.subject)
         if pull is None:
             return
@@ -105,15 +105,17 @@ class Inbox:
             pull.status = status_of(message)
             pull.ended = True
         else:
-            pull.came = True
-            pull.left -= 1
-            pull.ended = pull.ended or pull.left <= 0
-            until = asyncio.get_running_loop().time() + self._lease_seconds * (1 - ON_ITS_WAY)
-            receive = self._came_late if self.taken is None else self.taken.append
-            receive(leased_of(pull.queue, message, until))
-        self._changed()
+            pull.received = True
+            pull.remaining -= 1
+            pull.ended = pull.ended or pull.remaining <= 0
+            until = asyncio.get_running_loop().time() + self._lease_seconds * (
+                1 - TRANSIT_ALLOWANCE
+            )
+            receive = self._on_late_message if self.taken is None else self.taken.append
+            receive(decode_message(pull.queue, message, until))
+        self._on_change()
 
-    async def end(self) -> None:
+    async def cancel_pulls(self) -> None:
         """End all pulls of this inbox.
 
         The server drops a pull without a subscriber only when it next inspects its pulls, so this
@@ -126,31 +128,31 @@ class Inbox:
         """
         streams = {pull.stream for pull in self._pulls.values() if not pull.ended}
         # nats-py has no public call that unsubscribes at the server but keeps receiving.
-        await self._wire.within(self._wire.client._send_unsubscribe(self._subscription._id))
-        await self._wire.ask([(_pull_subject(stream), b"{", None) for stream in streams])
+        await self._wire.guarded(self._wire.client._send_unsubscribe(self._subscription._id))
+        await self._wire.request_all([(_pull_subject(stream), b"{", None) for stream in streams])
         for stream in streams:
             with suppress(APIError):  # the queue was deleted
                 await self._wire.api(f"CONSUMER.INFO.{stream}.{CONSUMER}")
-        await self._wire.within(self._subscription.drain())
+        await self._wire.guarded(self._subscription.drain())
         for pull in self._pulls.values():
             pull.ended = True
-        self._changed()
+        self._on_change()
 
     def is_idle(self, now: float) -> bool:
         """Return whether all pulls have ended, so that no more messages can arrive."""
-        return all(pull.ended or now > pull.end for pull in self._pulls.values())
+        return all(pull.ended or now > pull.deadline for pull in self._pulls.values())
 
     async def pull(self, wanted: Sequence[PullRequest], wait: float) -> list[Pull]:
         """Send pulls for the ready messages. If there are none, each waits up to `wait` seconds."""
         self._pulls.clear()
-        end = asyncio.get_running_loop().time() + wait + PATIENCE
+        end = asyncio.get_running_loop().time() + wait + REQUEST_TIMEOUT
         pulls = []
         for each in wanted:
             self._number += 1
             reply = f"{self._name}.{self._number}"
-            pull = Pull(each.queue, each.stream, each.most, end)
+            pull = Pull(each.queue, each.stream, each.limit, end)
             self._pulls[each.subject] = self._pulls[reply] = pull
-            request: dict[str, Any] = {"batch": each.most, "no_wait": True}
+            request: dict[str, Any] = {"batch": each.limit, "no_wait": True}
             # with `no_wait` and `expires`, the server waits only if the queue is empty
             if wait > 0:
                 request["expires"] = int(wait * 1e9)
@@ -163,20 +165,20 @@ class Inbox:
 class Puller:
     """Pulls messages from JetStream consumers. Not thread-safe: use it only in its event loop."""
 
-    def __init__(self, wire: Wire, lease_seconds: float) -> None:
+    def __init__(self, wire: NatsConnection, lease_seconds: float) -> None:
         self._wire = wire
         self._lease_seconds = lease_seconds
-        self._hold = min(HOLD, lease_seconds / 4)
+        self._hold_seconds = min(LATE_MESSAGE_HOLD, lease_seconds / 4)
         self._inboxes: list[Inbox] = []
-        self._open: dict[str, Pull] = {}
+        self._open_pulls: dict[str, Pull] = {}
         """The latest pull of each queue from a multi-queue wait."""
         self._late: dict[Token, Leased] = {}
-        self._interrupted = 0
+        self._interrupt_count = 0
         """The number of `interrupt` calls so far."""
         self._events: set[asyncio.Event] = set()
         """One event for each waiting caller."""
         self._tasks: set[asyncio.Task[None]] = set()
-        wire.watchers.add(self._changed)
+        wire.disconnect_callbacks.add(self._wake_waiters)
 
     async def take(
         self, wanted: Sequence[PullRequest], wait: float, taken: list[Leased]
@@ -186,28 +188,33 @@ class Puller:
         Returns the queues whose pull failed, for example because the queue was deleted. If the call
         is cancelled, the caller is responsible for the messages in `taken`.
         """
-        if self._hand_out(wanted, taken):
+        if self._take_late_messages(wanted, taken):
             return set()
-        alone, before = len(wanted) == 1, self._interrupted
-        pulls = await self._pull(wanted, wait if alone else 0.0, taken)
-        odd = {pull.queue for pull in pulls if pull.is_odd}
-        there = [each._replace(most=1) for each in wanted if each.queue not in odd]
-        if there and wait > 0 and not (taken or alone) and self._interrupted == before:
-            pulls = await self._pull(there, wait, taken)
-            odd |= {pull.queue for pull in pulls if pull.is_odd}
-        self._keep(wanted, taken)
-        return odd
+        single_queue, before = len(wanted) == 1, self._interrupt_count
+        pulls = await self._pull(wanted, wait if single_queue else 0.0, taken)
+        failed = {pull.queue for pull in pulls if pull.failed}
+        available = [each._replace(limit=1) for each in wanted if each.queue not in failed]
+        if (
+            available
+            and wait > 0
+            and not (taken or single_queue)
+            and self._interrupt_count == before
+        ):
+            pulls = await self._pull(available, wait, taken)
+            failed |= {pull.queue for pull in pulls if pull.failed}
+        self._hold_surplus(wanted, taken)
+        return failed
 
     async def _pull(
         self, wanted: Sequence[PullRequest], wait: float, taken: list[Leased]
     ) -> list[Pull]:
-        self._wire.check()
+        self._wire.ensure_open()
         loop = asyncio.get_running_loop()
-        beside = wait > 0 and len(wanted) > 1
+        multi_queue = wait > 0 and len(wanted) > 1
         # Reuse open pulls. Otherwise their number would grow with every message.
-        old = [pull for each in wanted if beside and (pull := self._waiting(each.queue))]
+        old = [pull for each in wanted if multi_queue and (pull := self._open_pull(each.queue))]
         covered = {pull.queue for pull in old}
-        inbox = await self._free()
+        inbox = await self._idle_inbox()
         inbox.taken = taken
         event = asyncio.Event()
         self._events.add(event)
@@ -215,20 +222,20 @@ class Puller:
         try:
             new = [each for each in wanted if each.queue not in covered]
             pulls = await inbox.pull(new, wait)
-            if beside:
-                self._open |= {pull.queue: pull for pull in pulls}
+            if multi_queue:
+                self._open_pulls |= {pull.queue: pull for pull in pulls}
             pulls += old
-            end = loop.time() + wait + PATIENCE
-            self._hand_out(wanted, taken)
-            while _is_awaited(pulls, taken, beside):
+            end = loop.time() + wait + REQUEST_TIMEOUT
+            self._take_late_messages(wanted, taken)
+            while _should_keep_waiting(pulls, taken, multi_queue):
                 event.clear()
-                async with asyncio.timeout_at(loop.time() + MOMENT if taken else end):
+                async with asyncio.timeout_at(loop.time() + BATCH_TIMEOUT if taken else end):
                     await event.wait()
-                self._wire.check()
-                self._hand_out(wanted, taken)
+                self._wire.ensure_open()
+                self._take_late_messages(wanted, taken)
         except TimeoutError:
             if not taken:
-                raise self._wire.lose(
+                raise self._wire.mark_lost(
                     f"the server did not end a pull request of {wait} s in time"
                 ) from None
         finally:
@@ -236,52 +243,52 @@ class Puller:
             inbox.taken = None
         return pulls
 
-    def _waiting(self, queue: str) -> Pull | None:
-        pull = self._open.get(queue)
+    def _open_pull(self, queue: str) -> Pull | None:
+        pull = self._open_pulls.get(queue)
         now = asyncio.get_running_loop().time()
-        return None if pull is None or pull.ended or now > pull.end else pull
+        return None if pull is None or pull.ended or now > pull.deadline else pull
 
-    async def _free(self) -> Inbox:
+    async def _idle_inbox(self) -> Inbox:
         now = asyncio.get_running_loop().time()
         for inbox in self._inboxes:
             if inbox.taken is None and inbox.is_idle(now):
                 return inbox
-        made = Inbox(self._wire, self._lease_seconds, self._changed, self._came_late)
+        made = Inbox(self._wire, self._lease_seconds, self._wake_waiters, self._hold_late_message)
         await made.open()
         self._inboxes.append(made)
         return made
 
-    def _changed(self) -> None:
+    def _wake_waiters(self) -> None:
         for event in self._events:
             event.set()
 
     # -- Late messages
 
-    def _came_late(self, taken: Leased) -> None:
+    def _hold_late_message(self, taken: Leased) -> None:
         self._late[taken.token] = taken
-        asyncio.get_running_loop().call_later(self._hold, self._send_back, taken)
+        asyncio.get_running_loop().call_later(self._hold_seconds, self._requeue_late_message, taken)
 
-    def _hand_out(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> bool:
+    def _take_late_messages(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> bool:
         """Move the requested late messages to `taken`, and return whether there were any."""
         if not self._late:
             return False
         count = len(taken)
         for each in wanted:
             mine = [token for token, late in self._late.items() if late.queue == each.queue]
-            taken += map(self._late.pop, mine[: each.most])
+            taken += map(self._late.pop, mine[: each.limit])
         return len(taken) > count
 
-    def _keep(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> None:
+    def _hold_surplus(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> None:
         """Move messages beyond each request's limit out of `taken`, and hold them for later."""
         for each in wanted:
-            for late in [one for one in taken if one.queue == each.queue][each.most :]:
+            for late in [one for one in taken if one.queue == each.queue][each.limit :]:
                 taken.remove(late)
-                self._came_late(late)
+                self._hold_late_message(late)
 
-    def _send_back(self, taken: Leased) -> None:
+    def _requeue_late_message(self, taken: Leased) -> None:
         if self._wire.lost is None and taken.token in self._late:
             del self._late[taken.token]
-            task = asyncio.ensure_future(self.give_back([taken]))
+            task = asyncio.ensure_future(self.requeue([taken]))
             self._tasks.add(task)  # a task without a reference can be garbage-collected
             task.add_done_callback(self._tasks.discard)
 
@@ -290,36 +297,36 @@ class Puller:
 
         Waiting callers return with the messages they have received.
         """
-        self._interrupted += 1
+        self._interrupt_count += 1
         now = asyncio.get_running_loop().time()
         open_ = [each for each in self._inboxes if not each.is_idle(now)]
         self._inboxes = [each for each in self._inboxes if each not in open_]
         for inbox in open_:
-            await inbox.end()
+            await inbox.cancel_pulls()
         late, self._late = self._late, {}
         return list(late.values())
 
     async def close(self) -> None:
         """Requeue the late messages."""
         late, self._late = self._late, {}
-        await self.give_back(list(late.values()))
+        await self.requeue(list(late.values()))
 
-    async def give_back(self, messages: Sequence[Leased]) -> None:
+    async def requeue(self, messages: Sequence[Leased]) -> None:
         """Nak messages that no caller has received."""
         for each in messages:
-            await self._wire.tell(each.token.reply, NAK)
+            await self._wire.send(each.token.reply, NAK)
 
 
 def _pull_subject(stream: str) -> str:
     return f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}"
 
 
-def _is_awaited(pulls: Sequence[Pull], taken: list[Leased], beside: bool) -> bool:
+def _should_keep_waiting(pulls: Sequence[Pull], taken: list[Leased], multi_queue: bool) -> bool:
     """Return whether to keep waiting, for the rest of a started batch or for a first message.
 
     With `multi_queue`, the wait ends as soon as one pull ends without a message.
     """
     left = [pull for pull in pulls if not pull.ended]
     if taken:
-        return any(pull.came for pull in left)
-    return len(left) == len(pulls) if beside else bool(left)
+        return any(pull.received for pull in left)
+    return len(left) == len(pulls) if multi_queue else bool(left)

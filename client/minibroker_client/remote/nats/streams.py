@@ -18,48 +18,48 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from ..deduplication import name_of
+from ..deduplication import deduplication_id
 from ..driver import Outgoing, Refused
 from ..shared import wall_clock
-from .messages import MESSAGE_ID, headers_of, size_of
+from .connection import NO_RESPONDERS, APIError, NatsConnection, Request, parse_api_reply, status_of
+from .messages import MESSAGE_ID, encode_headers, payload_size
 from .pulls import CONSUMER
-from .wire import NO_RESPONDERS, APIError, Question, Wire, read, status_of
 
-LONGEST = 200
+MAX_STREAM_NAME_LENGTH = 200
 """The longest stream name to use. Servers accept 255 characters and use the name for
 a directory.
 """
-NOT_NOW = frozenset({10002, 10008, 10023, 10028, 10047, 10077})
+TEMPORARY_ERRORS = frozenset({10002, 10008, 10023, 10028, 10047, 10077})
 """The error codes for a temporarily unavailable cluster, and for a full account, server, memory
 store, disk or stream. Source: nats-server, server/errors.json.
 """
-PAUSES = (0.1, 0.25, 0.5, 1.0)
+RETRY_DELAYS = (0.1, 0.25, 0.5, 1.0)
 """Seconds to wait before each retry while a stream elects a new leader."""
 
 
-class Names(NamedTuple):
+class StreamNames(NamedTuple):
     """The NATS stream and subject names of one queue."""
 
     stream: str
     subject: str
     """The subject that publishers send to."""
-    later: str
+    delayed_subject: str
     """The subject prefix for delayed messages. Each message appends its own token."""
 
 
-def _encoded(text: str) -> str:
+def _encode_token(text: str) -> str:
     # A subject token must not be empty or contain dots.
     return quote(text, safe="").replace(".", "%2E") or "%"
 
 
-def names_of(queue: str, prefix: str) -> Names:
+def stream_names(queue: str, prefix: str) -> StreamNames:
     """Return the NATS names of a queue."""
-    first, second = _encoded(prefix), _encoded(queue)
+    first, second = _encode_token(prefix), _encode_token(queue)
     stream = f"{first}+{second}"
-    if len(stream) > LONGEST:
+    if len(stream) > MAX_STREAM_NAME_LENGTH:
         digest = hashlib.sha256(stream.encode()).hexdigest()[:32]
-        stream = f"{stream[: LONGEST - 33]}+{digest}"  # only hashed names have two plus signs
-    return Names(stream, f"{first}.{second}", f"{first}.{second}.later")
+        stream = f"{stream[: MAX_STREAM_NAME_LENGTH - 33]}+{digest}"  # only hashed names have two plus signs
+    return StreamNames(stream, f"{first}.{second}", f"{first}.{second}.later")
 
 
 def bucket_name(prefix: str) -> str:
@@ -71,12 +71,12 @@ def bucket_name(prefix: str) -> str:
 class Stream:
     """The cached state of one queue's stream."""
 
-    names: Names
-    known: bool = False
+    names: StreamNames
+    exists: bool = False
     """Whether the stream and its consumer were found on the server."""
-    holds: bool = False
+    supports_schedules: bool = False
     """Whether the stream can delay messages until they are due."""
-    kept: int = 0
+    max_age_ms: int = 0
     """How long the stream retains a message, in milliseconds. 0 means no limit."""
 
 
@@ -84,7 +84,7 @@ class Streams:
     """The streams under one prefix. Only `get` and `forget` may be called outside the loop."""
 
     def __init__(
-        self, wire: Wire, prefix: str, lease_seconds: float, options: Mapping[str, Any]
+        self, wire: NatsConnection, prefix: str, lease_seconds: float, options: Mapping[str, Any]
     ) -> None:
         """Create the collection. `options` are the transport options, as for `NatsDriver`."""
         self._wire = wire
@@ -96,11 +96,11 @@ class Streams:
         self.deduplicates = bool(options.get("deduplicate", False))
         self._streams: dict[str, Stream] = {}
 
-    def of(self, queue: str) -> Stream:
+    def get(self, queue: str) -> Stream:
         """Return the cached state of a queue, creating it on first use."""
         stream = self._streams.get(queue)
         if stream is None:
-            stream = self._streams[queue] = Stream(names_of(queue, self._prefix))
+            stream = self._streams[queue] = Stream(stream_names(queue, self._prefix))
         return stream
 
     def forget(self, queue: str) -> None:
@@ -109,11 +109,11 @@ class Streams:
 
     async def declare(self, queue: str) -> None:
         """Create the queue's stream and consumer if they are missing."""
-        stream = self.of(queue)
+        stream = self.get(queue)
         names = stream.names
         settings: dict[str, Any] = {
             "name": names.stream,
-            "subjects": [names.subject, f"{names.later}.*"],
+            "subjects": [names.subject, f"{names.delayed_subject}.*"],
             "retention": "workqueue",
             "storage": "file",
             "num_replicas": self.replicas,
@@ -124,33 +124,33 @@ class Streams:
             settings["allow_msg_schedules"] = True
         # An existing stream keeps the settings that its administrator chose.
         await self._wire.create(f"STREAM.CREATE.{names.stream}", settings)
-        await self.find(stream)
+        await self.ensure_consumer(stream)
 
-    async def find(self, stream: Stream) -> bool:
+    async def ensure_consumer(self, stream: Stream) -> bool:
         """Return whether the stream exists. If it does, make sure that its consumer exists too."""
-        if stream.known:
+        if stream.exists:
             return True
-        info = await self._wire.api_if_there(f"STREAM.INFO.{stream.names.stream}")
+        info = await self._wire.api_or_none(f"STREAM.INFO.{stream.names.stream}")
         if info is None:
             return False
         # A server that does not support the setting accepts it and then ignores it.
-        stream.holds = bool(info["config"].get("allow_msg_schedules"))
-        stream.kept = int(info["config"].get("max_age", 0)) // 1_000_000
+        stream.supports_schedules = bool(info["config"].get("allow_msg_schedules"))
+        stream.max_age_ms = int(info["config"].get("max_age", 0)) // 1_000_000
         await self._make_consumer(stream.names)
-        stream.known = True
+        stream.exists = True
         return True
 
-    async def _make_consumer(self, names: Names) -> None:
+    async def _make_consumer(self, names: StreamNames) -> None:
         """Create the consumer, or raise its `ack_wait` to this client's lease duration.
 
         `ack_wait` thus becomes the longest lease of any client. A client with a shorter lease only
         renews more often than necessary.
         """
-        mine = int(self._lease_seconds * 1e9)
+        ack_wait = int(self._lease_seconds * 1e9)
         settings = {
             "durable_name": CONSUMER,
             "ack_policy": "explicit",
-            "ack_wait": mine,
+            "ack_wait": ack_wait,
             "max_deliver": -1,
             "max_ack_pending": -1,
             "max_waiting": 8192,
@@ -160,19 +160,19 @@ class Streams:
         create = f"CONSUMER.DURABLE.CREATE.{names.stream}.{CONSUMER}"
         info = f"CONSUMER.INFO.{names.stream}.{CONSUMER}"
         found = (
-            await self._wire.api_if_there(info)
+            await self._wire.api_or_none(info)
             or await self._wire.create(create, {**request, "action": "create"})
             or await self._wire.api(info)  # another client created it first
         )
-        if found["config"]["ack_wait"] < mine:
-            request["config"] = {**found["config"], "ack_wait": mine}
+        if found["config"]["ack_wait"] < ack_wait:
+            request["config"] = {**found["config"], "ack_wait": ack_wait}
             await self._wire.api(create, request)
 
     async def size(self, queue: str) -> int:
         """Return the number of messages in the stream that are not awaiting an ack."""
-        names = self.of(queue).names
+        names = self.get(queue).names
         # The consumer's own pending count lags behind, so use the stream's count.
-        ask = self._wire.api_if_there
+        ask = self._wire.api_or_none
         info, consumer = await asyncio.gather(
             ask(f"STREAM.INFO.{names.stream}", {"subjects_filter": names.subject}),
             ask(f"CONSUMER.INFO.{names.stream}.{CONSUMER}"),
@@ -184,72 +184,74 @@ class Streams:
 
     async def put(self, batch: Sequence[Outgoing]) -> list[Refused]:
         """Publish all messages, wait for JetStream's replies, and return the rejections."""
-        questions: list[Question] = []
-        places: list[int] = []
+        requests: list[Request] = []
+        indexes: list[int] = []
         refused: list[Refused] = []
         for index, outgoing in enumerate(batch):
-            question = await self._question(outgoing)
-            size = size_of(question[2] or {}, question[1])
-            kept = self.of(outgoing.queue).kept
-            if 0 < kept <= outgoing.delay:
-                text = f"NATS deletes messages in queue {outgoing.queue!r} after {kept / 1000:g} s"
+            request = await self._publish_request(outgoing)
+            size = payload_size(request[2] or {}, request[1])
+            max_age_ms = self.get(outgoing.queue).max_age_ms
+            if 0 < max_age_ms <= outgoing.delay:
+                text = f"NATS deletes messages in queue {outgoing.queue!r} after {max_age_ms / 1000:g} s"
                 refused.append(Refused(index, f"{text}, so the delay must be shorter"))
             elif size > self._wire.client.max_payload:
-                most = self._wire.client.max_payload
+                max_payload = self._wire.client.max_payload
                 text = (
                     f"the message is {size} bytes with its properties, but the NATS server's "
-                    f"max_payload is {most}"
+                    f"max_payload is {max_payload}"
                 )
                 refused.append(Refused(index, text))
             else:
-                questions.append(question)
-                places.append(index)
-        answers = await self._publish(questions, [batch[place].queue for place in places])
-        for index, answer in zip(places, answers, strict=True):
+                requests.append(request)
+                indexes.append(index)
+        answers = await self._publish(requests, [batch[position].queue for position in indexes])
+        for index, answer in zip(indexes, answers, strict=True):
             if status_of(answer) == NO_RESPONDERS:
-                stream = self.of(batch[index].queue)
-                text = "has no leader" if stream.known else "does not exist"
+                stream = self.get(batch[index].queue)
+                text = "has no leader" if stream.exists else "does not exist"
                 text = f"queue {batch[index].queue!r} {text} in NATS"
-                refused.append(Refused(index, text, stream.known))
+                refused.append(Refused(index, text, stream.exists))
             elif b'"error"' in answer.data:
                 try:
-                    read(answer, "publish")
+                    parse_api_reply(answer, "publish")
                 except APIError as error:
-                    refused.append(Refused(index, str(error), error.number in NOT_NOW))
+                    refused.append(Refused(index, str(error), error.err_code in TEMPORARY_ERRORS))
         return refused
 
-    async def _publish(self, questions: Sequence[Question], queues: Sequence[str]) -> list[Any]:
+    async def _publish(self, requests: Sequence[Request], queues: Sequence[str]) -> list[Any]:
         """Send publish requests and return the replies. Retry while a stream has no leader."""
-        answers = await self._wire.ask(questions)
-        for pause in PAUSES:
+        answers = await self._wire.request_all(requests)
+        for pause in RETRY_DELAYS:
             silent = [at for at, each in enumerate(answers) if status_of(each) == NO_RESPONDERS]
             for queue in {queues[at] for at in silent}:
-                self.of(queue).known = False
-                await self.find(self.of(queue))
-            again = [at for at in silent if self.of(queues[at]).known]
+                self.get(queue).exists = False
+                await self.ensure_consumer(self.get(queue))
+            again = [at for at in silent if self.get(queues[at]).exists]
             if not again:
                 break
             await asyncio.sleep(pause)
-            repeated = await self._wire.ask([questions[at] for at in again])
+            repeated = await self._wire.request_all([requests[at] for at in again])
             for at, answer in zip(again, repeated, strict=True):
                 answers[at] = answer
         return answers
 
-    async def _question(self, outgoing: Outgoing) -> Question:
-        stream = self.of(outgoing.queue)
+    async def _publish_request(self, outgoing: Outgoing) -> Request:
+        stream = self.get(outgoing.queue)
         body, message_id = outgoing.message.body, outgoing.message.properties.message_id
         subject, due = stream.names.subject, None
         if outgoing.delay:
-            await self.find(stream)
+            await self.ensure_consumer(stream)
             due = wall_clock() + outgoing.delay
-        headers = headers_of(outgoing, None if stream.holds else due)
-        if due is not None and stream.holds:
+        headers = encode_headers(outgoing, None if stream.supports_schedules else due)
+        if due is not None and stream.supports_schedules:
             at = datetime.fromtimestamp(due / 1000, UTC).isoformat(timespec="milliseconds")
             headers["Nats-Schedule"] = f"@at {at.removesuffix('+00:00')}Z"
             headers["Nats-Schedule-Target"] = subject
-            subject = f"{stream.names.later}.{secrets.token_hex(12)}"  # one subject per message
+            subject = (
+                f"{stream.names.delayed_subject}.{secrets.token_hex(12)}"  # one subject per message
+            )
         if self.deduplicates and "message_id" in headers:
-            name = name_of(outgoing.message)
+            name = deduplication_id(outgoing.message)
             if name == message_id:  # a message that re-enters a queue needs no deduplication ID
                 headers[MESSAGE_ID] = name
         return subject, body, headers
@@ -257,4 +259,4 @@ class Streams:
     async def delete(self, queue: str) -> None:
         """Delete the queue's stream and its consumer."""
         self.forget(queue)
-        await self._wire.api_if_there(f"STREAM.DELETE.{names_of(queue, self._prefix).stream}")
+        await self._wire.api_or_none(f"STREAM.DELETE.{stream_names(queue, self._prefix).stream}")

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from ..driver import Leased
-from .scripts import tokens_of
+from .scripts import pack_tokens
 
 
 class PendingAck(NamedTuple):
@@ -31,20 +31,20 @@ class AckConnection:
     All methods raise redis-py's exceptions.
     """
 
-    def __init__(self, client: Any, unknown: type[Exception]) -> None:
+    def __init__(self, client: Any, no_script_error: type[Exception]) -> None:
         """Store the client. `no_script_error` is redis-py's exception for an unknown script."""
         self._client = client
-        self._unknown = unknown
+        self._no_script_error = no_script_error
         self._connection: Any = None
         self._lock = threading.RLock()
         self._busy = False
-        self._known: set[str] = set()
+        self._loaded_scripts: set[str] = set()
         """The SHAs of the scripts that were loaded into the server."""
         self._lost: list[Leased] = []
         self.pending: PendingAck | None = None
 
     @contextmanager
-    def _alone(self) -> Iterator[bool]:
+    def _exclusive(self) -> Iterator[bool]:
         """Lock the connection. Yields `False` in a signal handler that has interrupted its use."""
         with self._lock:
             if self._busy:
@@ -58,41 +58,41 @@ class AckConnection:
 
     def write(self, script: Any, keys: Sequence[str], leases: Sequence[Leased]) -> bool:
         """Send one queue's acks without waiting. Returns `False` if the connection is busy."""
-        with self._alone() as alone:
-            if not alone:
+        with self._exclusive() as acquired:
+            if not acquired:
                 return False
             if self._connection is None:
-                self._connection = _connection_of(self._client.connection_pool)
-            if script.sha not in self._known:
+                self._connection = _get_connection(self._client.connection_pool)
+            if script.sha not in self._loaded_scripts:
                 self._client.script_load(script.script)
-                self._known.add(script.sha)
+                self._loaded_scripts.add(script.sha)
             while self.pending or self._connection.can_read(0):
                 self._read()
             self._connection.send_command(
-                "EVALSHA", script.sha, len(keys), *keys, tokens_of(leases)
+                "EVALSHA", script.sha, len(keys), *keys, pack_tokens(leases)
             )
             self.pending = PendingAck(script, keys, leases)
             return True
 
     def finish(self) -> None:
         """Read the reply to the outstanding ack, if there is one."""
-        with self._alone() as alone:
-            if alone and self.pending:
+        with self._exclusive() as acquired:
+            if acquired and self.pending:
                 self._read()
 
     def _read(self) -> None:
         pending = self.pending
         try:
-            places = self._connection.read_response()  # raises if the server has disconnected
-        except self._unknown:  # the server's script cache was flushed
+            lost_indexes = self._connection.read_response()  # raises if the server has disconnected
+        except self._no_script_error:  # the server's script cache was flushed
             assert pending is not None
-            self._known.clear()
-            places = pending.script(keys=pending.keys, args=[tokens_of(pending.leases)])
+            self._loaded_scripts.clear()
+            lost_indexes = pending.script(keys=pending.keys, args=[pack_tokens(pending.leases)])
         finally:
             # after an error there is no reply, and the message may be redelivered
             self.pending = None
         if pending is not None:
-            self._lost += [pending.leases[place] for place in places]
+            self._lost += [pending.leases[index] for index in lost_indexes]
 
     def take_lost(self) -> list[Leased]:
         """Return and clear the leases that were acked after they had expired."""
@@ -100,7 +100,7 @@ class AckConnection:
         return lost
 
 
-def _connection_of(pool: Any) -> Any:
+def _get_connection(pool: Any) -> Any:
     """Get a pooled connection. redis-py requires a command name before 5.3, and warns since."""
     try:
         return pool.get_connection()

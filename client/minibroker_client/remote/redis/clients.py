@@ -16,11 +16,11 @@ from ...transport.dialling import tls_files
 from ..driver import DriverError
 
 PORT = 6379
-SENTINELS_PORT = 26379
+SENTINEL_PORT = 26379
 SOCKET_TIMEOUT = 10
 
 
-def client_for(redis: Any, address: Address) -> Any:
+def create_client(redis: Any, address: Address) -> Any:
     """Create a client for `address` that is not connected yet. `redis` is the redis-py module.
 
     With `sentinel://`, the client asks Sentinel for the current master each time it connects. The
@@ -32,7 +32,7 @@ def client_for(redis: Any, address: Address) -> Any:
     """
     host = address.hostname or "localhost"
     settings = {
-        "db": database(address.virtual_host),
+        "db": database_number(address.virtual_host),
         "username": address.userid,
         "password": address.password,
         "socket_timeout": SOCKET_TIMEOUT,
@@ -43,29 +43,29 @@ def client_for(redis: Any, address: Address) -> Any:
         return redis.Redis(unix_socket_path=host, **settings)
     settings |= {"socket_connect_timeout": address.connect_timeout, **_ssl(address)}
     if address.transport == "sentinel":
-        return _by_sentinel(redis, address, settings)
+        return _sentinel_client(redis, address, settings)
     return redis.Redis(host=host, port=address.port or PORT, **settings)
 
 
 def is_in_cluster(redis: Any, client: Any) -> bool:
     """Return whether the server is part of a Redis Cluster."""
     try:
-        said = client.execute_command("HELLO")
+        reply = client.execute_command("HELLO")
     except redis.ResponseError:  # some Redis-compatible servers lack HELLO
         return False
-    if not isinstance(said, dict):
-        said = dict(zip(said[::2], said[1::2], strict=False))
-    return said.get(b"mode", said.get("mode")) in {b"cluster", "cluster"}
+    if not isinstance(reply, dict):
+        reply = dict(zip(reply[::2], reply[1::2], strict=False))
+    return reply.get(b"mode", reply.get("mode")) in {b"cluster", "cluster"}
 
 
-def in_one_slot(prefix: str) -> str:
+def with_hash_tag(prefix: str) -> str:
     """Return `prefix` unchanged if it has a hash tag, otherwise wrapped in braces."""
     if re.match(r"[^{]*\{[^}]+\}", prefix):
         return prefix
     return f"{{{prefix or 'minibroker'}}}"
 
 
-def owner_of(redis: Any, client: Any, key: str, address: Address) -> Address:
+def slot_owner(redis: Any, client: Any, key: str, address: Address) -> Address:
     """Return the address of the cluster node that owns `key`. `client` can be on any node."""
     try:
         client.get(key)
@@ -80,17 +80,17 @@ def owner_of(redis: Any, client: Any, key: str, address: Address) -> Address:
     return address
 
 
-def _by_sentinel(redis: Any, address: Address, settings: dict[str, Any]) -> Any:
+def _sentinel_client(redis: Any, address: Address, settings: dict[str, Any]) -> Any:
     options = address.options
-    asked = {
+    sentinel_kwargs = {
         "socket_timeout": SOCKET_TIMEOUT,
         "socket_connect_timeout": address.connect_timeout,
         **(options.get("sentinel_kwargs") or {}),
     }
     sentinel = redis.sentinel.Sentinel(
-        [(address.hostname or "localhost", address.port or SENTINELS_PORT)],
+        [(address.hostname or "localhost", address.port or SENTINEL_PORT)],
         int(options.get("min_other_sentinels") or 0),
-        asked,
+        sentinel_kwargs,
         **settings,
     )
     name = options.get("master_name")
@@ -108,7 +108,7 @@ def _by_sentinel(redis: Any, address: Address, settings: dict[str, Any]) -> Any:
     return sentinel.master_for(name)
 
 
-def database(virtual_host: str) -> int:
+def database_number(virtual_host: str) -> int:
     """Parse the database number from a URL's virtual host."""
     name = virtual_host.strip("/")
     if not name:

@@ -12,13 +12,13 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ..driver import Leased, Outgoing
-from ..kombu import envelope_of, is_asked_for, leased_of_envelope
+from ..kombu import encode_envelope, parse_envelope_or_raw, uses_kombu_envelope
 from .layouts import Layout
-from .scripts import scripts_of
+from .scripts import build_scripts
 
 PRIORITY_STEPS = (0, 3, 6, 9)
 """Kombu's default priority steps."""
-HIGHEST = 9
+MAX_KOMBU_PRIORITY = 9
 SEPARATOR = "\x06\x16"
 
 
@@ -33,9 +33,9 @@ class KombuNames(NamedTuple):
     """Kombu's `priority_steps` option."""
 
     @classmethod
-    def of(cls, options: Mapping[str, Any]) -> KombuNames | None:
+    def from_options(cls, options: Mapping[str, Any]) -> KombuNames | None:
         """Read the transport options. Returns `None` unless they contain `envelope="kombu"`."""
-        if not is_asked_for(options):
+        if not uses_kombu_envelope(options):
             return None
         steps = tuple(sorted(int(step) for step in options.get("priority_steps", PRIORITY_STEPS)))
         if not steps or steps[0] != 0:
@@ -43,21 +43,21 @@ class KombuNames(NamedTuple):
         prefix = str(options.get("global_keyprefix", ""))
         return cls(prefix, str(options.get("sep", SEPARATOR)), steps)
 
-    def lists(self, queue: str) -> list[str]:
+    def list_keys(self, queue: str) -> list[str]:
         """Return the keys of a queue's lists, in the order in which they are consumed."""
         return [f"{self.prefix}{queue}{self.separator}{step}" if step else self.prefix + queue
                 for step in self.steps]  # fmt: skip
 
-    def place(self, priority: int | None) -> int:
+    def list_index(self, priority: int | None) -> int:
         """Return the index of the list for a priority. As in Kombu, values above 9 count as 9."""
-        return bisect(self.steps, min(priority or 0, HIGHEST)) - 1
+        return bisect(self.steps, min(priority or 0, MAX_KOMBU_PRIORITY)) - 1
 
-    def sets(self, exchange: str) -> list[str]:
+    def binding_keys(self, exchange: str) -> list[str]:
         """Return the keys of Kombu's two binding tables for an exchange: regular and permanent."""
         prefix = f"{self.prefix}_kombu.binding"
         return [f"{prefix}.{exchange}", f"{prefix}_permanent.{exchange}"]
 
-    def own(self, prefix: str) -> str:
+    def private_prefix(self, prefix: str) -> str:
         """Return the prefix for this client's own keys.
 
         It differs from the prefix of the other layouts, because their queues are separate queues.
@@ -201,27 +201,27 @@ LIST_STEPS = {
 class ListLayout(Layout):
     """A queue stored in Kombu's lists, with sorted sets for leased and delayed messages."""
 
-    scripts = scripts_of(LIST_FUNCTIONS, LIST_STEPS)
-    parts = (":leases", ":delayed", ":bodies", ":seq")
+    scripts = build_scripts(LIST_FUNCTIONS, LIST_STEPS)
+    key_suffixes = (":leases", ":delayed", ":bodies", ":seq")
 
     def __init__(self, queue: str, prefix: str, names: KombuNames) -> None:
         super().__init__(queue, prefix)
         self.names = names
-        self.keys = [*names.lists(queue), *self.keys]
+        self.keys = [*names.list_keys(queue), *self.keys]
         self.counters = []
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
         """Return an LPUSH command, or the `hold` script call for a delayed message."""
-        text = envelope_of(outgoing.message, outgoing.expires)
-        place = self.names.place(outgoing.message.properties.priority)
+        text = encode_envelope(outgoing.message, outgoing.expires)
+        index = self.names.list_index(outgoing.message.properties.priority)
         if outgoing.delay:
-            return "hold", [outgoing.delay, place + 1, text]
-        return None, ["LPUSH", self.keys[place], text]
+            return "hold", [outgoing.delay, index + 1, text]
+        return None, ["LPUSH", self.keys[index], text]
 
-    def leased(self, answer: Any, consumer: str) -> list[Leased]:
+    def decode(self, answer: Any, consumer: str) -> list[Leased]:
         """Decode the reply of the `take` script: lease ID, text and earlier deliveries."""
         leased = []
         for token, text, count in answer:
             kind = "application/json" if text[:1] in {b"{", b"["} else None
-            leased.append(leased_of_envelope(self.queue, (token,), text, count, kind))
+            leased.append(parse_envelope_or_raw(self.queue, (token,), text, count, kind))
         return leased

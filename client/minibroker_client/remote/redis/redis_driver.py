@@ -23,16 +23,16 @@ from ..driver import (
     Refused,
     TopologyStore,
 )
-from ..facts import key_of
-from ..kombu import KombuFacts, Row
-from ..shared import by_queue, in_batches, lease_of, needed
+from ..kombu import KombuBinding, KombuTopology
+from ..shared import group_by_queue, import_optional, in_batches, lease_option
+from ..topology import entity_key
 from ..transport import RemoteTransport
 from .acks import AckConnection
-from .clients import PORT, client_for, in_one_slot, is_in_cluster, owner_of
-from .fact_hash import FactHash
+from .clients import PORT, create_client, is_in_cluster, slot_owner, with_hash_tag
 from .kombu_lists import KombuNames, ListLayout
-from .layouts import Layout, StreamLayout, layout_of
-from .scripts import WAKE, tokens_of
+from .layouts import Layout, StreamLayout, choose_layout
+from .scripts import WAKE, pack_tokens
+from .topology_hash import TopologyHash
 
 FEATURES = Features(
     priority=True,
@@ -44,10 +44,10 @@ FEATURES = Features(
 # In Kombu's lists the body is base64, and a requeued message only moves to the front of the list.
 LIST_FEATURES = replace(FEATURES, strict_order=False, max_message_size=384 * MIB - 4096)
 PREFIX = "minibroker"
-FORGOTTEN = 600_000
+IDLE_CONSUMER_TIMEOUT_MS = 600_000
 """Milliseconds after which an idle group consumer without pending entries is deleted."""
-FULL = "Redis is full (maxmemory): it rejects new messages until memory is freed"
-LOOK = 100
+OUT_OF_MEMORY_REASON = "Redis is full (maxmemory): it rejects new messages until memory is freed"
+LIST_POLL_INTERVAL_MS = 100
 """Milliseconds between polls of Kombu's lists. Only one list at a time can be waited on."""
 
 
@@ -63,80 +63,84 @@ class RedisDriver:
         The transport options are `lease`, `prefix` and `envelope`. With `envelope`, Kombu's
         `global_keyprefix`, `priority_steps` and `sep` also apply.
         """
-        self.redis = needed("redis", "redis")
-        self.lease_seconds = lease_of(address)
+        self.redis = import_optional("redis", "redis")
+        self.lease_seconds = lease_option(address)
         self.prefix = str(address.options.get("prefix", PREFIX))
-        self.names = KombuNames.of(address.options)
+        self.names = KombuNames.from_options(address.options)
         if self.names is not None:
-            self.prefix = self.names.own(self.prefix)
+            self.prefix = self.names.private_prefix(self.prefix)
             self.features = LIST_FEATURES
         self.consumer = secrets.token_hex(8)
         self.layouts: dict[str, Layout] = {}
-        self._awaited: list[bytes] = []
+        self._awaited_keys: list[bytes] = []
         """The wake-up streams that `lease` is blocked on. Adding any entry to one wakes it."""
-        self._unsure: dict[str, bytes | None] = {}
+        self._stale_puts: dict[str, bytes | None] = {}
         """The queues of the last `put` that found a changed topology, with the version it found."""
-        self._turn = 0
-        self.client = self._connected(address)
+        self._round_robin = 0
+        self.client = self._connect(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
-        self._hash = FactHash(self._ask, self.client, self.prefix, self.redis.ResponseError)
+        self._hash = TopologyHash(
+            self._call_after_acks, self.client, self.prefix, self.redis.ResponseError
+        )
         self.topology: TopologyStore = self._hash
         if self.names is not None:
-            self.topology = KombuFacts(self._hash, self._change_binding)
+            self.topology = KombuTopology(self._hash, self._change_binding)
 
-    def _connected(self, address: Address) -> Any:
-        client = client_for(self.redis, address)
+    def _connect(self, address: Address) -> Any:
+        client = create_client(self.redis, address)
         if not self._call(is_in_cluster, self.redis, client):
             return client
         if self.names is None:
-            self.prefix = in_one_slot(self.prefix)
-        elif in_one_slot(self.names.prefix) != self.names.prefix:
-            tagged = in_one_slot(self.names.prefix.rstrip(":"))
+            self.prefix = with_hash_tag(self.prefix)
+        elif with_hash_tag(self.names.prefix) != self.names.prefix:
+            tagged = with_hash_tag(self.names.prefix.rstrip(":"))
             raise ValueError(
                 "in a Redis Cluster, all of Kombu's keys must be in one slot: choose a "
                 f"global_keyprefix with a hash tag, such as '{tagged}:'"
             )
-        owner = self._call(owner_of, self.redis, client, f"{self.prefix}:version", address)
+        owner = self._call(slot_owner, self.redis, client, f"{self.prefix}:version", address)
         if owner is not address:
             client.close()
-            client = client_for(self.redis, owner)
+            client = create_client(self.redis, owner)
         return client
 
-    def _change_binding(self, row: Row, stands: bool) -> None:
+    def _change_binding(self, row: KombuBinding, exists: bool) -> None:
         """Add a binding to Kombu's tables, or remove it."""
         assert self.names is not None
-        change = self.client.sadd if stands else self.client.srem
-        for key in self.names.sets(row.exchange):
-            self._ask(change, key, self.names.separator.join(row[1:]))
+        change = self.client.sadd if exists else self.client.srem
+        for key in self.names.binding_keys(row.exchange):
+            self._call_after_acks(change, key, self.names.separator.join(row[1:]))
 
-    def _ask(self, function: Any, *arguments: Any, **named: Any) -> Any:
+    def _call_after_acks(self, function: Any, *arguments: Any, **kwargs: Any) -> Any:
         if self._acks.pending:  # the outstanding ack must complete first
             self._call(self._acks.finish)
-        return self._call(function, *arguments, **named)
+        return self._call(function, *arguments, **kwargs)
 
-    def _call(self, function: Any, *arguments: Any, **named: Any) -> Any:
+    def _call(self, function: Any, *arguments: Any, **kwargs: Any) -> Any:
         try:
-            return function(*arguments, **named)
+            return function(*arguments, **kwargs)
         except (self.redis.RedisError, OSError) as error:
             raise DriverError(f"Redis: {error}") from error
 
-    def _step(self, layout: Layout, step: str, *arguments: Any) -> Any:
+    def _run_script(self, layout: Layout, step: str, *arguments: Any) -> Any:
         script = self._script(layout.scripts[step])
         try:
-            return self._ask(script, layout.keys, arguments)
+            return self._call_after_acks(script, layout.keys, arguments)
         except DriverError as error:
             if "NOGROUP" not in str(error):
                 raise
-        self._ask(self._script(layout.scripts["declare"]), layout.keys)  # the server lost its data
-        return self._ask(script, layout.keys, arguments)
+        self._call_after_acks(
+            self._script(layout.scripts["declare"]), layout.keys
+        )  # the server lost its data
+        return self._call_after_acks(script, layout.keys, arguments)
 
     # -- Queues
 
     def register_queue(self, queue: QueueInfo) -> None:
         """Choose the queue's layout."""
         if self.names is None:
-            self.layouts[queue.name] = layout_of(queue, self.prefix)
+            self.layouts[queue.name] = choose_layout(queue, self.prefix)
         else:
             self.layouts[queue.name] = ListLayout(queue.name, self.prefix, self.names)
 
@@ -144,13 +148,13 @@ class RedisDriver:
         """Create the stream and its consumer group. Other layouts need no setup."""
         layout = self.layouts[queue.name]
         if isinstance(layout, StreamLayout):
-            self._step(layout, "declare")
+            self._run_script(layout, "declare")
 
     def delete(self, queue: str) -> None:
         """Delete the queue's keys."""
         layout = self.layouts.pop(queue, None)
         if layout is not None:
-            self._ask(self.client.delete, *layout.keys, *layout.counters)
+            self._call_after_acks(self.client.delete, *layout.keys, *layout.counters)
 
     def forget(self, queue: str) -> None:
         """Drop the layout, and delete messages published here after the queue was deleted.
@@ -159,21 +163,23 @@ class RedisDriver:
         this client.
         """
         layout = self.layouts.pop(queue, None)
-        was_put = self._hash.is_counted(self._unsure.pop(queue, None))
+        was_put = self._hash.is_same_epoch(self._stale_puts.pop(queue, None))
         if layout is not None and was_put and self.names is None:
-            self._hash.delete_unless(key_of("q", queue), [*layout.keys, *layout.counters])
+            self._hash.delete_unless_declared(
+                entity_key("q", queue), [*layout.keys, *layout.counters]
+            )
 
-    def place_of(self, queue: str) -> str:
+    def queue_location(self, queue: str) -> str:
         """Return the first Redis key of the queue's layout."""
         return self.layouts[queue].keys[0]
 
     def size(self, queue: str) -> int:
         """Return the number of ready messages."""
-        return int(self._step(self.layouts[queue], "size"))
+        return int(self._run_script(self.layouts[queue], "size"))
 
     def purge(self, queue: str) -> int:
         """Delete the ready messages and return their number."""
-        return int(self._step(self.layouts[queue], "purge"))
+        return int(self._run_script(self.layouts[queue], "purge"))
 
     # -- Messages
 
@@ -189,25 +195,27 @@ class RedisDriver:
                 self._script(layout.scripts[step])(layout.keys, arguments, client=pipeline)
         pipeline.get(self._hash.counter)
         try:
-            *answers, version = self._ask(pipeline.execute, raise_on_error=False)
+            *answers, version = self._call_after_acks(pipeline.execute, raise_on_error=False)
         except DriverError as error:  # no message was stored
             if not _is_full(error):
                 raise
-            answers, version = [error] * len(batch), self._hash.known
-        if version != self._hash.known:
-            self._note_change(batch, version)
-        refused = [place for place, each in enumerate(answers) if isinstance(each, Exception)]
-        for place in refused:
-            if not _is_full(answers[place]):
-                raise DriverError(f"Redis: {answers[place]}") from answers[place]
-        return Put(version or b"", [Refused(place, FULL, full=True) for place in refused])
+            answers, version = [error] * len(batch), self._hash.last_version
+        if version != self._hash.last_version:
+            self._on_version_change(batch, version)
+        refused = [index for index, each in enumerate(answers) if isinstance(each, Exception)]
+        for index in refused:
+            if not _is_full(answers[index]):
+                raise DriverError(f"Redis: {answers[index]}") from answers[index]
+        return Put(
+            version or b"", [Refused(index, OUT_OF_MEMORY_REASON, full=True) for index in refused]
+        )
 
-    def _note_change(self, batch: Sequence[Outgoing], version: bytes | None) -> None:
-        if self._hash.known and not self._hash.is_counted(version):
+    def _on_version_change(self, batch: Sequence[Outgoing], version: bytes | None) -> None:
+        if self._hash.last_version and not self._hash.is_same_epoch(version):
             # The pool reconnects silently. Raise, so that the client reconnects and redeclares.
             raise DriverError("Redis has lost all declarations: it was flushed or restarted")
-        self._hash.known = version or b""
-        self._unsure = {each.queue: version for each in batch}
+        self._hash.last_version = version or b""
+        self._stale_puts = {each.queue: version for each in batch}
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Lease ready messages, or block in the server until some may be ready.
@@ -216,72 +224,78 @@ class RedisDriver:
         then.
         """
         leased: list[Leased] = []
-        marks: dict[bytes, bytes] = {}
+        last_ids: dict[bytes, bytes] = {}
         sleep = int(wait * 1000)
-        for queue, most in wanted:
+        for queue, limit in wanted:
             layout = self.layouts.get(queue)
             if layout is None:
                 continue
-            gets = wait <= 0  # `basic.get` does not wait, and reports the remaining count
-            taken, *rest = self._take(layout, most, gets)
+            is_get = wait <= 0  # `basic.get` does not wait, and reports the remaining count
+            taken, *rest = self._take(layout, limit, is_get)
             if taken:
-                leased += layout.leased(taken, self.consumer)
-                if gets:
+                leased += layout.decode(taken, self.consumer)
+                if is_get:
                     leased[-1] = leased[-1]._replace(left=rest[0])
                 continue
             until_due, *awaited = rest
-            marks.update(awaited)
+            last_ids.update(awaited)
             if until_due >= 0:
                 sleep = min(sleep, until_due + 1)
-        if not leased and marks and sleep > 0:
-            self._sleep(marks, sleep)
+        if not leased and last_ids and sleep > 0:
+            self._wait_for_messages(last_ids, sleep)
         return leased
 
     def interrupt(self) -> None:
         """Wake all clients that are blocked on the same queues, so that they check again."""
-        if self._awaited:
-            self._ask(self._script(WAKE), keys=self._awaited)
+        if self._awaited_keys:
+            self._call_after_acks(self._script(WAKE), keys=self._awaited_keys)
 
-    def _sleep(self, marks: dict[bytes, bytes], sleep: int) -> None:
+    def _wait_for_messages(self, last_ids: dict[bytes, bytes], sleep: int) -> None:
         if self.names is None:
-            self._awaited = [key for key in marks if key.endswith(b":wake")]
+            self._awaited_keys = [key for key in last_ids if key.endswith(b":wake")]
             try:
-                self._ask(self.client.xread, marks, count=1, block=sleep)
+                self._call_after_acks(self.client.xread, last_ids, count=1, block=sleep)
             finally:
-                self._awaited = []
+                self._awaited_keys = []
             return
         # BLMOVE from the end of a list to the same end waits for a message without taking it.
-        self._turn += 1
-        key = list(marks)[self._turn % len(marks)]
-        seconds = min(sleep, LOOK) / 1000
+        self._round_robin += 1
+        key = list(last_ids)[self._round_robin % len(last_ids)]
+        seconds = min(sleep, LIST_POLL_INTERVAL_MS) / 1000
         try:
-            self._ask(self.client.blmove, key, key, seconds, "RIGHT", "RIGHT")
+            self._call_after_acks(self.client.blmove, key, key, seconds, "RIGHT", "RIGHT")
         except DriverError as error:
             if not _is_full(error):
                 raise
             time.sleep(seconds)
 
-    def _take(self, layout: Layout, most: int, counts: bool) -> Any:
+    def _take(self, layout: Layout, limit: int, count_remaining: bool) -> Any:
         """Run the `take` script. Periodically, it also reclaims expired leases."""
-        if not layout.looked:
-            self._dismiss(layout, "", FORGOTTEN)  # for example, left by killed processes
+        if not layout.last_expiry_check:
+            self._delete_idle_consumers(
+                layout, "", IDLE_CONSUMER_TIMEOUT_MS
+            )  # for example, left by killed processes
         lease = int(self.lease_seconds * 1000)
         now = time.monotonic()
-        looks = not layout.looked or now - layout.looked > min(1.0, self.lease_seconds / 4)
-        if looks:
-            layout.looked = now
-        return self._step(layout, "take", self.consumer, most, lease, int(looks), int(counts))
+        check_expired = not layout.last_expiry_check or now - layout.last_expiry_check > min(
+            1.0, self.lease_seconds / 4
+        )
+        if check_expired:
+            layout.last_expiry_check = now
+        return self._run_script(
+            layout, "take", self.consumer, limit, lease, int(check_expired), int(count_remaining)
+        )
 
-    def _dismiss(self, layout: Layout, consumer: str, idle: int) -> None:
+    def _delete_idle_consumers(self, layout: Layout, consumer: str, idle: int) -> None:
         """Delete a group consumer that has no pending entries and was idle for `idle` ms.
 
         An empty `consumer` deletes all such consumers.
         """
         if isinstance(layout, StreamLayout):
-            self._step(layout, "dismiss", consumer, idle)
+            self._run_script(layout, "dismiss", consumer, idle)
 
-    def _leased_from(self) -> list[Layout]:
-        return [layout for layout in list(self.layouts.values()) if layout.looked]
+    def _consumed_layouts(self) -> list[Layout]:
+        return [layout for layout in list(self.layouts.values()) if layout.last_expiry_check]
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Delete the messages that this client still holds, and return the lost leases."""
@@ -304,8 +318,8 @@ class RedisDriver:
 
     def abandon(self) -> None:
         """Requeue all messages that this client has leased."""
-        for layout in self._leased_from():
-            self._step(layout, "abandon", self.consumer)
+        for layout in self._consumed_layouts():
+            self._run_script(layout, "abandon", self.consumer)
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Extend the leases, and return the ones that were lost."""
@@ -313,21 +327,21 @@ class RedisDriver:
 
     def _settle(self, step: str, leases: Sequence[Leased], milliseconds: int = 0) -> list[Leased]:
         lost: list[Leased] = []
-        for queue, mine in by_queue(leases).items():
+        for queue, group in group_by_queue(leases).items():
             layout = self.layouts.get(queue)
             if layout is None:  # the queue was deleted with its messages
                 continue
-            for some in in_batches(mine, 500):
-                places = self._step(layout, step, tokens_of(some), milliseconds)
-                lost += [some[place] for place in places or ()]
+            for batch in in_batches(group, 500):
+                lost_indexes = self._run_script(layout, step, pack_tokens(batch), milliseconds)
+                lost += [batch[index] for index in lost_indexes or ()]
         return lost
 
     def close(self) -> None:
         """Remove this client from the consumer groups, and close the connections."""
         with suppress(DriverError):
             self._call(self._acks.finish)
-            for layout in self._leased_from():
-                self._dismiss(layout, self.consumer, 0)
+            for layout in self._consumed_layouts():
+                self._delete_idle_consumers(layout, self.consumer, 0)
         self.client.close()
 
 

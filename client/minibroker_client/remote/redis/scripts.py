@@ -59,13 +59,13 @@ end
 WAKE = _COMMON + "for _, key in ipairs(KEYS) do wake(key) end"
 
 
-def tokens_of(leases: Iterable[Leased]) -> bytes:
+def pack_tokens(leases: Iterable[Leased]) -> bytes:
     """Pack the lease tokens into one argument, as each argument costs more than an ack."""
     columns = list(zip(*[each.token for each in leases], strict=True))
     return cast("bytes", msgpack.packb(columns, use_bin_type=False))
 
 
-def scripts_of(functions: str, steps: dict[str, str]) -> dict[str, str]:
+def build_scripts(functions: str, steps: dict[str, str]) -> dict[str, str]:
     """Assemble the complete script for each operation of a layout. All but `ack` can use `now`.
 
     `take` replies with the messages and, on request, the remaining count. If there are no messages,

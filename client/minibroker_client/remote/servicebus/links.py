@@ -14,17 +14,17 @@ from contextlib import suppress
 from typing import Any
 
 from ..driver import DriverError, Refused
-from ..shared import needed
+from ..shared import import_optional
 
-PATIENCE = 10.0
+REQUEST_TIMEOUT = 10.0
 """Seconds to wait for a reply."""
-IDLE = 60.0
+IDLE_TIMEOUT = 60.0
 """Idle seconds after which a link is reopened. The service silently drops it after some minutes."""
-BUSY = (2.0, 4.0)
+THROTTLE_DELAYS = (2.0, 4.0)
 """Seconds to wait before each retry. A throttling service asks for a pause of two seconds
 (learn.microsoft.com, "Throttling operations on Azure Service Bus").
 """
-OLDEST = (7, 15)
+MIN_SDK_VERSION = (7, 15)
 """The first library version that waits for the outcome of a settlement."""
 NOT_FOUND = 404
 
@@ -37,20 +37,20 @@ class Azure:
     """The Azure SDK modules, imported when an instance is created."""
 
     def __init__(self) -> None:
-        self.bus = needed("azure.servicebus", "azure")
+        self.bus = import_optional("azure.servicebus", "azure")
         version = self.bus.__version__
-        if tuple(map(int, version.split(".")[:2])) < OLDEST:
-            oldest = ".".join(map(str, OLDEST))
+        if tuple(map(int, version.split(".")[:2])) < MIN_SDK_VERSION:
+            oldest = ".".join(map(str, MIN_SDK_VERSION))
             raise ImportError(
                 f"azureservicebus:// requires azure-servicebus {oldest} or later, found {version}"
             )
-        self.errors = needed("azure.servicebus.exceptions", "azure")
-        self.core = needed("azure.core.exceptions", "azure")
-        self.amqp = needed("azure.servicebus._pyamqp.error", "azure")
-        self.outcomes = needed("azure.servicebus._pyamqp.outcomes", "azure")
+        self.errors = import_optional("azure.servicebus.exceptions", "azure")
+        self.core = import_optional("azure.core.exceptions", "azure")
+        self.amqp = import_optional("azure.servicebus._pyamqp.error", "azure")
+        self.outcomes = import_optional("azure.servicebus._pyamqp.outcomes", "azure")
         self.failures = (self.core.AzureError, self.amqp.AMQPException, OSError)
 
-    def ask(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+    def call(self, function: Callable[..., Any], *arguments: Any, **kwargs: Any) -> Any:
         """Call a library function, retrying while the service is throttling.
 
         Raises:
@@ -58,11 +58,11 @@ class Azure:
             DriverError: The call failed for another reason.
         """
         try:
-            for pause in BUSY:
+            for pause in THROTTLE_DELAYS:
                 with suppress(self.errors.ServiceBusServerBusyError):
-                    return function(*arguments, **named)
+                    return function(*arguments, **kwargs)
                 time.sleep(pause)
-            return function(*arguments, **named)
+            return function(*arguments, **kwargs)
         except self.errors.MessagingEntityNotFoundError as error:
             raise QueueGone(str(error)) from error
         except self.failures as error:
@@ -80,33 +80,35 @@ class Link:
         self.azure = azure
         self._make = make
         self._lock = threading.RLock()  # a signal handler may settle while its thread holds it
-        self._end: Any = None
+        self._endpoint: Any = None
         self._opening: Any = None
         self._transport: Any = None
         """The library's transport. Its socket must be closed here if the connection breaks."""
         self._deadline = float("inf")
         """The deadline for the current reply. The library ignores some replies and would hang."""
-        self.used = time.monotonic()
+        self.last_used = time.monotonic()
 
-    def _opened(self) -> Any:
+    def _ensure_open(self) -> Any:
         """Return the library's sender or receiver, reopening it if it was idle or is broken."""
         now = time.monotonic()
-        if self._end is not None and (now - self.used > IDLE or not self._is_well()):
+        if self._endpoint is not None and (
+            now - self.last_used > IDLE_TIMEOUT or not self._is_healthy()
+        ):
             self._drop()
-        self.used = now
-        if self._end is None:
-            self._end = self._begun()
-        return self._end
+        self.last_used = now
+        if self._endpoint is None:
+            self._endpoint = self._open()
+        return self._endpoint
 
-    def _begun(self) -> Any:
-        end = self._make()
-        self._open_at_once(end)
+    def _open(self) -> Any:
+        endpoint = self._make()
+        self._patch_for_fast_open(endpoint)
         # The library waits forever for a server that accepts the connection and stays silent.
-        timer = threading.Timer(PATIENCE, _cut, [end])
+        timer = threading.Timer(REQUEST_TIMEOUT, _shutdown_socket, [endpoint])
         timer.daemon = True
         timer.start()
         try:
-            self.azure.ask(end.__enter__)
+            self.azure.call(endpoint.__enter__)
         except BaseException:
             connection = self._opening and self._opening._connection
             if connection is not None:
@@ -114,22 +116,22 @@ class Link:
             raise
         finally:
             timer.cancel()
-        self._transport = end._handler._connection._transport
-        return end
+        self._transport = endpoint._handler._connection._transport
+        return endpoint
 
-    def _open_at_once(self, end: Any) -> None:
+    def _patch_for_fast_open(self, endpoint: Any) -> None:
         """Patch the library to skip its sleep after each of ten handshake frames (0.5 s in all)."""
-        create = end._create_handler
+        create = endpoint._create_handler
 
         def create_handler(auth: Any) -> None:
             create(auth)
-            handler = self._opening = end._handler
+            handler = self._opening = endpoint._handler
             # Disable the keep-alive thread, whose concurrent reads would reorder frames.
             handler._keep_alive_interval = 0
             is_ready = handler.client_ready  # reads one frame
 
             def client_ready() -> bool:
-                deadline = min(time.monotonic() + PATIENCE, self._deadline)
+                deadline = min(time.monotonic() + REQUEST_TIMEOUT, self._deadline)
                 while time.monotonic() < deadline:
                     if is_ready():
                         return True
@@ -137,20 +139,20 @@ class Link:
 
             handler.client_ready = client_ready
 
-        end._create_handler = create_handler
+        endpoint._create_handler = create_handler
 
-    def _is_well(self) -> bool:
+    def _is_healthy(self) -> bool:
         try:
-            return bool(self._end._handler.client_ready())
+            return bool(self._endpoint._handler.client_ready())
         except (*self.azure.failures, AttributeError, ValueError):
             return False
 
     def _drop(self) -> None:
-        end, self._end = self._end, None
-        if end is None:
+        endpoint, self._endpoint = self._endpoint, None
+        if endpoint is None:
             return
         try:
-            end.close()
+            endpoint.close()
         except (*self.azure.failures, AttributeError, ValueError):
             pass  # already broken
         finally:
@@ -169,42 +171,42 @@ class Sender(Link):
         """Send messages in order, and return the rejections."""
         refused: list[Refused] = []
         with self._lock:
-            end = self._opened()
+            endpoint = self._ensure_open()
             if len(messages) == 1:  # a batch would double the cost, in both client and service
-                self._send(end, messages[0], range(1), refused)
+                self._send(endpoint, messages[0], range(1), refused)
                 return refused
             batch, first = None, 0
-            for place, message in enumerate(messages):
-                if batch is not None and not self._added(batch, message):
-                    self._send(end, batch, range(first, place), refused)
+            for index, message in enumerate(messages):
+                if batch is not None and not self._try_add(batch, message):
+                    self._send(endpoint, batch, range(first, index), refused)
                     batch = None
                 if batch is None:
-                    batch, first = self.azure.ask(end.create_message_batch), place
-                    if not self._added(batch, message):  # too large for a batch
-                        self._send(end, message, range(place, place + 1), refused)
+                    batch, first = self.azure.call(endpoint.create_message_batch), index
+                    if not self._try_add(batch, message):  # too large for a batch
+                        self._send(endpoint, message, range(index, index + 1), refused)
                         batch = None
             if batch is not None:
-                self._send(end, batch, range(first, len(messages)), refused)
+                self._send(endpoint, batch, range(first, len(messages)), refused)
         return refused
 
-    def _added(self, batch: Any, message: Any) -> bool:
+    def _try_add(self, batch: Any, message: Any) -> bool:
         try:
             batch.add_message(message)
         except self.azure.errors.MessageSizeExceededError:
             return False
         return True
 
-    def _send(self, end: Any, what: Any, places: range, refused: list[Refused]) -> None:
+    def _send(self, endpoint: Any, payload: Any, indexes: range, refused: list[Refused]) -> None:
         errors = self.azure.errors
         try:
-            self._deadline = time.monotonic() + PATIENCE
-            self.azure.ask(end.send_messages, what, timeout=PATIENCE)
+            self._deadline = time.monotonic() + REQUEST_TIMEOUT
+            self.azure.call(endpoint.send_messages, payload, timeout=REQUEST_TIMEOUT)
         except DriverError as error:
             full = isinstance(error.__cause__, errors.ServiceBusQuotaExceededError)
             if not full and not isinstance(error.__cause__, errors.MessageSizeExceededError):
                 self._drop()
                 raise
-            refused += [Refused(place, str(error), full) for place in places]
+            refused += [Refused(index, str(error), full) for index in indexes]
 
 
 def _close_socket(transport: Any) -> None:
@@ -213,15 +215,15 @@ def _close_socket(transport: Any) -> None:
             transport.sock.close()
 
 
-def socket_of(end: Any) -> Any:
+def socket_of(endpoint: Any) -> Any:
     """Return the socket of a library sender or receiver, or `None` if it has none."""
-    connection = end and end._handler and end._handler._connection
+    connection = endpoint and endpoint._handler and endpoint._handler._connection
     return connection and connection._transport.sock
 
 
-def _cut(end: Any) -> None:
+def _shutdown_socket(endpoint: Any) -> None:
     """Shut down the socket of a sender or receiver, which wakes any thread blocked on it."""
-    sock = socket_of(end)
+    sock = socket_of(endpoint)
     if sock is not None:
         with suppress(OSError):
             sock.shutdown(socket.SHUT_RDWR)

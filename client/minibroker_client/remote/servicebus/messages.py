@@ -24,23 +24,25 @@ from typing import Any
 
 from ...serialization import typed_json
 from ..driver import Leased, Outgoing
-from ..fields import UNREADABLE, fields_of, foreign, message_from_fields, number_in
-from ..kombu import envelope_in, envelope_of
+from ..fields import PARSE_ERRORS, foreign, message_from_fields, outgoing_to_fields, parse_uint
+from ..kombu import decode_envelope, encode_envelope
 
-OWN = "x-minibroker-"
+PROPERTY_PREFIX = "x-minibroker-"
 """The name prefix of this client's application properties."""
-NATIVE = ("content_type", "content_encoding", "correlation_id", "message_id", "reply_to")
+NATIVE_PROPERTIES = ("content_type", "content_encoding", "correlation_id", "message_id", "reply_to")
 """The properties that have the same name in AMQP 1.0."""
-LONGEST_TEXT = 128
+MAX_PROPERTY_LENGTH = 128
 """The service's length limit for a native property. Longer values become application properties."""
-LONGEST_LIFE = 0xFFFF_FFFE
+MAX_TTL_MS = 0xFFFF_FFFE
 """The longest TTL in milliseconds. The next higher value means no expiry."""
-USUAL_PRIORITY = 4
+DEFAULT_PRIORITY = 4
 """The priority that AMQP 1.0 assumes if none is set."""
 SCHEDULED = b"x-opt-scheduled-enqueue-time"
 ENQUEUED = b"x-opt-enqueued-time"
-VALID = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]{0,258}[A-Za-z0-9])?", re.ASCII)
-REPLACED = str.maketrans({each: "_" for each in string.punctuation if each not in "-_."})
+VALID_QUEUE_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]{0,258}[A-Za-z0-9])?", re.ASCII)
+KOMBU_NAME_TRANSLATION = str.maketrans(
+    {each: "_" for each in string.punctuation if each not in "-_."}
+)
 """Kombu's replacements for characters that are invalid in a Service Bus name."""
 
 
@@ -52,58 +54,64 @@ def queue_name(name: str, prefix: str) -> str:
     The service treats names as case-insensitive.
     """
     full = prefix + name
-    if VALID.fullmatch(full) and "//" not in full:
+    if VALID_QUEUE_NAME.fullmatch(full) and "//" not in full:
         return full
     digest = hashlib.sha256(full.encode("utf-8", "surrogatepass")).hexdigest()[:16]
     readable = re.sub(r"[^A-Za-z0-9-]", "-", full).strip("-").lower()
     return f"{readable[:200]}-{digest}" if readable else f"q-{digest}"
 
 
-def message_in(outgoing: Outgoing, kind: Any, now: int, lives: bool, count: int = 0) -> Any:
+def encode_message(
+    outgoing: Outgoing, message_class: Any, now: int, native_ttl: bool, count: int = 0
+) -> Any:
     """Encode a message as an instance of `message_class` (`ServiceBusMessage`).
 
     With `native_ttl`, the service expires the message. `count` is the number of earlier deliveries
     of a message that is being resent.
     """
-    texts = fields_of(outgoing)
-    texts.pop("headers", None)
-    fitting = [name for name in NATIVE if 0 < len(texts.get(name, "")) <= LONGEST_TEXT]
-    native = {name: texts.pop(name) for name in fitting}
-    subject = texts.pop("type", None)
-    properties = _headers_out(outgoing.message.headers)
-    properties |= {OWN + name: value for name, value in texts.items()}
+    fields = outgoing_to_fields(outgoing)
+    fields.pop("headers", None)
+    fitting = [
+        name for name in NATIVE_PROPERTIES if 0 < len(fields.get(name, "")) <= MAX_PROPERTY_LENGTH
+    ]
+    native = {name: fields.pop(name) for name in fitting}
+    subject = fields.pop("type", None)
+    properties = _encode_headers(outgoing.message.headers)
+    properties |= {PROPERTY_PREFIX + name: value for name, value in fields.items()}
     if count:
-        properties[f"{OWN}count"] = str(count)
+        properties[f"{PROPERTY_PREFIX}count"] = str(count)
     encoding = native.pop("content_encoding", None)
-    made = kind(outgoing.message.body, application_properties=properties, subject=subject, **native)
+    made = message_class(
+        outgoing.message.body, application_properties=properties, subject=subject, **native
+    )
     raw = made.raw_amqp_message
     raw.header.durable = True
     raw.header.priority = outgoing.message.properties.priority
     raw.properties.content_encoding = encoding
     # the library generates one if none is given
     raw.properties.message_id = native.get("message_id")
-    if lives and outgoing.expires is not None:
+    if native_ttl and outgoing.expires is not None:
         # Not the `time_to_live` argument, which only supports whole seconds. The service starts a
         # scheduled message's TTL when it is due, so it keeps the message longer than the leasing
         # client allows.
-        raw.header.time_to_live = min(max(outgoing.expires - now, 1), LONGEST_LIFE)
+        raw.header.time_to_live = min(max(outgoing.expires - now, 1), MAX_TTL_MS)
     if outgoing.delay:
         due = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=now + outgoing.delay)
         raw.annotations = {SCHEDULED.decode(): due}
     return made
 
 
-def _headers_out(headers: Mapping[str, Any]) -> dict[str, Any]:
+def _encode_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     """Encode headers as application properties."""
     properties: dict[str, Any] = {}
     others: dict[str, Any] = {}
     for name, value in headers.items():
-        if name and not name.startswith(OWN) and _is_plain(value):
+        if name and not name.startswith(PROPERTY_PREFIX) and _is_plain(value):
             properties[name] = value
         else:
             others[name] = value
     if others:
-        properties[f"{OWN}headers"] = typed_json.encode(others)
+        properties[f"{PROPERTY_PREFIX}headers"] = typed_json.encode(others)
     return properties
 
 
@@ -114,19 +122,19 @@ def _is_plain(value: Any) -> bool:
     return type(value) in {bool, str, float}
 
 
-def leased_of(received: Any, queue: str, token: Any = None) -> Leased:
+def decode_message(received: Any, queue: str, token: Any = None) -> Leased:
     """Decode a `ServiceBusReceivedMessage`, which may come from another program."""
     raw = received.raw_amqp_message
     given = {_text(name): value for name, value in (raw.application_properties or {}).items()}
-    fields = {name[len(OWN) :]: _text(given.pop(name)) for name in list(given)
-              if name.startswith(OWN)}  # fmt: skip
-    headers = {name: _plain(value) for name, value in given.items()}
-    headers |= _headers_in(fields.pop("headers", None))
+    fields = {name[len(PROPERTY_PREFIX) :]: _text(given.pop(name)) for name in list(given)
+              if name.startswith(PROPERTY_PREFIX)}  # fmt: skip
+    headers = {name: _to_field_value(value) for name, value in given.items()}
+    headers |= _decode_headers(fields.pop("headers", None))
     count = (raw.header.delivery_count or 0) if raw.header else 0
-    count += number_in(fields.pop("count", None)) or 0
-    expires = number_in(fields.pop("expires", None)) or _end_of(raw)
+    count += parse_uint(fields.pop("count", None)) or 0
+    expires = parse_uint(fields.pop("expires", None)) or _expiry_time(raw)
     _read_native(raw, fields)
-    message = message_from_fields(fields, _body_of(raw), queue)
+    message = message_from_fields(fields, _decode_body(raw), queue)
     if headers:
         message.properties = message.properties.replace(headers=headers)
     return Leased(queue, token, message, count, expires)
@@ -137,7 +145,7 @@ def _read_native(raw: Any, fields: dict[str, str]) -> None:
     is_foreign = "routing_key" not in fields
     given = raw.properties
     if given is not None:
-        for name in NATIVE:
+        for name in NATIVE_PROPERTIES:
             value = getattr(given, name)
             if value is not None:
                 fields[name] = _text(value)
@@ -147,28 +155,28 @@ def _read_native(raw: Any, fields: dict[str, str]) -> None:
             fields["user_id"] = _text(given.user_id)
         if is_foreign and given.creation_time is not None:
             fields["timestamp"] = str(int(given.creation_time) // 1000)
-    if is_foreign and raw.header and raw.header.priority not in {None, USUAL_PRIORITY}:
+    if is_foreign and raw.header and raw.header.priority not in {None, DEFAULT_PRIORITY}:
         fields["priority"] = str(raw.header.priority)
 
 
-def _headers_in(text: str | None) -> dict[str, Any]:
+def _decode_headers(text: str | None) -> dict[str, Any]:
     if text is None:
         return {}
     try:
         found = typed_json.decode(text)
-    except UNREADABLE:
+    except PARSE_ERRORS:
         found = None
-    return found if isinstance(found, dict) else {f"{OWN}headers": text}
+    return found if isinstance(found, dict) else {f"{PROPERTY_PREFIX}headers": text}
 
 
-def _end_of(raw: Any) -> int | None:
+def _expiry_time(raw: Any) -> int | None:
     """Return the expiry time of a message with a native TTL, or else `None`."""
     life = raw.header.time_to_live if raw.header else None
     enqueued = (raw.annotations or {}).get(ENQUEUED)
     return None if not life or enqueued is None else int(enqueued) + int(life)
 
 
-def _body_of(raw: Any) -> bytes:
+def _decode_body(raw: Any) -> bytes:
     """Return a body of any AMQP 1.0 type as bytes. Structured values are encoded as JSON."""
     kind = raw.body_type.value
     if kind == "data":
@@ -178,10 +186,10 @@ def _body_of(raw: Any) -> bytes:
         return b""
     if isinstance(value, str):
         return value.encode()
-    return bytes(value) if isinstance(value, bytes) else json.dumps(_plain(value)).encode()
+    return bytes(value) if isinstance(value, bytes) else json.dumps(_to_field_value(value)).encode()
 
 
-def _plain(value: Any) -> Any:
+def _to_field_value(value: Any) -> Any:
     """Convert an AMQP 1.0 value to an AMQP 0-9-1 field table value."""
     if isinstance(value, bytes):
         try:
@@ -189,9 +197,9 @@ def _plain(value: Any) -> Any:
         except UnicodeDecodeError:
             return value
     if isinstance(value, dict):
-        return {_text(name): _plain(each) for name, each in value.items()}
+        return {_text(name): _to_field_value(each) for name, each in value.items()}
     if isinstance(value, (list, tuple)):
-        return [_plain(each) for each in value]
+        return [_to_field_value(each) for each in value]
     return value if value is None or isinstance(value, (bool, int, float, str)) else str(value)
 
 
@@ -199,20 +207,20 @@ def _text(value: Any) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
-def entity_name(name: str, prefix: str) -> str:
+def kombu_queue_name(name: str, prefix: str) -> str:
     """Return the name that Kombu uses for a queue. `prefix` is its `queue_name_prefix` option."""
-    return (prefix + name).translate(REPLACED)
+    return (prefix + name).translate(KOMBU_NAME_TRANSLATION)
 
 
-def wrapped(outgoing: Outgoing) -> Outgoing:
+def wrap_in_envelope(outgoing: Outgoing) -> Outgoing:
     """Return a copy of `outgoing` whose body is the message's Kombu envelope."""
-    body = envelope_of(outgoing.message, outgoing.expires).encode()
+    body = encode_envelope(outgoing.message, outgoing.expires).encode()
     return outgoing._replace(message=foreign(body, outgoing.queue, "application/json"))
 
 
-def unwrapped(found: Leased) -> Leased:
+def unwrap_envelope(found: Leased) -> Leased:
     """Return the message inside a lease's Kombu envelope, or the lease itself if it has none."""
-    envelope = envelope_in(found.message.body, found.queue, found.token, found.deliveries)
+    envelope = decode_envelope(found.message.body, found.queue, found.token, found.deliveries)
     if envelope is None:
         return found
     return envelope if found.expires is None else envelope._replace(expires=found.expires)

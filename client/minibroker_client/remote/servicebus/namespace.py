@@ -18,22 +18,22 @@ from urllib.parse import parse_qsl
 
 from ...transport.base import Address
 from ..driver import DriverError
-from ..shared import needed, tls_options
+from ..shared import import_optional, tls_options
 from .links import Azure, Link, Sender
 from .messages import SCHEDULED, queue_name
 from .receiver import Receiver
 
 L = TypeVar("L", bound=Link)
 logger = logging.getLogger(__name__)
-SHORTEST_LOCK = 5.0
+MIN_LOCK_DURATION = 5.0
 """The shortest lock duration that the service accepts, in seconds."""
-MOST_DELIVERIES = 2000
+MAX_DELIVERY_COUNT = 2000
 """The service's maximum, so that `x-delivery-limit` decides when to stop redelivering."""
-PEEKED = 1000
+MAX_PEEK_COUNT = 1000
 """The maximum number of messages to count when counting requires peeking."""
-UNUSED = 120.0
+UNUSED_LINK_TIMEOUT = 120.0
 """Seconds after which the links of an unused queue are closed."""
-DEAD = "/$DeadLetterQueue"
+DEAD_LETTER_SUFFIX = "/$DeadLetterQueue"
 IDENTITY = "DefaultAzureCredential"
 
 
@@ -46,7 +46,7 @@ class Namespace:
         prefix: str,
         creates: bool,
         lock_seconds: float,
-        named: Callable[[str, str], str] = queue_name,
+        map_name: Callable[[str, str], str] = queue_name,
     ) -> None:
         """Create the clients for the namespace.
 
@@ -55,16 +55,16 @@ class Namespace:
         """
         self.azure = Azure()
         self.prefix = prefix
-        self._named = named
-        self.lock_seconds = max(lock_seconds, SHORTEST_LOCK)
-        self.client, self.admin = _connected(self.azure, address, creates)
+        self._map_name = map_name
+        self.lock_seconds = max(lock_seconds, MIN_LOCK_DURATION)
+        self.client, self.admin = _create_clients(self.azure, address, creates)
         self._senders: dict[str, Sender] = {}
         self._receivers: dict[str, Receiver] = {}
         self._lock = threading.Lock()
 
     def name(self, queue: str) -> str:
         """Return the Service Bus name of a queue."""
-        return self._named(queue, self.prefix)
+        return self._map_name(queue, self.prefix)
 
     def sender(self, queue: str) -> Sender:
         """Return the cached sender for a queue."""
@@ -73,13 +73,13 @@ class Namespace:
 
     def receiver(self, queue: str, expired: bool = False) -> Receiver:
         """Return the cached receiver for a queue, or with `expired` for its dead-letter queue."""
-        place = {"sub_queue": "deadletter"} if expired else {}
-        make = partial(self._open, self.client.get_queue_receiver, queue, **place)
-        return self._link(self._receivers, queue + DEAD * expired, Receiver, make)
+        options = {"sub_queue": "deadletter"} if expired else {}
+        make = partial(self._open, self.client.get_queue_receiver, queue, **options)
+        return self._link(self._receivers, queue + DEAD_LETTER_SUFFIX * expired, Receiver, make)
 
-    def _open(self, get: Callable[..., Any], queue: str, **place: str) -> Any:
+    def _open(self, get: Callable[..., Any], queue: str, **options: str) -> Any:
         # Reads only wait for data that is known to be coming. The timeout also limits writes.
-        return get(self.name(queue), socket_timeout=1, **place)
+        return get(self.name(queue), socket_timeout=1, **options)
 
     def _link(self, links: dict[str, L], queue: str, kind: type[L], make: Callable[[], Any]) -> L:
         old = []
@@ -88,14 +88,18 @@ class Namespace:
             if link is None:
                 now = time.monotonic()
                 # Close unused links, because each has its own connection.
-                unused = [name for name, each in links.items() if now - each.used > UNUSED]
+                unused = [
+                    name
+                    for name, each in links.items()
+                    if now - each.last_used > UNUSED_LINK_TIMEOUT
+                ]
                 old = [links.pop(name) for name in unused]
                 link = links[queue] = kind(self.azure, make)
         for each in old:
             each.close()
         return link
 
-    def create(self, queue: str, keeps_expired: bool = False) -> None:
+    def create(self, queue: str, dead_letter_expired: bool = False) -> None:
         """Create a queue if permitted. For an existing queue, only apply `dead_letter_expired`."""
         if self.admin is None:
             return
@@ -106,12 +110,12 @@ class Namespace:
                 self.admin.create_queue(
                     name,
                     lock_duration=timedelta(seconds=self.lock_seconds),
-                    max_delivery_count=MOST_DELIVERIES,
-                    dead_lettering_on_message_expiration=keeps_expired,
+                    max_delivery_count=MAX_DELIVERY_COUNT,
+                    dead_lettering_on_message_expiration=dead_letter_expired,
                 )
             except core.ResourceExistsError:
-                if keeps_expired:
-                    _keep_expired(self.admin, name)
+                if dead_letter_expired:
+                    _enable_dead_lettering(self.admin, name)
         except core.AzureError as error:
             if getattr(error, "status_code", None) not in {401, 403}:
                 raise DriverError(f"Service Bus: queue {name!r}: {error}") from error
@@ -141,13 +145,13 @@ class Namespace:
             QueueGone: The queue does not exist.
         """
         if self.admin is not None:
-            properties: Any = self.azure.ask(
+            properties: Any = self.azure.call(
                 self.admin.get_queue_runtime_properties, self.name(queue)
             )
             return int(properties.active_message_count)
         count, first = 0, 1
         receiver = self.receiver(queue)
-        while count < PEEKED and (found := receiver.peek(first, 250)):
+        while count < MAX_PEEK_COUNT and (found := receiver.peek(first, 250)):
             first = found[-1].sequence_number + 1
             count += sum(_is_active(message) for message in found)
         return count
@@ -171,7 +175,7 @@ class Namespace:
             self.admin.close()
 
 
-def _keep_expired(admin: Any, name: str) -> None:
+def _enable_dead_lettering(admin: Any, name: str) -> None:
     """Configure an existing queue to dead-letter its expired messages."""
     properties = admin.get_queue(name)
     if not properties.dead_lettering_on_message_expiration:
@@ -187,17 +191,19 @@ def _is_active(message: Any) -> bool:
     return due is None or int(due) <= time.time() * 1000
 
 
-def _connected(azure: Azure, address: Address, creates: bool) -> tuple[Any, Any]:
+def _create_clients(azure: Azure, address: Address, creates: bool) -> tuple[Any, Any]:
     """Create the Service Bus client and the management client (`None` if it cannot be used)."""
     settings = {
         # Retries are controlled by the MiniBroker client's options. A put must not run twice.
         "retry_total": 0,
         "try_timeout": address.connect_timeout or 10,
-        **for_azure(address),
+        **azure_tls_options(address),
     }
-    management = needed("azure.servicebus.management", "azure").ServiceBusAdministrationClient
+    management = import_optional(
+        "azure.servicebus.management", "azure"
+    ).ServiceBusAdministrationClient
     if address.userid == IDENTITY:
-        credential = needed("azure.identity", "azure").DefaultAzureCredential()
+        credential = import_optional("azure.identity", "azure").DefaultAzureCredential()
         host = address.hostname
         client = azure.bus.ServiceBusClient(host, credential, **settings)
         return client, management(host, credential) if creates else None
@@ -211,7 +217,7 @@ def _connected(azure: Azure, address: Address, creates: bool) -> tuple[Any, Any]
     return client, management.from_connection_string(text)
 
 
-def for_azure(address: Address) -> dict[str, Any]:
+def azure_tls_options(address: Address) -> dict[str, Any]:
     """Convert the address's TLS options to `ServiceBusClient` arguments."""
     given = tls_options(address)
     if given.get("certfile"):

@@ -19,7 +19,7 @@ from ..shared import in_batches
 from . import links
 from .links import Link
 
-AT_ONCE = 250
+SETTLE_BATCH_SIZE = 250
 """The number of settlements to send before reading the replies."""
 LOCK_LOST = b"com.microsoft:message-lock-lost"
 
@@ -34,80 +34,80 @@ class LockedMessage(NamedTuple):
 class Receiver(Link):
     """A link that receives from one queue. Call `grant_credit`, `drain_credit`, then `collect`."""
 
-    def _opened(self) -> Any:
-        fresh = self._end
-        end = super()._opened()
-        if end is not fresh:
+    def _ensure_open(self) -> Any:
+        fresh = self._endpoint
+        endpoint = super()._ensure_open()
+        if endpoint is not fresh:
             # Keep incoming messages for `collect`, no matter which call reads the socket.
-            end._receive_context.set()
-            _follow_drain(end._handler._link)
-        return end
+            endpoint._receive_context.set()
+            _track_drained_credit(endpoint._handler._link)
+        return endpoint
 
     def _handler(self) -> Any:
         """Return the open link handler. Raises `DriverError` if another thread has dropped it."""
-        handler = self._end and self._end._handler
+        handler = self._endpoint and self._endpoint._handler
         if handler is None or handler._connection is None or handler._link is None:
             raise DriverError("Service Bus: the connection was lost")
         return handler
 
-    def offer(self, most: int) -> None:
+    def grant_credit(self, limit: int) -> None:
         """Give the service credit for up to `limit` messages."""
         with self._lock:
-            link = self._opened()._handler._link
-            self.azure.ask(link.flow, link_credit=most)
+            link = self._ensure_open()._handler._link
+            self.azure.call(link.flow, link_credit=limit)
 
     @property
     def sock(self) -> Any:
         """The socket to wait on between `grant_credit` and `drain_credit`; `None` if broken."""
-        return links.socket_of(self._end)
+        return links.socket_of(self._endpoint)
 
-    def look(self) -> bool:
+    def poll(self) -> bool:
         """Read available data without blocking, and return whether a message has arrived."""
         with self._lock:
             handler = self._handler()
             while readable([self], 0):
-                self.azure.ask(self._listen)
+                self.azure.call(self._listen)
                 if not handler._received_messages.empty():
                     break
             return not handler._received_messages.empty()
 
-    def withdraw(self) -> None:
+    def drain_credit(self) -> None:
         """Ask the service to drain the unused credit. `collect` waits for the result."""
         with self._lock:
             link = self._handler()._link
             if link.current_link_credit > 0:
-                self.azure.ask(link.flow, link_credit=link.current_link_credit, drain=True)
+                self.azure.call(link.flow, link_credit=link.current_link_credit, drain=True)
 
     def collect(self) -> list[LockedMessage]:
         """Wait until the link has no credit left, and return all received messages."""
         with self._lock:
-            handler, end = self._handler(), self._end
+            handler, endpoint = self._handler(), self._endpoint
             link, queue = handler._link, handler._received_messages
-            self._until(lambda: link.current_link_credit <= 0)
+            self._wait_until(lambda: link.current_link_credit <= 0)
             held = []
             while not queue.empty():
                 received = queue.get_nowait()
-                held.append(LockedMessage(end._build_received_message(received), link))
-            self.used = time.monotonic()
+                held.append(LockedMessage(endpoint._build_received_message(received), link))
+            self.last_used = time.monotonic()
             return held
 
-    def _until(self, is_done: Callable[[], bool]) -> None:
-        end = time.monotonic() + links.PATIENCE
+    def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        end = time.monotonic() + links.REQUEST_TIMEOUT
         while not is_done():
             if time.monotonic() > end:
                 self._drop()
-                raise DriverError(f"Service Bus: no reply within {links.PATIENCE:g} s")
-            self.azure.ask(self._listen)
+                raise DriverError(f"Service Bus: no reply within {links.REQUEST_TIMEOUT:g} s")
+            self.azure.call(self._listen)
 
     def _listen(self) -> None:
         handler = self._handler()
         handler._connection.listen(wait=False)
         handler._link.get_state()
 
-    def take(self, most: int) -> list[LockedMessage]:
+    def take(self, limit: int) -> list[LockedMessage]:
         """Receive up to `limit` messages that are ready now."""
-        self.offer(most)
-        self.withdraw()
+        self.grant_credit(limit)
+        self.drain_credit()
         return self.collect()
 
     def complete(self, held: Sequence[LockedMessage]) -> list[bool]:
@@ -120,40 +120,44 @@ class Receiver(Link):
         return self._settle_all(held, outcome, "abandon_message")
 
     def _settle_all(
-        self, held: Sequence[LockedMessage], outcome: Any, otherwise: str
+        self, held: Sequence[LockedMessage], outcome: Any, fallback_method: str
     ) -> list[bool]:
         done: list[bool] = []
-        for some in in_batches(held, AT_ONCE):
+        for batch in in_batches(held, SETTLE_BATCH_SIZE):
             with self._lock:
-                done += self._settle(some, outcome, otherwise)
+                done += self._settle(batch, outcome, fallback_method)
         return done
 
-    def _settle(self, held: Sequence[LockedMessage], outcome: Any, otherwise: str) -> list[bool]:
-        end = self._opened()
-        link = end._handler._link
+    def _settle(
+        self, held: Sequence[LockedMessage], outcome: Any, fallback_method: str
+    ) -> list[bool]:
+        endpoint = self._ensure_open()
+        link = endpoint._handler._link
         pending = link._pending_dispositions
-        going: dict[int, int] = {}
+        delivery_ids: dict[int, int] = {}
         done = [True] * len(held)
-        for place, each in enumerate(held):
+        for index, each in enumerate(held):
             number, tag = each.message._delivery_id, each.message._delivery_tag
             if each.link is link and tag in link._received_delivery_tags:
                 pending[number] = {"settled": False, "outcome": None}
                 # Settle one by one: the reply for a range would not show which message failed.
-                self.azure.ask(link._outgoing_disposition,
+                self.azure.call(link._outgoing_disposition,
                                number, None, tag, False, outcome, None)  # fmt: skip
-                going[place] = number
+                delivery_ids[index] = number
             else:  # received on a link that has since been closed
-                done[place] = self._while_locked(getattr(end, otherwise), each.message)
-        self._until(lambda: all(pending[number]["settled"] for number in going.values()))
-        for place, number in going.items():
-            done[place] = _was_applied(pending.pop(number)["outcome"])
+                done[index] = self._call_if_locked(getattr(endpoint, fallback_method), each.message)
+        self._wait_until(
+            lambda: all(pending[number]["settled"] for number in delivery_ids.values())
+        )
+        for index, number in delivery_ids.items():
+            done[index] = _was_applied(pending.pop(number)["outcome"])
         return done
 
-    def _while_locked(self, function: Callable[..., None], *arguments: Any) -> bool:
+    def _call_if_locked(self, function: Callable[..., None], *arguments: Any) -> bool:
         """Call a function that needs message locks, and return whether they were still valid."""
         errors = self.azure.errors
         try:
-            self.azure.ask(function, *arguments)
+            self.azure.call(function, *arguments)
         except DriverError as error:
             if isinstance(error.__cause__, errors.MessageLockLostError):
                 return False
@@ -165,22 +169,22 @@ class Receiver(Link):
     def renew(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Renew locks, and return for each message whether its lock was still valid."""
         done: list[bool] = []
-        for some in in_batches(held, AT_ONCE):
+        for batch in in_batches(held, SETTLE_BATCH_SIZE):
             with self._lock:
-                renew = partial(self._opened()._renew_locks, timeout=links.PATIENCE)
-                tokens = [each.message.lock_token for each in some]
-                if self._while_locked(renew, *tokens):
-                    done += [True] * len(some)
+                renew = partial(self._ensure_open()._renew_locks, timeout=links.REQUEST_TIMEOUT)
+                tokens = [each.message.lock_token for each in batch]
+                if self._call_if_locked(renew, *tokens):
+                    done += [True] * len(batch)
                 else:  # the service does not report which lock was lost
-                    done += [self._while_locked(renew, token) for token in tokens]
+                    done += [self._call_if_locked(renew, token) for token in tokens]
         return done
 
-    def peek(self, first: int, most: int) -> list[Any]:
+    def peek(self, first: int, limit: int) -> list[Any]:
         """Return up to `limit` messages from sequence number `first` on, without locking them."""
         with self._lock:
-            end = self._opened()
-            found: list[Any] = self.azure.ask(
-                end.peek_messages, most, sequence_number=first, timeout=links.PATIENCE
+            endpoint = self._ensure_open()
+            found: list[Any] = self.azure.call(
+                endpoint.peek_messages, limit, sequence_number=first, timeout=links.REQUEST_TIMEOUT
             )
             return found
 
@@ -196,7 +200,7 @@ def _was_applied(outcome: Any) -> bool:
     raise DriverError(f"Service Bus: {condition!r}: {error[0][1:]!r}")
 
 
-def _follow_drain(link: Any) -> None:
+def _track_drained_credit(link: Any) -> None:
     """Patch a link to apply the service's drain replies, which the library ignores.
 
     Otherwise the next credit would be short by the drained amount (AMQP 1.0, 2.6.7).
@@ -216,7 +220,7 @@ def readable(receivers: Sequence[Receiver], wait: float) -> list[Receiver]:
     with selectors.DefaultSelector() as selector:
         for receiver in receivers:
             sock = receiver.sock
-            if sock is None or sock.fileno() < 0 or _has_read(sock):
+            if sock is None or sock.fileno() < 0 or _has_buffered_data(sock):
                 ready.append(receiver)
             else:
                 selector.register(sock, selectors.EVENT_READ, receiver)
@@ -225,7 +229,7 @@ def readable(receivers: Sequence[Receiver], wait: float) -> list[Receiver]:
         return [key.data for key, _ in selector.select(wait)]
 
 
-def _has_read(sock: Any) -> bool:
+def _has_buffered_data(sock: Any) -> bool:
     """Return whether the TLS layer has decrypted data that has not been read yet."""
     pending = getattr(sock, "pending", None)
     return bool(pending and pending())

@@ -17,15 +17,22 @@ from typing import Any
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo, Refused
-from ..facts import LocalFacts
-from ..kombu import is_asked_for
-from ..shared import by_queue, grouped, prefix_of_names, purge_by_leasing, wall_clock
+from ..kombu import uses_kombu_envelope
+from ..shared import group_by, group_by_queue, purge_by_leasing, queue_name_prefix, wall_clock
+from ..topology import LocalTopology
 from ..transport import RemoteTransport
-from .fact_log import FactLog
 from .links import QueueGone
-from .messages import entity_name, leased_of, message_in, queue_name, unwrapped, wrapped
-from .namespace import SHORTEST_LOCK, Namespace
+from .messages import (
+    decode_message,
+    encode_message,
+    kombu_queue_name,
+    queue_name,
+    unwrap_envelope,
+    wrap_in_envelope,
+)
+from .namespace import MIN_LOCK_DURATION, Namespace
 from .receiver import LockedMessage, Receiver, readable
+from .topology_log import TopologyLog
 
 logger = logging.getLogger(__name__)
 FEATURES = Features(
@@ -35,18 +42,18 @@ FEATURES = Features(
     batch=250,
     refresh=5.0,
 )
-LEASE = 30.0
-KOMBUS_LOCK = 60.0
+DEFAULT_LEASE = 30.0
+KOMBU_LOCK_DURATION = 60.0
 """The lock duration, in seconds, of queues that Kombu creates. Kombu does not renew
 locks itself.
 """
-LONGEST_LOCK = 300.0
+MAX_LOCK_DURATION = 300.0
 """The longest lock duration that the service accepts, in seconds."""
-SLICE = 0.2
+POLL_INTERVAL = 0.2
 """Seconds between checks in `lease` for messages that another thread has read from the socket."""
-PURGED = 250
+PURGE_BATCH_SIZE = 250
 """Messages that a purge receives and deletes per batch."""
-FACTS = "minibroker-facts"
+TOPOLOGY_QUEUE = "minibroker-facts"
 
 
 @with_old_names(DRIVER_NAMES)
@@ -64,29 +71,33 @@ class ServiceBusDriver:
         `peek_lock_seconds` (the default for `lease`) also apply.
         """
         options = address.options
-        self.wraps = is_asked_for(options)
-        lock = options.get("peek_lock_seconds", KOMBUS_LOCK) if self.wraps else LEASE
+        self.uses_envelope = uses_kombu_envelope(options)
+        lock = (
+            options.get("peek_lock_seconds", KOMBU_LOCK_DURATION)
+            if self.uses_envelope
+            else DEFAULT_LEASE
+        )
         self.lease_seconds = float(options.get("lease", lock))
-        if not 0 < self.lease_seconds <= LONGEST_LOCK:
+        if not 0 < self.lease_seconds <= MAX_LOCK_DURATION:
             raise ValueError(
-                f"lease must be more than 0 and at most {LONGEST_LOCK:g} s, not "
+                f"lease must be more than 0 and at most {MAX_LOCK_DURATION:g} s, not "
                 f"{self.lease_seconds:g}"
             )
         creates = bool(options.get("create", True))
-        prefix = prefix_of_names(address)
-        named = entity_name if self.wraps else queue_name
+        prefix = queue_name_prefix(address)
+        named = kombu_queue_name if self.uses_envelope else queue_name
         self.namespace = Namespace(address, prefix, creates, self.lease_seconds, named)
-        self._keeps_dead: set[str] = set()
+        self._dead_lettering_queues: set[str] = set()
         """Queues with a dead-letter exchange, whose messages the service must not expire."""
         self._claims: dict[str, str] = {}
         """The queue that uses each lower-cased Service Bus name."""
         self._interrupted = False
         self._held: dict[str, int] = {}
         """The number of messages that this driver has leased from each queue."""
-        self.topology: Any = LocalFacts.of((address.hostname, address.port, prefix))
+        self.topology: Any = LocalTopology.for_endpoint((address.hostname, address.port, prefix))
         if creates:
-            self.namespace.create(FACTS, keeps_expired=True)
-            self.topology = FactLog(self.namespace, FACTS)
+            self.namespace.create(TOPOLOGY_QUEUE, dead_letter_expired=True)
+            self.topology = TopologyLog(self.namespace, TOPOLOGY_QUEUE)
 
     # -- Queues
 
@@ -94,7 +105,7 @@ class ServiceBusDriver:
         """Reserve the queue's name, and record whether the service may expire its messages."""
         self._claim(queue.name)
         if "x-dead-letter-exchange" in queue.arguments:
-            self._keeps_dead.add(queue.name)
+            self._dead_lettering_queues.add(queue.name)
 
     def _claim(self, queue: str) -> str:
         """Reserve a queue's case-insensitive Service Bus name, and return the queue that has it."""
@@ -118,7 +129,7 @@ class ServiceBusDriver:
     def forget(self, queue: str) -> None:
         """Release the queue's name and state. Its links are closed after the idle timeout."""
         self._claims.pop(self.namespace.name(queue).lower(), None)
-        self._keeps_dead.discard(queue)
+        self._dead_lettering_queues.discard(queue)
         self._held.pop(queue, None)
 
     def size(self, queue: str) -> int:
@@ -131,55 +142,57 @@ class ServiceBusDriver:
 
     def purge(self, queue: str) -> int:
         """Receive and complete all ready messages, and return their number."""
-        return purge_by_leasing(self, queue, PURGED)
+        return purge_by_leasing(self, queue, PURGE_BATCH_SIZE)
 
     # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """Send the messages in batches, in order within each queue."""
         answer = Put()
-        for queue, places in grouped(range(len(batch)), lambda place: batch[place].queue).items():
-            refused = self._send(queue, [(batch[place], 0) for place in places])
-            answer.refused += [each._replace(place=places[each.place]) for each in refused]
+        for queue, indexes in group_by(range(len(batch)), lambda place: batch[place].queue).items():
+            refused = self._send(queue, [(batch[index], 0) for index in indexes])
+            answer.refused += [each._replace(place=indexes[each.place]) for each in refused]
         return answer
 
-    def _send(self, queue: str, going: Iterable[tuple[Outgoing, int]]) -> list[Refused]:
+    def _send(self, queue: str, items: Iterable[tuple[Outgoing, int]]) -> list[Refused]:
         """Send messages, each with its count of earlier deliveries, and return the rejections."""
         kind = self.namespace.azure.bus.ServiceBusMessage
         now = wall_clock()
-        lives = queue not in self._keeps_dead
+        native_ttl = queue not in self._dead_lettering_queues
         messages = [
-            message_in(wrapped(each) if self.wraps else each, kind, now, lives, count)
-            for each, count in going
+            encode_message(
+                wrap_in_envelope(each) if self.uses_envelope else each, kind, now, native_ttl, count
+            )
+            for each, count in items
         ]
         try:
             return self.namespace.sender(queue).send(messages)
         except QueueGone as error:
             text = f"queue {queue!r} does not exist: {error}"
-            return [Refused(place, text) for place in range(len(messages))]
+            return [Refused(index, text) for index in range(len(messages))]
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Grant credit on all links, wait for a message, then drain the unused credit."""
         self._interrupted = False
         end = time.monotonic() + wait
         asked: list[tuple[str, Receiver]] = []
-        for queue, most in wanted:
+        for queue, limit in wanted:
             receiver = self.namespace.receiver(queue)
             try:
-                receiver.offer(most)
+                receiver.grant_credit(limit)
             except QueueGone:
                 continue
             asked.append((queue, receiver))
         receivers = [receiver for _, receiver in asked]
         while receivers and not self._interrupted and (left := end - time.monotonic()) > 0:
-            readable(receivers, min(left, SLICE))
+            readable(receivers, min(left, POLL_INTERVAL))
             # not `any`: poll all, to detect lost links
-            if sum(receiver.look() for receiver in receivers):
+            if sum(receiver.poll() for receiver in receivers):
                 break
         for receiver in receivers:
-            receiver.withdraw()
+            receiver.drain_credit()
         if not receivers and wait:
-            time.sleep(min(wait, SLICE))
+            time.sleep(min(wait, POLL_INTERVAL))
         return [self._leased(queue, held) for queue, receiver in asked
                 for held in receiver.collect()]  # fmt: skip
 
@@ -188,17 +201,17 @@ class ServiceBusDriver:
         self._interrupted = True
 
     def _leased(self, queue: str, held: LockedMessage) -> Leased:
-        found = leased_of(held.message, queue, held)
+        found = decode_message(held.message, queue, held)
         self._held[queue] = self._held.get(queue, 0) + 1
         until = held.message.locked_until_utc
-        if until is not None and self.lease_seconds > SHORTEST_LOCK:
+        if until is not None and self.lease_seconds > MIN_LOCK_DURATION:
             seconds = until.timestamp() - time.time()
             if seconds < self.lease_seconds * 0.8:  # trust the queue's actual lock over the option
-                shorter = max(seconds, SHORTEST_LOCK)
+                shorter = max(seconds, MIN_LOCK_DURATION)
                 text = "queue %r locks messages for %.0f s, so using lease=%.0f instead of %g"
                 logger.info(text, queue, shorter, shorter, self.lease_seconds)
                 self.lease_seconds = shorter
-        return unwrapped(found) if self.wraps else found
+        return unwrap_envelope(found) if self.uses_envelope else found
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Complete the messages, and return the lost leases."""
@@ -209,29 +222,29 @@ class ServiceBusDriver:
         if delay <= 0:
             self._settle(leases, Receiver.abandon)
             return
-        for queue, mine in by_queue(leases).items():
+        for queue, group in group_by_queue(leases).items():
             again = [(Outgoing(queue, each.message, each.expires, delay), each.deliveries + 1)
-                     for each in mine]  # fmt: skip
+                     for each in group]  # fmt: skip
             refused = {each.place for each in self._send(queue, again)}
-            sent = [each for place, each in enumerate(mine) if place not in refused]
+            sent = [each for index, each in enumerate(group) if index not in refused]
             self._settle(sent, Receiver.complete)
-            self._settle([mine[place] for place in refused], Receiver.abandon)
+            self._settle([group[index] for index in refused], Receiver.abandon)
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Renew the message locks, and return the lost leases."""
         return self._settle(leases, Receiver.renew, ends=False)
 
-    def _settle(self, leases: Sequence[Leased], how: Any, ends: bool = True) -> list[Leased]:
+    def _settle(self, leases: Sequence[Leased], operation: Any, ends: bool = True) -> list[Leased]:
         """Apply a `Receiver` operation to the leases of each queue, and return the lost leases."""
         lost: list[Leased] = []
-        for queue, mine in by_queue(leases).items():
+        for queue, group in group_by_queue(leases).items():
             try:
-                done = how(self.namespace.receiver(queue), [each.token for each in mine])
+                done = operation(self.namespace.receiver(queue), [each.token for each in group])
             except QueueGone:
                 continue
-            lost += [each for each, was_there in zip(mine, done, strict=True) if not was_there]
-            over = len(mine) if ends else done.count(False)
-            self._held[queue] = max(self._held.get(queue, 0) - over, 0)
+            lost += [each for each, was_locked in zip(group, done, strict=True) if not was_locked]
+            ended = len(group) if ends else done.count(False)
+            self._held[queue] = max(self._held.get(queue, 0) - ended, 0)
         return lost
 
     def close(self) -> None:

@@ -23,30 +23,30 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ..driver import Leased, Outgoing
-from ..fields import UNREADABLE, fields_of, foreign, message_from_fields, number_in
-from ..kombu import envelope_in, envelope_of, is_asked_for
+from ..fields import PARSE_ERRORS, foreign, message_from_fields, outgoing_to_fields, parse_uint
+from ..kombu import decode_envelope, encode_envelope, uses_kombu_envelope
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-OWN = (
+ATTRIBUTE_PROPERTIES = (
     "content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "type",
     "headers",
 )  # fmt: skip
 """Properties that get their own attribute. The rest share one, because SQS allows only ten."""
-REST = "properties"
-LONGEST_DELAY = 900
+SHARED_ATTRIBUTE = "properties"
+MAX_DELAY = 900
 """The longest native delay, in seconds (API reference, SendMessage)."""
 FIFO_ID = re.compile("[!-~]{1,128}")
-VALID = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
-LONGEST_LEASE = 43_200
+VALID_QUEUE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
+MAX_VISIBILITY_TIMEOUT = 43_200
 """The longest time for which SQS hides a received message, in seconds."""
-MARGIN = 10
+VISIBILITY_MARGIN = 10
 """Seconds by which a later request may take longer than the request that received the message."""
 FIFO = ".fifo"
-GROUP = "default"
+KOMBU_MESSAGE_GROUP = "default"
 """The message group that Kombu uses for all messages in a FIFO queue."""
-VISIBILITY = 1800
+KOMBU_VISIBILITY_TIMEOUT = 1800
 """Kombu's default visibility timeout, in seconds."""
-REPLACED = str.maketrans(
+KOMBU_NAME_TRANSLATION = str.maketrans(
     {each: "-" if each == "." else "_" for each in string.punctuation if each not in "-_"}
 )
 """Kombu's replacements for characters that are invalid in an SQS name."""
@@ -58,7 +58,7 @@ def queue_name(name: str, prefix: str) -> str:
     An invalid name is sanitized and gets part of its SHA-256 appended, to keep it unique.
     """
     full = prefix + name
-    if VALID.fullmatch(full):
+    if VALID_QUEUE_NAME.fullmatch(full):
         return full
     suffix = FIFO if name.endswith(FIFO) else ""
     digest = hashlib.sha256(full.encode()).hexdigest()[:10]
@@ -76,16 +76,20 @@ def fifo_id(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def entry_of(outgoing: Outgoing, now: int) -> dict[str, Any]:
+def encode_entry(outgoing: Outgoing, now: int) -> dict[str, Any]:
     """Encode a message as a SendMessageBatch entry, without the `Id`."""
     due, timing = _timing(outgoing, now, outgoing.message.routing_key or "minibroker")
-    fields = fields_of(outgoing, due)
-    body, encoding = _text_of(outgoing.message.body)
+    fields = outgoing_to_fields(outgoing, due)
+    body, encoding = _encode_body(outgoing.message.body)
     if encoding:
         fields["body_encoding"] = encoding
-    own = [name for name in OWN if fields.get(name) and not NOT_XML.search(fields[name])]
+    own = [
+        name
+        for name in ATTRIBUTE_PROPERTIES
+        if fields.get(name) and not NOT_XML.search(fields[name])
+    ]
     texts = {name: fields.pop(name) for name in own}
-    texts[REST] = json.dumps(fields)
+    texts[SHARED_ATTRIBUTE] = json.dumps(fields)
     attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
     return {"MessageBody": body, "MessageAttributes": attributes, **timing}
 
@@ -102,12 +106,12 @@ def _timing(outgoing: Outgoing, now: int, group: str) -> tuple[int | None, dict[
             return due, {"MessageGroupId": secrets.token_hex(16)}
         return None, {"MessageGroupId": fifo_id(group)}
     seconds = -(-outgoing.delay // 1000)
-    if seconds > LONGEST_DELAY:
-        return due, {"DelaySeconds": LONGEST_DELAY}
+    if seconds > MAX_DELAY:
+        return due, {"DelaySeconds": MAX_DELAY}
     return None, {"DelaySeconds": seconds} if seconds else {}
 
 
-def _text_of(body: bytes) -> tuple[str, str]:
+def _encode_body(body: bytes) -> tuple[str, str]:
     """Return a body as SQS text, and the name of the encoding used (empty if unchanged)."""
     with suppress(UnicodeDecodeError):
         text = body.decode()
@@ -116,21 +120,21 @@ def _text_of(body: bytes) -> tuple[str, str]:
     return base64.b64encode(body).decode(), "base64"
 
 
-def leased_of(queue: str, found: dict[str, Any]) -> Leased:
+def decode_message(queue: str, found: dict[str, Any]) -> Leased:
     """Decode one message from a ReceiveMessage response."""
     attributes = {
         name: value.get("StringValue", value.get("BinaryValue", ""))
         for name, value in found.get("MessageAttributes", {}).items()
     }
-    said = found.get("Attributes", {})
-    count = int(said.get("ApproximateReceiveCount", 1)) - 1
-    first = number_in(said.get("ApproximateFirstReceiveTimestamp"))
+    system_attributes = found.get("Attributes", {})
+    count = int(system_attributes.get("ApproximateReceiveCount", 1)) - 1
+    first = parse_uint(system_attributes.get("ApproximateFirstReceiveTimestamp"))
     token, text = found["ReceiptHandle"], found["Body"]
-    fields = _fields(attributes.pop(REST, ""))
+    fields = _parse_fields(attributes.pop(SHARED_ATTRIBUTE, ""))
     if fields is None:  # written by another program
-        envelope = envelope_at(text, queue)
+        envelope = parse_envelope(text, queue)
         if envelope is not None:
-            count = max(count - looks_before(envelope.due, first), envelope.deliveries)
+            count = max(count - early_receives(envelope.due, first), envelope.deliveries)
             return envelope._replace(token=token, deliveries=count)
         kind = "application/json" if text[:1] in {"{", "["} else "text/plain"
         values = {"headers": attributes or None, "message_id": found.get("MessageId")}
@@ -141,15 +145,15 @@ def leased_of(queue: str, found: dict[str, Any]) -> Leased:
     if encoding == "base64":
         with suppress(ValueError):  # another program may have mislabeled the body
             body = base64.b64decode(body, validate=True)
-    expires, due = number_in(fields.pop("expires", None)), number_in(fields.pop("due", None))
-    count = max(count - looks_before(due, first), 0)
+    expires, due = parse_uint(fields.pop("expires", None)), parse_uint(fields.pop("due", None))
+    count = max(count - early_receives(due, first), 0)
     return Leased(queue, token, message_from_fields(fields, body, queue), count, expires, due)
 
 
-def _fields(text: str) -> dict[str, str] | None:
+def _parse_fields(text: str) -> dict[str, str] | None:
     try:
         found = json.loads(text)
-    except UNREADABLE:
+    except PARSE_ERRORS:
         return None
     is_ours = isinstance(found, dict) and all(isinstance(each, str) for each in found.values())
     return found if is_ours else None
@@ -159,66 +163,66 @@ class Receipt(NamedTuple):
     """The data needed to settle an SQS lease."""
 
     handle: str
-    ends: float
+    deadline: float
     """The monotonic time after which the lease can no longer be renewed."""
 
     @classmethod
-    def of(cls, handle: str, received: float) -> Receipt:
+    def create(cls, handle: str, received: float) -> Receipt:
         """Create the receipt for a message requested at the monotonic time `received`."""
-        return cls(handle, received + LONGEST_LEASE - MARGIN)
+        return cls(handle, received + MAX_VISIBILITY_TIMEOUT - VISIBILITY_MARGIN)
 
-    def seconds(self, wanted: float, now: float) -> int:
+    def visibility_timeout(self, wanted: float, now: float) -> int:
         """Return the `wanted` visibility timeout, capped at the time that SQS still allows."""
-        return max(int(min(wanted, self.ends - now)), 0)
+        return max(int(min(wanted, self.deadline - now)), 0)
 
 
-def looks_before(due: int | None, first: int | None) -> int:
+def early_receives(due: int | None, first: int | None) -> int:
     """Estimate how often a message was received before it was due, and hidden again.
 
     `first` is the time of the first receive. Times are in milliseconds since the epoch.
     """
     if due is None or first is None or first >= due:
         return 0
-    return -(-(due - first) // ((LONGEST_LEASE - MARGIN) * 1000))
+    return -(-(due - first) // ((MAX_VISIBILITY_TIMEOUT - VISIBILITY_MARGIN) * 1000))
 
 
-def envelope_at(text: str, queue: str) -> Leased | None:
+def parse_envelope(text: str, queue: str) -> Leased | None:
     """Decode a body as a plain or base64 Kombu envelope. Returns `None` if it is neither."""
-    found = envelope_in(text, queue)
+    found = decode_envelope(text, queue)
     if found is not None or not text.startswith("ey"):  # "ey" starts the base64 of `{"`
         return found
     try:
-        return envelope_in(base64.b64decode(text, validate=True), queue)
+        return decode_envelope(base64.b64decode(text, validate=True), queue)
     except ValueError:
         return None
 
 
-class KombuForm(NamedTuple):
+class KombuFormat(NamedTuple):
     """The message format and queue naming used with `envelope="kombu"`."""
 
     as_base64: bool = True
     """Kombu's `sqs_base64_encoding` option."""
-    visibility: int = VISIBILITY
+    visibility: int = KOMBU_VISIBILITY_TIMEOUT
     """The visibility timeout of new queues, in seconds: Kombu's `visibility_timeout` option. It
     applies to Kombu consumers, which do not renew it.
     """
 
     @classmethod
-    def of(cls, options: Mapping[str, Any]) -> KombuForm | None:
+    def from_options(cls, options: Mapping[str, Any]) -> KombuFormat | None:
         """Read the transport options. Returns `None` unless they contain `envelope="kombu"`."""
-        if not is_asked_for(options):
+        if not uses_kombu_envelope(options):
             return None
-        visibility = int(options.get("visibility_timeout") or VISIBILITY)
+        visibility = int(options.get("visibility_timeout") or KOMBU_VISIBILITY_TIMEOUT)
         return cls(bool(options.get("sqs_base64_encoding", True)), visibility)
 
     def queue_name(self, name: str, prefix: str) -> str:
         """Return the name that Kombu uses for a queue. SQS rejects it if it is invalid."""
         stem = name.removesuffix(FIFO)
-        return (prefix + stem).translate(REPLACED) + name[len(stem) :]
+        return (prefix + stem).translate(KOMBU_NAME_TRANSLATION) + name[len(stem) :]
 
-    def entry_of(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
+    def encode_entry(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
         """Encode a message as a SendMessageBatch entry in Kombu's format, without the `Id`."""
-        due, timing = _timing(outgoing, now, GROUP)
-        text = envelope_of(outgoing.message, outgoing.expires, due)
+        due, timing = _timing(outgoing, now, KOMBU_MESSAGE_GROUP)
+        text = encode_envelope(outgoing.message, outgoing.expires, due)
         body = base64.b64encode(text.encode()).decode() if self.as_base64 else text
         return {"MessageBody": body, "MessageAttributes": {}, **timing}

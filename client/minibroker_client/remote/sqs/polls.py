@@ -14,7 +14,7 @@ from queue import Empty, SimpleQueue
 
 from ..driver import Leased
 
-PATIENCE = 1.0
+ABANDONED_POLL_TIMEOUT = 1.0
 """Seconds to wait for an abandoned poll to return with messages that were just requeued."""
 
 
@@ -22,24 +22,24 @@ class Poll:
     """One long poll. `results` receives the outcome, or `None` if the caller is interrupted."""
 
     def __init__(self) -> None:
-        self.answers: SimpleQueue[list[Leased] | BaseException | None] = SimpleQueue()
-        self.left = False
+        self.results: SimpleQueue[list[Leased] | BaseException | None] = SimpleQueue()
+        self.abandoned = False
         """Whether the caller has stopped waiting for the result."""
         self.awaited = False
         """Whether `wait_for_abandoned` has already waited for this poll."""
-        self.over = threading.Event()
+        self.finished = threading.Event()
 
 
 class Polls:
     """The long polls of one connection. Thread-safe, and safe to call from a signal handler."""
 
-    def __init__(self, give_back: Callable[[list[Leased]], object]) -> None:
+    def __init__(self, requeue: Callable[[list[Leased]], object]) -> None:
         """Store `requeue`, which is called with the messages that an abandoned poll receives."""
-        self._give_back = give_back
+        self._requeue = requeue
         self._lock = threading.RLock()
         self._polls: list[Poll] = []
 
-    def ask(self, receive: Callable[[], list[Leased]]) -> list[Leased]:
+    def poll(self, receive: Callable[[], list[Leased]]) -> list[Leased]:
         """Run `receive` in a thread and return its messages, or an empty list if interrupted."""
         poll = Poll()
         self._polls.append(poll)
@@ -49,10 +49,10 @@ class Polls:
         thread.start()
         answer = None
         try:
-            answer = poll.answers.get()
+            answer = poll.results.get()
         finally:
             if answer is None:
-                self._leave(poll)
+                self._abandon(poll)
         if isinstance(answer, BaseException):
             raise answer
         return answer or []
@@ -64,34 +64,34 @@ class Polls:
         except BaseException as error:  # noqa: BLE001 -- re-raised in the waiting thread
             answer = error
         with self._lock:
-            poll.answers.put(answer)
-            left = poll.left
-        if left:
-            self._return(poll)
+            poll.results.put(answer)
+            abandoned = poll.abandoned
+        if abandoned:
+            self._requeue_results(poll)
         self._polls.remove(poll)
-        poll.over.set()
+        poll.finished.set()
 
-    def _leave(self, poll: Poll) -> None:
+    def _abandon(self, poll: Poll) -> None:
         with self._lock:
-            poll.left = True
-        self._return(poll)
+            poll.abandoned = True
+        self._requeue_results(poll)
 
-    def _return(self, poll: Poll) -> None:
+    def _requeue_results(self, poll: Poll) -> None:
         """Requeue the messages that an abandoned poll has received."""
         with suppress(Empty):
             while True:
-                answer = poll.answers.get_nowait()
+                answer = poll.results.get_nowait()
                 if isinstance(answer, list) and answer:
-                    self._give_back(answer)
+                    self._requeue(answer)
 
     def interrupt(self) -> None:
         """Make all waiting callers return an empty list."""
         for poll in list(self._polls):
-            poll.answers.put(None)
+            poll.results.put(None)
 
-    def settle(self) -> None:
+    def wait_for_abandoned(self) -> None:
         """Wait briefly for abandoned polls, which may have received a message just requeued."""
         for poll in list(self._polls):
-            if poll.left and not poll.awaited:
+            if poll.abandoned and not poll.awaited:
                 poll.awaited = True  # wait only once: the poll also requeues later messages
-                poll.over.wait(PATIENCE)
+                poll.finished.wait(ABANDONED_POLL_TIMEOUT)

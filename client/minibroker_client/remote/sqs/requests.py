@@ -12,12 +12,14 @@ from typing import Any
 
 from ..driver import DriverError
 
-GONE = frozenset({"AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist"})
-BUSY = frozenset({"OverLimit", "RequestThrottled", "ThrottlingException", "KmsThrottled"})
-FORBIDDEN = frozenset({"AccessDenied", "AccessDeniedException"})
-PAUSES = (0.05, 0.1, 0.2, 0.4, 0.8, 1.6)
+QUEUE_MISSING_CODES = frozenset({"AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist"})
+THROTTLING_CODES = frozenset(
+    {"OverLimit", "RequestThrottled", "ThrottlingException", "KmsThrottled"}
+)
+ACCESS_DENIED_CODES = frozenset({"AccessDenied", "AccessDeniedException"})
+RETRY_DELAYS = (0.05, 0.1, 0.2, 0.4, 0.8, 1.6)
 """Seconds to wait before each retry."""
-NEW = 2.0
+NEW_QUEUE_GRACE_PERIOD = 2.0
 """Seconds for which a missing queue is assumed to be still under creation."""
 
 
@@ -37,32 +39,32 @@ class Requests:
         self._errors = errors
         self._new: dict[str, float] = {}
 
-    def expect(self, name: str) -> None:
+    def mark_new(self, name: str) -> None:
         """Record that a queue may have just been created, so that "not found" is retried."""
-        self._new[name] = time.monotonic() + NEW
+        self._new[name] = time.monotonic() + NEW_QUEUE_GRACE_PERIOD
 
-    def expect_no_more(self, name: str) -> None:
+    def unmark_new(self, name: str) -> None:
         """Stop treating a queue as new, so that "not found" is final."""
         self._new.pop(name, None)
 
-    def ask(self, function: Callable[..., Any], **arguments: Any) -> Any:
+    def call(self, function: Callable[..., Any], **arguments: Any) -> Any:
         """Make a request, retrying while SQS is throttling or a new queue is not available yet.
 
         Raises:
             QueueGone: The queue does not exist.
             DriverError: The request failed for another reason.
         """
-        pauses = iter(PAUSES)
+        pauses = iter(RETRY_DELAYS)
         while True:
             try:
                 return function(**arguments)
             except self._errors.ClientError as error:
                 code = error.response.get("Error", {}).get("Code")
                 pause = next(pauses, None)
-                if code in GONE and (pause is None or not self._is_new(arguments)):
+                if code in QUEUE_MISSING_CODES and (pause is None or not self._is_new(arguments)):
                     raise QueueGone(str(error)) from error
-                if pause is None or code not in GONE | BUSY:
-                    kind = Forbidden if code in FORBIDDEN else DriverError
+                if pause is None or code not in QUEUE_MISSING_CODES | THROTTLING_CODES:
+                    kind = Forbidden if code in ACCESS_DENIED_CODES else DriverError
                     raise kind(f"SQS: {error}") from error
             except self._errors.BotoCoreError as error:
                 raise DriverError(f"SQS: {error}") from error
@@ -72,7 +74,7 @@ class Requests:
         name = arguments.get("QueueName") or arguments.get("QueueUrl", "").rpartition("/")[2]
         return self._new.get(name, 0.0) > time.monotonic()
 
-    def ask_for_each(
+    def call_batch(
         self, function: Callable[..., Any], url: str, entries: Sequence[dict[str, Any]]
     ) -> list[dict[str, Any]]:
         """Make a batch request, retrying the entries that failed through a fault of SQS.
@@ -80,8 +82,8 @@ class Requests:
         Returns the failure records of the entries that failed through the sender's fault.
         """
         failed: list[dict[str, Any]] = []
-        for pause in (*PAUSES, None):
-            found = self.ask(function, QueueUrl=url, Entries=entries).get("Failed", ())
+        for pause in (*RETRY_DELAYS, None):
+            found = self.call(function, QueueUrl=url, Entries=entries).get("Failed", ())
             again = {each["Id"] for each in found if not each.get("SenderFault", True)}
             failed += [each for each in found if each["Id"] not in again]
             entries = [entry for entry in entries if entry["Id"] in again]
@@ -89,11 +91,11 @@ class Requests:
                 break
             if pause is None:
                 first = next(each for each in found if each["Id"] in again)
-                raise DriverError(reason_of(first))
+                raise DriverError(failure_reason(first))
             time.sleep(pause)
         return failed
 
 
-def reason_of(failure: dict[str, Any]) -> str:
+def failure_reason(failure: dict[str, Any]) -> str:
     """Format the failure record of a batch entry as an error message."""
     return f"SQS: {failure.get('Code')}: {failure.get('Message')}"

@@ -12,53 +12,53 @@ from typing import Any
 
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
-from ..deduplication import name_of, note_leased
+from ..deduplication import deduplication_id, record_leased_ids
 from ..driver import MIB, Features, Leased, Outgoing, Put, QueueInfo, Refused, TopologyStore
-from ..facts import LocalFacts
 from ..shared import (
-    by_queue,
-    grouped,
+    group_by,
+    group_by_queue,
+    import_optional,
     in_batches,
-    needed,
-    prefix_of_names,
     purge_by_leasing,
+    queue_name_prefix,
     tls_options,
     wall_clock,
 )
+from ..topology import LocalTopology
 from ..transport import RemoteTransport
 from .messages import (
     FIFO,
-    LONGEST_LEASE,
-    KombuForm,
+    MAX_VISIBILITY_TIMEOUT,
+    KombuFormat,
     Receipt,
-    entry_of,
+    decode_message,
+    encode_entry,
     fifo_id,
-    leased_of,
     queue_name,
 )
 from .polls import Polls
-from .requests import Forbidden, QueueGone, Requests, reason_of
-from .tags import Tags
+from .requests import Forbidden, QueueGone, Requests, failure_reason
+from .tags import TopologyTags
 
-AT_ONCE = 10
+MAX_BATCH_SIZE = 10
 """The maximum number of messages per request."""
 RETENTION = 1_209_600
 """The retention period of new queues, in seconds: 14 days, the SQS maximum."""
-SHORTEST_RETENTION = 60
+MIN_RETENTION = 60
 """The shortest retention period that a queue created elsewhere can have, in seconds."""
-ANSWER = 10
+REQUEST_TIMEOUT = 10
 """Seconds to wait for a reply, in addition to the duration of a long poll."""
-MOST_BYTES = MIB
+MAX_BATCH_BYTES = MIB
 """The maximum total size of the messages in one request, in bytes."""
 FEATURES = Features(
     fenced=False,
     wake_up=True,
     longest_wait=20.0,
     max_message_size=MIB,
-    batch=AT_ONCE,
+    batch=MAX_BATCH_SIZE,
     refresh=5.0,
 )
-SYSTEM = ["ApproximateReceiveCount", "ApproximateFirstReceiveTimestamp"]
+SYSTEM_ATTRIBUTES = ["ApproximateReceiveCount", "ApproximateFirstReceiveTimestamp"]
 
 
 @with_old_names(DRIVER_NAMES)
@@ -80,19 +80,21 @@ class SQSDriver:
         - `envelope`, and with it Kombu's `queue_name_prefix`, `sqs_base64_encoding` and
           `visibility_timeout`.
         """
-        boto3 = needed("boto3", "sqs")
-        errors = needed("botocore.exceptions", "sqs")
+        boto3 = import_optional("boto3", "sqs")
+        errors = import_optional("botocore.exceptions", "sqs")
         self._requests = Requests(errors)
         options = address.options
         self.lease_seconds = float(options.get("lease", 30))
-        if not 1 <= self.lease_seconds <= LONGEST_LEASE:
+        if not 1 <= self.lease_seconds <= MAX_VISIBILITY_TIMEOUT:
             raise ValueError(
-                f"lease must be 1 to {LONGEST_LEASE} seconds, not {self.lease_seconds:g}"
+                f"lease must be 1 to {MAX_VISIBILITY_TIMEOUT} seconds, not {self.lease_seconds:g}"
             )
-        self.kombu = KombuForm.of(options)
-        self.prefix = prefix_of_names(address)
+        self.kombu = KombuFormat.from_options(options)
+        self.prefix = queue_name_prefix(address)
         predefined = options.get("predefined_queues") or {}
-        self.places = {name: each["url"] for name, each in predefined.items() if "url" in each}
+        self.predefined_urls = {
+            name: each["url"] for name, each in predefined.items() if "url" in each
+        }
         """The URLs of predefined queues, which need no lookup."""
         known: dict[str, Any] = next(iter(predefined.values()), {})
         self.creates = bool(options.get("create", not predefined))
@@ -100,13 +102,13 @@ class SQSDriver:
         self.urls: dict[str, str] = {}
         self._retention: dict[str, int] = {}
         """The cached retention period of each queue, in seconds."""
-        self._turn = 0
-        self._polls = Polls(self._return)
+        self._round_robin = 0
+        self._polls = Polls(self._requeue)
         endpoint = _endpoint(address)
-        verify, own_certificate = for_boto(address)
-        self._config = needed("botocore.config", "sqs").Config(
-            connect_timeout=address.connect_timeout or ANSWER,
-            read_timeout=ANSWER,
+        verify, own_certificate = boto_tls_options(address)
+        self._config = import_optional("botocore.config", "sqs").Config(
+            connect_timeout=address.connect_timeout or REQUEST_TIMEOUT,
+            read_timeout=REQUEST_TIMEOUT,
             retries={"max_attempts": 2, "mode": "standard"},
             client_cert=own_certificate,
         )
@@ -126,20 +128,20 @@ class SQSDriver:
         except errors.BotoCoreError as error:
             raise ValueError(f"sqs:// {error}") from error
         prefix = self.prefix if self.kombu is None else self.kombu.queue_name("", self.prefix)
-        self.topology: TopologyStore = Tags(self._requests, self.client, prefix)
+        self.topology: TopologyStore = TopologyTags(self._requests, self.client, prefix)
         if not self.creates:
-            self.topology = LocalFacts.of((endpoint, address.userid, self.prefix))
+            self.topology = LocalTopology.for_endpoint((endpoint, address.userid, self.prefix))
 
     @cached_property
     def _polling(self) -> Any:
         """A second client for long polls, with a longer read timeout."""
-        waits = type(self._config)(read_timeout=FEATURES.longest_wait + ANSWER)
+        waits = type(self._config)(read_timeout=FEATURES.longest_wait + REQUEST_TIMEOUT)
         return self._new_client(config=self._config.merge(waits))
 
-    def _ask_of(self, queue: str, function: Any, **arguments: Any) -> Any:
+    def _call_for_queue(self, queue: str, function: Any, **arguments: Any) -> Any:
         """Make a request for a queue. Returns `None` if the queue no longer exists."""
         try:
-            return self._requests.ask(function, QueueUrl=self._url(queue), **arguments)
+            return self._requests.call(function, QueueUrl=self._url(queue), **arguments)
         except QueueGone:
             self.urls.pop(queue, None)
             return None
@@ -153,14 +155,14 @@ class SQSDriver:
 
     def register_queue(self, queue: QueueInfo) -> None:
         """Mark the queue as possibly new, because SQS needs a moment to make it available."""
-        self._requests.expect(self._name(queue.name))
+        self._requests.mark_new(self._name(queue.name))
 
     def declare(self, queue: QueueInfo) -> None:
         """Create the queue. An existing queue is not changed."""
         if not self.creates:
             return
         name = self._name(queue.name)
-        self._requests.expect_no_more(name)
+        self._requests.unmark_new(name)
         visibility = int(self.lease_seconds) if self.kombu is None else self.kombu.visibility
         attributes = {
             "VisibilityTimeout": str(visibility),
@@ -172,27 +174,27 @@ class SQSDriver:
             self._url(queue.name)
         except QueueGone:
             create = self.client.create_queue
-            made = self._requests.ask(create, QueueName=name, Attributes=attributes)
+            made = self._requests.call(create, QueueName=name, Attributes=attributes)
             self.urls[queue.name] = made["QueueUrl"]
-            self._requests.expect(name)
+            self._requests.mark_new(name)
 
     def _url(self, queue: str) -> str:
         """Return a queue's URL. Raises `QueueGone` if the queue does not exist."""
-        url: str | None = self.urls.get(queue) or self.places.get(queue)
+        url: str | None = self.urls.get(queue) or self.predefined_urls.get(queue)
         if url is None:
-            found = self._requests.ask(self.client.get_queue_url, QueueName=self._name(queue))
+            found = self._requests.call(self.client.get_queue_url, QueueName=self._name(queue))
             url = self.urls[queue] = str(found["QueueUrl"])
         return url
 
     def delete(self, queue: str) -> None:
         """Delete the queue. SQS takes up to a minute, during which it cannot be recreated."""
         if self.creates:
-            self._ask_of(queue, self.client.delete_queue)
+            self._call_for_queue(queue, self.client.delete_queue)
         self.forget(queue)
 
     def forget(self, queue: str) -> None:
         """Drop the queue's cached URL and retention period."""
-        self._requests.expect_no_more(self._name(queue))
+        self._requests.unmark_new(self._name(queue))
         self.urls.pop(queue, None)
         self._retention.pop(queue, None)
 
@@ -202,12 +204,12 @@ class SQSDriver:
 
     def _attribute(self, queue: str, name: str) -> int:
         """Return a numeric queue attribute, or 0 if the queue does not exist."""
-        found = self._ask_of(queue, self.client.get_queue_attributes, AttributeNames=[name])
+        found = self._call_for_queue(queue, self.client.get_queue_attributes, AttributeNames=[name])
         return 0 if found is None else int(found["Attributes"][name])
 
     def purge(self, queue: str) -> int:
         """Receive and delete the ready messages. PurgeQueue would also delete leased ones."""
-        return purge_by_leasing(self, queue, AT_ONCE)
+        return purge_by_leasing(self, queue, MAX_BATCH_SIZE)
 
     # -- Messages
 
@@ -215,60 +217,62 @@ class SQSDriver:
         """Send the messages with SendMessageBatch, in order within each queue."""
         refused: list[Refused] = []
         now = wall_clock()
-        for queue, places in grouped(range(len(batch)), lambda place: batch[place].queue).items():
+        for queue, indexes in group_by(range(len(batch)), lambda place: batch[place].queue).items():
             entries = []
-            for place in places:
-                entry = {"Id": str(place), **self._entry_of(batch[place], now)}
-                if reason := self._why_no_delay(queue, batch[place].delay // 1000):
-                    refused.append(Refused(place, reason))
-                elif _bytes_of(entry) > MOST_BYTES:
+            for index in indexes:
+                entry = {"Id": str(index), **self._encode_entry(batch[index], now)}
+                if reason := self._check_delay(queue, batch[index].delay // 1000):
+                    refused.append(Refused(index, reason))
+                elif _entry_size(entry) > MAX_BATCH_BYTES:
                     reason = (
-                        f"the message with its attributes exceeds the SQS limit of {MOST_BYTES} "
+                        f"the message with its attributes exceeds the SQS limit of {MAX_BATCH_BYTES} "
                         "bytes"
                     )
-                    refused.append(Refused(place, reason))
+                    refused.append(Refused(index, reason))
                 else:
                     entries.append(entry)
-            for some in _in_tens(entries):
-                refused += self._send(queue, some)
+            for chunk in _split_into_batches(entries):
+                refused += self._send(queue, chunk)
         return Put(refused=refused)
 
-    def _entry_of(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
-        entry = (entry_of if self.kombu is None else self.kombu.entry_of)(outgoing, now)
+    def _encode_entry(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
+        entry = (encode_entry if self.kombu is None else self.kombu.encode_entry)(outgoing, now)
         if outgoing.queue.endswith(FIFO):  # SQS drops a repeated ID within five minutes
-            name = name_of(outgoing.message) if self.deduplicates else secrets.token_hex(16)
+            name = (
+                deduplication_id(outgoing.message) if self.deduplicates else secrets.token_hex(16)
+            )
             entry["MessageDeduplicationId"] = fifo_id(name)
         return entry
 
-    def _why_no_delay(self, queue: str, seconds: int) -> str | None:
+    def _check_delay(self, queue: str, seconds: int) -> str | None:
         """Return an error message if a delay would outlast the queue's retention, else `None`."""
-        if seconds < SHORTEST_RETENTION:
+        if seconds < MIN_RETENTION:
             return None
         if queue not in self._retention:
             self._retention[queue] = RETENTION
             with suppress(Forbidden):
                 self._retention[queue] = self._attribute(queue, "MessageRetentionPeriod")
-        kept = self._retention[queue]
-        if not kept or seconds < kept:
+        retention = self._retention[queue]
+        if not retention or seconds < retention:
             return None
         return (
-            f"SQS deletes messages in queue {queue!r} after {kept} s, so a delay of {seconds} "
+            f"SQS deletes messages in queue {queue!r} after {retention} s, so a delay of {seconds} "
             "s is too long"
         )
 
     def _send(self, queue: str, entries: list[dict[str, Any]]) -> list[Refused]:
-        failed = self._ask_for_each(queue, self.client.send_message_batch, entries)
+        failed = self._call_batch(queue, self.client.send_message_batch, entries)
         if failed is None:
             reason = f"queue {queue!r} does not exist in SQS"
             return [Refused(int(entry["Id"]), reason) for entry in entries]
-        return [Refused(int(each["Id"]), reason_of(each)) for each in failed]
+        return [Refused(int(each["Id"]), failure_reason(each)) for each in failed]
 
-    def _ask_for_each(
+    def _call_batch(
         self, queue: str, function: Any, entries: list[dict[str, Any]]
     ) -> list[dict[str, Any]] | None:
         """Make a batch request and return its failures, or `None` if the queue does not exist."""
         try:
-            return self._requests.ask_for_each(function, self._url(queue), entries)
+            return self._requests.call_batch(function, self._url(queue), entries)
         except QueueGone:
             self.urls.pop(queue, None)
             return None
@@ -276,56 +280,60 @@ class SQSDriver:
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Short-poll every queue. If all are empty, long-poll one, chosen round-robin."""
         if wait <= 0:
-            return [each for queue, most in wanted for each in self._receive_surely(queue, most)]
+            return [
+                each
+                for queue, limit in wanted
+                for each in self._receive_with_fallback(queue, limit)
+            ]
         single = len(wanted) == 1 and wait >= 1
         if not single:
-            leased = [each for queue, most in wanted for each in self._receive(queue, most, 0)]
+            leased = [each for queue, limit in wanted for each in self._receive(queue, limit, 0)]
             if leased:
                 return leased
         if wait < 1:  # a long poll takes at least one second
             time.sleep(min(wait, 0.05))
             return []
-        self._turn += 1
-        queue, most = wanted[self._turn % len(wanted)]
+        self._round_robin += 1
+        queue, limit = wanted[self._round_robin % len(wanted)]
         seconds = int(wait) if single else 1
-        return self._polls.ask(lambda: self._receive(queue, most, seconds))
+        return self._polls.poll(lambda: self._receive(queue, limit, seconds))
 
     def interrupt(self) -> None:
         """Make a `lease` call that is waiting for a long poll return."""
         self._polls.interrupt()
 
-    def _receive_surely(self, queue: str, most: int) -> list[Leased]:
+    def _receive_with_fallback(self, queue: str, limit: int) -> list[Leased]:
         """Receive ready messages, and use a long poll if the queue is not really empty.
 
         A short poll only samples some of the SQS servers.
         """
-        found = self._receive(queue, most, 0)
+        found = self._receive(queue, limit, 0)
         with suppress(Forbidden):
             if not found and self.size(queue):
-                return self._receive(queue, most, 1)
+                return self._receive(queue, limit, 1)
         return found
 
-    def _receive(self, queue: str, most: int, seconds: int) -> list[Leased]:
+    def _receive(self, queue: str, limit: int, seconds: int) -> list[Leased]:
         leased: list[Leased] = []
-        while len(leased) < most:
-            asked = min(AT_ONCE, most - len(leased))
+        while len(leased) < limit:
+            asked = min(MAX_BATCH_SIZE, limit - len(leased))
             received = time.monotonic()
-            answer = self._ask_of(
+            answer = self._call_for_queue(
                 queue,
                 (self._polling if seconds else self.client).receive_message,
                 MaxNumberOfMessages=asked,
                 WaitTimeSeconds=0 if leased else seconds,
                 VisibilityTimeout=int(self.lease_seconds),
-                MessageSystemAttributeNames=SYSTEM,
+                MessageSystemAttributeNames=SYSTEM_ATTRIBUTES,
                 MessageAttributeNames=["All"],
             )
             found = () if answer is None else answer.get("Messages", ())
             for each in found:
-                some = leased_of(queue, each)
-                leased.append(some._replace(token=Receipt.of(some.token, received)))
+                lease = decode_message(queue, each)
+                leased.append(lease._replace(token=Receipt.create(lease.token, received)))
             if len(found) < asked:
                 break
-        note_leased(leased)
+        record_leased_ids(leased)
         return leased
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
@@ -334,11 +342,11 @@ class SQSDriver:
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Requeue the messages by setting their visibility timeout to zero or to the delay."""
-        self._return(leases, delay)
+        self._requeue(leases, delay)
         if not delay:
-            self._polls.settle()
+            self._polls.wait_for_abandoned()
 
-    def _return(self, leases: Sequence[Leased], delay: int = 0) -> None:
+    def _requeue(self, leases: Sequence[Leased], delay: int = 0) -> None:
         self._settle(self.client.change_message_visibility_batch, leases, -(-delay // 1000))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
@@ -347,23 +355,25 @@ class SQSDriver:
         return self._settle(change, leases, self.lease_seconds)
 
     def _settle(
-        self, function: Any, leases: Sequence[Leased], hidden: float | None = None
+        self, function: Any, leases: Sequence[Leased], visibility_timeout: float | None = None
     ) -> list[Leased]:
         """Delete messages or change their visibility timeout, and return the lost leases."""
         now = time.monotonic()
-        lost = [each for each in leases if each.token.ends <= now]
-        held = [each for each in leases if each.token.ends > now]
-        for queue, mine in by_queue(held).items():
-            for some in in_batches(mine, AT_ONCE):
+        lost = [each for each in leases if each.token.deadline <= now]
+        held = [each for each in leases if each.token.deadline > now]
+        for queue, group in group_by_queue(held).items():
+            for batch in in_batches(group, MAX_BATCH_SIZE):
                 entries: list[dict[str, Any]] = [
-                    {"Id": str(place), "ReceiptHandle": each.token.handle}
-                    for place, each in enumerate(some)
+                    {"Id": str(index), "ReceiptHandle": each.token.handle}
+                    for index, each in enumerate(batch)
                 ]
-                if hidden is not None:
-                    for entry, each in zip(entries, some, strict=True):
-                        entry["VisibilityTimeout"] = each.token.seconds(hidden, now)
-                failed = self._ask_for_each(queue, function, entries) or ()
-                lost += [some[int(each["Id"])] for each in failed]
+                if visibility_timeout is not None:
+                    for entry, each in zip(entries, batch, strict=True):
+                        entry["VisibilityTimeout"] = each.token.visibility_timeout(
+                            visibility_timeout, now
+                        )
+                failed = self._call_batch(queue, function, entries) or ()
+                lost += [batch[int(each["Id"])] for each in failed]
         return lost
 
     def close(self) -> None:
@@ -373,7 +383,7 @@ class SQSDriver:
             self._polling.close()
 
 
-def for_boto(address: Address) -> tuple[str | bool | None, Any]:
+def boto_tls_options(address: Address) -> tuple[str | bool | None, Any]:
     """Convert the address's TLS options to boto3's `verify` and `client_cert` values."""
     given = tls_options(address)
     own, key = given.get("certfile"), given.get("keyfile")
@@ -381,26 +391,26 @@ def for_boto(address: Address) -> tuple[str | bool | None, Any]:
     return verify, (own, key) if own and key else own
 
 
-def _bytes_of(entry: dict[str, Any]) -> int:
+def _entry_size(entry: dict[str, Any]) -> int:
     size = len(entry["MessageBody"].encode())
     for name, value in entry["MessageAttributes"].items():
         size += len(name) + len("String") + len(value["StringValue"].encode())
     return size
 
 
-def _in_tens(entries: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+def _split_into_batches(entries: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
     """Split entries into batches within the count and size limits of one request."""
-    some: list[dict[str, Any]] = []
+    batch: list[dict[str, Any]] = []
     size = 0
     for entry in entries:
-        more = _bytes_of(entry)
-        if some and (len(some) == AT_ONCE or size + more > MOST_BYTES):
-            yield some
-            some, size = [], 0
-        some.append(entry)
+        more = _entry_size(entry)
+        if batch and (len(batch) == MAX_BATCH_SIZE or size + more > MAX_BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(entry)
         size += more
-    if some:
-        yield some
+    if batch:
+        yield batch
 
 
 def _endpoint(address: Address) -> str | None:

@@ -18,20 +18,20 @@ from typing import Any
 
 from .requests import QueueGone, Requests
 
-ROOM = 50
-LONGEST = 256
-PAGE = 1000
+MAX_TAGS_PER_QUEUE = 50
+MAX_TAG_LENGTH = 256
+PAGE_SIZE = 1000
 """The number of queues per ListQueues response."""
 
 
-class Tags:
+class TopologyTags:
     """The topology store for one prefix."""
 
     def __init__(self, requests: Requests, client: Any, prefix: str) -> None:
         self._requests = requests
         self._client = client
         self._name = f"{prefix}minibroker-facts"
-        self._made: set[str] = set()
+        self._created: set[str] = set()
         """The URLs of queues created by this client, which ListQueues may not return yet."""
 
     def version(self) -> object:
@@ -40,72 +40,79 @@ class Tags:
 
     def load(self) -> dict[str, str]:
         """Return all topology entries. Unrelated tags are ignored."""
-        return {key: value for tags in self._all().values() for key, value in _read(tags).items()}
+        return {
+            key: value
+            for tags in self._all_tags().values()
+            for key, value in _decode_entries(tags).items()
+        }
 
-    def _all(self) -> dict[str, dict[str, str]]:
+    def _all_tags(self) -> dict[str, dict[str, str]]:
         """Return the tags of each topology queue, by queue URL."""
         pages = self._client.get_paginator("list_queues").paginate(
-            QueueNamePrefix=self._name, PaginationConfig={"PageSize": PAGE}
+            QueueNamePrefix=self._name, PaginationConfig={"PageSize": PAGE_SIZE}
         )
-        there = self._requests.ask(pages.build_full_result).get("QueueUrls", ())
-        return {url: self._tags_of(url) for url in sorted({*there, *self._made})}
+        listed = self._requests.call(pages.build_full_result).get("QueueUrls", ())
+        return {url: self._tags_of(url) for url in sorted({*listed, *self._created})}
 
     def _tags_of(self, url: str) -> dict[str, str]:
         try:
-            found = self._requests.ask(self._client.list_queue_tags, QueueUrl=url)
+            found = self._requests.call(self._client.list_queue_tags, QueueUrl=url)
         except QueueGone:  # just deleted
-            self._made.discard(url)
+            self._created.discard(url)
             return {}
         tags: dict[str, str] = found.get("Tags", {})
         return tags
 
     def add(self, key: str, value: str) -> str:
         """Add an entry unless its key exists, and return the stored value."""
-        queues = self._all()
+        queues = self._all_tags()
         for tags in queues.values():
-            there = _read(tags).get(key)
-            if there is not None:
-                return there
-        parts = _written(key, value)
-        url = next((url for url, tags in queues.items() if len(tags) + len(parts) <= ROOM), None)
+            stored = _decode_entries(tags).get(key)
+            if stored is not None:
+                return stored
+        parts = _encode_entry(key, value)
+        url = next(
+            (url for url, tags in queues.items() if len(tags) + len(parts) <= MAX_TAGS_PER_QUEUE),
+            None,
+        )
         if url is None:
             name = f"{self._name}-{len(queues)}"
-            url = self._requests.ask(self._client.create_queue, QueueName=name)["QueueUrl"]
-            self._requests.expect(name)
-            self._made.add(url)
-        self._requests.ask(self._client.tag_queue, QueueUrl=url, Tags=parts)
+            url = self._requests.call(self._client.create_queue, QueueName=name)["QueueUrl"]
+            self._requests.mark_new(name)
+            self._created.add(url)
+        self._requests.call(self._client.tag_queue, QueueUrl=url, Tags=parts)
         return value
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove the entries with the given keys."""
-        marks = {_mark(key) for key in keys}
-        for url, tags in self._all().items():
-            gone = [tag for tag in tags if tag.partition(".")[0] in marks]
+        digests = {_key_digest(key) for key in keys}
+        for url, tags in self._all_tags().items():
+            gone = [tag for tag in tags if tag.partition(".")[0] in digests]
             if gone:
-                self._requests.ask(self._client.untag_queue, QueueUrl=url, TagKeys=gone)
+                self._requests.call(self._client.untag_queue, QueueUrl=url, TagKeys=gone)
 
 
-def _mark(key: str) -> str:
+def _key_digest(key: str) -> str:
     return hashlib.sha256(key.encode()).hexdigest()[:24]
 
 
-def _written(key: str, value: str) -> dict[str, str]:
+def _encode_entry(key: str, value: str) -> dict[str, str]:
     packed = zlib.compress(json.dumps([key, value]).encode(), 9)
     text = base64.urlsafe_b64encode(packed).decode()
-    parts = [text[start : start + LONGEST] for start in range(0, len(text), LONGEST)]
-    return {f"{_mark(key)}.{place}": part for place, part in enumerate(parts)}
+    parts = [text[start : start + MAX_TAG_LENGTH] for start in range(0, len(text), MAX_TAG_LENGTH)]
+    return {f"{_key_digest(key)}.{index}": part for index, part in enumerate(parts)}
 
 
-def _read(tags: dict[str, str]) -> dict[str, str]:
+def _decode_entries(tags: dict[str, str]) -> dict[str, str]:
     texts: dict[str, dict[int, str]] = {}
     for tag, part in tags.items():
-        mark, _, place = tag.partition(".")
-        if place.isdecimal():
-            texts.setdefault(mark, {})[int(place)] = part
-    facts = {}
+        digest, _, index = tag.partition(".")
+        if index.isdecimal():
+            texts.setdefault(digest, {})[int(index)] = part
+    entries = {}
     for parts in texts.values():
-        text = "".join(parts[place] for place in sorted(parts))
+        text = "".join(parts[index] for index in sorted(parts))
         with suppress(ValueError, zlib.error):  # partly written, or an unrelated tag
             key, value = json.loads(zlib.decompress(base64.urlsafe_b64decode(text)))
-            facts[key] = value
-    return facts
+            entries[key] = value
+    return entries

@@ -47,14 +47,14 @@ def time(monkeypatch: pytest.MonkeyPatch) -> Time:
 def test_the_server_time_is_taken_as_the_midpoint_of_the_request(ahead: int) -> None:
     there = datetime.fromtimestamp((HERE + 100 + ahead) / 1000, UTC)
     clock = ServerClock()
-    clock.ask(client_saying({"localTime": there}))
-    assert clock.ahead == ahead
+    clock.sync(client_saying({"localTime": there}))
+    assert clock.offset_ms == ahead
     assert clock.now() == HERE + 200 + ahead
 
 
 def test_the_offset_is_zero_if_the_server_reports_no_time() -> None:
     clock = ServerClock()
-    clock.ask(client_saying({}))
+    clock.sync(client_saying({}))
     assert clock.now() == HERE + 200
 
 
@@ -71,8 +71,8 @@ def test_the_clock_resyncs_periodically_and_after_a_local_clock_jump(
     time: Time, step: int, seconds: float, is_doubtful: bool
 ) -> None:
     clock = ServerClock()
-    assert clock.is_doubtful
+    assert clock.needs_sync
     time.asked = [HERE, HERE + 200]
-    clock.ask(client_saying({}))
+    clock.sync(client_saying({}))
     time.step, time.monotonic_seconds = step, seconds
-    assert clock.is_doubtful == is_doubtful
+    assert clock.needs_sync == is_doubtful

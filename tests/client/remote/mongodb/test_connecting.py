@@ -12,8 +12,8 @@ from pymongo.monitoring import CommandListener
 
 from minibroker_client import exceptions
 from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.mongodb import MongoDriver, transport
+from minibroker_client.remote.topology import entity_key
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
@@ -106,9 +106,9 @@ def test_majority_writes_and_primary_reads_override_the_url(
     options = {**address.options, **options}
     driver = MongoDriver(replace(address, query=query, options=options))
     declare(driver)
-    driver.topology.add(key_of("q", "q"), "{}")
+    driver.topology.add(entity_key("q", "q"), "{}")
     driver.topology.load()
-    driver.topology.remove([key_of("q", "q")])
+    driver.topology.remove([entity_key("q", "q")])
     put(driver, b"1", b"2", b"3")
     held = lease(driver, 1) + lease(driver, 2)
     driver.renew(held)

@@ -57,7 +57,7 @@ def test_leasing_does_not_scan_delayed_leased_or_waiting_messages(
 def test_bulk_changes_are_split_into_bounded_batches(
     driver: MongoDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mongodb_driver, "AT_ONCE", 2)
+    monkeypatch.setattr(mongodb_driver, "UPDATE_BATCH_SIZE", 2)
     five = [b"%d" % number for number in range(5)]
     database = driver.messages.database
     put(driver, *five)

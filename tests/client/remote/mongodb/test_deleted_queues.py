@@ -13,8 +13,8 @@ import pytest
 from bson import ObjectId
 
 from minibroker_client import exceptions
-from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.mongodb import mongodb_driver, transport
+from minibroker_client.remote.topology import entity_key
 
 from ...transport.side import Side
 from ..drivers import bodies, lease, outgoing, put
@@ -107,20 +107,20 @@ def test_deleting_a_long_queue_keeps_messages_published_after_a_redeclare(
     collection = f"t{secrets.token_hex(6)}"
     one, other = (opened(messages_collection=collection, **options) for _ in range(2))
     put(one, b"1", b"2", b"3", b"4", b"5")
-    one.clock.ahead += 60_000  # a minute later
-    other.clock.ahead += 120_000
-    coming = other.form.documents([outgoing(b"new")])
+    one.clock.offset_ms += 60_000  # a minute later
+    other.clock.offset_ms += 120_000
+    coming = other.format.documents([outgoing(b"new")])
     if options:
         coming[0]["_id"] = ObjectId.from_datetime(datetime.now(UTC) + timedelta(minutes=2))
     delete = one.messages.delete_many
 
     def declared_meanwhile(*arguments: Any) -> Any:
         if coming:
-            other.topology.add(key_of("q", "q"), "{}")
+            other.topology.add(entity_key("q", "q"), "{}")
             other.messages.insert_one(coming.pop())
         return delete(*arguments)
 
-    monkeypatch.setattr(mongodb_driver, "AT_ONCE", 2)
+    monkeypatch.setattr(mongodb_driver, "UPDATE_BATCH_SIZE", 2)
     monkeypatch.setattr(one.messages, "delete_many", declared_meanwhile)
     one.delete("q")
     assert bodies(lease(other)) == [b"new"]

@@ -7,7 +7,7 @@ import pytest
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Outgoing
-from minibroker_client.remote.mongodb.documents import document_of, leased_of
+from minibroker_client.remote.mongodb.documents import decode_document, encode_document
 
 FULL = Properties(
     content_type="text/plain", priority=9, correlation_id="c", type="t", headers={"a": [1, b"\xff"]}
@@ -22,8 +22,8 @@ def taken(document: dict[str, Any], count: int = 1) -> dict[str, Any]:
 
 
 def test_a_message_round_trips() -> None:
-    document = document_of(Outgoing("q", MESSAGE, 1234), 7, 5, NOW)
-    leased = leased_of(taken(document, 3))
+    document = encode_document(Outgoing("q", MESSAGE, 1234), 7, 5, NOW)
+    leased = decode_document(taken(document, 3))
     assert leased.message.properties == FULL
     assert (leased.message.exchange, leased.message.routing_key) == ("e", "k")
     assert leased.message.body == b"\x00\xff"
@@ -33,15 +33,15 @@ def test_a_message_round_trips() -> None:
 
 
 def test_a_new_document_is_ready_and_not_leased() -> None:
-    document = document_of(Outgoing("q", MESSAGE), 7, 5, NOW)
+    document = encode_document(Outgoing("q", MESSAGE), 7, 5, NOW)
     said = {name: document[name] for name in ("queue", "seq", "until", "token", "count")}
     assert said == {"queue": "q", "seq": 7, "until": 0, "token": "", "count": 0}
     assert "expires" not in document
-    assert leased_of(taken(document)).expires is None
+    assert decode_document(taken(document)).expires is None
 
 
 def test_a_delayed_document_is_not_ready_until_due() -> None:
-    assert document_of(Outgoing("q", MESSAGE, None, 500), 7, 5, NOW)["until"] == NOW + 500
+    assert encode_document(Outgoing("q", MESSAGE, None, 500), 7, 5, NOW)["until"] == NOW + 500
 
 
 @pytest.mark.parametrize(("priority", "order"), [(None, 0), (0, 0), (3, -3), (9, -5)])
@@ -49,17 +49,17 @@ def test_a_higher_priority_up_to_the_queues_highest_has_a_lower_order(
     priority: int | None, order: int
 ) -> None:
     message = Message("", "q", Properties(priority=priority), b"")
-    assert document_of(Outgoing("q", message), 7, 5, NOW)["order"] == order
+    assert encode_document(Outgoing("q", message), 7, 5, NOW)["order"] == order
 
 
 def test_properties_are_stored_as_readable_fields() -> None:
-    document = document_of(Outgoing("q", MESSAGE), 7, 5, NOW)
+    document = encode_document(Outgoing("q", MESSAGE), 7, 5, NOW)
     assert document["body"] == b"\x00\xff"
     assert (document["type"], document["content_type"]) == ("t", "text/plain")
 
 
 def test_two_documents_of_one_message_have_different_ids() -> None:
-    ids = {document_of(Outgoing("q", MESSAGE), 7, 5, NOW)["_id"] for _ in range(2)}
+    ids = {encode_document(Outgoing("q", MESSAGE), 7, 5, NOW)["_id"] for _ in range(2)}
     assert len(ids) == 2
 
 
@@ -68,7 +68,7 @@ def test_two_documents_of_one_message_have_different_ids() -> None:
 )
 def test_a_foreign_body_is_read_as_text(body: object, expected: str) -> None:
     document = {"_id": 1, "queue": "q", "body": body, "token": "mine", "type": "t", "n": 5}
-    leased = leased_of(document)
+    leased = decode_document(document)
     assert leased.message.body == expected.encode()
     assert leased.message.properties == Properties(content_type="text/plain", type="t")
     assert (leased.message.routing_key, leased.deliveries) == ("q", 0)
@@ -76,10 +76,10 @@ def test_a_foreign_body_is_read_as_text(body: object, expected: str) -> None:
 
 def test_a_foreign_document_may_set_its_content_type() -> None:
     document = {"_id": 1, "queue": "q", "body": "{}", "token": "t", "content_type": "x/y"}
-    assert leased_of(document).message.properties.content_type == "x/y"
+    assert decode_document(document).message.properties.content_type == "x/y"
 
 
 @pytest.mark.parametrize("expires", ["soon", {}, float("nan")])
 def test_an_invalid_expiry_time_is_ignored(expires: object) -> None:
     document = {"_id": 1, "queue": "q", "body": "x", "token": "t", "expires": expires}
-    assert leased_of(document).expires is None
+    assert decode_document(document).expires is None

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pymongo
 import pytest
 
-from minibroker_client.remote.mongodb.documents import hidden
+from minibroker_client.remote.mongodb.documents import hidden_queue_name
 
 from ....interop.needed import needed_module
 from ..kombu_peers import Contract, Peers, is_quiet, next_of
@@ -75,7 +75,9 @@ class TestOnMongoDB(Contract):
         side = peers.side()
         peers.kombu_sends("work")
         delivery = next_of(side, peers.queue)
-        assert [each["queue"] for each in database.messages.find()] == [hidden(peers.queue)]
+        assert [each["queue"] for each in database.messages.find()] == [
+            hidden_queue_name(peers.queue)
+        ]
         side.channel.nack(delivery.tag)
         assert next_of(side, peers.queue).redelivered
         side.channel.delete_queue(peers.queue)

@@ -122,7 +122,7 @@ def test_the_largest_accepted_message_can_be_leased_and_only_a_larger_one_is_rej
     def with_header(size: int) -> Outgoing:
         return outgoing(body, headers={"h": "x" * size})
 
-    room = 16 * MIB - len(bson.encode(driver.form.documents([with_header(0)])[0]))
+    room = 16 * MIB - len(bson.encode(driver.format.documents([with_header(0)])[0]))
     refused = driver.put([with_header(room), outgoing(b"small"), with_header(room - 1024)]).refused
     assert [each.place for each in refused] == [0]
     assert "exceeds MongoDB's document limit" in refused[0].reason

@@ -10,7 +10,7 @@ import pytest
 
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
-from minibroker_client.remote.nats.wire import APIError
+from minibroker_client.remote.nats.connection import APIError
 from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import NatsServer
@@ -149,7 +149,7 @@ def test_a_reset_with_unsent_data_is_detected_immediately(
     client, lost = driver._client, threading.Event()
 
     async def reset() -> None:
-        driver._wire.watchers.add(lost.set)
+        driver._wire.disconnect_callbacks.add(lost.set)
         client._pending.append(b"PING\r\n")
         client._pending_data_size += 6
         client._transport._io_reader.set_exception(ConnectionResetError("reset by peer"))

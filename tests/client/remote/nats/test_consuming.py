@@ -70,7 +70,7 @@ def test_a_lease_expires_locally_before_the_server_redelivers(
 ) -> None:
     driver.put([outgoing(b"1")])
     [leased] = driver.lease([("q", 1)], 10)
-    assert leased.token.until <= time.monotonic() + 0.9 * driver.lease_seconds
+    assert leased.token.deadline <= time.monotonic() + 0.9 * driver.lease_seconds
 
 
 def wake_up_by_one_of_two(driver: NatsDriver, stranger: Stranger) -> None:
@@ -204,9 +204,9 @@ def test_late_messages_are_requeued_in_their_original_position(driver: NatsDrive
 
     async def come_late() -> None:
         taken: list[Any] = []
-        await driver._take([driver._wanted("q", 2)], 0, taken)
+        await driver._take([driver._pull_request("q", 2)], 0, taken)
         for each in taken:
-            driver._puller._came_late(each)
+            driver._puller._hold_late_message(each)
 
     driver._call(come_late())
     driver.nack([*driver.interrupt(), *first])

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.remote.nats import streams
-from minibroker_client.remote.nats.streams import names_of
+from minibroker_client.remote.nats.streams import stream_names
 
 from ..drivers import declare, outgoing
 
@@ -37,7 +37,7 @@ def test_put_returns_the_current_topology_version(
 
 
 def test_a_full_stream_rejects_messages_temporarily(driver: NatsDriver, stranger: Stranger) -> None:
-    names = names_of("small", driver.prefix)
+    names = stream_names("small", driver.prefix)
     settings = {"subjects": [names.subject], "retention": "workqueue", "max_msgs": 1}
     stranger.call(stranger.stream.add_stream(name=names.stream, discard="new", **settings))
     declare(driver, "small")
@@ -49,7 +49,7 @@ def test_a_full_stream_rejects_messages_temporarily(driver: NatsDriver, stranger
 def test_a_delay_longer_than_the_retention_is_rejected(
     driver: NatsDriver, stranger: Stranger
 ) -> None:
-    names = names_of("short", driver.prefix)
+    names = stream_names("short", driver.prefix)
     settings = {"subjects": [names.subject], "retention": "workqueue", "max_age": 60}
     stranger.call(stranger.stream.add_stream(name=names.stream, **settings))
     declare(driver, "short")
@@ -63,9 +63,9 @@ def test_a_delay_longer_than_the_retention_is_rejected(
 def test_a_publish_is_retried_during_a_leader_change(
     driver: NatsDriver, monkeypatch: pytest.MonkeyPatch, silent: int, reasons: list[str]
 ) -> None:
-    monkeypatch.setattr(streams, "PAUSES", (0.0, 0.0, 0.0))
+    monkeypatch.setattr(streams, "RETRY_DELAYS", (0.0, 0.0, 0.0))
     wire = driver._wire
-    ask, left = wire.ask, [silent]
+    ask, left = wire.request_all, [silent]
 
     async def answered(questions: Any) -> Any:
         if questions[0][0].startswith("$JS") or not left[0]:
@@ -74,7 +74,7 @@ def test_a_publish_is_retried_during_a_leader_change(
         nobody = SimpleNamespace(headers={"Status": "503"}, reply="", data=b"")
         return [nobody for _ in questions]
 
-    monkeypatch.setattr(wire, "ask", answered)
+    monkeypatch.setattr(wire, "request_all", answered)
     refused = driver.put([outgoing(b"1")]).refused
     assert [(each.reason, each.full) for each in refused] == [(reason, True) for reason in reasons]
     assert driver.size("q") == 1 - len(reasons)

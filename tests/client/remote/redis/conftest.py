@@ -49,7 +49,7 @@ def pair(opened: Opened, layout: str) -> tuple[RedisDriver, RedisDriver]:
 
 def lease(driver: RedisDriver, most: int = 100) -> list[Leased]:
     """What can be leased now, also of leases that have ended."""
-    driver.layouts["q"].looked = 0.0
+    driver.layouts["q"].last_expiry_check = 0.0
     return driver.lease([("q", most)], 0)
 
 

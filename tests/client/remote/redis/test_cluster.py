@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from minibroker_client import Connection
-from minibroker_client.remote.redis.clients import in_one_slot, owner_of
+from minibroker_client.remote.redis.clients import slot_owner, with_hash_tag
 from minibroker_client.transport.base import Address
 
 from ....external.servers import RedisServer
@@ -100,12 +100,12 @@ def test_kombu_keys_require_a_hash_tag_in_their_prefix(cluster: list[Node]) -> N
     [("minibroker", "{minibroker}"), ("{a}:b", "{a}:b"), ("{}a", "{{}a}"), ("", "{minibroker}")],
 )
 def test_a_prefix_becomes_a_hash_tag_unless_it_has_one(prefix: str, tagged: str) -> None:
-    assert in_one_slot(prefix) == tagged
+    assert with_hash_tag(prefix) == tagged
 
 
 def test_the_slot_owner_is_found_when_redis_py_raises_a_plain_moved_error() -> None:
     def get(_: str) -> None:
         raise redis.exceptions.ResponseError("MOVED 15945 127.0.0.1:22104")
 
-    found = owner_of(redis, SimpleNamespace(get=get), "key", Address("redis", "localhost", 1))
+    found = slot_owner(redis, SimpleNamespace(get=get), "key", Address("redis", "localhost", 1))
     assert (found.hostname, found.port) == ("127.0.0.1", 22104)

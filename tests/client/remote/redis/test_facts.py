@@ -7,8 +7,8 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client import Connection, Queue
-from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.redis import RedisDriver
+from minibroker_client.remote.topology import entity_key
 
 from ..drivers import bodies, declare, drivers_at, outgoing
 from ..facts_contract import FactsContract
@@ -151,7 +151,7 @@ def test_a_publisher_redeclares_after_a_flush(opened: Opened, declares: str) -> 
         if declares == "itself":
             queue(producer.channel).declare()
         elif declares == "another":
-            one.topology.add(key_of("q", "other"), "{}")
+            one.topology.add(entity_key("q", "other"), "{}")
             one.client.incrby(f"{one.prefix}:version", 60_000_000)  # as a minute later
         for body in "ab":
             producer.publish(body, routing_key="q", declare=[queue], retry=declares != "itself")
@@ -175,7 +175,7 @@ def test_messages_stay_when_all_declarations_are_removed_by_hand(opened: Opened)
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)
-    other.topology.add(key_of("q", "q"), "{}")
+    other.topology.add(entity_key("q", "q"), "{}")
     one.put([outgoing()])
     one.client.delete(f"{one.prefix}:facts", f"{one.prefix}:version")
     assert one.topology.load() == {}
@@ -187,7 +187,7 @@ def test_forget_drops_local_state_and_keeps_the_stored_messages(opened: Opened) 
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)
-    other.topology.add(key_of("q", "q"), "{}")  # it is declared again
+    other.topology.add(entity_key("q", "q"), "{}")  # it is declared again
     one.put([outgoing(), outgoing()])
     held = one.lease([("q", 1)], 0)
     one.forget("q")

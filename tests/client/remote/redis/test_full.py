@@ -10,8 +10,8 @@ import pytest
 
 from minibroker_client import Connection, exceptions
 from minibroker_client.remote.driver import QueueInfo
-from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.redis import RedisDriver
+from minibroker_client.remote.topology import entity_key
 from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import RedisServer
@@ -83,7 +83,7 @@ def test_stored_messages_can_be_leased_requeued_and_deleted(driver: RedisDriver)
 
 
 def test_declarations_can_be_removed(driver: RedisDriver) -> None:
-    key = key_of("q", "q")
+    key = entity_key("q", "q")
     driver.topology.add(key, "{}")
     before = driver.topology.version()
     with full(driver.client):

@@ -188,15 +188,24 @@ def test_celery_runs_a_task_published_by_this_client(peers: Peers, application: 
 
 
 def test_key_names_follow_kombus_options() -> None:
-    assert KombuNames.of({}) is None
-    names = KombuNames.of({"envelope": "kombu"})
+    assert KombuNames.from_options({}) is None
+    names = KombuNames.from_options({"envelope": "kombu"})
     assert names is not None
-    assert names.lists("q") == ["q", "q\x06\x163", "q\x06\x166", "q\x06\x169"]
-    assert [names.place(each) for each in (None, 0, 2, 3, 5, 8, 9, 255)] == [0, 0, 0, 1, 1, 2, 3, 3]
+    assert names.list_keys("q") == ["q", "q\x06\x163", "q\x06\x166", "q\x06\x169"]
+    assert [names.list_index(each) for each in (None, 0, 2, 3, 5, 8, 9, 255)] == [
+        0,
+        0,
+        0,
+        1,
+        1,
+        2,
+        3,
+        3,
+    ]
     options = {"priority_steps": [5, 0], "sep": ":", "global_keyprefix": "p."}
-    names = KombuNames.of({"envelope": "kombu", **options})
+    names = KombuNames.from_options({"envelope": "kombu", **options})
     assert names is not None
-    assert names.lists("q") == ["p.q", "p.q:5"]
-    assert names.own("mine") == "p.mine-kombu"
+    assert names.list_keys("q") == ["p.q", "p.q:5"]
+    assert names.private_prefix("mine") == "p.mine-kombu"
     with pytest.raises(ValueError, match="priority_steps"):
-        KombuNames.of({"envelope": "kombu", "priority_steps": [1]})
+        KombuNames.from_options({"envelope": "kombu", "priority_steps": [1]})

@@ -10,7 +10,7 @@ import pytest
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Outgoing, QueueInfo
-from minibroker_client.remote.kombu import envelope_of
+from minibroker_client.remote.kombu import encode_envelope
 from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.redis.kombu_lists import KombuNames, ListLayout
 from minibroker_client.settings.parameters import Parameters
@@ -62,7 +62,7 @@ def ended(driver: RedisDriver) -> None:
     for member in driver.client.zrange(leases, 0, -1):
         driver.client.zadd(leases, {member: 1})
     for layout in driver.layouts.values():
-        layout.looked = 0.0
+        layout.last_expiry_check = 0.0
 
 
 def test_messages_are_leased_in_order(opened: Opened) -> None:
@@ -194,15 +194,15 @@ def test_the_expiry_time_is_preserved() -> None:
     outgoing = Outgoing(Q, Message("", Q, Properties(), b""), expires=5)
     _, [command, key, text] = layout.put(outgoing)
     assert (command, key) == ("LPUSH", Q)
-    assert layout.leased([[b"1:1:c", text.encode(), 0]], "c")[0].expires == 5
+    assert layout.decode([[b"1:1:c", text.encode(), 0]], "c")[0].expires == 5
 
 
 def test_kombus_redelivered_flag_counts_as_a_delivery() -> None:
     layout = ListLayout(Q, "mine", KombuNames())
-    text = envelope_of(Message("", Q, Properties(), b""))
+    text = encode_envelope(Message("", Q, Properties(), b""))
     given: Any = text.replace('"delivery_info": {', '"delivery_info": {"redelivered": true, ')
-    assert layout.leased([[b"1:1:c", given.encode(), 0]], "c")[0].deliveries == 1
-    assert layout.leased([[b"1:1:c", text.encode(), 3]], "c")[0].deliveries == 3
+    assert layout.decode([[b"1:1:c", given.encode(), 0]], "c")[0].deliveries == 1
+    assert layout.decode([[b"1:1:c", text.encode(), 3]], "c")[0].deliveries == 3
 
 
 def test_abandon_requeues_only_its_own_leases_in_order(opened: Opened) -> None:

@@ -9,14 +9,14 @@ import pytest
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Outgoing, QueueInfo
-from minibroker_client.remote.redis.layouts import SortedLayout, StreamLayout, layout_of
+from minibroker_client.remote.redis.layouts import SortedLayout, StreamLayout, choose_layout
 
 MESSAGE = Message("e", "k", Properties(priority=9, type="t"), b"\xff")
 PLAIN = {"body": b"\xff", "exchange": "e", "routing_key": "k", "type": "t", "priority": "9"}
 
 
 def layout(**arguments: Any) -> Any:
-    return layout_of(QueueInfo("q", arguments), "p")
+    return choose_layout(QueueInfo("q", arguments), "p")
 
 
 @pytest.mark.parametrize(
@@ -74,8 +74,8 @@ def test_a_message_round_trips() -> None:
     fields = [each.encode() if isinstance(each, str) else each for each in command[3:]]
     _, arguments = in_sets.put(Outgoing("q", MESSAGE, 1234))
     for leased in (
-        *stream.leased([b"1-0", fields, 2, b"1-1", b"\xff", 2], "me"),
-        *in_sets.leased([(b"1", arguments[2], 2, b"me:3")], "me"),
+        *stream.decode([b"1-0", fields, 2, b"1-1", b"\xff", 2], "me"),
+        *in_sets.decode([(b"1", arguments[2], 2, b"me:3")], "me"),
     ):
         assert leased.message.properties == MESSAGE.properties
         assert (leased.message.exchange, leased.message.body) == ("e", b"\xff")
@@ -83,12 +83,12 @@ def test_a_message_round_trips() -> None:
 
 
 def test_a_foreign_entry_is_delivered_as_json_of_its_fields() -> None:
-    [leased] = layout().leased([b"1-0", [b"user", b"7", b"name", b"\xff"], 0], "me")
+    [leased] = layout().decode([b"1-0", [b"user", b"7", b"name", b"\xff"], 0], "me")
     assert json.loads(leased.message.body) == {"user": "7", "name": "\\xff"}
     assert leased.message.properties.content_type == "application/json"
     assert leased.message.routing_key == "q"
 
 
 def test_an_invalid_expiry_time_is_ignored() -> None:
-    [leased] = layout().leased([b"1-0", [b"body", b"x", b"expires", b"soon"], 0], "me")
+    [leased] = layout().decode([b"1-0", [b"body", b"x", b"expires", b"soon"], 0], "me")
     assert (leased.message.body, leased.expires) == (b"x", None)

@@ -250,7 +250,7 @@ def test_a_client_that_closes_leaves_no_consumer_in_the_group(opened: Opened) ->
 def test_killed_clients_consumers_are_deleted_once_they_have_no_pending_entries(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.remote.redis.redis_driver.FORGOTTEN", 0)
+    monkeypatch.setattr("minibroker_client.remote.redis.redis_driver.IDLE_CONSUMER_TIMEOUT_MS", 0)
     killed, works, latest = opened(), opened(), opened()
     for driver in (killed, works, latest):
         declare(driver)

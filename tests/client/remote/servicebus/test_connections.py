@@ -41,8 +41,8 @@ def test_an_idle_link_is_reopened_for_the_next_message(
     put(driver, b"1")
     [first] = driver.lease([("q", 1)], WAIT)
     for link in (driver.namespace.sender("q"), driver.namespace.receiver("q")):
-        links._cut(link._end)  # as the service does after ten minutes
-        link.used -= 2 * links.IDLE
+        links._shutdown_socket(link._endpoint)  # as the service does after ten minutes
+        link.last_used -= 2 * links.IDLE_TIMEOUT
     put(driver, b"2")
     [second] = driver.lease([("q", 1)], WAIT)
     assert second.message.body == b"2"
@@ -55,7 +55,7 @@ def test_a_broken_link_is_reopened_by_the_call_after_the_error(
     driver: ServiceBusDriver,
 ) -> None:
     put(driver, b"1")
-    links._cut(driver.namespace.sender("q")._end)
+    links._shutdown_socket(driver.namespace.sender("q")._endpoint)
     with pytest.raises(DriverError):
         put(driver, b"2")
     put(driver, b"3")
@@ -94,7 +94,7 @@ def test_an_unresponsive_server_ends_the_connection(
     driver = place.driver()
     put(driver, b"1")
     [first] = driver.lease([("q", 1)], WAIT)
-    monkeypatch.setattr(links, "PATIENCE", 0.2)
+    monkeypatch.setattr(links, "REQUEST_TIMEOUT", 0.2)
     place.server.pause()
     calls: list[Callable[[], Any]] = [
         lambda: driver.put([Outgoing("q", message())]),
@@ -137,10 +137,10 @@ def test_a_throttled_request_is_retried_after_a_pause(
             raise found
         return found
 
-    assert azure.ask(answer) == "done"
+    assert azure.call(answer) == "done"
     assert pauses == [2, 4]
     with pytest.raises(DriverError, match="busy"):
-        azure.ask(answer)
+        azure.call(answer)
 
 
 @pytest.mark.parametrize(
@@ -156,6 +156,6 @@ def test_a_full_queue_rejects_messages_temporarily(
     def send(*_: Any, **__: Any) -> None:
         raise error
 
-    monkeypatch.setattr(sender._end, "send_messages", send)
+    monkeypatch.setattr(sender._endpoint, "send_messages", send)
     going = [Outgoing("q", message(b"2")), Outgoing("q", message(b"3"))]
     assert [(each.place, each.full) for each in driver.put(going).refused] == [(0, full), (1, full)]

@@ -106,7 +106,7 @@ def test_a_second_ack_is_reported_as_a_lost_lease(driver: ServiceBusDriver) -> N
 def test_many_messages_are_settled_in_batches(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.remote.servicebus.receiver.AT_ONCE", 7)
+    monkeypatch.setattr("minibroker_client.remote.servicebus.receiver.SETTLE_BATCH_SIZE", 7)
     put(driver, *(b"%d" % number for number in range(20)))
     leases = driver.lease([("q", 20)], WAIT)
     assert len(leases) == 20
@@ -119,9 +119,9 @@ def test_a_closed_receiver_counts_as_readable_so_that_its_error_surfaces(
     driver: ServiceBusDriver,
 ) -> None:
     receiver = driver.namespace.receiver("q")
-    receiver.offer(1)
+    receiver.grant_credit(1)
     assert readable([receiver], 0.01) == []
-    receiver.withdraw()
+    receiver.drain_credit()
     assert receiver.collect() == []
     receiver.close()
     assert readable([receiver], WAIT) == [receiver]

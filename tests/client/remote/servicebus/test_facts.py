@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.servicebus import fact_log
-from minibroker_client.remote.servicebus.fact_log import Record, fold, needed_records
+from minibroker_client.remote.servicebus import topology_log
+from minibroker_client.remote.servicebus.topology_log import Record, needed_records, replay
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,7 +34,7 @@ def test_the_needed_records_give_the_same_topology_with_any_extra_copies(
     ]
     needed = needed_records(records)
     some = data.draw(st.lists(st.sampled_from(records))) if records else []
-    assert fold(needed) == fold(records) == fold([*some, *needed])
+    assert replay(needed) == replay(records) == replay([*some, *needed])
     assert len(needed) <= 6
 
 
@@ -74,7 +74,7 @@ def test_a_sent_record_that_never_appears_is_an_error(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(driver.topology, "_read", lambda: None)
-    monkeypatch.setattr(fact_log, "PATIENCE", 0.01)
+    monkeypatch.setattr(topology_log, "READ_BACK_TIMEOUT", 0.01)
     with pytest.raises(DriverError, match="did not appear"):
         driver.topology.add("k", "1")
 
@@ -88,7 +88,7 @@ def log_of(place: Place) -> list[Any]:
 def test_compaction_shortens_the_log_and_preserves_the_topology(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fact_log, "SPARE", 5)
+    monkeypatch.setattr(topology_log, "COMPACTION_THRESHOLD", 5)
     driver, other = place.driver(), place.driver()
     driver.topology.add("stays", "1")
     for number in range(8):
@@ -109,7 +109,7 @@ def test_compaction_shortens_the_log_and_preserves_the_topology(
 
 
 def test_concurrent_compaction_loses_nothing(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fact_log, "AT_MOST", 4)
+    monkeypatch.setattr(topology_log, "COMPACTION_BATCH_SIZE", 4)
     first, second = place.driver(), place.driver()
     for number in range(6):
         first.topology.add(f"k{number}", str(number))
@@ -148,7 +148,7 @@ def test_readers_keep_declarations_from_expiring(
     assert len(log_of(place)) == 3
     driver.topology.version()
     assert len(log_of(place)) == 3  # they are new
-    monkeypatch.setattr(fact_log, "RENEWED", -1)
+    monkeypatch.setattr(topology_log, "RESEND_AGE", -1)
     driver.topology.version()
     monkeypatch.undo()
     end_all(place, 3)
@@ -173,7 +173,7 @@ def test_a_client_without_the_send_right_can_load_the_topology(
 ) -> None:
     place.driver().topology.add("k", "1")
     drivers = [place.driver() for _ in range(2)]
-    monkeypatch.setattr(fact_log, "RENEWED", -1)
+    monkeypatch.setattr(topology_log, "RESEND_AGE", -1)
     for driver in drivers:
         monkeypatch.setattr(driver.topology, "_send", raiser(DriverError("Send claim is required")))
         assert driver.topology.load() == {"k": "1"}

@@ -12,7 +12,11 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Leased, Outgoing
-from minibroker_client.remote.servicebus.messages import entity_name, unwrapped, wrapped
+from minibroker_client.remote.servicebus.messages import (
+    kombu_queue_name,
+    unwrap_envelope,
+    wrap_in_envelope,
+)
 
 from ....interop.needed import needed_module
 from ..kombu_peers import Contract, Peers
@@ -29,11 +33,11 @@ MESSAGE = Message("x", "k", Properties(content_type="text/plain", headers={"h": 
 @given(st.text(), st.text())
 def test_a_queue_has_the_name_that_kombu_gives_it(name: str, prefix: str) -> None:
     channel: Any = object.__new__(theirs.Channel)
-    assert entity_name(name, prefix) == channel.entity_name(prefix + name)
+    assert kombu_queue_name(name, prefix) == channel.entity_name(prefix + name)
 
 
 def test_kombu_can_read_a_sent_body() -> None:
-    sent = wrapped(Outgoing("q", MESSAGE, expires=5, delay=7))
+    sent = wrap_in_envelope(Outgoing("q", MESSAGE, expires=5, delay=7))
     assert (sent.queue, sent.expires, sent.delay) == ("q", 5, 7)
     assert sent.message.properties == Properties(content_type="application/json")
     with needed_module("kombu").Connection("memory://") as connection:
@@ -42,17 +46,17 @@ def test_kombu_can_read_a_sent_body() -> None:
 
 
 def test_a_message_round_trips_through_the_envelope() -> None:
-    sent = wrapped(Outgoing("q", MESSAGE, expires=5))
-    found = unwrapped(Leased("q", None, sent.message, 2))
+    sent = wrap_in_envelope(Outgoing("q", MESSAGE, expires=5))
+    found = unwrap_envelope(Leased("q", None, sent.message, 2))
     assert (found.message.body, found.message.exchange) == (b"\xffbody", "x")
     assert found.message.properties == MESSAGE.properties
     assert (found.deliveries, found.expires) == (2, 5)
-    assert unwrapped(Leased("q", None, sent.message, 0, 4)).expires == 4
+    assert unwrap_envelope(Leased("q", None, sent.message, 0, 4)).expires == 4
 
 
 def test_a_message_without_an_envelope_is_unchanged() -> None:
     found = Leased("q", None, MESSAGE, 1, 2)
-    assert unwrapped(found) is found
+    assert unwrap_envelope(found) is found
 
 
 class Management:

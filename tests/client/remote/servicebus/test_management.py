@@ -77,7 +77,7 @@ def test_dead_lettering_on_expiry_is_also_enabled_on_an_existing_queue(
     driver.namespace.create("q")
     assert not management.queues[place.name("q")][keeps]
     for queue in ("q", "new", "new"):
-        driver.namespace.create(queue, keeps_expired=True)
+        driver.namespace.create(queue, dead_letter_expired=True)
         assert management.queues[place.name(queue)][keeps]
 
 
@@ -118,9 +118,9 @@ def test_queue_names_that_differ_only_in_case_conflict(driver: ServiceBusDriver)
 def test_unused_links_are_closed(driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     put(driver, b"1", queue="a")
     sender = driver.namespace.sender("a")
-    monkeypatch.setattr(namespace, "UNUSED", -1)
+    monkeypatch.setattr(namespace, "UNUSED_LINK_TIMEOUT", -1)
     put(driver, b"1", queue="b")
-    assert sender._end is None
+    assert sender._endpoint is None
     put(driver, b"2", queue="a")
 
 

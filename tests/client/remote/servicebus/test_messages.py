@@ -15,7 +15,12 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Outgoing, QueueInfo
-from minibroker_client.remote.servicebus.messages import VALID, leased_of, message_in, queue_name
+from minibroker_client.remote.servicebus.messages import (
+    VALID_QUEUE_NAME,
+    decode_message,
+    encode_message,
+    queue_name,
+)
 
 from .conftest import message
 
@@ -51,7 +56,7 @@ def test_a_valid_name_is_unchanged(name: str) -> None:
 @example("é", "-")
 def test_invalid_names_are_sanitized_and_stay_unique(name: str, other: str) -> None:
     for each in (name, other):
-        assert VALID.fullmatch(queue_name(each, ""))
+        assert VALID_QUEUE_NAME.fullmatch(queue_name(each, ""))
     assert (queue_name(name, "") == queue_name(other, "")) is (name == other)
 
 
@@ -153,7 +158,7 @@ def test_we_read_messages_of_another_program(driver: ServiceBusDriver, place: Pl
 def test_bodies_of_all_kinds_are_read(body: Any, expected: bytes) -> None:
     amqp = pytest.importorskip("azure.servicebus.amqp")
     raw = amqp.AmqpAnnotatedMessage(**body)
-    assert leased_of(SimpleNamespace(raw_amqp_message=raw), "q").message.body == expected
+    assert decode_message(SimpleNamespace(raw_amqp_message=raw), "q").message.body == expected
 
 
 def test_application_properties_of_all_kinds_become_headers() -> None:
@@ -161,7 +166,7 @@ def test_application_properties_of_all_kinds_become_headers() -> None:
     number = uuid.uuid4()
     given = {b"raw": b"\xff", b"id": number, b"text": b"x", b"list": [b"y", 1.5, {b"z": None}]}
     raw = amqp.AmqpAnnotatedMessage(data_body=b"", application_properties=given)
-    found = leased_of(SimpleNamespace(raw_amqp_message=raw), "q")
+    found = decode_message(SimpleNamespace(raw_amqp_message=raw), "q")
     expected = {"raw": b"\xff", "id": str(number), "text": "x", "list": ["y", 1.5, {"z": None}]}
     assert found.message.headers == expected
 
@@ -199,7 +204,7 @@ def test_unreadable_minibroker_properties_do_not_fail_decoding(
 def test_a_ttl_under_a_second_is_passed_to_the_service() -> None:
     bus = pytest.importorskip("azure.servicebus")
     now = 1_700_000_000_000
-    made = message_in(Outgoing("q", message(), now + 600), bus.ServiceBusMessage, now, True)
+    made = encode_message(Outgoing("q", message(), now + 600), bus.ServiceBusMessage, now, True)
     assert made.raw_amqp_message.header.time_to_live == 600
 
 

@@ -11,7 +11,7 @@ import pytest
 from minibroker_client import Connection
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.sqs import SQSDriver, transport
-from minibroker_client.remote.sqs.sqs_driver import LONGEST_LEASE
+from minibroker_client.remote.sqs.sqs_driver import MAX_VISIBILITY_TIMEOUT
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
@@ -60,10 +60,10 @@ def test_a_missing_region_and_endpoint_give_a_clear_error(
         SQSDriver(address)
 
 
-@pytest.mark.parametrize("seconds", [0, 0.5, LONGEST_LEASE + 1])
+@pytest.mark.parametrize("seconds", [0, 0.5, MAX_VISIBILITY_TIMEOUT + 1])
 def test_a_lease_outside_the_sqs_range_is_rejected(opened: Opened, seconds: float) -> None:
     with pytest.raises(
-        ValueError, match=f"lease must be 1 to {LONGEST_LEASE} seconds, not {seconds:g}"
+        ValueError, match=f"lease must be 1 to {MAX_VISIBILITY_TIMEOUT} seconds, not {seconds:g}"
     ):
         opened(lease=seconds)
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING
 
-from minibroker_client.remote.sqs.tags import LONGEST, ROOM
+from minibroker_client.remote.sqs.tags import MAX_TAG_LENGTH, MAX_TAGS_PER_QUEUE
 
 if TYPE_CHECKING:
     from minibroker_client.remote.sqs import SQSDriver
@@ -42,13 +42,13 @@ def test_no_topology_queue_exists_before_the_first_entry(opened: Opened) -> None
 
 def test_a_long_entry_spans_several_tags(opened: Opened) -> None:
     driver = opened()
-    value = secrets.token_hex(LONGEST)  # which cannot be compressed to one tag
+    value = secrets.token_hex(MAX_TAG_LENGTH)  # which cannot be compressed to one tag
     driver.topology.add("k", value)
     [name] = fact_queues(driver)
     url = driver.client.get_queue_url(QueueName=name)["QueueUrl"]
     tags = driver.client.list_queue_tags(QueueUrl=url)["Tags"]
     assert len(tags) > 1
-    assert all(len(part) <= LONGEST for part in tags.values())
+    assert all(len(part) <= MAX_TAG_LENGTH for part in tags.values())
     assert driver.topology.load() == {"k": value}
     driver.topology.remove(["k"])
     assert driver.topology.load() == {}
@@ -56,7 +56,7 @@ def test_a_long_entry_spans_several_tags(opened: Opened) -> None:
 
 def test_entries_overflow_into_further_queues(opened: Opened) -> None:
     driver = opened()
-    expected = {f"key {number}": f"value {number}" for number in range(ROOM + 3)}
+    expected = {f"key {number}": f"value {number}" for number in range(MAX_TAGS_PER_QUEUE + 3)}
     for key, value in expected.items():
         driver.topology.add(key, value)
     assert len(fact_queues(driver)) == 2

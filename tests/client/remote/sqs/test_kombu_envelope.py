@@ -15,8 +15,8 @@ from kombu.transport.SQS import Channel
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Outgoing
-from minibroker_client.remote.kombu import envelope_of
-from minibroker_client.remote.sqs.messages import KombuForm, envelope_at, leased_of
+from minibroker_client.remote.kombu import encode_envelope
+from minibroker_client.remote.sqs.messages import KombuFormat, decode_message, parse_envelope
 
 from ..kombu_peers import Contract, Peers, next_of
 from ..places import server_of, url_of
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
-FORM = KombuForm()
+FORM = KombuFormat()
 
 
 @pytest.fixture
@@ -79,37 +79,39 @@ def received(text: str) -> dict[str, Any]:
 
 
 def test_a_long_delay_is_also_stored_in_the_envelope() -> None:
-    entry = FORM.entry_of(outgoing("q", 901_000), 1_000)
+    entry = FORM.encode_entry(outgoing("q", 901_000), 1_000)
     assert entry["DelaySeconds"] == 900
-    lease = leased_of("q", received(entry["MessageBody"]))
+    lease = decode_message("q", received(entry["MessageBody"]))
     assert (lease.due, lease.message.body) == (902_000, b"body")
-    assert FORM.entry_of(outgoing("q", 1_500), 0)["DelaySeconds"] == 2
+    assert FORM.encode_entry(outgoing("q", 1_500), 0)["DelaySeconds"] == 2
 
 
 def test_a_fifo_queue_uses_groups_and_no_native_delay() -> None:
-    entry = FORM.entry_of(outgoing("q.fifo", 1_000), 1_000)
+    entry = FORM.encode_entry(outgoing("q.fifo", 1_000), 1_000)
     assert "DelaySeconds" not in entry
-    assert leased_of("q.fifo", received(entry["MessageBody"])).due == 2_000
+    assert decode_message("q.fifo", received(entry["MessageBody"])).due == 2_000
     assert entry["MessageGroupId"] != "default"  # whose messages would wait for it
-    assert FORM.entry_of(outgoing("q.fifo"), 1_000)["MessageGroupId"] == "default"
+    assert FORM.encode_entry(outgoing("q.fifo"), 1_000)["MessageGroupId"] == "default"
 
 
 def test_an_envelope_is_read_without_the_option_too() -> None:
-    raw = json.loads(envelope_of(Message("x", "k", Properties(), b"body"), expires=5))
+    raw = json.loads(encode_envelope(Message("x", "k", Properties(), b"body"), expires=5))
     raw["properties"]["delivery_info"]["redelivered"] = True
-    lease = leased_of("q", received(base64.b64encode(json.dumps(raw).encode()).decode()))
+    lease = decode_message("q", received(base64.b64encode(json.dumps(raw).encode()).decode()))
     assert (lease.message.exchange, lease.deliveries, lease.expires) == ("x", 1, 5)
 
 
 @pytest.mark.parametrize("text", ["ey", "eyJ hello", "text", '{"a": 1}', "eyJhIjogMX0="])
 def test_a_body_without_an_envelope_is_unchanged(text: str) -> None:
-    assert envelope_at(text, "q") is None
-    assert leased_of("q", received(text)).message.body == text.encode()
+    assert parse_envelope(text, "q") is None
+    assert decode_message("q", received(text)).message.body == text.encode()
 
 
 def test_the_format_follows_the_options() -> None:
-    assert KombuForm.of({}) is None
-    assert KombuForm.of({"envelope": "kombu"}) == KombuForm(True)
+    assert KombuFormat.from_options({}) is None
+    assert KombuFormat.from_options({"envelope": "kombu"}) == KombuFormat(True)
     options = {"envelope": "kombu", "sqs_base64_encoding": False}
-    assert KombuForm.of(options) == KombuForm(False)
-    assert KombuForm.of({"envelope": "kombu", "visibility_timeout": 60}) == KombuForm(True, 60)
+    assert KombuFormat.from_options(options) == KombuFormat(False)
+    assert KombuFormat.from_options({"envelope": "kombu", "visibility_timeout": 60}) == KombuFormat(
+        True, 60
+    )

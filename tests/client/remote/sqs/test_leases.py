@@ -8,8 +8,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.remote.sqs import SQSDriver
-from minibroker_client.remote.sqs.messages import LONGEST_LEASE, MARGIN, Receipt, looks_before
-from minibroker_client.remote.sqs.sqs_driver import AT_ONCE
+from minibroker_client.remote.sqs.messages import (
+    MAX_VISIBILITY_TIMEOUT,
+    VISIBILITY_MARGIN,
+    Receipt,
+    early_receives,
+)
+from minibroker_client.remote.sqs.sqs_driver import MAX_BATCH_SIZE
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests
@@ -64,11 +69,11 @@ def test_only_the_first_of_several_requests_waits(driver: SQSDriver) -> None:
 
     def answer(**asked: Any) -> dict[str, Any]:
         waits.append(asked["WaitTimeSeconds"])
-        some = AT_ONCE if len(waits) == 1 else 0
+        some = MAX_BATCH_SIZE if len(waits) == 1 else 0
         return {"Messages": [{"ReceiptHandle": "h", "Body": "x"}] * some}
 
     driver.client.receive_message = driver._polling.receive_message = answer
-    assert len(driver.lease([("q", 25)], 20.0)) == AT_ONCE
+    assert len(driver.lease([("q", 25)], 20.0)) == MAX_BATCH_SIZE
     assert waits == [20, 0]
 
 
@@ -99,13 +104,13 @@ def test_leases_are_renewed_and_settled_in_batches_of_ten(opened: Opened) -> Non
 
 
 def test_a_lease_ends_twelve_hours_after_the_message_was_received(opened: Opened) -> None:
-    driver = opened(lease=LONGEST_LEASE)
+    driver = opened(lease=MAX_VISIBILITY_TIMEOUT)
     declare(driver)
     driver.put([outgoing(b"old"), outgoing(b"ended")])
     old, ended = lease(driver)
     now = time.monotonic()
-    old = old._replace(token=old.token._replace(ends=now + 3600))
-    ended = ended._replace(token=ended.token._replace(ends=now))
+    old = old._replace(token=old.token._replace(deadline=now + 3600))
+    ended = ended._replace(token=ended.token._replace(deadline=now))
     asked = requests(driver, "ChangeMessageVisibilityBatch")
     assert driver.renew([old, ended]) == [ended]
     driver.nack([old], 86_400_000)
@@ -125,14 +130,20 @@ def test_a_failed_settlement_is_a_lost_lease(driver: SQSDriver) -> None:
 
 @pytest.mark.parametrize(
     ("wanted", "hours", "seconds"),
-    [(30, 0, 30), (30, 11, 30), (12 * HOUR, 4, 8 * HOUR - MARGIN), (30, 12, 0), (0, 1, 0)],
+    [
+        (30, 0, 30),
+        (30, 11, 30),
+        (12 * HOUR, 4, 8 * HOUR - VISIBILITY_MARGIN),
+        (30, 12, 0),
+        (0, 1, 0),
+    ],
 )
 def test_a_message_is_hidden_for_at_most_twelve_hours(
     wanted: float, hours: int, seconds: int
 ) -> None:
-    receipt = Receipt.of("handle", 1000.0)
-    assert receipt.seconds(wanted, 1000.0 + hours * HOUR) == seconds
-    assert receipt.ends == 1000.0 + LONGEST_LEASE - MARGIN
+    receipt = Receipt.create("handle", 1000.0)
+    assert receipt.visibility_timeout(wanted, 1000.0 + hours * HOUR) == seconds
+    assert receipt.deadline == 1000.0 + MAX_VISIBILITY_TIMEOUT - VISIBILITY_MARGIN
 
 
 @pytest.mark.parametrize(
@@ -143,4 +154,4 @@ def test_receives_before_the_due_time_do_not_count_as_deliveries(
     hours: int | None, first: int | None, looks: int
 ) -> None:
     due = None if hours is None else hours * HOUR * 1000
-    assert looks_before(due, None if first is None else first * HOUR * 1000) == looks
+    assert early_receives(due, None if first is None else first * HOUR * 1000) == looks

@@ -43,9 +43,9 @@ class Service:
 def test_the_caller_receives_the_result() -> None:
     service = Service()
     thread = service.when_asked(service.answers.set)
-    assert service.polls.ask(service.receive) == ["message"]
+    assert service.polls.poll(service.receive) == ["message"]
     thread.join(PATIENCE)
-    service.polls.settle()
+    service.polls.wait_for_abandoned()
     assert service.returned == []
 
 
@@ -54,15 +54,15 @@ def test_the_caller_receives_the_error() -> None:
         raise ValueError("no such queue")
 
     with pytest.raises(ValueError, match="no such queue"):
-        Service().polls.ask(fails)
+        Service().polls.poll(fails)
 
 
 def test_messages_received_after_an_interrupt_are_requeued_before_the_wait_ends() -> None:
     service = Service()
     thread = service.when_asked(service.polls.interrupt)
-    assert service.polls.ask(service.receive) == []
+    assert service.polls.poll(service.receive) == []
     thread.join(PATIENCE)
     assert service.returned == []
     service.answers.set()
-    service.polls.settle()
+    service.polls.wait_for_abandoned()
     assert service.returned == [["message"]]

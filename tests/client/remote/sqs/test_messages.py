@@ -11,7 +11,12 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Outgoing
-from minibroker_client.remote.sqs.messages import LONGEST_DELAY, entry_of, leased_of, queue_name
+from minibroker_client.remote.sqs.messages import (
+    MAX_DELAY,
+    decode_message,
+    encode_entry,
+    queue_name,
+)
 
 from ..drivers import outgoing
 
@@ -41,8 +46,8 @@ def received(entry: dict[str, Any], count: int = 1) -> dict[str, Any]:
 
 @given(PROPERTIES, st.binary(max_size=20) | st.text(max_size=20).map(str.encode))
 def test_any_message_round_trips(properties: Properties, body: bytes) -> None:
-    entry = entry_of(Outgoing("q", Message("e", "k", properties, body), NOW), NOW)
-    leased = leased_of("q", received(entry, 3))
+    entry = encode_entry(Outgoing("q", Message("e", "k", properties, body), NOW), NOW)
+    leased = decode_message("q", received(entry, 3))
     assert leased.message.properties == properties
     assert (leased.message.exchange, leased.message.routing_key) == ("e", "k")
     assert leased.message.body == body
@@ -51,7 +56,7 @@ def test_any_message_round_trips(properties: Properties, body: bytes) -> None:
 
 @given(PROPERTIES, st.binary(max_size=20) | st.text(max_size=20).map(str.encode))
 def test_encoded_entries_are_valid_for_sqs(properties: Properties, body: bytes) -> None:
-    entry = entry_of(Outgoing("q", Message("e", "k", properties, body)), NOW)
+    entry = encode_entry(Outgoing("q", Message("e", "k", properties, body)), NOW)
     attributes = entry["MessageAttributes"]
     assert len(attributes) <= 10
     for text in (entry["MessageBody"], *(each["StringValue"] for each in attributes.values())):
@@ -60,7 +65,7 @@ def test_encoded_entries_are_valid_for_sqs(properties: Properties, body: bytes) 
 
 
 def test_text_bodies_and_common_properties_are_readable_by_other_programs() -> None:
-    entry = entry_of(outgoing("grüß".encode(), content_type="text/plain", type="greeting"), NOW)
+    entry = encode_entry(outgoing("grüß".encode(), content_type="text/plain", type="greeting"), NOW)
     assert entry["MessageBody"] == "grüß"
     found = {name: each["StringValue"] for name, each in entry["MessageAttributes"].items()}
     assert found.pop("properties") == '{"routing_key": "q"}'
@@ -73,43 +78,43 @@ def test_text_bodies_and_common_properties_are_readable_by_other_programs() -> N
         (0, None, None),
         (1, 1, None),
         (1500, 2, None),
-        (LONGEST_DELAY * 1000, LONGEST_DELAY, None),
-        (LONGEST_DELAY * 1000 + 1, LONGEST_DELAY, NOW + LONGEST_DELAY * 1000 + 1),
-        (86_400_000, LONGEST_DELAY, NOW + 86_400_000),
+        (MAX_DELAY * 1000, MAX_DELAY, None),
+        (MAX_DELAY * 1000 + 1, MAX_DELAY, NOW + MAX_DELAY * 1000 + 1),
+        (86_400_000, MAX_DELAY, NOW + 86_400_000),
     ],
 )
 def test_a_delay_over_the_sqs_maximum_is_leased_with_its_due_time(
     delay: int, seconds: int | None, due: int | None
 ) -> None:
-    entry = entry_of(outgoing(delay=delay), NOW)
+    entry = encode_entry(outgoing(delay=delay), NOW)
     assert entry.get("DelaySeconds") == seconds
-    assert leased_of("q", received(entry)).due == due
+    assert decode_message("q", received(entry)).due == due
 
 
 def test_a_fifo_queue_uses_a_due_time_instead_of_a_native_delay() -> None:
-    entry = entry_of(outgoing(queue="q.fifo", delay=700), NOW)
+    entry = encode_entry(outgoing(queue="q.fifo", delay=700), NOW)
     assert "DelaySeconds" not in entry
-    assert leased_of("q.fifo", received(entry)).due == NOW + 700
+    assert decode_message("q.fifo", received(entry)).due == NOW + 700
 
 
 def test_an_early_receive_of_a_delayed_message_is_not_a_delivery() -> None:
-    entry = entry_of(outgoing(queue="q.fifo", delay=60_000), NOW)
+    entry = encode_entry(outgoing(queue="q.fifo", delay=60_000), NOW)
     found = received(entry, 3)
     found["Attributes"]["ApproximateFirstReceiveTimestamp"] = str(NOW)
-    assert leased_of("q.fifo", found).deliveries == 1
+    assert decode_message("q.fifo", found).deliveries == 1
     found["Attributes"]["ApproximateFirstReceiveTimestamp"] = str(NOW + 60_000)
-    assert leased_of("q.fifo", found).deliveries == 2
+    assert decode_message("q.fifo", found).deliveries == 2
 
 
 @pytest.mark.parametrize("key", ["a", "a b", "grüß", "", "k" * 200])
 def test_a_fifo_group_id_is_valid_for_sqs(key: str) -> None:
-    entry = entry_of(Outgoing("q.fifo", Message("", key, Properties(), b"")), NOW)
+    entry = encode_entry(Outgoing("q.fifo", Message("", key, Properties(), b"")), NOW)
     assert re.fullmatch(r"[!-~]{1,128}", entry["MessageGroupId"])
 
 
 def test_routing_keys_with_different_letters_are_different_groups() -> None:
     groups = {
-        entry_of(Outgoing("q.fifo", Message("", key, Properties(), b"")), NOW)["MessageGroupId"]
+        encode_entry(Outgoing("q.fifo", Message("", key, Properties(), b"")), NOW)["MessageGroupId"]
         for key in ("a b", "a  b", "ä", "ö", "a", "k" * 200, "k" * 201)
     }
     assert len(groups) == 7
@@ -121,7 +126,7 @@ def test_routing_keys_with_different_letters_are_different_groups() -> None:
 )
 def test_a_foreign_message_has_its_text_as_body(text: str, kind: str) -> None:
     found = {"MessageId": "m", "ReceiptHandle": "h", "Body": text}
-    leased = leased_of("q", found)
+    leased = decode_message("q", found)
     assert (leased.message.body, leased.message.routing_key) == (text.encode(), "q")
     assert leased.message.properties == Properties(content_type=kind, message_id="m")
 
@@ -133,7 +138,7 @@ def test_attributes_of_another_program_are_headers() -> None:
         "raw": {"DataType": "Binary", "BinaryValue": b"\x00\xff"},
     }
     found = {"ReceiptHandle": "h", "Body": "x", "MessageAttributes": attributes}
-    headers = leased_of("q", found).message.properties.headers
+    headers = decode_message("q", found).message.properties.headers
     assert headers == {"kind": "order", "size": "7", "raw": b"\x00\xff"}
 
 
@@ -141,7 +146,7 @@ def test_attributes_of_another_program_are_headers() -> None:
 def test_a_foreign_attribute_with_a_reserved_name_is_treated_as_foreign(text: str) -> None:
     attributes = {"properties": {"DataType": "String", "StringValue": text}}
     found = {"ReceiptHandle": "h", "Body": "x", "MessageAttributes": attributes}
-    leased = leased_of("q", found)
+    leased = decode_message("q", found)
     assert (leased.message.body, leased.message.properties.content_type) == (b"x", "text/plain")
 
 
@@ -149,7 +154,7 @@ def test_a_body_mislabeled_as_base64_is_unchanged() -> None:
     fields = json.dumps({"body_encoding": "base64"})
     attributes = {"properties": {"DataType": "String", "StringValue": fields}}
     found = {"ReceiptHandle": "h", "Body": "no base64!", "MessageAttributes": attributes}
-    assert leased_of("q", found).message.body == b"no base64!"
+    assert decode_message("q", found).message.body == b"no base64!"
 
 
 @pytest.mark.parametrize("name", ["jobs", "jobs.fifo", "A-z_0", "x" * 80])

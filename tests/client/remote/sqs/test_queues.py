@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 from minibroker_client.remote.driver import DriverError, Refused
 from minibroker_client.remote.sqs import SQSDriver
 from minibroker_client.remote.sqs.messages import queue_name
-from minibroker_client.remote.sqs.sqs_driver import MOST_BYTES
+from minibroker_client.remote.sqs.sqs_driver import MAX_BATCH_BYTES
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests
@@ -182,11 +182,13 @@ def test_a_request_stays_within_the_sqs_size_limit(driver: SQSDriver) -> None:
         return {}
 
     driver.client.send_message_batch = answer  # moto takes less than SQS
-    driver.put([outgoing(b"x" * (MOST_BYTES // 3)) for _ in range(5)])
+    driver.put([outgoing(b"x" * (MAX_BATCH_BYTES // 3)) for _ in range(5)])
     assert sent == [2, 2, 1]
-    answered = driver.put([outgoing(b"small"), outgoing(b"x" * MOST_BYTES), outgoing(b"small")])
+    answered = driver.put(
+        [outgoing(b"small"), outgoing(b"x" * MAX_BATCH_BYTES), outgoing(b"small")]
+    )
     assert [each.place for each in answered.refused] == [1]
-    assert f"exceeds the SQS limit of {MOST_BYTES} bytes" in answered.refused[0].reason
+    assert f"exceeds the SQS limit of {MAX_BATCH_BYTES} bytes" in answered.refused[0].reason
 
 
 def test_a_failed_batch_entry_is_rejected_unless_sqs_is_at_fault(
@@ -197,6 +199,6 @@ def test_a_failed_batch_entry_is_rejected_unless_sqs_is_at_fault(
     batch = [outgoing(b"0"), outgoing(b"1")]
     assert driver.put(batch).refused == [Refused(1, "SQS: Bad: no")]
     failed["SenderFault"] = False
-    monkeypatch.setattr("minibroker_client.remote.sqs.requests.PAUSES", (0.0,))
+    monkeypatch.setattr("minibroker_client.remote.sqs.requests.RETRY_DELAYS", (0.0,))
     with pytest.raises(DriverError, match="SQS: Bad: no"):
         driver.put(batch)

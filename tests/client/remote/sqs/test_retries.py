@@ -40,12 +40,12 @@ class Service:
         self.stub.add_response(operation, answer, asked)
 
     def url(self) -> Any:
-        return self.requests.ask(self.client.get_queue_url, QueueName="q")["QueueUrl"]
+        return self.requests.call(self.client.get_queue_url, QueueName="q")["QueueUrl"]
 
 
 @pytest.fixture
 def service(monkeypatch: pytest.MonkeyPatch) -> Iterator[Service]:
-    monkeypatch.setattr(requests, "PAUSES", (0.0, 0.0))
+    monkeypatch.setattr(requests, "RETRY_DELAYS", (0.0, 0.0))
     service = Service()
     yield service
     service.stub.assert_no_pending_responses()
@@ -73,11 +73,11 @@ def test_other_errors_are_raised_immediately(service: Service) -> None:
 
 
 def test_a_just_created_queue_may_not_be_available_yet(service: Service) -> None:
-    service.requests.expect("q")
+    service.requests.mark_new("q")
     service.fails("QueueDoesNotExist", 2)
     service.answers("get_queue_url", {"QueueUrl": URL})
     assert service.url() == URL
-    service.requests.expect_no_more("q")
+    service.requests.unmark_new("q")
     service.fails("AWS.SimpleQueueService.NonExistentQueue")
     with pytest.raises(QueueGone):
         service.url()
@@ -89,7 +89,7 @@ def test_only_entries_that_fail_by_a_fault_of_sqs_are_resent(service: Service) -
     service.answers(DELETE, {"Successful": [{"Id": "1"}], "Failed": []}, "1")
     entries = [{"Id": each, "ReceiptHandle": each} for each in "012"]
     delete = service.client.delete_message_batch
-    assert service.requests.ask_for_each(delete, URL, entries) == [failed("0", True)]
+    assert service.requests.call_batch(delete, URL, entries) == [failed("0", True)]
 
 
 def test_a_persistent_sqs_fault_is_raised(service: Service) -> None:
@@ -97,4 +97,4 @@ def test_a_persistent_sqs_fault_is_raised(service: Service) -> None:
         service.answers(DELETE, {"Successful": [], "Failed": [failed("0", False)]}, "0")
     entries = [{"Id": "0", "ReceiptHandle": "0"}]
     with pytest.raises(DriverError, match="SQS: Code: no 0"):
-        service.requests.ask_for_each(service.client.delete_message_batch, URL, entries)
+        service.requests.call_batch(service.client.delete_message_batch, URL, entries)

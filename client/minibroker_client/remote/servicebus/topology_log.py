@@ -31,38 +31,38 @@ from .links import QueueGone
 from .namespace import Namespace
 
 logger = logging.getLogger(__name__)
-RENEWED = 4 * 86_400
+RESEND_AGE = 4 * 86_400
 """The age in seconds at which a record is resent."""
-LATER = 3600
+RESEND_RETRY_DELAY = 3600
 """Seconds to wait before retrying a failed resend."""
-AT_ONCE = 250
+PEEK_BATCH_SIZE = 250
 """Messages per peek. The service may return fewer, so only an empty result marks the end."""
-SPARE = 100
+COMPACTION_THRESHOLD = 100
 """The number of obsolete records that is tolerated without compaction."""
-AT_MOST = 500
+COMPACTION_BATCH_SIZE = 500
 """Records to compact in one pass. All of them are locked during the pass."""
-PATIENCE = 10.0
+READ_BACK_TIMEOUT = 10.0
 """Seconds to wait for a sent record to appear in the log."""
 
 
 class Record(NamedTuple):
     """One topology change: an addition or a removal."""
 
-    place: int
+    position: int
     key: str | None
     """The key that is added, or `None` for a removal."""
     value: str = ""
     removed: tuple[str, ...] = ()
 
-    def text(self) -> str:
+    def to_json(self) -> str:
         """Encode the record as JSON. A position other than 0 marks it as a copy."""
-        said: dict[str, Any] = {"at": self.place} if self.place else {}
+        fields: dict[str, Any] = {"at": self.position} if self.position else {}
         if self.key is None:
-            return json.dumps({**said, "remove": self.removed})
-        return json.dumps({**said, "add": self.key, "value": self.value})
+            return json.dumps({**fields, "remove": self.removed})
+        return json.dumps({**fields, "add": self.key, "value": self.value})
 
 
-class FactLog:
+class TopologyLog:
     """The topology store for one prefix. Not thread-safe: use it from one thread at a time."""
 
     def __init__(self, namespace: Namespace, queue: str) -> None:
@@ -73,35 +73,41 @@ class FactLog:
         """The records read so far, by position, including any that another client has compacted."""
         self._last = 0
         """The highest sequence number read so far."""
-        self._spare = 0
+        self._obsolete_count = 0
         """The approximate number of obsolete messages in the log."""
-        self._facts: dict[str, str] = {}
-        self._sent: dict[int, float] = {}
+        self._entries: dict[str, str] = {}
+        self._sent_at: dict[int, float] = {}
         """The time at which each record was last sent, by position, in seconds since the epoch."""
 
     def version(self) -> object:
         """Read new records, and return the sequence number of the last one."""
         self._read()
-        self._renew()
+        self._resend_old_records()
         return self._last
 
     def load(self) -> dict[str, str]:
         """Return all topology entries, restoring or compacting the log if needed."""
         self._read()
         if not self._last:
-            self._bring_back()
-        if self._spare > max(SPARE, len(self._records)):
+            self._restore_expired()
+        if self._obsolete_count > max(COMPACTION_THRESHOLD, len(self._records)):
             self.compact()
-        self._renew()
-        return dict(self._facts)
+        self._resend_old_records()
+        return dict(self._entries)
 
-    def _renew(self) -> bool:
+    def _resend_old_records(self) -> bool:
         """Resend the records that are nearing expiry. Returns `False` if sending failed."""
         now = time.time()
-        old = [each for place, each in self._records.items() if now - self._sent[place] > RENEWED]
+        old = [
+            each
+            for position, each in self._records.items()
+            if now - self._sent_at[position] > RESEND_AGE
+        ]
         if not old:
             return True
-        self._sent |= dict.fromkeys((each.place for each in old), now - RENEWED + LATER)
+        self._sent_at |= dict.fromkeys(
+            (each.position for each in old), now - RESEND_AGE + RESEND_RETRY_DELAY
+        )
         try:
             self._send(old)
         except DriverError as error:  # another client may have the Send right
@@ -109,84 +115,92 @@ class FactLog:
             return False
         return True
 
-    def _bring_back(self) -> None:
+    def _restore_expired(self) -> None:
         """Restore expired records from the dead-letter queue, if there are any."""
         expired = self._namespace.receiver(self._queue, expired=True)
-        held = self._ask(expired.take, AT_MOST)
-        while more := held and self._ask(expired.take, AT_MOST):
+        held = self._call(expired.take, COMPACTION_BATCH_SIZE)
+        while more := held and self._call(expired.take, COMPACTION_BATCH_SIZE):
             held += more
-        found = [_record(int(each.message.sequence_number or 0), each.message) for each in held]
+        found = [
+            _parse_record(int(each.message.sequence_number or 0), each.message) for each in held
+        ]
         needed = needed_records(record for record in found if record is not None)
         if needed:
-            self._records = {record.place: record for record in needed}
-            self._sent = dict.fromkeys(self._records, 0.0)
-            self._facts = fold(needed)
-            if not self._renew():
+            self._records = {record.position: record for record in needed}
+            self._sent_at = dict.fromkeys(self._records, 0.0)
+            self._entries = replay(needed)
+            if not self._resend_old_records():
                 # they stay in the dead-letter queue, and are available when their locks expire
                 return
         expired.complete(held)
 
     def _read(self) -> None:
         before = self._last
-        for number, sent, record in self._peeked(before + 1):
+        for number, sent, record in self._peek_from(before + 1):
             self._last = number
             if record is not None:
-                self._sent[record.place] = max(sent, self._sent.get(record.place, 0.0))
+                self._sent_at[record.position] = max(sent, self._sent_at.get(record.position, 0.0))
             # A copy of a record that was read and discarded earlier is obsolete.
-            late = record is not None and number != record.place <= before
-            if record is None or late or record.place in self._records:
-                self._spare += 1
+            late = record is not None and number != record.position <= before
+            if record is None or late or record.position in self._records:
+                self._obsolete_count += 1
             else:
-                self._records[record.place] = record
+                self._records[record.position] = record
         if self._last != before:
             keep = needed_records(self._records.values())
-            self._spare += len(self._records) - len(keep)
-            self._records = {record.place: record for record in keep}
-            self._sent = {place: self._sent[place] for place in self._records}
-            self._facts = fold(keep)
+            self._obsolete_count += len(self._records) - len(keep)
+            self._records = {record.position: record for record in keep}
+            self._sent_at = {position: self._sent_at[position] for position in self._records}
+            self._entries = replay(keep)
 
-    def _peeked(self, first: int) -> Iterator[tuple[int, float, Record | None]]:
+    def _peek_from(self, first: int) -> Iterator[tuple[int, float, Record | None]]:
         """Yield the sequence number, send time and record of each message from `first` on."""
-        while found := self._ask(self._namespace.receiver(self._queue).peek, first, AT_ONCE):
+        while found := self._call(
+            self._namespace.receiver(self._queue).peek, first, PEEK_BATCH_SIZE
+        ):
             for message in found:
                 number = int(message.sequence_number or 0)
                 first = max(first, number + 1)
                 sent = message.enqueued_time_utc
-                yield number, sent.timestamp() if sent else time.time(), _record(number, message)
+                yield (
+                    number,
+                    sent.timestamp() if sent else time.time(),
+                    _parse_record(number, message),
+                )
 
     def add(self, key: str, value: str) -> str:
         """Add an entry unless its key exists, and return the stored value."""
         self._read()
-        if key not in self._facts:
+        if key not in self._entries:
             self._send([Record(0, key, value)])
-            end = time.monotonic() + PATIENCE
+            end = time.monotonic() + READ_BACK_TIMEOUT
             self._read()
-            while key not in self._facts:
+            while key not in self._entries:
                 if time.monotonic() > end:
                     raise DriverError(
                         "Service Bus: a sent record did not appear in the topology queue"
                     )
                 time.sleep(0.05)
                 self._read()
-        return self._facts[key]
+        return self._entries[key]
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove the entries with the given keys. Unknown keys are ignored."""
         self._read()
-        there = tuple(key for key in keys if key in self._facts)
-        if there:
-            self._send([Record(0, None, removed=there)])
-            for key in there:
-                del self._facts[key]
+        existing = tuple(key for key in keys if key in self._entries)
+        if existing:
+            self._send([Record(0, None, removed=existing)])
+            for key in existing:
+                del self._entries[key]
 
     def _send(self, records: Sequence[Record]) -> None:
         kind = self._namespace.azure.bus.ServiceBusMessage
-        messages = [kind(record.text(), content_type="application/json") for record in records]
-        refused = self._ask(self._namespace.sender(self._queue).send, messages)
+        messages = [kind(record.to_json(), content_type="application/json") for record in records]
+        refused = self._call(self._namespace.sender(self._queue).send, messages)
         if refused:
             raise DriverError(f"Service Bus: a topology record was rejected: {refused[0].reason}")
 
-    def _ask(self, function: Callable[..., Any], *arguments: Any) -> Any:
+    def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         try:
             return function(*arguments)
         except QueueGone as error:
@@ -198,32 +212,32 @@ class FactLog:
     def compact(self) -> None:
         """Remove a batch of records from the head of the log, after copying the live ones."""
         receiver = self._namespace.receiver(self._queue)
-        held = receiver.take(AT_MOST)
-        taken = {number: _record(number, each.message) for each in held
+        held = receiver.take(COMPACTION_BATCH_SIZE)
+        taken = {number: _parse_record(number, each.message) for each in held
                  if (number := each.message.sequence_number) is not None}  # fmt: skip
-        peeked = {number: record for number, _, record in self._peeked(1)}
-        there = sorted({**taken, **peeked}.items())
-        records = [record for _, record in there if record is not None]
-        needed = {record.place: record for record in needed_records(records)}
-        rest = [record for number, record in there if number not in taken]
-        others = {record.place for record in rest if record is not None} & needed.keys()
-        copies = [record for place, record in needed.items() if place not in others]
+        peeked = {number: record for number, _, record in self._peek_from(1)}
+        messages = sorted({**taken, **peeked}.items())
+        records = [record for _, record in messages if record is not None]
+        needed = {record.position: record for record in needed_records(records)}
+        rest = [record for number, record in messages if number not in taken]
+        others = {record.position for record in rest if record is not None} & needed.keys()
+        copies = [record for position, record in needed.items() if position not in others]
         if copies:
             self._send(copies)
         receiver.complete(held)
         self._read()
-        self._spare = len(rest) - len(others)
+        self._obsolete_count = len(rest) - len(others)
 
 
-def fold(records: Iterable[Record]) -> dict[str, str]:
+def replay(records: Iterable[Record]) -> dict[str, str]:
     """Replay records in order of position, and return the resulting topology entries."""
-    facts: dict[str, str] = {}
+    entries: dict[str, str] = {}
     for record in sorted(records):
         if record.key is not None:
-            facts.setdefault(record.key, record.value)
+            entries.setdefault(record.key, record.value)
         for key in record.removed:
-            facts.pop(key, None)
-    return facts
+            entries.pop(key, None)
+    return entries
 
 
 def needed_records(records: Iterable[Record]) -> list[Record]:
@@ -231,24 +245,24 @@ def needed_records(records: Iterable[Record]) -> list[Record]:
 
     A removal is needed as long as an earlier addition of its key is among the records.
     """
-    standing: dict[str, Record] = {}
-    over: dict[str, Record] = {}
+    additions: dict[str, Record] = {}
+    removals: dict[str, Record] = {}
     for record in sorted(records):
         if record.key is not None:
-            standing.setdefault(record.key, record)
+            additions.setdefault(record.key, record)
         for key in record.removed:
-            if standing.pop(key, None) is not None:
-                over[key] = record
-    return sorted({*standing.values(), *over.values()})
+            if additions.pop(key, None) is not None:
+                removals[key] = record
+    return sorted({*additions.values(), *removals.values()})
 
 
-def _record(number: int, message: Any) -> Record | None:
+def _parse_record(number: int, message: Any) -> Record | None:
     """Parse a message as a record. Returns `None` for a message from another program."""
     try:
-        said = json.loads(b"".join(message.body))
-        place = int(said.get("at", number))
-        if "remove" in said:
-            return Record(place, None, removed=tuple(map(str, said["remove"])))
-        return Record(place, str(said["add"]), str(said["value"]))
+        fields = json.loads(b"".join(message.body))
+        position = int(fields.get("at", number))
+        if "remove" in fields:
+            return Record(position, None, removed=tuple(map(str, fields["remove"])))
+        return Record(position, str(fields["add"]), str(fields["value"]))
     except (ValueError, TypeError, KeyError, AttributeError):
         return None

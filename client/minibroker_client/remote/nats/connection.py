@@ -16,20 +16,20 @@ from typing import Any, TypeAlias, TypeVar
 from ...transport.base import Address
 from ...transport.dialling import server_name, shown, tls_context
 from ..driver import DriverError
-from ..shared import needed
+from ..shared import import_optional
 
-Question: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
+Request: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
 """A request: subject, body and headers."""
 
 
 T = TypeVar("T")
 PORT = 4222
-PATIENCE = 10.0
+REQUEST_TIMEOUT = 10.0
 """Seconds without any reply after which the connection counts as lost."""
-PING = 20
+PING_INTERVAL = 20
 """Seconds between pings to the server."""
-NOT_THERE = 404
-OTHERWISE = frozenset({10058, 10148})
+NOT_FOUND = 404
+CONFIG_CONFLICT_ERRORS = frozenset({10058, 10148})
 """The error codes for a stream or consumer that already exists with different settings."""
 NO_RESPONDERS = "503"
 """The status of the reply to a request that has no subscriber."""
@@ -38,11 +38,11 @@ NO_RESPONDERS = "503"
 class APIError(DriverError):
     """An error reply from the JetStream API."""
 
-    def __init__(self, text: str, code: int, number: int) -> None:
+    def __init__(self, text: str, code: int, err_code: int) -> None:
         super().__init__(text)
         self.code = code
         """The HTTP-style status, such as 404 for a missing stream."""
-        self.number = number
+        self.err_code = err_code
         """The NATS-specific error code."""
 
 
@@ -50,138 +50,145 @@ class APIError(DriverError):
 class PendingRequests:
     """A batch of requests that is waiting for its replies."""
 
-    answers: list[Any]
-    left: int
+    replies: list[Any]
+    remaining: int
     timeout: asyncio.Timeout
     done: asyncio.Future[None]
 
 
-class Wire:
+class NatsConnection:
     """One NATS connection. It never reconnects. Not thread-safe: use it only in its event loop."""
 
     def __init__(self, client: Any) -> None:
         self.client = client
         """The nats-py client."""
-        self._errors: tuple[type[Exception], ...] = (needed("nats.errors", "nats").Error, OSError)
+        self._errors: tuple[type[Exception], ...] = (
+            import_optional("nats.errors", "nats").Error,
+            OSError,
+        )
         self.lost: DriverError | None = None
-        self.watchers: set[Callable[[], object]] = set()
+        self.disconnect_callbacks: set[Callable[[], object]] = set()
         """Callbacks to run when the connection is lost."""
-        self._flights: dict[str, tuple[PendingRequests, int]] = {}
+        self._pending: dict[str, tuple[PendingRequests, int]] = {}
         self._number = 0
         self._inbox = ""
-        self._complaint: Exception | None = None
+        self._last_error: Exception | None = None
 
     async def open(self, address: Address) -> None:
         """Connect, and subscribe to an inbox for replies."""
-        seconds = address.connect_timeout or PATIENCE
+        seconds = address.connect_timeout or REQUEST_TIMEOUT
         try:
             async with asyncio.timeout(seconds):
                 await self.client.connect(
-                    **_servers(address),
+                    **_connect_options(address),
                     # After a reconnect, it would be unknown which requests had arrived.
                     allow_reconnect=False,
                     # Meant for reconnects, but the first connect also retries this often.
                     max_reconnect_attempts=1,
                     reconnect_time_wait=0,
                     connect_timeout=seconds,
-                    error_cb=self._complained,
-                    ping_interval=PING,
+                    error_cb=self._on_error,
+                    ping_interval=PING_INTERVAL,
                     name="minibroker",
                 )
         except TimeoutError:
             text = f"NATS: {shown(address)} did not respond within {seconds} s"
             raise DriverError(text) from None
         except self._errors as error:
-            raise DriverError(f"NATS: {shown(address)}{_said(self._complaint or error)}") from error
+            raise DriverError(
+                f"NATS: {shown(address)}{_error_suffix(self._last_error or error)}"
+            ) from error
         # Not `closed_cb`: the library skips it if it cannot write its buffered data.
-        self.client._reading_task.add_done_callback(self._closed)
+        self.client._reading_task.add_done_callback(self._on_closed)
         self._inbox = self.client.new_inbox()
         # No limits, so that no reply is dropped. There is at most one reply per request.
         await self.client.subscribe(
-            f"{self._inbox}.*", cb=self._answered, pending_msgs_limit=0, pending_bytes_limit=0
+            f"{self._inbox}.*", cb=self._on_reply, pending_msgs_limit=0, pending_bytes_limit=0
         )
 
-    async def _complained(self, error: Exception) -> None:
-        self._complaint = error
+    async def _on_error(self, error: Exception) -> None:
+        self._last_error = error
         if "permissions violation" in str(error).lower():  # the request will never get a reply
-            self.lose(str(error))
+            self.mark_lost(str(error))
 
-    def _closed(self, reading: asyncio.Task[None]) -> None:
+    def _on_closed(self, reading: asyncio.Task[None]) -> None:
         if not reading.cancelled():
             reading.exception()  # otherwise asyncio logs it as never retrieved
-        error = self.client.last_error or self._complaint
-        self.lose(f"the connection was lost{_said(error)}")
+        error = self.client.last_error or self._last_error
+        self.mark_lost(f"the connection was lost{_error_suffix(error)}")
 
-    def lose(self, text: str) -> DriverError:
+    def mark_lost(self, text: str) -> DriverError:
         """Mark the connection as lost, wake all waiters, and return the error to raise."""
         if self.lost is None:
             self.lost = DriverError(f"NATS: {text}")
-            for flight in {flight for flight, _ in self._flights.values()}:
-                if not flight.done.done():
-                    flight.done.set_result(None)
-            for tell in list(self.watchers):
-                tell()
+            for pending in {pending for pending, _ in self._pending.values()}:
+                if not pending.done.done():
+                    pending.done.set_result(None)
+            for callback in list(self.disconnect_callbacks):
+                callback()
         return self.lost
 
-    def check(self) -> None:
+    def ensure_open(self) -> None:
         """Raise `DriverError` if the connection is lost."""
         if self.lost is not None:
             raise self.lost
 
-    async def ask(self, questions: Sequence[Question]) -> list[Any]:
+    async def request_all(self, requests: Sequence[Request]) -> list[Any]:
         """Send all requests, and return the reply messages in the same order."""
-        self.check()
-        if not questions:
+        self.ensure_open()
+        if not requests:
             return []
         loop = asyncio.get_running_loop()
         tokens: list[str] = []
         try:
-            async with asyncio.timeout_at(loop.time() + PATIENCE) as timeout:
-                count = len(questions)
-                flight = PendingRequests([None] * count, count, timeout, loop.create_future())
-                for place, (subject, body, headers) in enumerate(questions):
+            async with asyncio.timeout_at(loop.time() + REQUEST_TIMEOUT) as timeout:
+                count = len(requests)
+                pending = PendingRequests([None] * count, count, timeout, loop.create_future())
+                for index, (subject, body, headers) in enumerate(requests):
                     self._number += 1
                     token = f"{self._inbox}.{self._number}"
                     tokens.append(token)
-                    self._flights[token] = flight, place
+                    self._pending[token] = pending, index
                     await self.client.publish(subject, body, token, headers)
-                await flight.done
+                await pending.done
         except TimeoutError:
-            raise self.lose(f"no reply within {PATIENCE} s{_said(self._complaint)}") from None
+            raise self.mark_lost(
+                f"no reply within {REQUEST_TIMEOUT} s{_error_suffix(self._last_error)}"
+            ) from None
         finally:
             for token in tokens:
-                self._flights.pop(token, None)
-        self.check()
-        return flight.answers
+                self._pending.pop(token, None)
+        self.ensure_open()
+        return pending.replies
 
-    async def _answered(self, message: Any) -> None:
-        flight, place = self._flights.pop(message.subject, (None, 0))
-        if flight is None or flight.done.done():
+    async def _on_reply(self, message: Any) -> None:
+        pending, index = self._pending.pop(message.subject, (None, 0))
+        if pending is None or pending.done.done():
             return
-        flight.answers[place] = message
-        flight.left -= 1
-        if flight.left:
-            flight.timeout.reschedule(asyncio.get_running_loop().time() + PATIENCE)
+        pending.replies[index] = message
+        pending.remaining -= 1
+        if pending.remaining:
+            pending.timeout.reschedule(asyncio.get_running_loop().time() + REQUEST_TIMEOUT)
         else:
-            flight.done.set_result(None)
+            pending.done.set_result(None)
 
-    async def tell(self, subject: str, body: bytes) -> None:
+    async def send(self, subject: str, body: bytes) -> None:
         """Publish a message that expects no reply."""
-        self.check()
+        self.ensure_open()
         await self.client.publish(subject, body)
 
     async def api(self, subject: str, body: Mapping[str, Any] | None = None) -> dict[str, Any]:
         """Call the JetStream API and return its reply. Raises `APIError` for an error reply."""
         data = b"" if body is None else json.dumps(body).encode()
-        [answer] = await self.ask([(f"$JS.API.{subject}", data, None)])
-        return read(answer, subject)
+        [answer] = await self.request_all([(f"$JS.API.{subject}", data, None)])
+        return parse_api_reply(answer, subject)
 
-    async def api_if_there(self, subject: str, body: Mapping[str, Any] | None = None) -> Any:
+    async def api_or_none(self, subject: str, body: Mapping[str, Any] | None = None) -> Any:
         """Call the JetStream API. Returns `None` if the stream or consumer does not exist."""
         try:
             return await self.api(subject, body)
         except APIError as error:
-            if error.code != NOT_THERE:
+            if error.code != NOT_FOUND:
                 raise
             return None
 
@@ -190,29 +197,31 @@ class Wire:
         try:
             return await self.api(subject, body)
         except APIError as error:
-            if error.number not in OTHERWISE:
+            if error.err_code not in CONFIG_CONFLICT_ERRORS:
                 raise
             return None
 
-    async def within(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def guarded(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Await a library coroutine, and raise `DriverError` on a timeout or a lost connection."""
-        self.check()
+        self.ensure_open()
         task = asyncio.ensure_future(coroutine)
-        self.watchers.add(task.cancel)
+        self.disconnect_callbacks.add(task.cancel)
         try:
-            return await asyncio.wait_for(task, PATIENCE)
+            return await asyncio.wait_for(task, REQUEST_TIMEOUT)
         except TimeoutError:
-            raise self.lose(f"no reply within {PATIENCE} s{_said(self._complaint)}") from None
+            raise self.mark_lost(
+                f"no reply within {REQUEST_TIMEOUT} s{_error_suffix(self._last_error)}"
+            ) from None
         except asyncio.CancelledError:
-            self.check()
+            self.ensure_open()
             raise
         finally:
-            self.watchers.discard(task.cancel)
+            self.disconnect_callbacks.discard(task.cancel)
 
     async def close(self) -> None:
         """Close the connection."""
-        self.lose("the connection is closed")
-        async with asyncio.timeout(PATIENCE / 2):
+        self.mark_lost("the connection is closed")
+        async with asyncio.timeout(REQUEST_TIMEOUT / 2):
             with suppress(AttributeError):  # raised by nats-py 2.14 and older if it never connected
                 await self.client.close()
 
@@ -223,26 +232,26 @@ def status_of(message: Any) -> str:
     return headers.get("Status", "") if headers and not message.reply else ""
 
 
-def read(answer: Any, what: str) -> dict[str, Any]:
+def parse_api_reply(answer: Any, operation: str) -> dict[str, Any]:
     """Parse a JetStream reply. Raises `APIError` for an error reply."""
     if status_of(answer) == NO_RESPONDERS:
-        raise APIError(f"NATS: {what}: no responders. Check that JetStream is enabled", 503, 0)
+        raise APIError(f"NATS: {operation}: no responders. Check that JetStream is enabled", 503, 0)
     found: dict[str, Any] = json.loads(answer.data)
     error = found.get("error")
     if error is not None:
-        text = f"NATS: {what}: {error.get('description')}"
+        text = f"NATS: {operation}: {error.get('description')}"
         raise APIError(text, error.get("code", 0), error.get("err_code", 0))
     return found
 
 
-def _said(error: Exception | None) -> str:
+def _error_suffix(error: Exception | None) -> str:
     if error is None:
         return ""
     text = str(error) or type(error).__name__
     return ": " + text.removeprefix("nats: ").strip("'")
 
 
-def _servers(address: Address) -> dict[str, Any]:
+def _connect_options(address: Address) -> dict[str, Any]:
     host = address.hostname or "localhost"
     if ":" in host:
         host = f"[{host}]"

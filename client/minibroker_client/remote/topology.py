@@ -18,7 +18,7 @@ from minibroker.model.exchanges import Exchange, ExchangeDeclaration
 from ..serialization import typed_json
 
 
-class BindingFact(NamedTuple):
+class BindingEntry(NamedTuple):
     """A binding whose source and destination are given by name."""
 
     source: str
@@ -28,104 +28,110 @@ class BindingFact(NamedTuple):
     arguments: dict[str, Any]
 
 
-def key_of(kind: str, name: str) -> str:
+def entity_key(kind: str, name: str) -> str:
     """Return the topology key of an exchange (`kind` is `e`) or a queue (`q`)."""
     return json.dumps([kind, name], ensure_ascii=False, separators=(",", ":"))
 
 
-def binding_key(fact: BindingFact) -> str:
+def binding_key(binding: BindingEntry) -> str:
     """Return the topology key of a binding. Bindings that are equal in AMQP get the same key."""
-    return typed_json.encode(["b", *fact[:4], _ordered(fact.arguments)])
+    return typed_json.encode(["b", *binding[:4], _sort_tables(binding.arguments)])
 
 
 @lru_cache(maxsize=4096)
-def read_key(key: str) -> tuple[str, str] | BindingFact:
+def parse_key(key: str) -> tuple[str, str] | BindingEntry:
     """Parse a topology key into `(kind, name)` or a binding. Raises `ValueError` for other keys."""
     found = typed_json.decode(key)
     if isinstance(found, list) and len(found) == 6 and found[0] == "b":
-        return BindingFact(*found[1:])
+        return BindingEntry(*found[1:])
     if isinstance(found, list) and len(found) == 2 and found[0] in {"e", "q"}:
         return found[0], found[1]
     raise ValueError(f"{key!r} is not a topology key that this version supports")
 
 
-def names_in(key: str) -> set[Hashable]:
+def names_in_key(key: str) -> set[Hashable]:
     """Return the names that a topology key refers to.
 
     For a binding, these are the source, the destination, and the tuple `(source, destination,
     routing_key)`.
     """
-    what = read_key(key)
-    if isinstance(what, BindingFact):
-        return {what.source, what.destination, (what.source, what.destination, what.routing_key)}
-    return {what[1]}
+    parsed = parse_key(key)
+    if isinstance(parsed, BindingEntry):
+        return {
+            parsed.source,
+            parsed.destination,
+            (parsed.source, parsed.destination, parsed.routing_key),
+        }
+    return {parsed[1]}
 
 
-def describe_exchange(exchange: Exchange | ExchangeDeclaration) -> str:
+def encode_exchange(exchange: Exchange | ExchangeDeclaration) -> str:
     """Encode an exchange as the value of its topology entry."""
     flags = {"durable": exchange.durable, "auto_delete": exchange.auto_delete,
              "internal": exchange.internal}  # fmt: skip
-    return _described({"type": exchange.type}, flags, exchange.arguments)
+    return _encode_value({"type": exchange.type}, flags, exchange.arguments)
 
 
-def describe_queue(declaration: QueueDeclaration, owner: str) -> str:
+def encode_queue(declaration: QueueDeclaration, owner: str) -> str:
     """Encode a queue as the value of its topology entry. `owner` is stored if it is exclusive."""
     flags = {"durable": declaration.durable, "auto_delete": declaration.auto_delete,
              "exclusive": declaration.exclusive}  # fmt: skip
-    said = {"owner": owner} if declaration.exclusive else {}
-    return _described(said, flags, declaration.arguments)
+    fields = {"owner": owner} if declaration.exclusive else {}
+    return _encode_value(fields, flags, declaration.arguments)
 
 
-def read_exchange(name: str, value: str) -> ExchangeDeclaration:
+def decode_exchange(name: str, value: str) -> ExchangeDeclaration:
     """Decode an exchange declaration from the value of its topology entry."""
-    said = typed_json.decode(value)
-    flags = {flag: said.get(flag, False) for flag in ("durable", "auto_delete", "internal")}
-    return ExchangeDeclaration(name, said["type"], **flags, arguments=said.get("arguments", {}))
+    fields = typed_json.decode(value)
+    flags = {flag: fields.get(flag, False) for flag in ("durable", "auto_delete", "internal")}
+    return ExchangeDeclaration(name, fields["type"], **flags, arguments=fields.get("arguments", {}))
 
 
-def read_queue(name: str, value: str, vhost: str) -> QueueDeclaration:
+def decode_queue(name: str, value: str, vhost: str) -> QueueDeclaration:
     """Decode a queue declaration from the value of its topology entry."""
-    said = typed_json.decode(value)
-    flags = {flag: said.get(flag, False) for flag in ("durable", "exclusive", "auto_delete")}
-    return QueueDeclaration(name, **flags, arguments=said.get("arguments", {}), vhost=vhost)
+    fields = typed_json.decode(value)
+    flags = {flag: fields.get(flag, False) for flag in ("durable", "exclusive", "auto_delete")}
+    return QueueDeclaration(name, **flags, arguments=fields.get("arguments", {}), vhost=vhost)
 
 
-def _described(said: dict[str, Any], flags: dict[str, bool], arguments: Mapping[str, Any]) -> str:
+def _encode_value(
+    fields: dict[str, Any], flags: dict[str, bool], arguments: Mapping[str, Any]
+) -> str:
     # Compact, as some backends limit the size, and canonical, as values are compared as strings.
-    said |= {flag: True for flag, value in flags.items() if value}
+    fields |= {flag: True for flag, value in flags.items() if value}
     if arguments:
-        said["arguments"] = _ordered(arguments)
-    return typed_json.encode(said)
+        fields["arguments"] = _sort_tables(arguments)
+    return typed_json.encode(fields)
 
 
-def _ordered(value: Any) -> Any:
+def _sort_tables(value: Any) -> Any:
     """Return a copy of `value` in which all tables, at any depth, are sorted by key."""
     if isinstance(value, Mapping):
-        return {name: _ordered(each) for name, each in sorted(value.items())}
+        return {name: _sort_tables(each) for name, each in sorted(value.items())}
     if isinstance(value, list | tuple):
-        return [_ordered(each) for each in value]
+        return [_sort_tables(each) for each in value]
     return value
 
 
-class LocalFacts:
+class LocalTopology:
     """An in-memory topology store, for users that may send and receive but not create resources.
 
     All connections from this process to the same endpoint share one instance. Other processes must
     make the same declarations themselves. Thread-safe.
     """
 
-    _places: ClassVar[dict[Hashable, LocalFacts]] = {}
+    _instances: ClassVar[dict[Hashable, LocalTopology]] = {}
     _lock = threading.Lock()
 
     def __init__(self) -> None:
-        self._facts: dict[str, str] = {}
+        self._entries: dict[str, str] = {}
         self._version = 0
 
     @classmethod
-    def of(cls, place: Hashable) -> LocalFacts:
+    def for_endpoint(cls, endpoint: Hashable) -> LocalTopology:
         """Return the shared store for an endpoint, creating it on first use."""
         with cls._lock:
-            return cls._places.setdefault(place, cls())
+            return cls._instances.setdefault(endpoint, cls())
 
     def version(self) -> object:
         """Return the number of changes so far."""
@@ -138,19 +144,19 @@ class LocalFacts:
     def load(self) -> dict[str, str]:
         """Return all topology entries."""
         with self._lock:
-            return dict(self._facts)
+            return dict(self._entries)
 
     def add(self, key: str, value: str) -> str:
         """Add an entry unless its key exists, and return the stored value."""
         with self._lock:
-            if key not in self._facts:
-                self._facts[key] = value
+            if key not in self._entries:
+                self._entries[key] = value
                 self._version += 1
-            return self._facts[key]
+            return self._entries[key]
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove the entries with the given keys."""
         with self._lock:
             for key in keys:
-                self._facts.pop(key, None)
+                self._entries.pop(key, None)
             self._version += 1

@@ -12,15 +12,15 @@ from .database import Database
 VERSION = "version"
 
 
-class MongoFacts:
+class MongoTopology:
     """A topology store in one collection. Each `version` call first calls `on_version_check`."""
 
-    def __init__(self, database: Database, name: str, looking: Callable[[], None]) -> None:
+    def __init__(self, database: Database, name: str, on_version_check: Callable[[], None]) -> None:
         self._database = database
-        self._ask = database.ask
+        self._call = database.call
         self._collection = database.collection(name)
-        self._looking = looking
-        self._step = (0, 0)
+        self._on_version_check = on_version_check
+        self._last_delta = (0, 0)
         """The amounts by which the last `add` or `remove` changed the two parts of the version."""
 
     def version(self) -> object:
@@ -29,9 +29,9 @@ class MongoFacts:
         The number of entries reveals a change by a client that failed before it could increment the
         counter.
         """
-        self._looking()
-        found = self._ask(self._collection.find_one, {"_id": VERSION})
-        documents = self._ask(self._collection.estimated_document_count)
+        self._on_version_check()
+        found = self._call(self._collection.find_one, {"_id": VERSION})
+        documents = self._call(self._collection.estimated_document_count)
         return (0, documents) if found is None else (found["changes"], documents - 1)
 
     def next_version(self, version: Any) -> object:
@@ -39,43 +39,45 @@ class MongoFacts:
 
         An `add` that found another client's entry does not change the version.
         """
-        return version[0] + self._step[0], version[1] + self._step[1]
+        return version[0] + self._last_delta[0], version[1] + self._last_delta[1]
 
     def load(self) -> dict[str, str]:
         """Return all topology entries."""
         found = self._database.find(self._collection, {"kind": "fact"})
         return {each["key"]: each["value"] for each in found}
 
-    def among(self, keys: Sequence[str]) -> dict[str, str]:
+    def load_keys(self, keys: Sequence[str]) -> dict[str, str]:
         """Return the entries that exist for the given keys."""
-        found = self._database.find(self._collection, _meant(keys))
+        found = self._database.find(self._collection, _keys_filter(keys))
         return {each["key"]: each["value"] for each in found}
 
     def add(self, key: str, value: str) -> str:
         """Insert an entry unless its key exists, and return the stored value."""
-        self._step = (0, 0)
+        self._last_delta = (0, 0)
         document = {"_id": _digest(key), "kind": "fact", "key": key, "value": value}
         try:
-            self._ask(self._collection.insert_one, document)
+            self._call(self._collection.insert_one, document)
         except DriverError as error:
             if not isinstance(error.__cause__, self._database.errors.DuplicateKeyError):
                 raise
-            found = self.among([key])
+            found = self.load_keys([key])
             return found[key] if found else self.add(key, value)  # retry if it was just removed
-        self._changed(1)
+        self._bump_version(1)
         return value
 
     def remove(self, keys: Sequence[str]) -> None:
         """Delete the entries with the given keys."""
-        self._changed(-self._ask(self._collection.delete_many, _meant(keys)).deleted_count)
+        self._bump_version(
+            -self._call(self._collection.delete_many, _keys_filter(keys)).deleted_count
+        )
 
-    def _changed(self, facts: int) -> None:
+    def _bump_version(self, entries_added: int) -> None:
         change = {"$inc": {"changes": 1}}
-        self._ask(self._collection.update_one, {"_id": VERSION}, change, upsert=True)
-        self._step = (1, facts)
+        self._call(self._collection.update_one, {"_id": VERSION}, change, upsert=True)
+        self._last_delta = (1, entries_added)
 
 
-def _meant(keys: Sequence[str]) -> dict[str, Any]:
+def _keys_filter(keys: Sequence[str]) -> dict[str, Any]:
     return {"_id": {"$in": [_digest(key) for key in keys]}}
 
 

@@ -15,11 +15,11 @@ from .driver import Driver, Features, Leased
 if TYPE_CHECKING:
     from .remote_queue import RemoteQueue
 
-HIGHEST = 9
+MAX_PRIORITY = 9
 """The highest emulated `x-max-priority`. Each level costs a separate request."""
 
 
-def levels_of(name: str, arguments: Mapping[str, Any], features: Features) -> list[str]:
+def level_names(name: str, arguments: Mapping[str, Any], features: Features) -> list[str]:
     """Return the names of a queue's backend queues, lowest priority first.
 
     The list has a single name unless priorities are emulated.
@@ -34,20 +34,20 @@ def lease_by_levels(driver: Driver, wanted: Mapping[RemoteQueue, int], wait: flo
 
     If all levels are empty, wait up to `wait` seconds for a message on any level.
     """
-    waited_for = [
-        (level, most if level == queue.name else 1)
-        for queue, most in wanted.items()
+    all_levels = [
+        (level, limit if level == queue.name else 1)
+        for queue, limit in wanted.items()
         for level in queue.levels
     ]
-    if len(waited_for) == len(wanted):
-        return driver.lease(waited_for, wait)
+    if len(all_levels) == len(wanted):
+        return driver.lease(all_levels, wait)
     leased: list[Leased] = []
-    for queue, most in wanted.items():
-        left = most
+    for queue, limit in wanted.items():
+        remaining = limit
         for level in reversed(queue.levels):
-            found = driver.lease([(level, left)], 0.0) if left > 0 else []
+            found = driver.lease([(level, remaining)], 0.0) if remaining > 0 else []
             leased += found
-            left -= len(found)
+            remaining -= len(found)
     if not leased and wait > 0:
-        leased = driver.lease(waited_for, wait)
+        leased = driver.lease(all_levels, wait)
     return [each._replace(left=None) for each in leased]  # `left` counts only one level

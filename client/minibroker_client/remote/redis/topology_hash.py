@@ -16,7 +16,7 @@ import msgpack
 
 from ..driver import DriverError
 
-LEAP = 10_000_000
+MAX_VERSION_GAP = 10_000_000
 """Versions further apart than this come from different counters. Each counter starts at the current
 time in microseconds.
 """
@@ -47,37 +47,41 @@ if redis.call('HEXISTS', KEYS[1], ARGV[1]) == 0 then redis.call('DEL', unpack(KE
 """
 
 
-class FactHash:
+class TopologyHash:
     """The topology store for one prefix. `call` is the driver's wrapper for client calls.
 
     Thread-safe, but only one thread at a time may call `load`.
     """
 
     def __init__(
-        self, ask: Callable[..., Any], client: Any, prefix: str, refusal: type[Exception]
+        self, call: Callable[..., Any], client: Any, prefix: str, response_error: type[Exception]
     ) -> None:
         """Create the store. `response_error` is redis-py's exception for a rejected command."""
-        self._ask = ask
+        self._call = call
         self._client = client
-        self._refusal = refusal
+        self._response_error = response_error
         self._keys = self._hash, self.counter = f"{prefix}:facts", f"{prefix}:version"
         self._changes = f"{prefix}:changes"
         self._add = client.register_script(_COUNT + _ADD)
         self._remove = client.register_script(_COUNT + _REMOVE)
-        self._facts: dict[str, str] = {}
-        self._last: Any = None
+        self._entries: dict[str, str] = {}
+        self._last_change: Any = None
         """The latest change-stream entry that existed before `_entries` was read."""
-        self.known = b""
+        self.last_version = b""
         """The counter value that was last read."""
 
     def version(self) -> Any:
         """Read and return the change counter."""
-        self.known = self._ask(self._client.get, self.counter) or b""
-        return self.known
+        self.last_version = self._call(self._client.get, self.counter) or b""
+        return self.last_version
 
-    def is_counted(self, version: bytes | None) -> bool:
+    def is_same_epoch(self, version: bytes | None) -> bool:
         """Return whether `version` continues the known counter, so the server was not emptied."""
-        return bool(version and self.known and abs(int(version) - int(self.known)) < LEAP)
+        return bool(
+            version
+            and self.last_version
+            and abs(int(version) - int(self.last_version)) < MAX_VERSION_GAP
+        )
 
     def next_version(self, version: Any) -> object:
         """Return the counter value after one more change."""
@@ -85,52 +89,56 @@ class FactHash:
 
     def load(self) -> dict[str, str]:
         """Return all topology entries."""
-        self._last = self._ask(self._catch_up)
-        return dict(self._facts)
+        self._last_change = self._call(self._catch_up)
+        return dict(self._entries)
 
     def _catch_up(self) -> Any:
         """Reload the changed entries, or else all of them. Returns the last change before that."""
         version = int(self.version() or 0)
         entries: list[Any] = []
-        with suppress(self._refusal):
-            entries = self._client.xrange(self._changes, self._last[0] if self._last else "-")
+        with suppress(self._response_error):
+            entries = self._client.xrange(
+                self._changes, self._last_change[0] if self._last_change else "-"
+            )
             numbers = [int(number) for _, fields in entries for number in fields]
-            if entries[:1] == [self._last] and _are_all(numbers, version):
+            if entries[:1] == [self._last_change] and _is_complete(numbers, version):
                 since = [keys for _, fields in entries[1:] for keys in fields.values()]
-                self._read([key for keys in since for key in msgpack.unpackb(keys)])
+                self._reload_keys([key for keys in since for key in msgpack.unpackb(keys)])
                 return entries[-1]
         found = self._client.hgetall(self._hash)
-        self._facts = {key.decode(): value.decode() for key, value in found.items()}
+        self._entries = {key.decode(): value.decode() for key, value in found.items()}
         return entries[-1] if entries else None
 
-    def _read(self, keys: list[str]) -> None:
+    def _reload_keys(self, keys: list[str]) -> None:
         values = self._client.hmget(self._hash, keys) if keys else []
         for key, value in zip(keys, values, strict=True):
             if value is None:
-                self._facts.pop(key, None)
+                self._entries.pop(key, None)
             else:
-                self._facts[key] = value.decode()
+                self._entries[key] = value.decode()
 
     def add(self, key: str, value: str) -> str:
         """Add an entry unless its key exists, count the change, and return the stored value."""
-        there: bytes = self._ask(self._add, keys=self._keys, args=[key, value])
-        if not self.known:
+        stored: bytes = self._call(self._add, keys=self._keys, args=[key, value])
+        if not self.last_version:
             self.version()
-        return there.decode()
+        return stored.decode()
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove the entries with the given keys, and count the change."""
-        self._ask(self._remove, keys=self._keys, args=keys)
+        self._call(self._remove, keys=self._keys, args=keys)
 
-    def delete_unless(self, fact: str, keys: Sequence[str]) -> None:
+    def delete_unless_declared(self, entry_key: str, keys: Sequence[str]) -> None:
         """Atomically delete Redis keys unless the topology entry `entry_key` exists.
 
         Errors, such as a missing permission, are ignored.
         """
         with suppress(DriverError):
-            self._ask(self._client.eval, _DELETE_UNLESS, 1 + len(keys), self._hash, *keys, fact)
+            self._call(
+                self._client.eval, _DELETE_UNLESS, 1 + len(keys), self._hash, *keys, entry_key
+            )
 
 
-def _are_all(numbers: list[int], version: int) -> bool:
+def _is_complete(numbers: list[int], version: int) -> bool:
     """Return whether the change numbers are consecutive and include `version`."""
     return version in numbers and numbers == list(range(numbers[0], numbers[0] + len(numbers)))
