@@ -578,7 +578,7 @@ class Buffer:
     # -- what `Background` does: a message leaves the outbox when it is confirmed, not with the next
     # call, for the process may end before that
 
-    def attend(self, now: float) -> bool:
+    def poll(self, now: float) -> bool:
         """Delete what was confirmed meanwhile; whether there was any."""
         flight = self._in_flight
         if flight is None or not flight.keys or not self._connection.lock.acquire(blocking=False):
@@ -590,14 +590,14 @@ class Buffer:
         finally:
             self._connection.lock.release()
 
-    def due(self) -> float:
+    def next_poll_time(self) -> float:
         """When to `attend` next."""
         flight = self._in_flight
         return monotonic() + ATTEND_EVERY if flight is not None and flight.keys else inf
 
-    def leave(self) -> None:
+    def flush_at_exit(self) -> None:
         """The process ends."""
-        self.attend(0)
+        self.poll(0)
 
     # -- waiting
 
