@@ -20,7 +20,9 @@ _TEXT_TYPE = "text/plain"
 _TRUSTED = frozenset({_RAW_TYPE, "application/text"})
 """Content types that are accepted without being in `accept`, since they are only read as text."""
 _NO_CHARSET = frozenset({"binary", "ascii-8bit"})
-_USUAL = frozenset({None, "", "utf-8", "UTF-8", "utf8", "us-ascii", "ascii", *_NO_CHARSET})
+_DEFAULT_ENCODINGS = frozenset(
+    {None, "", "utf-8", "UTF-8", "utf8", "us-ascii", "ascii", *_NO_CHARSET}
+)
 """Encodings for which a text decoder can take the body without converting it first."""
 
 
@@ -51,7 +53,7 @@ class SerializerRegistry:
         self._decoders: dict[str, Decoder] = {}
         self._disabled: frozenset[str] = frozenset()
         self._default = "json"
-        self._texts: set[str] = set()
+        self._text_types: set[str] = set()
         self.name_to_type: dict[str, str] = {}
         self.type_to_name: dict[str, str] = {}
         self.register("text", _encode_text, None, _TEXT_TYPE)
@@ -80,7 +82,7 @@ class SerializerRegistry:
         if encoder is not None:
             self._encoders[name] = _Codec(content_type, content_encoding, encoder)
         if decoder is not None:
-            self._decoders[content_type] = _reading(decoder, content_type)
+            self._decoders[content_type] = _wrap_decoder(decoder, content_type)
         self.name_to_type[name] = content_type
         self.type_to_name[content_type] = name
         self.changes += 1
@@ -100,7 +102,7 @@ class SerializerRegistry:
             content_type: The MIME type of encoded messages.
         """
         self.register(name, encoder, decoder, content_type)
-        self._texts.add(content_type)
+        self._text_types.add(content_type)
         self.changes += 1
 
     def discover(self) -> None:
@@ -138,11 +140,11 @@ class SerializerRegistry:
         """
         content_type = self.type_of(name)
         if self.name_to_type.pop(name, None) is None:  # `name` is a content type.
-            raise _unknown(name, self.name_to_type)
+            raise _unknown_serializer_error(name, self.name_to_type)
         self._encoders.pop(name, None)
         self._decoders.pop(content_type, None)
         self.type_to_name.pop(content_type, None)
-        self._texts.discard(content_type)
+        self._text_types.discard(content_type)
         self.changes += 1
 
     def enable(self, name: str) -> None:
@@ -258,7 +260,7 @@ class SerializerRegistry:
             if content_type not in names and content_type not in _TRUSTED:
                 self._check_accepted(content_type, names)
         elif content_type in self._disabled and not force:
-            raise self._refusal(content_type, "disabled")
+            raise self._disallowed_error(content_type, "disabled")
         decoder = self._decoders.get(content_type)
         if decoder is None and content_type not in self.type_to_name:
             self.discover()
@@ -267,7 +269,7 @@ class SerializerRegistry:
             return _decode_text(data, content_type, content_encoding)
         if not data:
             return data
-        if content_encoding not in _USUAL and content_type in self._texts:
+        if content_encoding not in _DEFAULT_ENCODINGS and content_type in self._text_types:
             data = _decode_text(data, content_type, content_encoding)
         return decoder(data)
 
@@ -284,15 +286,15 @@ class SerializerRegistry:
             return None
         if decoder is None:
             return lambda data: _decode_text(data, kind, content_encoding)
-        if content_encoding not in _USUAL:
+        if content_encoding not in _DEFAULT_ENCODINGS:
             return lambda data: self.loads(data, kind, content_encoding, force=True)
         return decoder
 
     def _check_accepted(self, content_type: str, names: Collection[str]) -> None:
         if content_type not in {self.type_of(name) for name in names}:
-            raise self._refusal(content_type, "untrusted")
+            raise self._disallowed_error(content_type, "untrusted")
 
-    def _refusal(self, content_type: str, why: str) -> ContentDisallowed:
+    def _disallowed_error(self, content_type: str, why: str) -> ContentDisallowed:
         name = self.type_to_name.get(content_type)
         shown = f"{name} ({content_type})" if name else content_type
         return ContentDisallowed(f"refusing to decode {why} content of type {shown}")
@@ -303,7 +305,7 @@ class SerializerRegistry:
         try:
             return self._encoders[name]
         except KeyError:
-            raise _unknown(name, self.name_to_type) from None
+            raise _unknown_serializer_error(name, self.name_to_type) from None
 
 
 def type_for(name: str, name_to_type: Mapping[str, str]) -> str:
@@ -317,10 +319,10 @@ def type_for(name: str, name_to_type: Mapping[str, str]) -> str:
     try:
         return name_to_type[name]
     except KeyError:
-        raise _unknown(name, name_to_type) from None
+        raise _unknown_serializer_error(name, name_to_type) from None
 
 
-def _unknown(name: str, name_to_type: Mapping[str, str]) -> SerializerNotInstalled:
+def _unknown_serializer_error(name: str, name_to_type: Mapping[str, str]) -> SerializerNotInstalled:
     known = ", ".join(sorted(name_to_type))
     return SerializerNotInstalled(f"unknown serializer {name!r} (available: {known})")
 
@@ -329,7 +331,7 @@ def _encode_error(data: Any, content_type: str, exc: Exception) -> EncodeError:
     return EncodeError(f"cannot encode {type(data).__name__} as {content_type}: {exc}")
 
 
-def _reading(decoder: Decoder, content_type: str) -> Decoder:
+def _wrap_decoder(decoder: Decoder, content_type: str) -> Decoder:
     """Wrap a decoder so that it skips empty bodies and raises `DecodeError` on failure."""
 
     def read(data: Any) -> Any:

@@ -17,14 +17,14 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-_DJANGOS = "django.utils.functional", "Promise"
+_DJANGO_LAZY_STRING = "django.utils.functional", "Promise"
 """The module and class name of Django's lazily translated strings."""
 _MARKER_KEYS = {"__type__", "__value__"}
 _types: dict[type, tuple[str | None, Callable[[Any], Any]]] = {}
 _markers: dict[str, Callable[[Any], Any]] = {}
 
 
-def _same(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 
@@ -32,7 +32,7 @@ def register_type(
     t: type[T],
     marker: str | None,
     encoder: Callable[[T], Any],
-    decoder: Callable[[Any], T] = _same,
+    decoder: Callable[[Any], T] = _identity,
 ) -> None:
     """Add support for a type to the JSON serializer.
 
@@ -52,7 +52,7 @@ def register_type(
         _markers[marker] = decoder
 
 
-def known_form(value: Any) -> Any:
+def to_serializable(value: Any) -> Any:
     """Convert a value that `json` cannot encode to one that it can, or raise `TypeError`."""
     reducer = getattr(value, "__json__", None)
     if reducer is not None:
@@ -65,7 +65,7 @@ def known_form(value: Any) -> Any:
         return encoder(value) if marker is None else _tagged(marker, encoder(value))
     if isinstance(value, bytes):
         return _tagged_bytes(value)
-    if any((t.__module__, t.__name__) == _DJANGOS for t in type(value).__mro__):
+    if any((t.__module__, t.__name__) == _DJANGO_LAZY_STRING for t in type(value).__mro__):
         return str(value)
     raise TypeError(
         f"{type(value).__name__} is not JSON serializable: add support for it with register_type"
@@ -96,7 +96,7 @@ def object_hook(o: dict[str, Any]) -> Any:
     return decoder(o["__value__"])
 
 
-_encode = json.JSONEncoder(default=known_form).encode
+_encode = json.JSONEncoder(default=to_serializable).encode
 _decode_typed = json.JSONDecoder(object_hook=object_hook).decode
 _scan = json.JSONDecoder().scan_once  # type: ignore[attr-defined]  # not in typeshed
 _make = json.encoder.c_make_encoder  # type: ignore[attr-defined]  # not in typeshed
@@ -104,7 +104,15 @@ _make = json.encoder.c_make_encoder  # type: ignore[attr-defined]  # not in type
 # Built once: `JSONEncoder.encode` rebuilds it on each call, which costs 1.9 of 4.8 us for a small
 # dict.
 _chunks = _make and _make(
-    None, known_form, json.encoder.encode_basestring_ascii, None, ": ", ", ", False, False, True
+    None,
+    to_serializable,
+    json.encoder.encode_basestring_ascii,
+    None,
+    ": ",
+    ", ",
+    False,
+    False,
+    True,
 )
 
 
@@ -118,7 +126,7 @@ def encode(value: Any) -> str:
         return _encode(value)  # The slow encoder reports circular references properly.
 
 
-def _scanned(text: str) -> Any:
+def _decode_with_scanner(text: str) -> Any:
     value, end = _scan(text, 0)
     if end != len(text):
         raise ValueError("extra data after the JSON value")
@@ -135,7 +143,7 @@ def plain_decoder() -> Callable[[str], Any]:
     try:
         decoder: Callable[[str], Any] = import_module("msgspec.json").Decoder().decode
     except ImportError:
-        return _scanned
+        return _decode_with_scanner
     return decoder
 
 

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ..serialization.typed_json import known_form, object_hook, register_type
+from ..serialization.typed_json import object_hook, register_type, to_serializable
 
 __all__ = ["JSONEncoder", "dumps", "loads", "object_hook", "register_type"]
 
@@ -16,7 +16,7 @@ class JSONEncoder(json.JSONEncoder):
 
     def default(self, o: Any) -> Any:
         """Convert `o` to a JSON-serializable value. Subclasses may override this for more types."""
-        return known_form(o)
+        return to_serializable(o)
 
 
 def dumps(
