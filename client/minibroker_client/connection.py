@@ -39,7 +39,7 @@ from .resilience.topology import Topology
 from .settings.attributes import Parameter, default_port, default_user
 from .settings.options import checked_options
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
-from .settings.spelling import spelled
+from .settings.spelling import suggest_keywords
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
 from .transport.base import Capabilities, EmbeddedBroker, Transport
@@ -164,7 +164,7 @@ class Connection:
     connect_timeout = Parameter["float | None"]()
     heartbeat = Parameter["float | None"]()
 
-    @spelled
+    @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature
         self,
         hostname: str | Sequence[str] | EmbeddedBroker | None = "localhost",

@@ -23,7 +23,7 @@ from .prefetching import (
 from .queue import Queue
 from .resilience.leaving import nothing
 from .serialization import prepare_accept_content, registry
-from .settings.spelling import spelled
+from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Delivery
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ class Consumer:
 
     _tags = count(1)  # Shared by all instances, so that tags are unique on a shared channel.
 
-    @spelled
+    @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature
         self,
         channel: Channel | Connection | None,

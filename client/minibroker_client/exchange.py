@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from . import message as messages
 from .abstract import Entity
 from .channel import Channel
-from .settings.spelling import spelled
+from .settings.spelling import suggest_keywords
 from .transport.base import Arguments
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class Exchange(Entity):
     arguments: dict[str, Any] | None = None
     delivery_mode: int | None = None
 
-    @spelled
+    @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature, its keyword arguments spelled out
         self,
         name: str = "",

@@ -20,7 +20,7 @@ from .queue import Queue
 from .queue_arguments import milliseconds
 from .resilience.retry import RetryPolicy
 from .serialization import dumps
-from .settings.spelling import spelled
+from .settings.spelling import suggest_keywords
 from .transport.property_records import Own, with_own
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class Producer:
     __connection__: Connection | None = None
     """The connection, if the producer was created with one instead of a channel."""
 
-    @spelled
+    @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature
         self,
         channel: Channel | Connection | None,

@@ -16,7 +16,7 @@ from .exchange import Exchange, binding, exchange_name
 from .message import Message
 from .queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .serialization import prepare_accept_content
-from .settings.spelling import spelled
+from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Declared
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class Queue(Entity):
     max_length_bytes: int | None = None
     max_priority: int | None = None
 
-    @spelled
+    @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature, its keyword arguments spelled out
         self,
         name: str = "",

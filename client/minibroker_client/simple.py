@@ -21,7 +21,7 @@ from .message import Message, ReceivedMessage
 from .prefetching import has_delivery_limit
 from .producer import Producer
 from .queue import Queue
-from .settings.spelling import spelled
+from .settings.spelling import suggest_keywords
 from .transport.base import Delivery
 
 if TYPE_CHECKING:
@@ -277,7 +277,7 @@ class SimpleQueue(SimpleBase):
     queue_args: ClassVar[dict[str, Any]] = {}
     exchange_opts: ClassVar[dict[str, Any]] = {"type": "direct"}
 
-    @spelled
+    @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature
         self,
         channel: Channel | Connection,

@@ -20,7 +20,7 @@ from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS
 from minibroker.model.policy import KEYS_WITHOUT_EFFECT
 from minibroker.server.settings import CENTURIES, LISTEN, OPTIONS, USER, Option
 from minibroker_client.bridge import BridgeLink
-from minibroker_client.settings.options import ALL, KOMBUS
+from minibroker_client.settings.options import ALL, IGNORED_KOMBU_OPTIONS
 from minibroker_client.settings.options import OPTIONS as OPTIONS_OF_TRANSPORTS
 from minibroker_client.settings.options import Option as TransportOption
 from testing_tables import testing_tables
@@ -123,15 +123,15 @@ def transport_options() -> str:
     head = _head("Transport options", "`client/minibroker_client/settings/options.py`")
     read, unread = (
         _table("Option|Transports|Description", map(_transport_option, OPTIONS_OF_TRANSPORTS)),
-        _table("Option|Transports|Reason", map(_transport_option, KOMBUS)),
+        _table("Option|Transports|Reason", map(_transport_option, IGNORED_KOMBU_OPTIONS)),
     )
     return f"{head}{TRANSPORTS}{read}{KOMBUS_OPTIONS}{unread}"
 
 
 def _transport_option(option: TransportOption) -> tuple[str, str, str]:
-    where = ALL if option.where == ALL else _names(option.where.split())
+    where = ALL if option.schemes == ALL else _names(option.schemes.split())
     with_envelope = ' (only with `envelope="kombu"`)' if option.envelope else ""
-    return f"`{option.name}`", where, option.text + with_envelope
+    return f"`{option.name}`", where, option.description + with_envelope
 
 
 def settings() -> str:

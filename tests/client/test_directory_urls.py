@@ -9,7 +9,7 @@ import pytest
 
 from minibroker_client import Connection, aio, parse_url
 from minibroker_client.exceptions import OperationalError
-from minibroker_client.settings.paths import path_of_url
+from minibroker_client.settings.paths import parse_file_url
 
 
 @pytest.fixture(autouse=True)
@@ -50,7 +50,7 @@ def test_a_directory_is_found_however_it_is_written(url: str, path: str, home: P
     ["file:///C:/data", "file://C:/data", "file:C:/data", "file:///C|/data", "file:///C%3A/data"],
 )
 def test_windows_drive_letters_are_parsed_on_windows(url: str) -> None:
-    assert path_of_url(url, windows=True)[0] == "C:/data"
+    assert parse_file_url(url, windows=True)[0] == "C:/data"
 
 
 def test_an_ambiguous_url_is_rejected_with_both_alternatives() -> None:

@@ -13,7 +13,7 @@ import pytest
 from minibroker_client import Connection, aio
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.exceptions import UsageWarning
-from minibroker_client.settings.options import NUMBERS, checked_options, resolved
+from minibroker_client.settings.options import NUMBERS, checked_options, with_lease_aliases
 from minibroker_client.transport import register
 
 
@@ -54,9 +54,9 @@ def test_kombu_options_work_or_warn_with_a_reason() -> None:
     )
     address = connection.parameters.address(connection.transport_options)
     assert (address.connect_timeout, address.options["lease"]) == (3, 7)
-    assert resolved({"visibility_timeout": 3600})["lease"] == 30
-    assert resolved({"visibility_timeout": 3600, "lease": 60})["lease"] == 60
-    assert resolved({"peek_lock_seconds": 60})["lease"] == 60
+    assert with_lease_aliases({"visibility_timeout": 3600})["lease"] == 30
+    assert with_lease_aliases({"visibility_timeout": 3600, "lease": 60})["lease"] == 60
+    assert with_lease_aliases({"peek_lock_seconds": 60})["lease"] == 60
     assert told("sqs://", {"wait_time_seconds": 5}) == [
         "Kombu's transport option 'wait_time_seconds' is ignored: the client waits for messages "
         "without polling"

@@ -22,8 +22,8 @@ from minibroker.model.profile import get_profile
 
 from ..connection import Connection
 from ..resilience.retry import RetryPolicy
-from ..settings.options import KOMBUS, OPTIONS, family_of
-from ..settings.spelling import spelled
+from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, family_of
+from ..settings.spelling import suggest_keywords
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
 from ..transport.dialling import TLS_OPTIONS
@@ -40,7 +40,7 @@ HEARTBEAT = 6
 """The default heartbeat interval, in seconds. A dead network is detected after two intervals."""
 DEFAULT_INTERVAL_START = 0.5
 """The default of `interval_start`, in seconds."""
-_SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.where.split())
+_SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.schemes.split())
 """The URL schemes for which all transport options are known, and can be validated."""
 _IN_PROCESS_SCHEMES = frozenset({"file", "memory"})
 """The URL schemes whose broker runs in this process."""
@@ -328,7 +328,7 @@ def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
     if families <= _SCHEMES:
         supported = [option.name for option in OPTIONS if option.is_for_any(families)]
         for name in options:
-            if not any(name == option.name for option in (*OPTIONS, *KOMBUS)):
+            if not any(name == option.name for option in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)):
                 raise ValueError(f"unknown option {name!r}{meant(str(name), supported)}")
     for given in (options.get("ssl"), *(place.ssl for place in places)):
         for name in given if isinstance(given, Mapping) else ():
@@ -378,7 +378,7 @@ def _check_arguments(link: BridgeLink) -> None:
         )
 
 
-BridgeLink.__init__ = spelled(BridgeLink.__init__)  # type: ignore[method-assign]  # generated
+BridgeLink.__init__ = suggest_keywords(BridgeLink.__init__)  # type: ignore[method-assign]  # generated
 
 
 def read_links(path: str | PathLike[str]) -> list[BridgeLink]:

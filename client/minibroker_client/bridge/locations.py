@@ -14,7 +14,7 @@ from minibroker.common.urls import is_url
 from ..connection import Connection
 from ..settings.options import family_of
 from ..settings.parameters import Parameters
-from ..settings.paths import path_of
+from ..settings.paths import absolute_path
 from ..transport import get_end
 
 LOCAL_HOSTS = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
@@ -54,7 +54,7 @@ def _location(where: Parameters) -> tuple[object, ...]:
         return id(where.broker), where.virtual_host
     host = where.hostname or ""
     if where.transport == "file":
-        return "file", os.path.realpath(path_of(host))
+        return "file", os.path.realpath(absolute_path(host))
     if where.transport == "memory":
         return "memory", host, where.virtual_host
     family = family_of(where.transport)

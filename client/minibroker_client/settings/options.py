@@ -17,7 +17,7 @@ from minibroker.common.advice import meant, warn_user
 ALL = "all"
 REMOTE = "redis sqs mongodb azureservicebus nats"
 SOCKETS = "amqp minibroker"
-LEASE = 30.0
+DEFAULT_LEASE = 30.0
 """The default lease duration, in seconds. It also caps `visibility_timeout`."""
 _FAMILIES = {
     "amqps": "amqp", "minibrokers": "minibroker", "mongodb+srv": "mongodb", "mqtts": "mqtt",
@@ -43,16 +43,16 @@ class Option:
     """A row in the table of transport options."""
 
     name: str
-    where: str
+    schemes: str
     """The space-separated URL schemes that the option applies to."""
-    text: str
+    description: str
     """The option's meaning or, for an ignored option, the reason why it is ignored."""
     envelope: bool = False
     """Whether the option applies only with `envelope="kombu"`."""
 
     def is_for_any(self, families: set[str]) -> bool:
         """Return whether the option applies to any of the given scheme families."""
-        return self.where == ALL or not families.isdisjoint(self.where.split())
+        return self.schemes == ALL or not families.isdisjoint(self.schemes.split())
 
 
 OPTIONS = (
@@ -146,23 +146,23 @@ OPTIONS = (
 )  # fmt: skip
 """The supported options."""
 
-_BLOCKS = "the client waits for messages without polling"
+_NO_POLLING = "the client waits for messages without polling"
 _VIRTUAL = "redis sqs mongodb azureservicebus"
-_RENEWED = (
+_LEASES_RENEWED = (
     "leases are renewed while the consumer is alive, and messages are requeued when their lease "
     "expires"
 )
-_ONE = "each connection uses a single library client, so it needs no pool"
-_MADE = "fanout exchanges copy each message to every bound queue"
-_ANSWERED = "heartbeats detect an unresponsive connection"
-KOMBUS = (
-    Option("polling_interval", "redis sqs azureservicebus", _BLOCKS),
+_NO_POOL = "each connection uses a single library client, so it needs no pool"
+_FANOUT_COPIES = "fanout exchanges copy each message to every bound queue"
+_HEARTBEATS_INSTEAD = "heartbeats detect an unresponsive connection"
+IGNORED_KOMBU_OPTIONS = (
+    Option("polling_interval", "redis sqs azureservicebus", _NO_POLLING),
     Option("polling_interval", "mongodb", "an empty queue is polled every 5 to 250 ms"),
-    Option("wait_time_seconds", "sqs azureservicebus", _BLOCKS),
+    Option("wait_time_seconds", "sqs azureservicebus", _NO_POLLING),
     Option("body_encoding", _VIRTUAL, "bodies are stored as bytes"),
     Option("deadletter_queue", _VIRTUAL, "use the queue argument `x-dead-letter-exchange` instead"),
-    Option("read_timeout", "amqp", _ANSWERED),
-    Option("write_timeout", "amqp", _ANSWERED),
+    Option("read_timeout", "amqp", _HEARTBEATS_INSTEAD),
+    Option("write_timeout", "amqp", _HEARTBEATS_INSTEAD),
     Option("socket_settings", "amqp", "TCP keepalive and `TCP_NODELAY` are always enabled"),
     Option("channel_max", "amqp", "the broker's proposal is always accepted"),
     Option("frame_max", "amqp", "the broker's proposal is always accepted"),
@@ -172,13 +172,13 @@ KOMBUS = (
     Option("on_open", "amqp", "`connect` returns when the connection is open"),
     Option("on_tune_ok", "amqp", "`connect` returns when the connection is open"),
     Option("ack_emulation", "redis", "acks are always enabled"),
-    *(Option(f"unacked_{name}", "redis", _RENEWED) for name in (
+    *(Option(f"unacked_{name}", "redis", _LEASES_RENEWED) for name in (
         "key", "index_key", "mutex_key", "mutex_expire", "restore_limit", "restore_interval",
         "restore_throttle")),
-    Option("fanout_prefix", "redis", _MADE),
-    Option("fanout_patterns", "redis", _MADE),
+    Option("fanout_prefix", "redis", _FANOUT_COPIES),
+    Option("fanout_patterns", "redis", _FANOUT_COPIES),
     Option("queue_order_strategy", "redis", "a consumer's queues are always served round-robin"),
-    Option("max_connections", "redis", _ONE),
+    Option("max_connections", "redis", _NO_POOL),
     Option("client_name", "redis", "the client does not set a name in Redis"),
     Option("socket_timeout", "redis", "the socket timeout is fixed at 10 seconds"),
     Option("socket_keepalive", "redis", "a call without a reply times out after 10 seconds"),
@@ -188,9 +188,9 @@ KOMBUS = (
     Option("retry_on_timeout", "redis", "use `max_retries` and the `interval_*` options instead"),
     Option("credential_provider", "redis", "pass a function as `password` instead"),
     Option("reauth_check_interval", "redis", "pass a function as `password` instead"),
-    Option("sentinel_fanout_compat", "redis", _MADE),
-    Option("predefined_exchanges", "sqs", _MADE),
-    Option("supports_fanout", "sqs", _MADE),
+    Option("sentinel_fanout_compat", "redis", _FANOUT_COPIES),
+    Option("predefined_exchanges", "sqs", _FANOUT_COPIES),
+    Option("supports_fanout", "sqs", _FANOUT_COPIES),
     Option("sqs-creation-attributes", "sqs", "use queue arguments instead"),
     Option("queue_tags", "sqs", "the client uses queue tags to store declarations"),
     Option("fetch_message_attributes", "sqs", "all message attributes are always fetched"),
@@ -201,8 +201,8 @@ KOMBUS = (
            "configure the role in boto3's own settings (`AWS_PROFILE`) instead")
       for name in ("role_arn", "token_timeout", "token_buffer_time")),
     Option("ttl", "mongodb", "use the queue argument `x-expires` or `x-message-ttl` instead"),
-    Option("capped_queue_size", "mongodb", _MADE),
-    Option("broadcast_collection", "mongodb", _MADE),
+    Option("capped_queue_size", "mongodb", _FANOUT_COPIES),
+    Option("broadcast_collection", "mongodb", _FANOUT_COPIES),
     Option("queues_collection", "mongodb", "use `prefix` to name the collections instead"),
     Option("calc_queue_size", "mongodb", "queue sizes are always calculated"),
     *(Option(f"default_{name}", "mongodb", "set it in the URL instead")
@@ -212,8 +212,8 @@ KOMBUS = (
     *(Option(f"retry_{name}", "azureservicebus",
            "use `max_retries` and the `interval_*` options instead")
       for name in ("total", "backoff_factor", "backoff_max")),
-    Option("use_lock_renewal", "azureservicebus", _RENEWED),
-    Option("max_lock_renewal_duration", "azureservicebus", _RENEWED),
+    Option("use_lock_renewal", "azureservicebus", _LEASES_RENEWED),
+    Option("max_lock_renewal_duration", "azureservicebus", _LEASES_RENEWED),
 )  # fmt: skip
 """The Kombu options that are ignored, each with the reason."""
 
@@ -222,7 +222,7 @@ class CheckedOptions(dict[str, Any]):
     """Options that have already been validated, so that cloned connections do not warn again."""
 
 
-_OF_ALL = frozenset(each.name for each in OPTIONS if each.where == ALL)
+_COMMON_OPTIONS = frozenset(each.name for each in OPTIONS if each.schemes == ALL)
 
 
 def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -> dict[str, Any]:
@@ -237,18 +237,18 @@ def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -
     checked = CheckedOptions(options)
     for name, value in options.items():
         if families <= _KNOWN:
-            if text := _unread(str(name), families, "envelope" in options):
+            if text := _ignored_option_warning(str(name), families, "envelope" in options):
                 warn_user(text)
-        elif name not in _OF_ALL:
+        elif name not in _COMMON_OPTIONS:
             continue
         if name in FLAGS and isinstance(value, str):
-            checked[name] = flag_of(name, value)
+            checked[name] = parse_flag(name, value)
         elif name in NUMBERS and value and (isinstance(value, str) or name == "confirm_window"):
-            checked[name] = number_of(name, value)
+            checked[name] = parse_number(name, value)
     return checked
 
 
-def flag_of(name: str, value: object) -> bool:
+def parse_flag(name: str, value: object) -> bool:
     """Parse a boolean, which may be a string such as "yes". Raises `ValueError` if it
     is invalid.
     """
@@ -258,7 +258,7 @@ def flag_of(name: str, value: object) -> bool:
     return word in {"true", "yes", "on", "1"}
 
 
-def number_of(name: str, value: Any) -> Any:
+def parse_number(name: str, value: Any) -> Any:
     """Parse a non-negative number, which may be a string. Raises `ValueError` if it is invalid."""
     with suppress(TypeError, ValueError):
         if float(value) >= 0:
@@ -266,7 +266,7 @@ def number_of(name: str, value: Any) -> Any:
     raise ValueError(f"{name} must be a non-negative number, got {value!r}")
 
 
-def _unread(name: str, families: set[str], has_envelope: bool) -> str:
+def _ignored_option_warning(name: str, families: set[str], has_envelope: bool) -> str:
     """Return the warning for an ignored option, or an empty string if none is needed.
 
     Options that belong to other transports cause no warning, because one program may be configured
@@ -277,20 +277,22 @@ def _unread(name: str, families: set[str], has_envelope: bool) -> str:
             if has_envelope or not option.envelope or not option.is_for_any(families):
                 return ""
             return f"the transport option {name!r} is ignored without envelope='kombu'"
-    kombus = [option for option in KOMBUS if option.name == name]
-    if kombus:
-        why = next((option.text for option in kombus if option.is_for_any(families)), "")
+    kombu_options = [option for option in IGNORED_KOMBU_OPTIONS if option.name == name]
+    if kombu_options:
+        why = next(
+            (option.description for option in kombu_options if option.is_for_any(families)), ""
+        )
         return why and f"Kombu's transport option {name!r} is ignored: {why}"
     names = [option.name for option in OPTIONS if option.is_for_any(families)]
     return f"unknown transport option {name!r}{meant(name, names)}"
 
 
-def resolved(options: Mapping[str, Any]) -> Mapping[str, Any]:
+def with_lease_aliases(options: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the options with `lease` derived from Kombu's equivalent options, if it is not set."""
     if "lease" in options:
         return options
     if options.get("visibility_timeout"):
-        return {**options, "lease": min(LEASE, float(options["visibility_timeout"]))}
+        return {**options, "lease": min(DEFAULT_LEASE, float(options["visibility_timeout"]))}
     if options.get("peek_lock_seconds"):
         return {**options, "lease": float(options["peek_lock_seconds"])}
     return options

@@ -13,8 +13,8 @@ from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, 
 
 from ..transport import scheme_of
 from ..transport.base import Address, EmbeddedBroker
-from .options import flag_of, number_of, resolved
-from .paths import file_url, path_of, path_of_url
+from .options import parse_flag, parse_number, with_lease_aliases
+from .paths import absolute_path, file_url, parse_file_url
 
 Password = str | Callable[[], str] | None
 """A password, or a function that returns the current password on each connection attempt."""
@@ -43,7 +43,7 @@ URL_PARTS = ("port", "userid", "password", "virtual_host")
 """The parameters that a URL can set, apart from its scheme, host and query string."""
 QUERY_PARTS = (*_QUERY, "ssl")
 """The parameters that a URL's query string can set."""
-_AS_OPTIONS = {
+_OPTION_PARAMETERS = {
     "socket_connect_timeout": "connect_timeout", "connect_timeout": "connect_timeout",
     "heartbeat": "heartbeat", "ssl": "ssl", "is_secure": "ssl",
 }  # fmt: skip
@@ -58,7 +58,7 @@ _SOCKETS_QUERY = {
 
 They are needed because the path holds the socket's location.
 """
-_BY_HOST = frozenset({
+_HOST_TRANSPORTS = frozenset({
     "amqp", "amqps", "minibroker", "minibrokers", "mongodb", "nats", "redis", "rediss", "valkey",
     "sentinel", "valkeys",
 })  # fmt: skip
@@ -84,37 +84,41 @@ class Parameters:
 
     def __post_init__(self) -> None:
         self.transport = scheme_of(self.transport)
-        said: object = self.ssl
-        if isinstance(said, str):
-            self.ssl = flag_of("ssl", said)
+        specified: object = self.ssl
+        if isinstance(specified, str):
+            self.ssl = parse_flag("ssl", specified)
         for name in _QUERY:
             if getattr(self, name) is not None:
-                setattr(self, name, number_of(name, getattr(self, name)))
+                setattr(self, name, parse_number(name, getattr(self, name)))
 
     def with_url(self, url: str) -> Parameters:
         """Return a copy updated with the values in a URL, or in a bare `host` or `host:port`."""
-        found = parse_url(url) if is_url(url) else self._place(url)
-        said: dict[str, Any] = {name: value for name, value in found.items() if value is not None}
-        return replace(self, **said)
+        found = parse_url(url) if is_url(url) else self._parse_bare_host(url)
+        specified: dict[str, Any] = {
+            name: value for name, value in found.items() if value is not None
+        }
+        return replace(self, **specified)
 
     def with_options(self, options: Mapping[str, Any]) -> Parameters:
         """Return a copy updated from transport options, which override arguments as in Kombu."""
-        said = {name: options[each] for each, name in _AS_OPTIONS.items() if each in options}
-        return replace(self, **said)
+        specified = {
+            name: options[each] for each, name in _OPTION_PARAMETERS.items() if each in options
+        }
+        return replace(self, **specified)
 
-    def _place(self, name: str) -> dict[str, Any]:
+    def _parse_bare_host(self, name: str) -> dict[str, Any]:
         if self.transport == "file":
-            return {"hostname": path_of(name)}
+            return {"hostname": absolute_path(name)}
         scheme, colon, rest = name.partition(":")
         if colon and scheme.lower() == "memory":
             raise ValueError("a URL requires two slashes after its scheme, as in memory://")
-        if colon and scheme.lower() in _BY_HOST and not rest[:1].isdecimal():
+        if colon and scheme.lower() in _HOST_TRANSPORTS and not rest[:1].isdecimal():
             raise ValueError(
                 f"a URL requires two slashes after its scheme, as in {scheme}://localhost"
             )
         if name.startswith(("~", "./", "../")):
             raise ValueError(f"{name!r} is not a host name: for a data directory, use file:{name}")
-        is_host = self.transport in _BY_HOST and not name.startswith("/")
+        is_host = self.transport in _HOST_TRANSPORTS and not name.startswith("/")
         if is_host and (name.count(":") == 1 or name[0:1] == "[" or "@" in name or "/" in name):
             return parse_url(f"{self.transport}://{name}")
         return {"hostname": name}
@@ -124,7 +128,7 @@ class Parameters:
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         if callable(self.password):
             values["password"] = self.password()
-        return Address(**values, options=resolved(options))
+        return Address(**values, options=with_lease_aliases(options))
 
     def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
         """Format the parameters as a URL. The password is masked unless
@@ -192,7 +196,7 @@ def parse_url(url: str) -> dict[str, Any]:
         ValueError: The URL is malformed or has an unknown query parameter.
     """
     if url.lstrip()[:5].lower() == "file:":
-        directory, query = path_of_url(url)
+        directory, query = parse_file_url(url)
         found: dict[str, Any] = {"transport": "file", "hostname": directory}
         return found | dict.fromkeys(URL_PARTS) | _read_query("file", query)
     parts = read_url(url)
@@ -209,9 +213,9 @@ def parse_url(url: str) -> dict[str, Any]:
         "virtual_host": parts.vhost or None,
     }
     if socket in _SOCKETS:
-        found |= {"hostname": path_of(parts.host + parts.path), "virtual_host": None}
-        said = {_SOCKETS_QUERY[name]: value for name, value in query if name in _SOCKETS_QUERY}
-        found |= {name: value or None for name, value in said.items()}
+        found |= {"hostname": absolute_path(parts.host + parts.path), "virtual_host": None}
+        specified = {_SOCKETS_QUERY[name]: value for name, value in query if name in _SOCKETS_QUERY}
+        found |= {name: value or None for name, value in specified.items()}
         query = [(name, value) for name, value in query if name not in _SOCKETS_QUERY]
     return found | _read_query(scheme, query)
 
@@ -229,13 +233,13 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
                 ) from None
             found.setdefault("ssl", {})[name.removeprefix("ssl_")] = read
         elif name in _QUERY:
-            found[name] = number_of(name, value)
+            found[name] = parse_number(name, value)
         elif has_own_query(scheme):
             rest.append((name, value))
         else:
             known = sorted({*_QUERY, *_TLS_QUERY})
-            like = meant(name, known) or f"; available: {', '.join(known)}"
-            raise ValueError(f"unknown parameter {name!r} in broker URL{like}")
+            hint = meant(name, known) or f"; available: {', '.join(known)}"
+            raise ValueError(f"unknown parameter {name!r} in broker URL{hint}")
     if rest:
         found["query"] = urlencode(rest)
     return found

@@ -16,7 +16,7 @@ _DRIVE = re.compile(r"/?([A-Za-z])[:|](?=[/\\]|$)")
 _WINDOWS = os.name == "nt"
 
 
-def path_of(name: str) -> str:
+def absolute_path(name: str) -> str:
     """Expand `~` and make a path absolute, relative to the current directory."""
     path = expanded(name)
     if not path or Path(path).is_absolute():
@@ -24,7 +24,7 @@ def path_of(name: str) -> str:
     return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` must be preserved
 
 
-def path_of_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str, str]]]:
+def parse_file_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str, str]]]:
     """Parse a `file:` URL into an absolute directory and a list of query parameters.
 
     `file:///a/b`, `file:/a/b` and `file://localhost/a/b` are equivalent. `file:a/b` and
@@ -49,7 +49,7 @@ def path_of_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str
         raise ValueError(
             f"the file: URL names drive {drive[1]}, but drive letters are supported only on Windows"
         )
-    return path_of(path) if path.strip("/") else "", query
+    return absolute_path(path) if path.strip("/") else "", query
 
 
 def _without_host(path: str) -> str:
@@ -71,7 +71,7 @@ def file_url(path: str) -> str:
     return f"file://{'/' if _DRIVE.match(path) and path[0] != '/' else ''}{quote(path, safe='/:')}"
 
 
-def warn_of_shorter(path: str) -> None:
+def warn_if_truncated_path_has_data(path: str) -> None:
     """Warn if `path` is new but its prefix up to `#`, `?` or `;` is an existing data directory.
 
     Version 0.1.0 truncated URLs at those characters, so the user's messages may be stored there.

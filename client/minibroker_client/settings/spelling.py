@@ -11,14 +11,14 @@ from minibroker.common.advice import meant
 
 P = ParamSpec("P")
 
-KOMBUS = {
+KOMBU_ARGUMENT_HINTS = {
     "credential_provider": "pass a function as `password` instead",
     "insist": "remove it; brokers no longer support it",
     "uri_prefix": "remove it and put the full scheme in the URL",
 }
 
 
-def spelled(init: Callable[P, None]) -> Callable[P, None]:
+def suggest_keywords(init: Callable[P, None]) -> Callable[P, None]:
     """Decorate a constructor so that an unknown keyword argument suggests the intended one.
 
     Python does this itself only from 3.13. The wrapper adds a call, so it is not used on functions
@@ -30,7 +30,7 @@ def spelled(init: Callable[P, None]) -> Callable[P, None]:
         try:
             init(*args, **kwargs)
         except TypeError:
-            text = _unknown(init, kwargs)
+            text = _unknown_keyword_message(init, kwargs)
             if text is None:
                 raise
             raise TypeError(f"{type(args[0]).__name__}() {text}") from None
@@ -38,12 +38,16 @@ def spelled(init: Callable[P, None]) -> Callable[P, None]:
     return checked
 
 
-def _unknown(init: Callable[..., None], given: dict[str, Any]) -> str | None:
+def _unknown_keyword_message(init: Callable[..., None], given: dict[str, Any]) -> str | None:
     known = inspect.signature(init).parameters
     if any(each.kind is each.VAR_KEYWORD for each in known.values()):
         return None
     for name in given:
         if name not in known:
-            instead = f": {KOMBUS[name]}" if name in KOMBUS else meant(name, known)
+            instead = (
+                f": {KOMBU_ARGUMENT_HINTS[name]}"
+                if name in KOMBU_ARGUMENT_HINTS
+                else meant(name, known)
+            )
             return f"got an unexpected keyword argument {name!r}{instead}"
     return None

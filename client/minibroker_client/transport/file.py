@@ -15,7 +15,7 @@ from minibroker.errors import LogError, LogLocked
 from minibroker.model.profile import get_profile
 
 from .. import exceptions
-from ..settings.paths import path_of, warn_of_shorter
+from ..settings.paths import absolute_path, warn_if_truncated_path_has_data
 from .base import Address
 from .memory import LocalTransport
 from .shared_brokers import NamedBrokers, Release
@@ -43,8 +43,8 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
         raise ValueError(
             "file:// requires a directory, as in file:///var/lib/app/queue or file:queue"
         )
-    directory = os.path.realpath(path_of(address.hostname))
-    warn_of_shorter(directory)
+    directory = os.path.realpath(absolute_path(address.hostname))
+    warn_if_truncated_path_has_data(directory)
     options = address.options
     opened = partial(
         Broker,

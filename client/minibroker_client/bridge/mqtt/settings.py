@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl
 from minibroker.common.advice import meant
 from minibroker.wire.mqtt import PropertyValues
 
-from ...settings.options import flag_of
+from ...settings.options import parse_flag
 from ...transport.base import Address
 from ...transport.dialling import TLS_OPTIONS
 from ..link import END_OPTION, NOTES_OPTION, BridgeLink
@@ -173,7 +173,7 @@ def _tls(name: str, value: object) -> bool | Mapping[str, Any]:
 
 
 _READERS = {
-    "client_id": _string, "prefix": _prefix, "protocol": _protocol, "retain": flag_of,
+    "client_id": _string, "prefix": _prefix, "protocol": _protocol, "retain": parse_flag,
     "ssl": _tls, "state_expiry": _seconds,
 }  # fmt: skip
 

@@ -35,7 +35,7 @@ from ...exceptions import (
     PublisherRefused,
 )
 from ...message import copied
-from ...settings.options import number_of
+from ...settings.options import parse_number
 from ...transport.background import background
 from ...transport.base import Listener, Returned, TransportChannel
 from ..recovery import restore
@@ -96,8 +96,8 @@ class Buffer:
                     f"unknown buffer option {name!r} (available: {', '.join(OPTIONS)})"
                 )
         chosen: dict[str, Any] = {**OPTIONS, **given}
-        self.max_messages: int = number_of("max_messages", chosen["max_messages"])
-        self.max_bytes: int = number_of("max_bytes", chosen["max_bytes"])
+        self.max_messages: int = parse_number("max_messages", chosen["max_messages"])
+        self.max_bytes: int = parse_number("max_bytes", chosen["max_bytes"])
         self._connection = connection
         self._window = connection.confirm_window or WINDOW
         self._directory: str | None = chosen["directory"]

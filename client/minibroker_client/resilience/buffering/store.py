@@ -7,7 +7,7 @@ import weakref
 from functools import partial
 from itertools import count
 
-from ...settings.paths import path_of
+from ...settings.paths import absolute_path
 from ...transport.shared_brokers import NamedBrokers, Release
 from ..topology import Topology
 from .spool import KeptMessage, Spool
@@ -39,7 +39,7 @@ class MessageStore:
         """`Topology.changes` when that was saved."""
         self._spool: Spool | None = None
         if directory is not None:
-            directory = path_of(os.fspath(directory))
+            directory = absolute_path(os.fspath(directory))
             opened = partial(Spool, directory, fsync)
             self._spool, release = spools.acquire(os.path.realpath(directory), opened)
             # Also when the connection is forgotten instead of closed.
