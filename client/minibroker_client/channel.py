@@ -34,7 +34,7 @@ from .resilience.recovery import reopen_channel, select_modes
 from .resilience.steps import run
 from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
 from .transport.base import Connection as TransportConnection
-from .transport.property_records import table_of
+from .transport.property_records import to_field_table
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -251,7 +251,7 @@ class Channel(ChannelState):
             PreconditionFailed: The exchange exists with different properties.
         """
         self._declare(spec.ExchangeDeclare(
-            name, type, passive, durable, auto_delete, internal, arguments=table_of(arguments)
+            name, type, passive, durable, auto_delete, internal, arguments=to_field_table(arguments)
         ))  # fmt: skip
 
     def delete_exchange(self, name: str, if_unused: bool = False) -> None:
@@ -280,7 +280,7 @@ class Channel(ChannelState):
         Raises:
             NotFound: One of the exchanges does not exist.
         """
-        table = table_of(arguments)
+        table = to_field_table(arguments)
         self._declare(spec.ExchangeBind(destination, source, routing_key, arguments=table))
 
     def unbind_exchange(
@@ -294,7 +294,7 @@ class Channel(ChannelState):
             routing_key: The key that the binding was created with.
             arguments: The arguments that the binding was created with.
         """
-        table = table_of(arguments)
+        table = to_field_table(arguments)
         self._declare(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
 
     def declare_queue(
@@ -327,7 +327,7 @@ class Channel(ChannelState):
             ResourceLocked: The queue is exclusive to another connection.
         """
         declared: Declared = self._declare(spec.QueueDeclare(
-            name, passive, durable, exclusive, auto_delete, arguments=table_of(arguments)
+            name, passive, durable, exclusive, auto_delete, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return declared
 
@@ -345,7 +345,7 @@ class Channel(ChannelState):
         Raises:
             NotFound: The queue or the exchange does not exist.
         """
-        table = table_of(arguments)
+        table = to_field_table(arguments)
         self._declare(spec.QueueBind(queue, exchange, routing_key, arguments=table))
 
     def unbind_queue(
@@ -359,7 +359,7 @@ class Channel(ChannelState):
             routing_key: The key that the binding was created with.
             arguments: The arguments that the binding was created with.
         """
-        self._declare(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments)))
+        self._declare(spec.QueueUnbind(queue, exchange, routing_key, to_field_table(arguments)))
 
     def purge_queue(self, name: str) -> int:
         """Remove all ready messages from a queue (`queue.purge`).

@@ -44,7 +44,7 @@ from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
 from .transport.base import Capabilities, EmbeddedBroker, Transport
 from .transport.base import Connection as TransportConnection
-from .transport.kombu import KombuTransport, class_of
+from .transport.kombu import KombuTransport, transport_class
 
 __all__ = [
     "BrokerConnection", "ChannelPool", "Connection", "ConnectionPool", "is_connection",
@@ -782,7 +782,7 @@ class Connection:
 
     def get_transport_cls(self) -> type[KombuTransport]:
         """Return the class of the `transport` attribute."""
-        return class_of(
+        return transport_class(
             self.parameters.transport, self._transport.capabilities, self._transport.default_port
         )
 

@@ -21,7 +21,7 @@ from .queue_arguments import milliseconds
 from .resilience.retry import RetryPolicy
 from .serialization import dumps
 from .settings.spelling import suggest_keywords
-from .transport.property_records import Own, with_own
+from .transport.property_records import PerMessageProperties, with_message_properties
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -73,7 +73,7 @@ class _PublishRequest:
     routing_key: str
     body: bytes
     kind: tuple[Any, ...]
-    own: Own | None
+    own: PerMessageProperties | None
     mandatory: bool
     timeout: float | None
     confirm_timeout: float | None
@@ -247,7 +247,7 @@ class Producer:
             return
         record = self._property_cache.get(kind) or self._cache_record(kind)
         if own is not None:
-            record = with_own(record, own) or self._record(kind, own)
+            record = with_message_properties(record, own) or self._record(kind, own)
         channel.send(name, key, body, record, mandatory, timeout)
 
     def batch(self, max_size: int = DEFAULT_BATCH_SIZE) -> Batch:
@@ -312,7 +312,7 @@ class Producer:
         record = self._property_cache[kind] = self._record(kind)
         return record
 
-    def _record(self, kind: tuple[Any, ...], own: Own | None = None) -> Any:
+    def _record(self, kind: tuple[Any, ...], own: PerMessageProperties | None = None) -> Any:
         """Build the transport's properties record, converting and validating every value."""
         values: dict[str, Any] = dict(zip(SHARED_PROPERTIES, kind, strict=True))
         if own is not None:
@@ -376,7 +376,7 @@ class Producer:
             self._declare_all(needed, channel)
         record = self._property_cache.get(kind) or self._cache_record(kind)
         if request.own is not None:
-            record = with_own(record, request.own) or self._record(kind, request.own)
+            record = with_message_properties(record, request.own) or self._record(kind, request.own)
         timeout = None if request.timeout is None else channel.connection.time_left()
         channel.publish_record(
             request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,

@@ -40,7 +40,7 @@ from ..transport.base import (
     Returned,
     TransportChannel,
 )
-from ..transport.property_records import table_of
+from ..transport.property_records import to_field_table
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
@@ -245,7 +245,7 @@ class Channel(ChannelState):
             ResourceLocked: The queue is exclusive to another connection.
         """
         declared: Declared = await self.call(spec.QueueDeclare(
-            name, passive, durable, exclusive, auto_delete, arguments=table_of(arguments)
+            name, passive, durable, exclusive, auto_delete, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return Queue(self, declared)
 
@@ -279,7 +279,7 @@ class Channel(ChannelState):
             PreconditionFailed: The exchange exists with different properties.
         """
         await self.call(spec.ExchangeDeclare(
-            name, type, passive, durable, auto_delete, internal, arguments=table_of(arguments)
+            name, type, passive, durable, auto_delete, internal, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return Exchange(self, name)
 
@@ -302,7 +302,7 @@ class Channel(ChannelState):
         Raises:
             NotFound: The queue or the exchange does not exist.
         """
-        table = table_of(arguments)
+        table = to_field_table(arguments)
         await self.call(spec.QueueBind(queue, exchange, routing_key, arguments=table))
 
     async def unbind_queue(
@@ -316,7 +316,7 @@ class Channel(ChannelState):
             routing_key: The key that the binding was created with.
             arguments: The arguments that the binding was created with.
         """
-        await self.call(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments)))
+        await self.call(spec.QueueUnbind(queue, exchange, routing_key, to_field_table(arguments)))
 
     async def bind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
@@ -332,7 +332,7 @@ class Channel(ChannelState):
         Raises:
             NotFound: One of the exchanges does not exist.
         """
-        table = table_of(arguments)
+        table = to_field_table(arguments)
         await self.call(spec.ExchangeBind(destination, source, routing_key, arguments=table))
 
     async def unbind_exchange(
@@ -346,7 +346,7 @@ class Channel(ChannelState):
             routing_key: The key that the binding was created with.
             arguments: The arguments that the binding was created with.
         """
-        table = table_of(arguments)
+        table = to_field_table(arguments)
         await self.call(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
 
     async def delete_exchange(self, name: str, if_unused: bool = False) -> None:

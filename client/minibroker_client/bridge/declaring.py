@@ -14,7 +14,7 @@ from minibroker.wire.amqp.spec import ExchangeDeclare, MethodRecord, QueueBind, 
 from ..exceptions import NotFound
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
-from ..transport.property_records import table_of
+from ..transport.property_records import to_field_table
 from .link import SIDES, BridgeLink, sides_to_declare
 
 
@@ -57,7 +57,7 @@ def _declare_target(connection: TransportConnection, link: BridgeLink) -> None:
 def _ensure_queue(
     connection: TransportConnection, name: str, arguments: Mapping[str, object]
 ) -> None:
-    declaration = QueueDeclare(name, durable=True, arguments=table_of(arguments))
+    declaration = QueueDeclare(name, durable=True, arguments=to_field_table(arguments))
     _declare_if_missing(connection, QueueDeclare(name, passive=True), declaration)
 
 

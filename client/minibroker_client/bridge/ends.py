@@ -23,7 +23,7 @@ from ..exceptions import MiniBrokerClientError, PublisherBlocked
 from ..transport import is_end
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Delivery, Listener, Returned, TransportChannel
-from ..transport.property_records import table_of
+from ..transport.property_records import to_field_table
 from .declaring import declare
 from .link import BridgeLink
 from .loops import reject_self_loop
@@ -247,7 +247,7 @@ class SourceEnd(End):
     @property
     def _is_backed_up(self) -> bool:
         """Whether unread deliveries may be in the socket, ahead of the reply to any request."""
-        return self._unread and not hasattr(self._transport, "relieve")
+        return self._unread and not hasattr(self._transport, "refill_send_budget")
 
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
         self.inbox.clear()
@@ -261,7 +261,7 @@ class SourceEnd(End):
             self._query_channel.call(QueueDeclare(queue, passive=True))
         else:
             self._query_channel.call(
-                QueueDeclare(queue, durable=True, arguments=table_of(arguments))
+                QueueDeclare(queue, durable=True, arguments=to_field_table(arguments))
             )
         self.raw = transport.channel(Listener(cancelled=self._on_cancel))
         # MQTT requires acks in order, and stores only messages published after the subscription.
@@ -287,7 +287,7 @@ class SourceEnd(End):
 
         Other transports have no such limit. Their excess deliveries wait in the socket.
         """
-        relieve = getattr(self._transport, "relieve", None)
+        relieve = getattr(self._transport, "refill_send_budget", None)
         if relieve is not None:
             relieve(room)
 

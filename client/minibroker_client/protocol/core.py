@@ -29,8 +29,8 @@ from ..transport.base import (
     name_of,
 )
 from ..transport.confirms import Confirms, Waiter
-from ..transport.dialling import shown
-from ..transport.property_records import record_of, table_of
+from ..transport.dialling import masked_url
+from ..transport.property_records import make_record, to_field_table
 from ..transport.released import ReleasedMethods
 from .deliveries import Inbox, Route, SocketDelivery, Subscription
 from .method_fields import validate_fields
@@ -145,7 +145,7 @@ class ProtocolChannel(ReleasedMethods):
         Raises `TypeError` for an unknown name, and `TypeError` or `ValueError` for a value that
         AMQP cannot encode.
         """
-        record = record_of(values)
+        record = make_record(values)
         self.encode(record)
         return record
 
@@ -161,7 +161,7 @@ class ProtocolChannel(ReleasedMethods):
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
         """Wait for the confirm of one publish. See `TransportChannel`."""
-        when = partial(self.confirms.when_answered, number)
+        when = partial(self.confirms.when_confirmed, number)
         return self._wait(when, partial(self.confirms.take, number), timeout)
 
     def answer(self, number: int) -> bool | None:
@@ -169,16 +169,16 @@ class ProtocolChannel(ReleasedMethods):
 
         See `TransportChannel`.
         """
-        return None if self.confirms.waits(number) else self.confirms.take(number)
+        return None if self.confirms.is_pending(number) else self.confirms.take(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> Any:
         """Wait until at most `outstanding` publishes are unconfirmed. See `TransportChannel`."""
-        return self._wait(partial(self.confirms.when_few, outstanding), lambda: None, timeout)
+        return self._wait(partial(self.confirms.when_at_most, outstanding), lambda: None, timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> Any:
         """Wait until at most `outstanding` publishes are unconfirmed; return the nacked numbers."""
-        when = partial(self.confirms.when_few, outstanding)
-        return self._wait(when, self.confirms.take_refused, timeout)
+        when = partial(self.confirms.when_at_most, outstanding)
+        return self._wait(when, self.confirms.take_nacked, timeout)
 
     def _wait(
         self, when: Callable[[Waiter], None], result: Callable[[], Any], timeout: float | None
@@ -202,7 +202,7 @@ class ProtocolChannel(ReleasedMethods):
             return self.connection.shell.perform(pending, timeout)
         except BaseException:
             with self.connection.guard:
-                self.confirms.forget(waiter)
+                self.confirms.remove_waiter(waiter)
             raise
 
     # -- Consuming
@@ -224,7 +224,9 @@ class ProtocolChannel(ReleasedMethods):
             self.subscribed(Subscription(answer.consumer_tag, callback, no_ack, has_offset))
             return answer.consumer_tag
 
-        method = spec.BasicConsume(queue, tag, False, no_ack, exclusive, False, table_of(arguments))
+        method = spec.BasicConsume(
+            queue, tag, False, no_ack, exclusive, False, to_field_table(arguments)
+        )
         return self._wait_or_undo(self.request(method, started), self._cancel_abandoned)
 
     def _wait_or_undo(self, pending: PendingAnswer, undo: Callable[[Any], None]) -> Any:
@@ -376,7 +378,7 @@ class ProtocolChannel(ReleasedMethods):
         match method:
             case spec.BasicAck() | spec.BasicNack():
                 ok = type(method) is spec.BasicAck
-                self.confirms.answered(method.delivery_tag, method.multiple, ok)
+                self.confirms.record_confirm(method.delivery_tag, method.multiple, ok)
             case spec.BasicCancel():
                 tag = method.consumer_tag
                 connection.inbox.append(
@@ -479,7 +481,7 @@ class ProtocolChannel(ReleasedMethods):
         if (
             recipient is None
             and waiting
-            and not (method == "basic.publish" and self.confirms.awaited)
+            and not (method == "basic.publish" and self.confirms.has_waiters)
         ):
             recipient = waiting[0]
         self.error = error if recipient is None else None
@@ -765,7 +767,7 @@ class ProtocolConnection:
                 "the connection to %s ended, and messages published since the broker last "
                 "responded may have been lost (messages: %d). Set the transport option "
                 "confirm_publish to make publish wait until the broker has the message",
-                shown(self.address), in_doubt,
+                masked_url(self.address), in_doubt,
             )  # fmt: skip
 
 

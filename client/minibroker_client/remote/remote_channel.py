@@ -21,7 +21,7 @@ from minibroker.wire.properties import PSEUDO_QUEUE, Properties
 
 from .. import exceptions
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
-from ..transport.memory import MemoryChannel, MemoryConnection, translated
+from ..transport.memory import MemoryChannel, MemoryConnection, to_client_error
 from .driver import Features
 from .priority_levels import MAX_PRIORITY, level_names
 from .remote_connection import PendingPublish, RemoteConnection
@@ -75,7 +75,7 @@ class RemoteChannel(MemoryChannel):
         """Continue the delivery tags of a lost channel, and requeue its connection's leases."""
         super().continue_delivery_tags(lost)
         if isinstance(lost, RemoteChannel) and lost.remote.driver is not self.remote.driver:
-            self.attempt("channel.open", self.remote.requeue_leases_of, lost.remote)
+            self.call_model("channel.open", self.remote.requeue_leases_of, lost.remote)
 
     def call(self, method: spec.MethodRecord) -> Any:
         """Execute an AMQP method. Raises `NotSupported` for features that the backend lacks."""
@@ -111,13 +111,13 @@ class RemoteChannel(MemoryChannel):
     def refresh_topology(self, method: str) -> None:
         """Load topology changes from the backend. `method` is the AMQP method named in errors."""
         if not self.inner.closed:
-            self.attempt(method, self.remote.refresh, True)
+            self.call_model(method, self.remote.refresh, True)
 
     def flush(self, method: str) -> None:
         """Send pending publishes, acks and requeues. Errors name the AMQP `method`."""
         if method != "basic.cancel":
             self.remote.defer_requeues(False)
-        self.attempt(method, self.remote.flush)
+        self.call_model(method, self.remote.flush)
 
     # -- Publishing
 
@@ -147,14 +147,14 @@ class RemoteChannel(MemoryChannel):
                 self._send_or_batch(number, first)
                 return number
         except MiniBrokerError as error:  # in a forked child, acquiring the lock raises
-            raise self.connection.failed(error, "basic.publish", self.inner) from error
+            raise self.connection.handle_error(error, "basic.publish", self.inner) from error
 
     def _refresh_if_unroutable(
         self, exchange: str, key: str, body: bytes, properties: Properties
     ) -> None:
         """Refresh the topology if the cached copy is stale or the message is unroutable."""
         if self._polls_topology:
-            self.attempt("basic.publish", self.remote.refresh)
+            self.call_model("basic.publish", self.remote.refresh)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.memo.get(key):
             return
@@ -177,13 +177,13 @@ class RemoteChannel(MemoryChannel):
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Send the publish if it is still pending, then wait for its confirm."""
-        if self.confirms.waits(number):
+        if self.confirms.is_pending(number):
             self.flush("basic.publish")
         return super().confirmed(number, timeout)
 
     def answer(self, number: int) -> bool | None:
         """Send the publish if it is pending, then return its confirm (`None` if unknown)."""
-        if self.confirms.waits(number):
+        if self.confirms.is_pending(number):
             self.flush("basic.publish")
             self.connection.reader.deal_with_events()
         return super().answer(number)
@@ -218,7 +218,7 @@ class RemoteChannel(MemoryChannel):
         self._refresh_if_unknown("basic.get", queue)
         found = self.inner.vhost.queues.get(queue)
         if found is not None and found.settings.dead_letter_exchange is not None:
-            self.attempt("basic.get", self.remote.refresh)  # as for a consumer
+            self.call_model("basic.get", self.remote.refresh)  # as for a consumer
         got = super().get(queue, no_ack)
         self.flush("basic.get")  # send dead letters, acks and surplus leases
         return got
@@ -269,7 +269,7 @@ class RemoteChannel(MemoryChannel):
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """Nack deliveries immediately. Raises `LeaseLost` if a lease has expired."""
-        if not requeue and not self.attempt(
+        if not requeue and not self.call_model(
             "basic.nack", self._dead_letters_routable, tag, multiple
         ):
             self.refresh_topology("basic.nack")
@@ -281,7 +281,7 @@ class RemoteChannel(MemoryChannel):
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """Reject a delivery immediately. Raises `LeaseLost` if its lease has expired."""
-        if not requeue and not self.attempt(
+        if not requeue and not self.call_model(
             "basic.reject", self._dead_letters_routable, tag, False
         ):
             self.refresh_topology("basic.reject")
@@ -360,7 +360,7 @@ class RemoteTransportConnection(MemoryConnection):
         try:
             inner = self.inner.channel()
         except MiniBrokerError as error:
-            raise self.failed(error, "channel.open") from error
+            raise self.handle_error(error, "channel.open") from error
         channel = self._channels[inner] = RemoteChannel(self, inner, listener)
         return channel
 
@@ -375,15 +375,15 @@ class RemoteTransportConnection(MemoryConnection):
             self.remote.flush()
             self.remote.fetch(wait)
         except MiniBrokerError as error:
-            raise self.failed(error, "") from error
+            raise self.handle_error(error, "") from error
 
-    def failed(
+    def handle_error(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
         """Convert a broker error to a client exception. If the backend was lost, report why."""
         if self.remote.error is not None and self.remote.closed:
-            return translated(self.remote.error, method)
-        return super().failed(error, method, channel)
+            return to_client_error(self.remote.error, method)
+        return super().handle_error(error, method, channel)
 
 
 def check_queue(method: QueueDeclare, features: Features) -> str | None:

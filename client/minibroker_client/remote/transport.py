@@ -13,7 +13,7 @@ from minibroker.model.exchanges import TYPES
 
 from .. import exceptions
 from ..transport.base import Address, Capabilities
-from ..transport.memory import translated
+from ..transport.memory import to_client_error
 from .driver import Driver, DriverError, Features
 from .remote_channel import RemoteTransportConnection
 from .remote_connection import RemoteConnection
@@ -77,7 +77,7 @@ class RemoteTransport:
             try:
                 connection.load_topology(connection.call_driver(connection.topology.version))
             except AMQPError as error:
-                raise translated(error, "connection.open") from error
+                raise to_client_error(error, "connection.open") from error
         except BaseException:
             driver.close()
             raise

@@ -54,11 +54,11 @@ TRANSPORT_ALIASES = _MODULES
 """Kombu's name for the scheme table. Its values are modules with a `transport` attribute; see
 docs/howto-transport.md.
 """
-_SAME = {"librabbitmq": "amqp", "pyamqp": "amqp"}
+_SCHEME_SYNONYMS = {"librabbitmq": "amqp", "pyamqp": "amqp"}
 """The library names that Kombu and Celery accept as synonyms for `amqp`."""
-_CLASS = re.compile(r"kombu\.transport\.(\w+)[:.](SSL|Sentinel)?Transport")
+_KOMBU_CLASS_PATTERN = re.compile(r"kombu\.transport\.(\w+)[:.](SSL|Sentinel)?Transport")
 """Matches the dotted path of a Kombu transport class."""
-_ENDS = {
+_BRIDGE_ONLY_MODULES = {
     "mqtt": "minibroker_client.bridge.mqtt",
     "mqtts": "minibroker_client.bridge.mqtt",
 }
@@ -120,19 +120,21 @@ def get_transport(scheme: str) -> Transport:
         names = ", ".join(f"{name}://" for name in known())
         instead = " (for a data directory, use file:///directory)" if scheme == "filesystem" else ""
         raise ValueError(f"no transport for URL scheme {scheme!r}{instead}; available: {names}")
-    return _imported(scheme, module)
+    return _import_transport(scheme, module)
 
 
-def _imported(scheme: str, module: str) -> Transport:
+def _import_transport(scheme: str, module: str) -> Transport:
     """Import a transport. If its module is missing, the `ImportError` lists the usable schemes."""
     try:
         transport: Transport = import_module(module).transport
     except ModuleNotFoundError as error:
         if error.name is None or not f"{module}.".startswith(f"{error.name}."):
             raise  # a dependency of the module is missing
-        there = ", ".join(f"{name}://" for name, each in _MODULES.items() if _is_there(each))
+        available = ", ".join(
+            f"{name}://" for name, each in _MODULES.items() if _is_importable(each)
+        )
         raise ImportError(
-            f"{scheme}:// requires the module {module}, which is missing; available: {there}. "
+            f"{scheme}:// requires the module {module}, which is missing; available: {available}. "
             "A frozen program must be built with all modules of minibroker_client",
             name=error.name,
         ) from error
@@ -144,7 +146,7 @@ def _imported(scheme: str, module: str) -> Transport:
     return adapted
 
 
-def _is_there(module: str) -> bool:
+def _is_importable(module: str) -> bool:
     if module in sys.modules:  # includes `__main__`, which `find_spec` may not find
         return True
     try:
@@ -163,11 +165,11 @@ def scheme_of(name: str) -> str:
     Returns:
         The URL scheme. An unrecognized name is returned unchanged.
     """
-    kombus = _CLASS.fullmatch(name)
-    if kombus is not None:
-        kind = kombus[2] or ""
-        name = {"SSL": "amqps", "Sentinel": "sentinel"}.get(kind, kombus[1].lower())
-    return _SAME.get(name, name)
+    match = _KOMBU_CLASS_PATTERN.fullmatch(name)
+    if match is not None:
+        kind = match[2] or ""
+        name = {"SSL": "amqps", "Sentinel": "sentinel"}.get(kind, match[1].lower())
+    return _SCHEME_SYNONYMS.get(name, name)
 
 
 def get_transport_cls(transport: str | None = None) -> type[Any]:
@@ -186,7 +188,7 @@ def get_transport_cls(transport: str | None = None) -> type[Any]:
     found = get_transport(scheme)
     # Imported lazily, because it depends on client modules that import this one.
     kinds: Any = import_module(f"{__name__}.kombu")
-    kind: type[Any] = kinds.class_of(scheme, found.capabilities, found.default_port)
+    kind: type[Any] = kinds.transport_class(scheme, found.capabilities, found.default_port)
     return kind
 
 
@@ -202,7 +204,7 @@ def is_end(scheme: str) -> bool:
     Returns:
         `True` for `mqtt` and `mqtts`, unless a transport was registered for them.
     """
-    return scheme in _ENDS and scheme not in _MODULES
+    return scheme in _BRIDGE_ONLY_MODULES and scheme not in _MODULES
 
 
 def get_end(scheme: str) -> Transport:
@@ -222,4 +224,4 @@ def get_end(scheme: str) -> Transport:
     """
     if not is_end(scheme):
         return get_transport(scheme)
-    return _imported(scheme, _ENDS[scheme])
+    return _import_transport(scheme, _BRIDGE_ONLY_MODULES[scheme])

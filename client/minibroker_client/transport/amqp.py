@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from ..protocol.amqp_client import AMQPConnection
 from ..protocol.core import ProtocolConnection
-from .base import OF_RABBITMQ, Address, Capabilities
+from .base import RABBITMQ_CAPABILITIES, Address, Capabilities
 from .socket_connection import SocketConnection
 
 T = TypeVar("T")
@@ -41,17 +41,19 @@ class SocketTransport:
         return SocketConnection(address, self._protocol, *self._port_and_tls(address))
 
     async def connect_async(
-        self, address: Address, connect_shell: Callable[..., Awaitable[T]], *told: Any
+        self, address: Address, connect_shell: Callable[..., Awaitable[T]], *shell_args: Any
     ) -> T:
         """Connect from an event loop by calling `connect_shell`, which `aio` provides.
 
         `shell_args` are passed on to `connect_shell`.
         """
-        return await connect_shell(address, *self._port_and_tls(address), self._protocol, *told)
+        return await connect_shell(
+            address, *self._port_and_tls(address), self._protocol, *shell_args
+        )
 
     def _port_and_tls(self, address: Address) -> tuple[int, bool]:
         tls = address.transport == self._tls_scheme
         return (TLS_PORT if tls or address.ssl else PORT), tls
 
 
-transport = SocketTransport(AMQPConnection, "amqps", OF_RABBITMQ)
+transport = SocketTransport(AMQPConnection, "amqps", RABBITMQ_CAPABILITIES)

@@ -20,119 +20,119 @@ from typing import Protocol
 from minibroker.common.real_time import monotonic
 
 logger = logging.getLogger(__name__)
-TICK = 0.002
+POLL_INTERVAL = 0.002
 """Seconds between polls while there is activity."""
-CALM = 0.25
+IDLE_TIMEOUT = 0.25
 """Seconds without activity after which the thread sleeps until it is woken or a poll is due."""
 
 
-class AttendedConnection(Protocol):
+class PolledConnection(Protocol):
     """A connection that the background thread polls."""
 
-    def attend(self, now: float) -> bool:
+    def poll(self, now: float) -> bool:
         """Do the work that is due at the monotonic time `now`, and return whether there was any."""
         ...
 
-    def due(self) -> float:
+    def next_poll_time(self) -> float:
         """Return the monotonic time at which the next poll is due."""
         ...
 
-    def leave(self) -> None:
+    def flush_at_exit(self) -> None:
         """Send all pending data, because the process is exiting."""
 
     def forked(self) -> None:
         """Detach from the connection in a forked child, leaving it to the parent."""
 
 
-class Background:
+class BackgroundThread:
     """Polls connections in a thread. Thread-safe, and safe to call from a signal handler."""
 
     def __init__(self) -> None:
         self.awake = False
         """Whether the thread will poll all connections within `POLL_INTERVAL` without a wake-up."""
         self._lock = threading.RLock()
-        self._asleep = _held_lock()
+        self._wakeup_lock = _held_lock()
         """Released to wake the thread. Not an `Event`, whose lock could be held by the code that a
         signal handler has interrupted.
         """
         self._thread: threading.Thread | None = None
-        self._attended: weakref.WeakSet[AttendedConnection] = weakref.WeakSet()
-        self._children_leave = False
+        self._connections: weakref.WeakSet[PolledConnection] = weakref.WeakSet()
+        self._finalizer_registered = False
 
-    def add(self, connection: AttendedConnection) -> None:
+    def add(self, connection: PolledConnection) -> None:
         """Start polling a connection, which is held by weak reference."""
         with self._lock:
-            self._attended.add(connection)
+            self._connections.add(connection)
             if self._thread is None:
-                self._asleep = _held_lock()  # eventlet or gevent may have patched locks by now
+                self._wakeup_lock = _held_lock()  # eventlet or gevent may have patched locks by now
                 self._thread = threading.Thread(
                     target=self._run, name="minibroker-background", daemon=True
                 )
                 self._thread.start()
-        self._leave_with_children()
+        self._register_multiprocessing_finalizer()
         self.wake()
 
-    def remove(self, connection: AttendedConnection) -> None:
+    def remove(self, connection: PolledConnection) -> None:
         """Stop polling a connection."""
         with self._lock:
-            self._attended.discard(connection)
+            self._connections.discard(connection)
         self.wake()
 
     def wake(self) -> None:
         """Wake the thread, so that it polls all connections."""
         with suppress(RuntimeError):  # already awake or woken
-            self._asleep.release()
+            self._wakeup_lock.release()
 
     def _run(self) -> None:
-        calm_from = 0.0
+        idle_at = 0.0
         while True:
             now = monotonic()
-            if self._look(now):
-                calm_from = now + CALM
-            self.awake = now < calm_from
+            if self._poll_all(now):
+                idle_at = now + IDLE_TIMEOUT
+            self.awake = now < idle_at
             if self.awake:
-                time.sleep(TICK)
+                time.sleep(POLL_INTERVAL)
                 continue
             # A writer that still saw `awake` as True did not wake the thread, so poll once more.
-            if self._look(now):
+            if self._poll_all(now):
                 continue
             with self._lock:
-                due = min((each.due() for each in self._attended), default=None)
+                due = min((each.next_poll_time() for each in self._connections), default=None)
                 if due is None:
                     self._thread = None
                     return
-            if self._asleep.acquire(timeout=min(max(0.0, due - now), 3600.0)):
-                calm_from = monotonic() + CALM
+            if self._wakeup_lock.acquire(timeout=min(max(0.0, due - now), 3600.0)):
+                idle_at = monotonic() + IDLE_TIMEOUT
 
-    def _look(self, now: float) -> bool:
+    def _poll_all(self, now: float) -> bool:
         with self._lock:
-            attended = list(self._attended)
+            connections = list(self._connections)
         busy = False
-        for each in attended:
+        for each in connections:
             try:
-                busy |= each.attend(now)
+                busy |= each.poll(now)
             except Exception:  # keep polling the other connections
                 logger.exception("background poll of %r failed", each)
         return busy
 
-    def leave(self) -> None:
+    def flush_at_exit(self) -> None:
         """Send the pending data of all connections, because the process is exiting."""
-        for each in list(self._attended):
+        for each in list(self._connections):
             with suppress(Exception):
-                each.leave()
+                each.flush_at_exit()
 
-    def _leave_with_children(self) -> None:
+    def _register_multiprocessing_finalizer(self) -> None:
         """Also flush at the exit of a `multiprocessing` child, which skips `atexit` handlers."""
         util = sys.modules.get("multiprocessing.util")
-        if util is not None and not self._children_leave:
-            self._children_leave = True
-            util.Finalize(None, self.leave, exitpriority=0)
+        if util is not None and not self._finalizer_registered:
+            self._finalizer_registered = True
+            util.Finalize(None, self.flush_at_exit, exitpriority=0)
 
     def forked(self) -> None:
         """Reset the state in a forked child, which has neither the thread nor the connections."""
-        attended = list(self._attended)
+        connections = list(self._connections)
         self.__init__()  # type: ignore[misc]  # a parent's thread may have held the locks
-        for each in attended:
+        for each in connections:
             each.forked()
 
 
@@ -142,7 +142,7 @@ def _held_lock() -> threading.Lock:
     return lock
 
 
-background = Background()
+background = BackgroundThread()
 if hasattr(os, "register_at_fork"):  # not on platforms without fork
     os.register_at_fork(after_in_child=background.forked)
-atexit.register(background.leave)
+atexit.register(background.flush_at_exit)

@@ -269,7 +269,7 @@ class Capabilities:
     """Whether virtual hosts must exist. If not, any name selects a separate namespace."""
 
 
-OF_RABBITMQ = Capabilities(
+RABBITMQ_CAPABILITIES = Capabilities(
     exchange_types=frozenset({"direct", "fanout", "topic", "headers"}),
     confirms=True,
     transactions=True,
@@ -289,9 +289,10 @@ OF_RABBITMQ = Capabilities(
     virtual_hosts=True,
 )
 """The capabilities of RabbitMQ without plugins."""
-OF_MINIBROKER = replace(
-    OF_RABBITMQ,
-    exchange_types=OF_RABBITMQ.exchange_types | {"x-consistent-hash", "x-delayed-message"},
+MINIBROKER_CAPABILITIES = replace(
+    RABBITMQ_CAPABILITIES,
+    exchange_types=RABBITMQ_CAPABILITIES.exchange_types
+    | {"x-consistent-hash", "x-delayed-message"},
     delay=True,
 )
 """The capabilities of a MiniBroker server."""
@@ -668,7 +669,7 @@ class EmbeddedBroker(Protocol):
         ...
 
 
-_KOMBUS = {
+_KOMBU_EXPORTS = {
     "Implements": "transport.kombu",
     "Message": "message",
     "to_rabbitmq_queue_arguments": "queue_arguments",
@@ -679,6 +680,6 @@ lazily, because they belong to a higher layer.
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _KOMBUS:
+    if name not in _KOMBU_EXPORTS:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"minibroker_client.{_KOMBUS[name]}"), name)
+    return getattr(import_module(f"minibroker_client.{_KOMBU_EXPORTS[name]}"), name)

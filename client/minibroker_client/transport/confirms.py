@@ -14,14 +14,14 @@ will.
 class Confirms:
     """The unconfirmed and the nacked publishes of a channel in confirm mode."""
 
-    __slots__ = ("_few", "_nacked", "_waiting", "last", "outstanding")
+    __slots__ = ("_nacked", "_threshold_waiters", "_waiting", "last", "outstanding")
 
     def __init__(self) -> None:
         self.outstanding: dict[int, None] = {}
         """The unconfirmed sequence numbers, in ascending order."""
         self._nacked: set[int] = set()
         self._waiting: dict[int, Waiter] = {}
-        self._few: list[tuple[int, Waiter]] = []
+        self._threshold_waiters: list[tuple[int, Waiter]] = []
         self.last = 0
         """The sequence number of the latest publish."""
 
@@ -34,13 +34,13 @@ class Confirms:
         self.outstanding[number] = None
         self.last = number
 
-    def answered(self, number: int, multiple: bool, ok: bool) -> None:
+    def record_confirm(self, number: int, multiple: bool, ok: bool) -> None:
         """Record the broker's ack (`ok`) or nack for a publish, and notify the waiters.
 
         With `multiple`, it covers all publishes up to `number`, or every publish if `number` is 0.
         """
         outstanding = self.outstanding
-        numbers = self._meant(number, multiple)
+        numbers = self._covered_numbers(number, multiple)
         if not ok:  # first, as another thread may take the result once it is not outstanding
             self._nacked.update(numbers)
         for each in numbers:
@@ -50,12 +50,12 @@ class Confirms:
                 callback = self._waiting.pop(each, None)
                 if callback is not None:
                     callback(True)
-        if self._few:
-            few, self._few = self._few, []
-            for most, callback in few:
-                self.when_few(most, callback)
+        if self._threshold_waiters:
+            waiters, self._threshold_waiters = self._threshold_waiters, []
+            for limit, callback in waiters:
+                self.when_at_most(limit, callback)
 
-    def _meant(self, number: int, multiple: bool) -> list[int]:
+    def _covered_numbers(self, number: int, multiple: bool) -> list[int]:
         outstanding = self.outstanding
         if not multiple:
             return [number] if number in outstanding else []
@@ -68,7 +68,7 @@ class Confirms:
             numbers.append(each)
         return numbers
 
-    def when_answered(self, number: int, callback: Waiter) -> None:
+    def when_confirmed(self, number: int, callback: Waiter) -> None:
         """Call `callback` once when a publish is confirmed, or now if it already is.
 
         Each publish can have only one callback.
@@ -78,42 +78,47 @@ class Confirms:
         else:
             callback(True)
 
-    def when_few(self, most: int, callback: Waiter) -> None:
+    def when_at_most(self, limit: int, callback: Waiter) -> None:
         """Call `callback` once when at most `limit` publishes are unconfirmed, possibly now."""
-        if len(self.outstanding) > most:
-            self._few.append((most, callback))
+        if len(self.outstanding) > limit:
+            self._threshold_waiters.append((limit, callback))
         else:
             callback(True)
 
     def abandon(self) -> None:
         """Notify all waiters that no more confirms will arrive."""
-        callbacks = [*self._waiting.values(), *(callback for _, callback in self._few)]
+        callbacks = [
+            *self._waiting.values(),
+            *(callback for _, callback in self._threshold_waiters),
+        ]
         self._waiting.clear()
-        self._few.clear()
+        self._threshold_waiters.clear()
         for callback in callbacks:
             callback(False)
 
-    def forget(self, callback: Waiter) -> None:
+    def remove_waiter(self, callback: Waiter) -> None:
         """Unregister a callback."""
         self._waiting = {key: each for key, each in self._waiting.items() if each is not callback}
-        self._few = [(most, each) for most, each in self._few if each is not callback]
+        self._threshold_waiters = [
+            (limit, each) for limit, each in self._threshold_waiters if each is not callback
+        ]
 
     @property
-    def awaited(self) -> bool:
+    def has_waiters(self) -> bool:
         """Whether any callback is registered."""
-        return bool(self._waiting or self._few)
+        return bool(self._waiting or self._threshold_waiters)
 
-    def waits(self, number: int) -> bool:
+    def is_pending(self, number: int) -> bool:
         """Return whether a publish is still unconfirmed."""
         return number in self.outstanding
 
     def take(self, number: int) -> bool:
         """Return `True` if a confirmed publish was acked. A nack is returned only once."""
-        refused = number in self._nacked
+        nacked = number in self._nacked
         self._nacked.discard(number)
-        return not refused
+        return not nacked
 
-    def take_refused(self) -> list[int]:
+    def take_nacked(self) -> list[int]:
         """Return and clear the nacked sequence numbers, in ascending order."""
-        refused, self._nacked = sorted(self._nacked), set()
-        return refused
+        nacked, self._nacked = sorted(self._nacked), set()
+        return nacked

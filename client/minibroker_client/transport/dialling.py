@@ -20,7 +20,7 @@ TLS_OPTIONS = frozenset({
 })  # fmt: skip
 
 
-def shown(address: Address) -> str:
+def masked_url(address: Address) -> str:
     """Return the URL of an address with its password masked."""
     return write_url(
         address.transport, address.hostname or "localhost", address.port, address.virtual_host,
@@ -37,38 +37,38 @@ def dial(address: Address, default_port: int, tls: bool) -> socket.socket:
         ValueError: A TLS option is unknown.
     """
     context = tls_context(address.ssl) if tls or address.ssl else None
-    where = shown(address)
+    where = masked_url(address)
     try:
-        made = _connected(address, default_port)
+        sock = _connect(address, default_port)
     except OSError as error:
-        raise explained(error, f"cannot connect to {where}") from error
+        raise with_context(error, f"cannot connect to {where}") from error
     if context is None:
-        return made
+        return sock
     try:
-        return context.wrap_socket(made, server_hostname=server_name(address))
+        return context.wrap_socket(sock, server_hostname=server_name(address))
     except OSError as error:
-        made.close()
-        raise explained(error, f"TLS handshake with {where} failed") from error
+        sock.close()
+        raise with_context(error, f"TLS handshake with {where} failed") from error
 
 
-def _connected(address: Address, default_port: int) -> socket.socket:
+def _connect(address: Address, default_port: int) -> socket.socket:
     host = address.hostname or "localhost"
     if host.startswith("/"):
-        made = unix_socket()
-        made.settimeout(address.connect_timeout)
+        sock = unix_socket()
+        sock.settimeout(address.connect_timeout)
         try:
-            made.connect(host)
+            sock.connect(host)
         except OSError:
-            made.close()
+            sock.close()
             raise
-        return made
-    made = socket.create_connection((host, address.port or default_port), address.connect_timeout)
-    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    return made
+        return sock
+    sock = socket.create_connection((host, address.port or default_port), address.connect_timeout)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    return sock
 
 
-def explained(error: OSError, text: str) -> OSError:
+def with_context(error: OSError, text: str) -> OSError:
     """Return a copy of `error` whose message is prefixed with `text`."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return ssl.SSLCertVerificationError(error.errno, f"{text}: {error.verify_message}")
@@ -102,7 +102,7 @@ def tls_context(options: bool | Mapping[str, Any]) -> ssl.SSLContext:
         context: ssl.SSLContext = given["context"]
         return context
     given.update(tls_files(given))
-    context = _with_authorities(given.get("ca_certs"))
+    context = _default_context(given.get("ca_certs"))
     required = given.get("cert_reqs", ssl.CERT_REQUIRED)
     context.check_hostname = given.get("check_hostname", required == ssl.CERT_REQUIRED)
     context.verify_mode = required
@@ -128,7 +128,7 @@ def tls_files(options: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def _with_authorities(file: str | None) -> ssl.SSLContext:
+def _default_context(file: str | None) -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=file)
     except ssl.SSLError as error:

@@ -20,7 +20,7 @@ from .base import Address
 from .memory import LocalTransport
 from .shared_brokers import NamedBrokers, Release
 
-FOR_OUTBOXES = replace(get_profile(), consumer_timeout=100 * 365 * 24 * 3_600_000)
+OUTBOX_PROFILE = replace(get_profile(), consumer_timeout=100 * 365 * 24 * 3_600_000)
 """A profile without a practical consumer timeout. An outbox keeps a message unacked for as long as
 its target broker is unreachable.
 """
@@ -48,7 +48,7 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
     options = address.options
     opened = partial(
         Broker,
-        profile=FOR_OUTBOXES if options.get("is_outbox") else get_profile(),
+        profile=OUTBOX_PROFILE if options.get("is_outbox") else get_profile(),
         data=directory,
         fsync=options.get("fsync", "always"),
         compress=options.get("compress"),
@@ -56,12 +56,12 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
     try:
         return directories.acquire(directory, opened)
     except LogLocked as error:
-        raise exceptions.OperationalError(f"{error}: {_way_in(directory, error)}") from error
+        raise exceptions.OperationalError(f"{error}: {_locked_hint(directory, error)}") from error
     except (LogError, OSError) as error:
         raise exceptions.OperationalError(str(error)) from error
 
 
-def _way_in(directory: str, error: LogLocked) -> str:
+def _locked_hint(directory: str, error: LogLocked) -> str:
     """Return advice on how to reach a broker whose data directory is already open."""
     if error.process == os.getpid():
         return "connect to the open broker with Connection(broker)"
@@ -72,7 +72,7 @@ def _way_in(directory: str, error: LogLocked) -> str:
     )
 
 
-def _lose_inherited() -> None:
+def _close_inherited_connections() -> None:
     """In a forked child, mark the parent's connections as lost, so that they reconnect on use.
 
     Reconnecting succeeds if the parent has closed the directory, as when a program daemonizes.
@@ -85,6 +85,6 @@ def _lose_inherited() -> None:
 
 
 if hasattr(os, "register_at_fork"):  # not on platforms without fork
-    os.register_at_fork(after_in_child=_lose_inherited)
+    os.register_at_fork(after_in_child=_close_inherited_connections)
 
 transport = LocalTransport(_acquire)

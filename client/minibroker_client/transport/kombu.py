@@ -22,7 +22,7 @@ from ..exceptions import (
 from ..settings.options import family_of
 from .base import Capabilities
 
-__all__ = ["Implements", "KombuTransport", "class_of"]
+__all__ = ["Implements", "KombuTransport", "transport_class"]
 
 MANAGEMENT_PORT = 15672
 
@@ -82,10 +82,10 @@ class KombuTransport:
     @property
     def default_connection_params(self) -> dict[str, Any]:
         """The defaults for parameters that the URL omits."""
-        said: dict[str, Any] = {"hostname": "localhost", "port": self.client.port}
+        params: dict[str, Any] = {"hostname": "localhost", "port": self.client.port}
         if self.driver_type == "amqp":
-            said |= {"userid": "guest", "password": "guest", "login_method": "PLAIN"}
-        return said
+            params |= {"userid": "guest", "password": "guest", "login_method": "PLAIN"}
+        return params
 
     @property
     def supports_heartbeats(self) -> bool:
@@ -115,9 +115,9 @@ class KombuTransport:
         """Open and return a new channel on `connection`."""
         return connection.channel()
 
-    def drain_events(self, connection: Any, **named: Any) -> None:
+    def drain_events(self, connection: Any, **kwargs: Any) -> None:
         """Wait for one event on `connection` and dispatch it."""
-        connection.drain_events(**named)
+        connection.drain_events(**kwargs)
 
     def heartbeat_check(self, connection: Any, rate: int = 2) -> None:
         """Raise an error if `connection` was lost."""
@@ -173,7 +173,7 @@ class KombuTransport:
 
 
 @cache
-def class_of(
+def transport_class(
     scheme: str, capabilities: Capabilities, default_port: int | None
 ) -> type[KombuTransport]:
     """Return the cached `KombuTransport` subclass for a URL scheme and its capabilities."""

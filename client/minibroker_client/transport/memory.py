@@ -38,7 +38,7 @@ from minibroker.wire.properties import Properties
 
 from .. import exceptions
 from .base import (
-    OF_MINIBROKER,
+    MINIBROKER_CAPABILITIES,
     Address,
     Arguments,
     EmbeddedBroker,
@@ -49,7 +49,7 @@ from .base import (
     name_of,
 )
 from .confirms import Confirms
-from .property_records import local_record, record_of, table_of
+from .property_records import local_record, make_record, to_field_table
 from .released import ReleasedMethods
 from .shared_brokers import NamedBrokers, Release
 
@@ -86,7 +86,7 @@ class MemoryConnection:
         self._on_unblocked = address.options.get("on_unblocked")
         self._channels: dict[Channel, MemoryChannel] = {}
         self._popleft = inner.outbox.popleft
-        self.reader = OutboxReader(inner, self._dispatch, partial(self.failed, method=""))
+        self.reader = OutboxReader(inner, self._dispatch, partial(self.handle_error, method=""))
         self.confirming = False
         """Whether any channel has been put in confirm mode."""
 
@@ -100,11 +100,11 @@ class MemoryConnection:
         try:
             inner = self.inner.channel()
         except MiniBrokerError as error:
-            raise self.failed(error, "channel.open") from error
+            raise self.handle_error(error, "channel.open") from error
         if self._write_out is None:
             channel = MemoryChannel(self, inner, listener)
         else:
-            channel = LoggedChannel(self, inner, listener, self._write_out)
+            channel = PersistentChannel(self, inner, listener, self._write_out)
         self._channels[inner] = channel
         return channel
 
@@ -112,11 +112,11 @@ class MemoryConnection:
         """Return whether a channel was still open when the connection ended."""
         return self.inner.closed and inner in self._channels
 
-    def forget(self, inner: Channel) -> None:
+    def remove_channel(self, inner: Channel) -> None:
         """Stop tracking a closed channel."""
         self._channels.pop(inner, None)
 
-    def _ended(self, inner: Channel) -> None:
+    def _on_channel_error(self, inner: Channel) -> None:
         """Stop tracking a channel that an error has closed, and notify its listener."""
         channel = self._channels.pop(inner, None)
         if channel is not None:
@@ -139,7 +139,7 @@ class MemoryConnection:
 
     # -- Event loop support
 
-    def watch(self, wake: Callable[[], None]) -> None:
+    def add_wake_callback(self, wake: Callable[[], None]) -> None:
         """Register `wake` to be called when an event may have arrived.
 
         Any thread may call it, under the broker's lock. From then on, use `dispatch_one` instead of
@@ -161,9 +161,9 @@ class MemoryConnection:
                 model.gate.when_open(callback)
                 return model.gate.detail
         except MiniBrokerError as error:
-            raise self.failed(error, "basic.publish") from error
+            raise self.handle_error(error, "basic.publish") from error
 
-    def relieve(self, room: int) -> None:
+    def refill_send_budget(self, room: int) -> None:
         """Allow `room` more bytes of deliveries, after earlier deliveries were dispatched."""
         with self.inner.vhost.guard:
             self.inner.relieve(room)
@@ -190,37 +190,37 @@ class MemoryConnection:
             if self._on_unblocked is not None:
                 self._on_unblocked()
         elif isinstance(event, ChannelClosed):
-            self._ended(event.channel)
-            raise translated(event.error, "") from event.error
+            self._on_channel_error(event.channel)
+            raise to_client_error(event.error, "") from event.error
         elif (channel := self._channels.get(event.channel)) is None:
             return  # the channel has been closed since
         elif isinstance(event, Confirmed):
-            channel.answered(event)
+            channel.on_confirm(event)
         elif isinstance(event, Cancelled):
             if event.consumer_tag not in channel.inner.consumers:  # else the tag was reused
                 channel.listener.cancelled(event.consumer_tag)
         else:
             channel.listener.returned(Returned(event.message, event.reply_code, event.reply_text))
 
-    def failed(
+    def handle_error(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
         """Convert a broker error to a client exception, closing the channel or connection."""
         if isinstance(error, PublisherBlocked):
-            return translated(error, method)
+            return to_client_error(error, method)
         elsewhere = isinstance(error, BrokerElsewhere)
         if self.inner.closed or (channel is not None and channel.closed):
-            what = "connection" if self.inner.closed else "channel"
-            why = str(error) if elsewhere else f"the {what} is closed"
-            return exceptions.RecoverableConnectionError(why, method)
+            subject = "connection" if self.inner.closed else "channel"
+            reason = str(error) if elsewhere else f"the {subject} is closed"
+            return exceptions.RecoverableConnectionError(reason, method)
         if elsewhere:  # permanent: every later call fails in the same way
-            return translated(error, method)
+            return to_client_error(error, method)
         if channel is not None and isinstance(error, ChannelException):
             channel.close()
-            self._ended(channel)
+            self._on_channel_error(channel)
         else:
             self.close()
-        return translated(error, method)
+        return to_client_error(error, method)
 
     def heartbeat_check(self) -> None:
         """Do nothing: an in-process connection has no heartbeats."""
@@ -246,16 +246,16 @@ class MemoryChannel(ReleasedMethods):
         self._publish = inner.publish
         self._ack = inner.ack
         self.confirms = Confirms()
-        self.base = 0
+        self.tag_offset = 0
         """The highest delivery tag that belongs to a lost connection."""
 
     def call(self, method: MethodRecord) -> Any:
         """Execute an AMQP method on the model and return its reply; see `TransportChannel.call`."""
         if isinstance(method, ConfirmSelect):
             self.connection.confirming = True
-        return self.attempt(name_of(method), methods.call, self.inner, method)
+        return self.call_model(name_of(method), methods.call, self.inner, method)
 
-    def attempt(
+    def call_model(
         self, method: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Call a model function and convert its errors. Not for the per-message fast path.
@@ -265,7 +265,7 @@ class MemoryChannel(ReleasedMethods):
         try:
             return function(*args, **kwargs)
         except MiniBrokerError as error:
-            raise self.connection.failed(error, method, self.inner) from error
+            raise self.connection.handle_error(error, method, self.inner) from error
 
     @property
     def channel_id(self) -> int:
@@ -294,7 +294,7 @@ class MemoryChannel(ReleasedMethods):
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Make the broker's channel continue from the lost channel's highest delivery tag."""
-        self.base = self.inner.last_tag = lost.highest_tag
+        self.tag_offset = self.inner.last_tag = lost.highest_tag
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
         """Build the broker's properties record.
@@ -307,7 +307,7 @@ class MemoryChannel(ReleasedMethods):
         except (TypeError, ValueError):
             if not self.inner.is_in_memory:
                 raise
-        return record_of(values)
+        return make_record(values)
 
     def publish(
         self,
@@ -329,14 +329,14 @@ class MemoryChannel(ReleasedMethods):
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
                 self.confirms.published(number)
                 if not mandatory:  # otherwise a return must be dispatched before the confirm
-                    self._take_answer(number)
+                    self._take_immediate_confirm(number)
             finally:
                 inner.release()
         except MiniBrokerError as error:
-            raise self.connection.failed(error, "basic.publish", inner) from error
+            raise self.connection.handle_error(error, "basic.publish", inner) from error
         return number
 
-    def _take_answer(self, number: int) -> None:
+    def _take_immediate_confirm(self, number: int) -> None:
         """Take the last publish's confirm if the broker sent it immediately. Needs the lock."""
         outbox = self.inner.connection.outbox
         try:
@@ -346,31 +346,31 @@ class MemoryChannel(ReleasedMethods):
             outbox.pop()
         except IndexError:  # a draining thread has taken it
             return
-        self.confirms.answered(number, False, last.ok)
+        self.confirms.record_confirm(number, False, last.ok)
 
-    def answered(self, event: Confirmed) -> None:
+    def on_confirm(self, event: Confirmed) -> None:
         """Record a confirm. Any thread may call this."""
         if event.multiple or event.tag > self.confirms.last:
             with self.inner.guard:  # a publisher holds it until it has recorded its number
-                self.confirms.answered(event.tag, event.multiple, event.ok)
+                self.confirms.record_confirm(event.tag, event.multiple, event.ok)
         else:
-            self.confirms.answered(event.tag, False, event.ok)
+            self.confirms.record_confirm(event.tag, False, event.ok)
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Wait for the confirm of a publish, and return `True` for an ack."""
         confirms = self.confirms
-        if confirms.waits(number):
-            self._wait_for(lambda: not confirms.waits(number), timeout)
+        if confirms.is_pending(number):
+            self._wait_for(lambda: not confirms.is_pending(number), timeout)
         return confirms.take(number)
 
     def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
         """Wait until `answered()` is true. Raises if the channel closes first."""
         if not self.connection.reader.wait_for(answered, self.inner, timeout):
-            self.attempt("basic.publish", self.inner.ensure_open)
+            self.call_model("basic.publish", self.inner.ensure_open)
 
     def answer(self, number: int) -> bool | None:
         """Return `True` for an acked publish, `False` for a nacked one, or `None` if unknown."""
-        return None if self.confirms.waits(number) else self.confirms.take(number)
+        return None if self.confirms.is_pending(number) else self.confirms.take(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
         """Wait until at most `outstanding` publishes are unconfirmed."""
@@ -381,7 +381,7 @@ class MemoryChannel(ReleasedMethods):
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> list[int]:
         """Wait until at most `outstanding` publishes are unconfirmed; return the nacked numbers."""
         self.wait_for_answers(outstanding, timeout)
-        return self.confirms.take_refused()
+        return self.confirms.take_nacked()
 
     def consume(
         self,
@@ -394,20 +394,20 @@ class MemoryChannel(ReleasedMethods):
         arguments: Arguments = None,
     ) -> str:
         """Start a consumer and return its tag."""
-        return self.attempt(
+        return self.call_model(
             "basic.consume",
             self.inner.consume,
             queue,
             tag=tag,
             no_ack=no_ack,
             exclusive=exclusive,
-            arguments=table_of(arguments) if arguments else None,
+            arguments=to_field_table(arguments) if arguments else None,
             callback=callback,
         )
 
     def cancel(self, tag: str) -> list[Entry]:
         """Cancel a consumer, and return the deliveries that its callback has not received."""
-        return self.attempt("basic.cancel", self._cancel, tag)
+        return self.call_model("basic.cancel", self._cancel, tag)
 
     def _cancel(self, tag: str) -> list[Entry]:
         inner = self.inner
@@ -418,16 +418,16 @@ class MemoryChannel(ReleasedMethods):
 
     def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue the given deliveries immediately, even in transaction mode."""
-        base = self.base
+        base = self.tag_offset
         mine = [tag for tag in tags if tag > base]
-        self.attempt("basic.nack", self.inner.put_back, mine)
+        self.call_model("basic.nack", self.inner.put_back, mine)
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """Fetch one message, or return `None` if the queue is empty."""
         try:
             got = self.inner.get(queue, no_ack)
         except MiniBrokerError as error:
-            raise self.connection.failed(error, "basic.get", self.inner) from error
+            raise self.connection.handle_error(error, "basic.get", self.inner) from error
         return None if got is None else Fetched(got.entry, got.message_count)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
@@ -436,29 +436,29 @@ class MemoryChannel(ReleasedMethods):
             self._ack(tag, multiple)
         except MiniBrokerError as error:
             self._check_lease(tag)
-            raise self.connection.failed(error, "basic.ack", self.inner) from error
+            raise self.connection.handle_error(error, "basic.ack", self.inner) from error
 
     def _check_lease(self, tag: int) -> None:
-        if 0 < tag <= self.base:
+        if 0 < tag <= self.tag_offset:
             raise exceptions.LeaseLost.of(tag)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """Reject one or more deliveries."""
         self._check_lease(tag)
-        self.attempt("basic.nack", self.inner.nack, tag, multiple, requeue)
+        self.call_model("basic.nack", self.inner.nack, tag, multiple, requeue)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """Reject one delivery."""
         self._check_lease(tag)
-        self.attempt("basic.reject", self.inner.reject, tag, requeue)
+        self.call_model("basic.reject", self.inner.reject, tag, requeue)
 
     def close(self) -> None:
         """Close the channel."""
-        self.connection.forget(self.inner)
+        self.connection.remove_channel(self.inner)
         self.inner.close()
 
 
-class LoggedChannel(MemoryChannel):
+class PersistentChannel(MemoryChannel):
     """A channel of a broker with a data directory. Completed calls survive a process crash."""
 
     def __init__(
@@ -503,7 +503,7 @@ class LoggedChannel(MemoryChannel):
         self._write_out()
 
 
-def translated(error: MiniBrokerError, method: str) -> Exception:
+def to_client_error(error: MiniBrokerError, method: str) -> Exception:
     """Convert a broker error to the corresponding client exception."""
     if isinstance(error, PublisherRefused):
         return exceptions.PublisherRefused(str(error))
@@ -519,7 +519,7 @@ class LocalTransport:
     """A transport that connects to in-process brokers."""
 
     default_port: int | None = None
-    capabilities = replace(OF_MINIBROKER, heartbeats=False, asynchronous=False)
+    capabilities = replace(MINIBROKER_CAPABILITIES, heartbeats=False, asynchronous=False)
 
     def __init__(self, acquire: Callable[[Address], tuple[EmbeddedBroker, Release | None]]) -> None:
         """Store `acquire`, which returns an address's broker and a function that releases it."""
@@ -538,7 +538,7 @@ class LocalTransport:
         except AMQPError as error:
             if release is not None:
                 release()
-            raise translated(error, "connection.open") from error
+            raise to_client_error(error, "connection.open") from error
         on_disk = getattr(broker, "directory", None) is not None
         write_out = getattr(broker, "write_out", None) if on_disk else None
         return MemoryConnection(inner, address, release, write_out)

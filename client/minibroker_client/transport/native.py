@@ -7,6 +7,6 @@ from __future__ import annotations
 
 from ..protocol.native_client import NativeConnection
 from .amqp import SocketTransport
-from .base import OF_MINIBROKER
+from .base import MINIBROKER_CAPABILITIES
 
-transport = SocketTransport(NativeConnection, "minibrokers", OF_MINIBROKER)
+transport = SocketTransport(NativeConnection, "minibrokers", MINIBROKER_CAPABILITIES)

@@ -40,10 +40,10 @@ def level_name(level: int, prefix: str | None = None) -> str:
     """Return the name of the exchange and queue that delay messages by `2 ** level` seconds."""
     if level < 0:
         raise ValueError(f"level must be at least 0, not {level}")
-    return _named(f"celery_delayed_{level}", prefix)
+    return _with_prefix(f"celery_delayed_{level}", prefix)
 
 
-def _named(name: str, prefix: str | None) -> str:
+def _with_prefix(name: str, prefix: str | None) -> str:
     return f"{prefix}_{name}" if prefix else name
 
 
@@ -57,7 +57,7 @@ def declare_native_delayed_delivery_exchanges_and_queues(
     if queue_type not in TYPES:
         raise ValueError(f"queue_type must be {' or '.join(TYPES)}, not {queue_type!r}")
     with closing(connection.channel()) as channel:
-        end = Exchange(_named(CELERY_DELAYED_DELIVERY_EXCHANGE, prefix), "topic")(channel)
+        end = Exchange(_with_prefix(CELERY_DELAYED_DELIVERY_EXCHANGE, prefix), "topic")(channel)
         end.declare()
         for level in range(MAX_NUMBER_OF_BITS_TO_USE):
             name = level_name(level, prefix)
@@ -103,7 +103,7 @@ def bind_queue_to_native_delayed_delivery_exchange(
             key = each.routing_key
             key = key if key.startswith("#") else f"#.{key}"
             exchange = each.exchange.bind(channel)
-            exchange.bind_to(_named(CELERY_DELAYED_DELIVERY_EXCHANGE, prefix), key)
+            exchange.bind_to(_with_prefix(CELERY_DELAYED_DELIVERY_EXCHANGE, prefix), key)
             bound.bind_to(exchange, key)
 
 

@@ -21,14 +21,14 @@ A = TypeVar("A")
 R = TypeVar("R")
 READ_SIZE = 256 << 10
 """The maximum number of bytes per read."""
-LOOK = 1.0
+MAX_WAIT = 1.0
 """The longest single wait, in seconds. A Ctrl-C that arrives just before a system call does not
 interrupt it, and Python raises KeyboardInterrupt only when the call returns. That happened to 1 in
 30 signals sent to a program that was starting to wait.
 """
-AGAIN = BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError
+WOULD_BLOCK = BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError
 """The exceptions that a non-blocking socket raises when an operation would block."""
-SHARED = 0.01
+GREENLET_RETRY_DELAY = 0.01
 """Seconds after which a greenlet retries a socket that another greenlet is waiting on."""
 
 
@@ -48,10 +48,10 @@ class _Select:
         try:
             return any(select.select(self._read, self._write, [], timeout))
         except RuntimeError:
-            time.sleep(SHARED)
+            time.sleep(GREENLET_RETRY_DELAY)
             return True
 
-    def look(self) -> bool:
+    def is_readable(self) -> bool:
         """Return whether data can be read now."""
         [connected] = self._read
         file = connected if isinstance(connected, int) else connected.fileno()
@@ -80,7 +80,7 @@ class _Poll:
         timeout = None if seconds is None else max(0, ceil(seconds * 1000))
         return bool(self._poll.poll(timeout))
 
-    def look(self) -> bool:
+    def is_readable(self) -> bool:
         """Return whether the socket is ready now."""
         return bool(self._poll.poll(0))
 
@@ -92,7 +92,7 @@ def _waiter(connected: socket.socket | int, *, writing: bool = False) -> _Poll |
 
 def readable(file: int) -> bool:
     """Return whether a file descriptor has data, or end of file, to read."""
-    return _waiter(file).look()
+    return _waiter(file).is_readable()
 
 
 class _TLSCalls:
@@ -114,9 +114,9 @@ class _TLSCalls:
         """Receive data, like `socket.recv`."""
         return self._call(self._socket.recv, size)
 
-    def recv_into(self, place: memoryview) -> int:
+    def recv_into(self, buffer: memoryview) -> int:
         """Receive data into a buffer, like `socket.recv_into`."""
-        return self._call(self._socket.recv_into, place)
+        return self._call(self._socket.recv_into, buffer)
 
     def _call(self, function: Callable[[A], R], argument: A) -> R:
         if self._calling:
@@ -131,10 +131,10 @@ class _TLSCalls:
         return result
 
 
-class Wire:
+class NonBlockingSocket:
     """A connected socket with non-blocking reads and writes, and explicit waits."""
 
-    __slots__ = ("_closing", "_fast", "_recv", "_recv_into", "_socket", "_waiting", "write")
+    __slots__ = ("_closing", "_read_waiter", "_recv", "_recv_into", "_socket", "_waiting", "write")
 
     def __init__(self, connected: socket.socket) -> None:
         connected.setblocking(False)
@@ -146,7 +146,7 @@ class Wire:
         """Send without blocking, and return the number of bytes sent. Raises `WOULD_BLOCK` or
         another `OSError`.
         """
-        self._fast = _waiter(connected)
+        self._read_waiter = _waiter(connected)
         self._waiting: list[None] = []
         """One item for each waiting thread."""
         self._closing = False
@@ -156,18 +156,18 @@ class Wire:
 
         Data that was read is in the list even if a signal handler raises. Raises `OSError`.
         """
-        with suppress(*AGAIN):
+        with suppress(*WOULD_BLOCK):
             into.extend(map(self._recv, (READ_SIZE,)))  # a single call: see `Sender`
 
-    def fill(self, place: memoryview, into: list[int]) -> None:
+    def read_into(self, buffer: memoryview, sizes: list[int]) -> None:
         """Read available data into `buffer`, and append the number of bytes read to `sizes`."""
-        with suppress(*AGAIN):
-            into.extend(map(self._recv_into, (place,)))
+        with suppress(*WOULD_BLOCK):
+            sizes.extend(map(self._recv_into, (buffer,)))
 
     def peek(self) -> bool:
         """Return whether there is data, or end of file, to read. Any thread may call this."""
         try:
-            return self._fast.look()
+            return self._read_waiter.is_readable()
         except RuntimeError:  # another thread is polling
             file = self._socket.fileno()
             return file < 0 or readable(file)
@@ -183,7 +183,7 @@ class Wire:
             if self._closing:
                 return True
             ready = _waiter(self._socket, writing=writing)
-            return ready.wait(LOOK if seconds is None or seconds > LOOK else seconds)
+            return ready.wait(MAX_WAIT if seconds is None or seconds > MAX_WAIT else seconds)
         finally:
             self._waiting.pop()
             if self._closing and not self._waiting:
@@ -199,11 +199,11 @@ class Wire:
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
             while (left := end - monotonic()) > 0:
-                came: list[bytes] = []
-                self.read(came)
-                if came == [b""]:
+                received: list[bytes] = []
+                self.read(received)
+                if received == [b""]:
                     return True
-                if not came:
+                if not received:
                     self.wait(left)
         return False
 

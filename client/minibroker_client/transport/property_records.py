@@ -20,23 +20,23 @@ from minibroker.wire.amqp.table import EPOCH
 from minibroker.wire.fields import FarTimestamp, copy_table, is_plain
 from minibroker.wire.properties import MAX_TEXT, Properties
 
-Own: TypeAlias = tuple[Any, Any, Any, Any, str | None]
+PerMessageProperties: TypeAlias = tuple[Any, Any, Any, Any, str | None]
 """The properties that vary per message: headers, correlation ID, message ID, timestamp,
 expiration.
 """
-NESTED = 4
+MAX_NESTING = 4
 """The maximum depth of nested tables that `with_message_properties` inspects."""
-_AS_THEY_ARE = frozenset({type(None), bool, bytes, datetime, float, int, str})
+_PASSTHROUGH_TYPES = frozenset({type(None), bool, bytes, datetime, float, int, str})
 
 
-def record_of(values: Mapping[str, Any]) -> Properties:
+def make_record(values: Mapping[str, Any]) -> Properties:
     """Build a `Properties` record. `timestamp` may also be in seconds since the epoch.
 
     Raises:
         TypeError: A name is not an AMQP property.
     """
     record = _record(values)
-    return record if record.is_plain() else _record(_converted(values))
+    return record if record.is_plain() else _record(_convert_values(values))
 
 
 def checked_record(values: Mapping[str, Any]) -> Properties:
@@ -44,7 +44,7 @@ def checked_record(values: Mapping[str, Any]) -> Properties:
 
     Raises `TypeError` or `ValueError` for a value that AMQP cannot encode.
     """
-    record = record_of(values)
+    record = make_record(values)
     record.encoded = encode_properties(record)
     return record
 
@@ -53,7 +53,7 @@ def local_record(values: Mapping[str, Any]) -> Properties:
     """Build a validated record for an in-process broker, with copied headers and no encoding."""
     record = _record(values)
     if not record.is_plain():
-        record = _record(_converted(values))
+        record = _record(_convert_values(values))
         encode_properties(record)
         record.headers = record.headers and copy_table(record.headers)
     elif record.headers:
@@ -62,20 +62,20 @@ def local_record(values: Mapping[str, Any]) -> Properties:
     return record
 
 
-def with_own(record: Any, own: Own) -> Properties | None:
+def with_message_properties(record: Any, per_message: PerMessageProperties) -> Properties | None:
     """Copy a transport's properties record and set the per-message properties on the copy.
 
     This is a fast path. It returns `None` if a quick check cannot establish that AMQP can encode
     the values.
     """
-    headers, correlation_id, message_id, timestamp, expiration = own
+    headers, correlation_id, message_id, timestamp, expiration = per_message
     if record.__class__ is not Properties or not (
         record.checked or record.encoded is not None or record.packed is not None
     ):
         return None
     if headers:
         is_flat = headers.__class__ is dict and is_plain(headers)
-        headers = dict(headers) if is_flat else _plain_copy(headers, NESTED)
+        headers = dict(headers) if is_flat else _plain_copy(headers, MAX_NESTING)
         if not isinstance(headers, dict):
             return None
     for text in (correlation_id, message_id, expiration):
@@ -84,7 +84,7 @@ def with_own(record: Any, own: Own) -> Properties | None:
         ):
             return None
     if timestamp is not None:
-        timestamp = _time_of(timestamp)
+        timestamp = _to_datetime(timestamp)
         if timestamp.__class__ is not datetime or timestamp.tzinfo is not UTC or timestamp < EPOCH:
             return None
     made = Properties(
@@ -115,19 +115,19 @@ def _plain_copy(value: Any, depth: int) -> dict[str, Any] | list[Any] | None:
     return value | nested
 
 
-def table_of(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
+def to_field_table(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
     """Copy the arguments of a declaration, binding or consumer, converting values for AMQP."""
-    return {name: _obvious(value) for name, value in (arguments or {}).items()}
+    return {name: _convert_value(value) for name, value in (arguments or {}).items()}
 
 
 def _record(values: Mapping[str, Any]) -> Properties:
     timestamp = values.get("timestamp")
     if timestamp is None:
         return Properties(**values)
-    return Properties(**{**values, "timestamp": _time_of(timestamp)})
+    return Properties(**{**values, "timestamp": _to_datetime(timestamp)})
 
 
-def _time_of(timestamp: Any) -> Any:
+def _to_datetime(timestamp: Any) -> Any:
     """Convert seconds since the epoch to a timestamp. Other values are returned unchanged."""
     if isinstance(timestamp, float) and math.isfinite(timestamp):
         timestamp = int(timestamp)
@@ -139,24 +139,24 @@ def _time_of(timestamp: Any) -> Any:
         return FarTimestamp(timestamp)
 
 
-def _converted(values: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: _obvious(value) for name, value in values.items()}
+def _convert_values(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: _convert_value(value) for name, value in values.items()}
 
 
-def _obvious(value: Any) -> Any:
+def _convert_value(value: Any) -> Any:
     """Convert a value to its obvious AMQP form if it has one, recursing into tables and arrays."""
-    if value.__class__ in _AS_THEY_ARE:
+    if value.__class__ in _PASSTHROUGH_TYPES:
         return value
     if isinstance(value, Enum):
-        return _obvious(value.value)
+        return _convert_value(value.value)
     if isinstance(value, UUID):
         return str(value)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     if isinstance(value, dict):
-        return {name: _obvious(inner) for name, inner in value.items()}
+        return {name: _convert_value(inner) for name, inner in value.items()}
     if isinstance(value, list | tuple):
-        return [_obvious(inner) for inner in value]
+        return [_convert_value(inner) for inner in value]
     if type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
         return value.item()
     return value

@@ -14,7 +14,7 @@ from typing import Any
 from minibroker.wire.amqp import spec
 
 from .base import Address, Delivery, Listener, answer_to
-from .property_records import table_of
+from .property_records import to_field_table
 from .renamed import CHANNEL_NAMES, Proxy, with_both_names, with_old_names
 
 _BINDS = "destination source routing_key arguments"
@@ -66,8 +66,8 @@ class _Connection(Proxy):
 class _Channel(Proxy):
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
         """Execute an AMQP method by calling the channel's method of the old interface."""
-        name, places, names = _METHODS[type(method)]
-        values = [getattr(method, field) for field in places.split()]
+        name, positional, names = _METHODS[type(method)]
+        values = [getattr(method, field) for field in positional.split()]
         named = {field: getattr(method, field) for field in names.split()}
         return answer_to(method, getattr(self._inner, name)(*values, **named))
 
@@ -84,12 +84,14 @@ class _Channel(Proxy):
             self._inner.nack(tag, False, True)
 
 
-def _call_by_name(channel: Any, record: Any, places: list[str], *args: Any, **named: Any) -> Any:
-    values = {**dict(zip(places, args, strict=False)), **named}
+def _call_by_name(
+    channel: Any, record: Any, positional: list[str], *args: Any, **named: Any
+) -> Any:
+    values = {**dict(zip(positional, args, strict=False)), **named}
     if "name" in values:
-        values[places[0]] = values.pop("name")
+        values[positional[0]] = values.pop("name")
     if "arguments" in values:
-        values["arguments"] = table_of(values["arguments"])
+        values["arguments"] = to_field_table(values["arguments"])
     if record is spec.BasicRecover:
         values.setdefault("requeue", True)
     answer = channel.call(record(**values))

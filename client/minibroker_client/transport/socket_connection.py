@@ -24,45 +24,45 @@ from ..protocol.deliveries import SocketDelivery
 from ..protocol.shell import PendingAnswer
 from .background import background
 from .base import Address, Listener
-from .dialling import dial, shown
-from .nonblocking import AGAIN, Wire
+from .dialling import dial, masked_url
+from .nonblocking import WOULD_BLOCK, NonBlockingSocket
 
-BATCH = 64 << 10
+MAX_BATCH_BYTES = 64 << 10
 """The batch size, in bytes, at which data is sent without waiting for more."""
-QUIET = 0.001
+BATCH_INTERVAL = 0.001
 """Seconds since the last batch after which a publish is sent immediately."""
-PATIENCE = 5.0
+CLOSE_TIMEOUT = 5.0
 """Seconds to wait for the broker's reply to `connection.close`."""
-SILENT = 2
+MISSED_HEARTBEAT_LIMIT = 2
 """The number of heartbeat intervals without any data after which the broker counts as dead."""
-UNREAD = 0.05
+CONFIRM_POLL_INTERVAL = 0.05
 """Seconds between background reads for confirms that no thread is waiting for."""
 FOREVER = float("inf")
 
 
-class ReadingTurns:
+class ReaderLock:
     """A lock that lets one thread read while the other threads wait for it to finish.
 
     It is reentrant, so a signal handler shares the lock of the thread that it interrupts.
     """
 
-    __slots__ = ("_lock", "_others", "ended")
+    __slots__ = ("_lock", "_waiters", "releases")
 
     def __init__(self) -> None:
-        self.ended = 0
+        self.releases = 0
         """The number of releases so far. Read this before checking the awaited condition."""
         self._lock = threading.RLock()
-        self._others: deque[threading.Lock] = deque()
+        self._waiters: deque[threading.Lock] = deque()
 
-    def take(self) -> bool:
+    def try_acquire(self) -> bool:
         """Try to become the reader, without blocking. On success, the caller must `release`."""
         return self._lock.acquire(blocking=False)
 
-    def end(self) -> None:
+    def release(self) -> None:
         """Release the lock and wake all waiters, so that they can check for new data."""
-        self.ended += 1
+        self.releases += 1
         self._lock.release()
-        others = self._others
+        others = self._waiters
         while others:
             try:
                 others.popleft().release()
@@ -73,10 +73,10 @@ class ReadingTurns:
         """Wait up to `seconds` for a release, unless one has happened since the count `seen`."""
         woken = threading.Lock()
         woken.acquire()
-        self._others.append(woken)
-        if self.take():  # there is no reader that could wake this thread
-            self.end()
-        elif self.ended == seen:
+        self._waiters.append(woken)
+        if self.try_acquire():  # there is no reader that could wake this thread
+            self.release()
+        elif self.releases == seen:
             woken.acquire(timeout=max(0.0, seconds))
 
 
@@ -90,7 +90,7 @@ class Sender:
     sent or still pending, and the next caller can continue.
     """
 
-    __slots__ = ("_behind", "_output", "_piece", "_write")
+    __slots__ = ("_chunk", "_output", "_queued_chunks", "_write")
 
     def __init__(
         self, output: ProtocolConnection, write: Callable[[bytes | memoryview], int]
@@ -98,54 +98,54 @@ class Sender:
         """Create a sender. `write` is `NonBlockingSocket.write`."""
         self._output = output
         self._write = write
-        self._piece: list[Any] | None = None
+        self._chunk: list[Any] | None = None
         """The chunk being sent, followed by the number of bytes written once that is known."""
-        self._behind: list[bytes | memoryview] = []
+        self._queued_chunks: list[bytes | memoryview] = []
         """The chunks taken from the output buffer that are sent next."""
 
     @property
     def idle(self) -> bool:
         """Whether there is nothing left to send."""
-        return self._piece is None and not self._behind and not self._output.size
+        return self._chunk is None and not self._queued_chunks and not self._output.size
 
     def push(self) -> bool:
         """Send without blocking, and return whether all data was sent. Raises `OSError`."""
         output = self._output
-        while self._piece is not None or self._behind or output.size:
-            piece = self._piece or self._next()
+        while self._chunk is not None or self._queued_chunks or output.size:
+            piece = self._chunk or self._next()
             if piece is None:
                 continue
             data = piece[0]
             call, size = map(self._write, (data,)), len(data)
             try:
-                if self._piece is piece and piece[-1] is data:
+                if self._chunk is piece and piece[-1] is data:
                     piece.extend(call)
-            except AGAIN:
+            except WOULD_BLOCK:
                 return False
             rest = [memoryview(data)[piece[-1] :]] if piece[-1] != size else None
-            if self._piece is piece:
-                self._piece = rest
+            if self._chunk is piece:
+                self._chunk = rest
         return True
 
     def _next(self) -> list[Any] | None:
         """Select the next chunk to send. Returns `None` if a signal handler interfered."""
         output = self._output
-        if self._piece is None and self._behind:
-            self._piece, self._behind = self._behind[:1], self._behind[1:]
-            return self._piece
+        if self._chunk is None and self._queued_chunks:
+            self._chunk, self._queued_chunks = self._queued_chunks[:1], self._queued_chunks[1:]
+            return self._chunk
         if output.batch:
             output.flush_batch()
         out, size = output.out, output.size
         pieces = out if len(out) == 1 else output.joined(out, size)
         unchanged = output.out is out and output.size == size and not output.batch
-        if size and unchanged and self._piece is None:
+        if size and unchanged and self._chunk is None:
             output.out, output.size = [], 0
-            self._piece, self._behind = pieces[:1], pieces[1:]
-        return self._piece
+            self._chunk, self._queued_chunks = pieces[:1], pieces[1:]
+        return self._chunk
 
-    def forget(self) -> None:
+    def discard(self) -> None:
         """Discard all unsent data."""
-        self._piece, self._behind = None, []
+        self._chunk, self._queued_chunks = None, []
         self._output.discard_output()
 
 
@@ -163,27 +163,27 @@ class SocketConnection:
             NotAllowed: The broker denied access to the virtual host.
         """
         self.guard = threading.RLock()
-        self._turns = ReadingTurns()
-        self._telling = threading.RLock()
+        self._reader_lock = ReaderLock()
+        self._dispatch_lock = threading.RLock()
         """Held while urgent events are dispatched, so that a call returns only after them."""
-        self._where = shown(address)
-        self._sent = self._heard = monotonic()
-        self._went = 0.0
+        self._url = masked_url(address)
+        self._last_sent = self._last_received = monotonic()
+        self._last_batch_sent = 0.0
         """The time at which the last batch was sent."""
         self._wrote = False
         """Whether data was sent since the background thread's last poll."""
         self._failure: Exception | None = None
         """The reason why this side aborted the connection."""
         self._reading = False
-        kept = address.options.get("buffer")
-        self._kept = bool(kept)
+        buffer_option = address.options.get("buffer")
+        self._buffers_publishes = bool(buffer_option)
         """Whether publishes are buffered for resending until their confirms are read."""
-        on_disk = isinstance(kept, Mapping) and bool(kept.get("directory"))
+        on_disk = isinstance(buffer_option, Mapping) and bool(buffer_option.get("directory"))
         self._batches = on_disk or bool(address.options.get("confirm_window"))
         """Whether publishes in confirm mode may be delayed briefly and batched."""
         self.protocol = protocol(address, self)
-        self._wire = Wire(dial(address, default_port, tls))
-        self._sending = Sender(self.protocol, self._wire.write)
+        self._wire = NonBlockingSocket(dial(address, default_port, tls))
+        self._sender = Sender(self.protocol, self._wire.write)
         self._inbox = self.protocol.inbox
         self._urgent = self.protocol.urgent
         self._popleft = self.protocol.inbox.popleft
@@ -199,9 +199,9 @@ class SocketConnection:
         try:
             self.perform(self.protocol.opened, timeout)
         except TimeoutError:
-            raise TimeoutError(f"{self._where} did not answer within {timeout:g} seconds") from None
+            raise TimeoutError(f"{self._url} did not answer within {timeout:g} seconds") from None
         except exceptions.AMQPError as error:
-            error.reply_text = f"{error.reply_text} ({self._where})"
+            error.reply_text = f"{error.reply_text} ({self._url})"
             raise
 
     # -- Called by the client
@@ -231,7 +231,7 @@ class SocketConnection:
         It also returns when another thread or a signal handler cancels a consumer.
         """
         if self._urgent:
-            self._tell()
+            self._dispatch_urgent()
             return
         try:
             item = self._popleft()
@@ -254,12 +254,12 @@ class SocketConnection:
         end = FOREVER if timeout is None else monotonic() + timeout
         cancelled = self.protocol.cancelled
         while True:
-            seen = self._turns.ended
+            seen = self._reader_lock.releases
             self.protocol.ensure_open()
             if not (self._inbox or self._urgent):
                 self._wait(end, seen)
             if self._urgent:
-                self._tell()
+                self._dispatch_urgent()
                 return None
             with suppress(IndexError):
                 return self._popleft()
@@ -268,17 +268,17 @@ class SocketConnection:
             if monotonic() >= end and not self.protocol.closed:
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
-    def _tell(self) -> None:
+    def _dispatch_urgent(self) -> None:
         """Dispatch the events that take precedence over queued deliveries."""
-        with self._telling:
+        with self._dispatch_lock:
             while self._urgent:
                 self._urgent.popleft()()
 
     def heartbeat_check(self) -> None:
         """Raise the error that ended the connection, if any. Heartbeats are sent automatically."""
-        self.look()
+        self.read_available()
         if self.closed:
-            self._lost(None)
+            self._on_lost(None)
             self.protocol.ensure_open()
 
     def close(self) -> None:
@@ -289,9 +289,9 @@ class SocketConnection:
         """
         if not self.closed:
             try:
-                self.perform(self.protocol.close(), PATIENCE)
+                self.perform(self.protocol.close(), CLOSE_TIMEOUT)
             except _Interrupted:  # the reply cannot be parsed now, but end of file also confirms
-                if self._wire.finish(PATIENCE):
+                if self._wire.finish(CLOSE_TIMEOUT):
                     self.protocol.end(None, arrived=True)
             except (OSError, exceptions.AMQPError):
                 pass  # the connection is already gone
@@ -303,7 +303,7 @@ class SocketConnection:
         Threads that are waiting on the connection get `ConnectionLost`.
         """
         self._failure = self._failure or exceptions.ConnectionLost(
-            f"the connection to {self._where} was aborted"
+            f"the connection to {self._url} was aborted"
         )
         self._wire.interrupt()
 
@@ -312,9 +312,9 @@ class SocketConnection:
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """Send pending data, wait for the reply to a request, and return its result."""
         end = FOREVER if timeout is None else monotonic() + timeout
-        self.written(end)
+        self.wait_until_sent(end)
         while True:
-            seen = self._turns.ended
+            seen = self._reader_lock.releases
             if pending.done:
                 break
             self.protocol.ensure_open()  # otherwise no reply will arrive
@@ -326,35 +326,35 @@ class SocketConnection:
                     pending.fail(error)
                 if pending.error is error:
                     raise error
-        self._tell()
+        self._dispatch_urgent()
         return pending.result()
 
-    def look(self) -> None:
+    def read_available(self) -> None:
         """Read any available data without blocking."""
         if self._batches and self.protocol.size:
             return  # already done before the batch was started
-        seen = self._turns.ended
+        seen = self._reader_lock.releases
         if self.protocol.closed or not self._wire.peek():
             return
-        if self._turns.take():
+        if self._reader_lock.try_acquire():
             try:
                 self._read()
             finally:
-                self._turns.end()
+                self._reader_lock.release()
         else:  # the reading thread is awake and will process the data
-            self._turns.wait(seen, 1)
+            self._reader_lock.wait(seen, 1)
 
     def push(self, confirmed: bool = False) -> bool:
         """Send pending data without blocking; see `Shell`."""
-        if confirmed and (self._batches or self._kept) and self._may_wait():
+        if confirmed and (self._batches or self._buffers_publishes) and self._should_batch():
             return True
         self._wrote = True
         try:
-            return self._sending.push()
+            return self._sender.push()
         except OSError:  # reported by the blocking send that follows
             return False
 
-    def _may_wait(self) -> bool:
+    def _should_batch(self) -> bool:
         """Return whether to hold a confirm-mode publish for the current batch.
 
         Also wakes the background thread, which reads the confirms.
@@ -364,28 +364,28 @@ class SocketConnection:
         if not self._batches:
             return False
         now = monotonic()
-        if now - self._went <= QUIET and self.protocol.size < BATCH:
+        if now - self._last_batch_sent <= BATCH_INTERVAL and self.protocol.size < MAX_BATCH_BYTES:
             return True
-        self._went = now
+        self._last_batch_sent = now
         return False
 
-    def written(self, end: float = FOREVER) -> None:
+    def wait_until_sent(self, end: float = FOREVER) -> None:
         """Block until the operating system has all pending data, or until the time `end`."""
         while True:
             try:
                 with self.guard:
                     self._wrote = True
-                    if self._sending.push():
+                    if self._sender.push():
                         return
             except OSError as error:
-                self._lost(error)
+                self._on_lost(error)
             self.protocol.ensure_open()
-            if self._turns.take():
+            if self._reader_lock.try_acquire():
                 try:  # the broker may have stopped reading until this side reads
                     if self._wire.wait(end - monotonic(), writing=True):
                         self._read()
                 finally:
-                    self._turns.end()
+                    self._reader_lock.release()
             else:
                 self._wire.wait(end - monotonic(), writing=True)
             self.protocol.ensure_open()  # otherwise the pending data was discarded, not sent
@@ -410,147 +410,151 @@ class SocketConnection:
                     "the handler, and make the call afterwards"
                 )
         if self.protocol.size:
-            self.written(end)
+            self.wait_until_sent(end)
         left = end - monotonic()
-        if not self._turns.take():
-            self._turns.wait(seen, min(left, 1.0))
+        if not self._reader_lock.try_acquire():
+            self._reader_lock.wait(seen, min(left, 1.0))
             return
         try:
             if self._wire.wait(None if end == FOREVER else left):
                 self._read()
         finally:
-            self._turns.end()
+            self._reader_lock.release()
 
     def _read(self) -> None:
         """Read and process the available data. The caller must hold the reader lock."""
-        came: list[bytes] = []
-        placed: list[int] = []
+        received: list[bytes] = []
+        sizes: list[int] = []
         with self.guard:
             if self._reading or self.protocol.closed:
                 return
             self._reading = True
             try:
-                place = self.protocol.direct_buffer()
-                if place is None:
-                    self._wire.read(came)
+                buffer = self.protocol.direct_buffer()
+                if buffer is None:
+                    self._wire.read(received)
                 else:
-                    self._wire.fill(place, placed)
-                if came:
-                    self._came(came[0])
-                elif placed:
-                    self._placed(placed[0])
+                    self._wire.read_into(buffer, sizes)
+                if received:
+                    self._on_data(received[0])
+                elif sizes:
+                    self._on_body_data(sizes[0])
             except OSError as error:
-                self._lost(error)
+                self._on_lost(error)
             except BaseException:  # raised by a signal handler
-                if came or placed:  # it is unknown how much of the data was parsed
-                    self._lost(InterruptedError("a signal interrupted a read"))
+                if received or sizes:  # it is unknown how much of the data was parsed
+                    self._on_lost(InterruptedError("a signal interrupted a read"))
                 raise
             finally:
                 self._reading = False
 
-    def _came(self, data: bytes) -> None:
+    def _on_data(self, data: bytes) -> None:
         if not data:
-            self._lost(None)
+            self._on_lost(None)
             return
-        self._heard = monotonic()
+        self._last_received = monotonic()
         protocol = self.protocol
         protocol.receive(data)
         if protocol.closed:
             self._end(None)
             return
         protocol.in_doubt = 0
-        if protocol.size and not self._sending.push():
+        if protocol.size and not self._sender.push():
             background.wake()
 
-    def _placed(self, size: int) -> None:
+    def _on_body_data(self, size: int) -> None:
         """Record that `size` bytes of a large body were read directly into its buffer."""
         if not size:
-            self._lost(None)
+            self._on_lost(None)
             return
-        self._heard = monotonic()
+        self._last_received = monotonic()
         self.protocol.direct_buffer_updated(size)
         self.protocol.in_doubt = 0
 
     # -- Called by the background thread
 
-    def attend(self, now: float) -> bool:
+    def poll(self, now: float) -> bool:
         """Send heartbeats and pending data, read confirms, and check the heartbeat timeout.
 
         Returns whether there was any activity.
         """
-        busy = not self._sending.idle
+        busy = not self._sender.idle
         if not self.guard.acquire(blocking=False):
             return busy
         try:
             if self._wrote:
-                self._wrote, self._sent = False, now
-            elif self._beats_at() <= now:
+                self._wrote, self._last_sent = False, now
+            elif self._next_heartbeat_time() <= now:
                 self.protocol.send_heartbeat()
-                self._sent = now
-            if not self._sending.idle:
-                self._sending.push()
+                self._last_sent = now
+            if not self._sender.idle:
+                self._sender.push()
         except (OSError, ValueError):  # the application's thread detects this itself
             pass
         finally:
             self.guard.release()
-        if self._unread():
-            busy |= self._read_for_nobody()
-        if self._silent_at() <= now:
-            self._look_for_life(now)
+        if self._expects_confirms():
+            busy |= self._read_in_background()
+        if self._heartbeat_deadline() <= now:
+            self._check_heartbeat_timeout(now)
         return busy
 
-    def _unread(self) -> bool:
+    def _expects_confirms(self) -> bool:
         """Return whether confirms are outstanding that no thread may be waiting for."""
-        return (self._kept or self._batches) and any(
+        return (self._buffers_publishes or self._batches) and any(
             channel.unconfirmed for channel in list(self.protocol.channels.values())
         )
 
-    def _read_for_nobody(self) -> bool:
+    def _read_in_background(self) -> bool:
         """Read available data unless another thread is reading; return whether there was any."""
-        if not self._turns.take():
+        if not self._reader_lock.try_acquire():
             return False
         try:
             with self.guard:
-                there = not self.protocol.closed and self._wire.peek()
-            if there:
+                has_data = not self.protocol.closed and self._wire.peek()
+            if has_data:
                 self._read()
-            return there
+            return has_data
         finally:
-            self._turns.end()
+            self._reader_lock.release()
 
-    def _look_for_life(self, now: float) -> None:
+    def _check_heartbeat_timeout(self, now: float) -> None:
         with self.guard:
             if self.protocol.closed or self._wire.peek():  # data has arrived but is unread
-                self._heard = now
+                self._last_received = now
                 return
         self._failure = exceptions.ConnectionLost(
-            f"the connection to {self._where} was lost: no data received for "
-            f"{self.protocol.heartbeat * SILENT:g} seconds, heartbeats were missed"
+            f"the connection to {self._url} was lost: no data received for "
+            f"{self.protocol.heartbeat * MISSED_HEARTBEAT_LIMIT:g} seconds, heartbeats were missed"
         )
         self._wire.interrupt()
 
-    def _beats_at(self) -> float:
+    def _next_heartbeat_time(self) -> float:
         beat = self.protocol.heartbeat
         # Check twice as often as a heartbeat is due, because the exact time of the last send is not
         # recorded.
-        return self._sent + beat / 4 if beat else FOREVER
+        return self._last_sent + beat / 4 if beat else FOREVER
 
-    def _silent_at(self) -> float:
+    def _heartbeat_deadline(self) -> float:
         beat = self.protocol.heartbeat
-        return self._heard + beat * SILENT if beat and self._failure is None else FOREVER
+        return (
+            self._last_received + beat * MISSED_HEARTBEAT_LIMIT
+            if beat and self._failure is None
+            else FOREVER
+        )
 
-    def due(self) -> float:
+    def next_poll_time(self) -> float:
         """Return the monotonic time at which the next background poll is due."""
-        unread = monotonic() + UNREAD if self._unread() else FOREVER
-        return min(self._beats_at(), self._silent_at(), unread)
+        unread = monotonic() + CONFIRM_POLL_INTERVAL if self._expects_confirms() else FOREVER
+        return min(self._next_heartbeat_time(), self._heartbeat_deadline(), unread)
 
-    def leave(self) -> None:
+    def flush_at_exit(self) -> None:
         """Send all pending data before the process exits, waiting up to `CLOSE_TIMEOUT`."""
-        end = monotonic() + PATIENCE
-        while not self._sending.idle and monotonic() < end:
-            if self.guard.acquire(timeout=PATIENCE):
+        end = monotonic() + CLOSE_TIMEOUT
+        while not self._sender.idle and monotonic() < end:
+            if self.guard.acquire(timeout=CLOSE_TIMEOUT):
                 try:
-                    if self._sending.push():
+                    if self._sender.push():
                         return
                 finally:
                     self.guard.release()
@@ -559,13 +563,13 @@ class SocketConnection:
     def forked(self) -> None:
         """Detach from the socket in a forked child, leaving the connection to the parent."""
         self.guard = self.protocol.guard = threading.RLock()
-        self._turns, self._telling = ReadingTurns(), threading.RLock()
+        self._reader_lock, self._dispatch_lock = ReaderLock(), threading.RLock()
         self._reading = False
         self._wire.abandon()
-        self._sending.forget()
+        self._sender.discard()
         self.protocol.end(
             exceptions.ConnectionLost(
-                f"the connection to {self._where} belongs to the parent process: open a new "
+                f"the connection to {self._url} belongs to the parent process: open a new "
                 "connection in the forked child"
             ),
             arrived=True,  # unconfirmed data is the parent's concern
@@ -573,9 +577,9 @@ class SocketConnection:
 
     # -- Closing
 
-    def _lost(self, error: OSError | None) -> None:
+    def _on_lost(self, error: OSError | None) -> None:
         reason = self._failure or exceptions.ConnectionLost(
-            f"the connection to {self._where} was lost: "
+            f"the connection to {self._url} was lost: "
             + (str(error) if error is not None else "the broker closed it")
         )
         if error is not None:
@@ -585,11 +589,11 @@ class SocketConnection:
     def _end(self, error: Exception | None) -> None:
         background.remove(self)
         with self.guard:
-            if not self._sending.idle and error is None:
+            if not self._sender.idle and error is None:
                 with suppress(OSError):
-                    self._sending.push()  # such as connection.close-ok
+                    self._sender.push()  # such as connection.close-ok
             self._wire.close()
-            self._sending.forget()
+            self._sender.discard()
             self.protocol.end(error)
 
 

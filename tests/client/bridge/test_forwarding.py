@@ -78,7 +78,7 @@ def test_stopping_before_a_confirm_leaves_the_message_at_the_source(
     near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.1)
-    monkeypatch.setattr("minibroker_client.transport.socket_connection.PATIENCE", 0.1)
+    monkeypatch.setattr("minibroker_client.transport.socket_connection.CLOSE_TIMEOUT", 0.1)
     with running(link(target=proxy.url())) as forwarder:
         until(lambda: forwarder.health().state == "running")
         proxy.deaf = True

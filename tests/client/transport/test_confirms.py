@@ -8,9 +8,9 @@ from minibroker_client.transport.confirms import Confirms
 def test_a_publish_is_pending_until_it_is_confirmed() -> None:
     confirms = Confirms()
     confirms.published(1)
-    assert confirms.waits(1)
-    confirms.answered(1, multiple=False, ok=True)
-    assert not confirms.waits(1)
+    assert confirms.is_pending(1)
+    confirms.record_confirm(1, multiple=False, ok=True)
+    assert not confirms.is_pending(1)
     assert confirms.take(1)
 
 
@@ -18,8 +18,8 @@ def test_multiple_confirms_all_publishes_up_to_a_number() -> None:
     confirms = Confirms()
     for number in (1, 2, 3):
         confirms.published(number)
-    confirms.answered(2, multiple=True, ok=False)
-    assert [confirms.waits(number) for number in (1, 2, 3)] == [False, False, True]
+    confirms.record_confirm(2, multiple=True, ok=False)
+    assert [confirms.is_pending(number) for number in (1, 2, 3)] == [False, False, True]
     assert not confirms.take(1)
     assert not confirms.take(2)
 
@@ -27,6 +27,6 @@ def test_multiple_confirms_all_publishes_up_to_a_number() -> None:
 def test_a_nack_is_reported_once() -> None:
     confirms = Confirms()
     confirms.published(1)
-    confirms.answered(1, multiple=False, ok=False)
+    confirms.record_confirm(1, multiple=False, ok=False)
     assert not confirms.take(1)
     assert confirms.take(1)

@@ -13,11 +13,11 @@ from minibroker_client import Connection, aio
 from minibroker_client.transport.base import Address
 from minibroker_client.transport.dialling import (
     dial,
-    explained,
+    masked_url,
     server_name,
-    shown,
     tls_context,
     tls_files,
+    with_context,
 )
 
 
@@ -31,7 +31,7 @@ from minibroker_client.transport.dialling import (
     ],
 )
 def test_an_address_is_shown_without_its_password(address: Address, url: str) -> None:
-    assert shown(address) == url
+    assert masked_url(address) == url
 
 
 def test_a_unix_socket_is_dialled_by_its_path(tmp_path: Path) -> None:
@@ -55,12 +55,12 @@ def test_an_unknown_login_method_leaves_no_socket_behind() -> None:
 
 
 def test_errors_keep_their_type_and_gain_context() -> None:
-    error = explained(ConnectionRefusedError(111, "Connection refused"), "to x")
+    error = with_context(ConnectionRefusedError(111, "Connection refused"), "to x")
     assert isinstance(error, ConnectionRefusedError)
     assert str(error) == "[Errno 111] to x: Connection refused"
-    assert isinstance(explained(TimeoutError("t"), "to x"), TimeoutError)
-    assert str(explained(OSError("odd"), "to x")) == "to x: odd"
-    assert "to x" in str(explained(ssl.SSLError(1, "bad"), "to x"))
+    assert isinstance(with_context(TimeoutError("t"), "to x"), TimeoutError)
+    assert str(with_context(OSError("odd"), "to x")) == "to x: odd"
+    assert "to x" in str(with_context(ssl.SSLError(1, "bad"), "to x"))
 
 
 def test_the_tls_context_has_pythons_strict_defaults_unless_overridden() -> None:

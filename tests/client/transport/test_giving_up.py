@@ -95,7 +95,7 @@ def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
     assert thread.is_alive()
     link.abort()
     thread.join(SECONDS)
-    assert [str(error) for error in errors] == [f"the connection to {link._where} was aborted"]
+    assert [str(error) for error in errors] == [f"the connection to {link._url} was aborted"]
     assert link.closed
 
 
@@ -119,7 +119,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing(
     proxy, connection = through
     raw = connection.channel().raw
     link: Any = connection.link
-    monkeypatch.setattr(socket_connection, "PATIENCE", 0.1)
+    monkeypatch.setattr(socket_connection, "CLOSE_TIMEOUT", 0.1)
 
     def sends() -> None:
         with suppress(RecoverableConnectionError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
-from minibroker_client.transport.background import Background
+from minibroker_client.transport.background import BackgroundThread
 
 if TYPE_CHECKING:
     import pytest
@@ -44,7 +44,7 @@ def looked(attended: Attended, times: int) -> bool:
 
 
 def test_a_connection_with_pending_data_is_polled_repeatedly() -> None:
-    background = Background()
+    background = BackgroundThread()
     attended = Attended(busy=5)
     background.add(attended)
     assert looked(attended, 5)
@@ -52,7 +52,7 @@ def test_a_connection_with_pending_data_is_polled_repeatedly() -> None:
 
 
 def test_wake_makes_the_sleeping_thread_poll() -> None:
-    background = Background()
+    background = BackgroundThread()
     attended = Attended()
     background.add(attended)
     assert looked(attended, 1)
@@ -66,7 +66,7 @@ def test_wake_makes_the_sleeping_thread_poll() -> None:
 def test_a_failing_connection_does_not_stop_polling_of_the_rest(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    background = Background()
+    background = BackgroundThread()
     broken, whole = Attended(fails=True), Attended()
     background.add(broken)
     background.add(whole)
@@ -78,7 +78,7 @@ def test_a_failing_connection_does_not_stop_polling_of_the_rest(
 
 
 def test_the_thread_exits_with_the_last_connection_and_restarts() -> None:
-    background = Background()
+    background = BackgroundThread()
     first = Attended()
     background.add(first)
     thread = background._thread
@@ -93,12 +93,12 @@ def test_the_thread_exits_with_the_last_connection_and_restarts() -> None:
 
 
 def test_process_exit_and_fork_notify_all_connections() -> None:
-    background = Background()
+    background = BackgroundThread()
     broken, whole = Attended(fails=True), Attended()
-    background._attended.update((broken, whole))
-    background.leave()
+    background._connections.update((broken, whole))
+    background.flush_at_exit()
     assert broken.left
     assert whole.left
     background.forked()
     assert whole.is_forked
-    assert not list(background._attended)
+    assert not list(background._connections)

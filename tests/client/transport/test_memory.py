@@ -244,15 +244,15 @@ def test_deliveries_keep_their_order_while_another_thread_waits_for_a_confirm(
     channel.call(QueueDeclare("mine"))
     came: list[bytes] = []
     channel.consume("mine", lambda delivery: came.append(delivery.message.body))
-    answered = channel.answered
+    answered = channel.on_confirm
 
     def drained_meanwhile(event: Any) -> None:
-        monkeypatch.setattr(channel, "answered", answered)
+        monkeypatch.setattr(channel, "on_confirm", answered)
         channel.publish("", "mine", b"2", channel.properties({}))
         connection.drain(0)
         answered(event)
 
-    monkeypatch.setattr(channel, "answered", drained_meanwhile)
+    monkeypatch.setattr(channel, "on_confirm", drained_meanwhile)
     number = channel.publish("", "mine", b"1", channel.properties({}), mandatory=True)
     assert channel.confirmed(number)
     connection.drain(0)

@@ -23,16 +23,18 @@ from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.transport.property_records import (
     checked_record,
     local_record,
-    record_of,
-    with_own,
+    make_record,
+    with_message_properties,
 )
 
 
 def test_a_timestamp_may_be_seconds() -> None:
     when = datetime(2020, 1, 1, tzinfo=UTC)
-    assert record_of({"timestamp": when.timestamp()}).timestamp == when
-    assert record_of({"timestamp": when}).timestamp == when
-    assert record_of({"timestamp": 1_600_000_000_000}).timestamp == FarTimestamp(1_600_000_000_000)
+    assert make_record({"timestamp": when.timestamp()}).timestamp == when
+    assert make_record({"timestamp": when}).timestamp == when
+    assert make_record({"timestamp": 1_600_000_000_000}).timestamp == FarTimestamp(
+        1_600_000_000_000
+    )
 
 
 @pytest.mark.parametrize("seconds", [10**17, 1e17, 10**18, 2**64 - 1])
@@ -42,7 +44,7 @@ def test_a_timestamp_beyond_the_datetime_range_is_preserved(seconds: float) -> N
 
 @pytest.mark.parametrize("seconds", [2**64, 1e30, -1, -(10**17), math.nan, math.inf])
 def test_an_invalid_numeric_timestamp_is_rejected_by_name(seconds: float) -> None:
-    record = record_of({"timestamp": seconds})
+    record = make_record({"timestamp": seconds})
     assert record.timestamp is not None
     with pytest.raises((TypeError, ValueError), match="^property 'timestamp': .* is "):
         checked_record({"timestamp": seconds})
@@ -50,7 +52,7 @@ def test_an_invalid_numeric_timestamp_is_rejected_by_name(seconds: float) -> Non
 
 def test_an_unknown_name_is_rejected() -> None:
     with pytest.raises(TypeError, match="colour"):
-        record_of({"colour": 1})
+        make_record({"colour": 1})
 
 
 def test_a_value_that_amqp_cannot_encode_is_rejected_by_name() -> None:
@@ -173,7 +175,9 @@ TIMES = st.none() | st.integers(-10, 1 << 40) | st.datetimes(timezones=st.sample
 @example({"a": [None, {"b": 1}], "c": {}}, 1_700_000_000)
 def test_the_per_message_fast_path_matches_full_validation(value: Any, timestamp: Any) -> None:
     headers = {"value": value}
-    made = with_own(local_record({"type": "t"}), (headers, "c", None, timestamp, "5"))
+    made = with_message_properties(
+        local_record({"type": "t"}), (headers, "c", None, timestamp, "5")
+    )
     if made is not None:
         values = {"headers": headers, "correlation_id": "c", "timestamp": timestamp}
         assert made == checked_record({"type": "t", "expiration": "5", **values})
@@ -181,7 +185,7 @@ def test_the_per_message_fast_path_matches_full_validation(value: Any, timestamp
 
 def test_nested_headers_are_deep_copied() -> None:
     headers = {"limits": [None, {"soft": 1}], "stamps": {}}
-    made = with_own(local_record({}), (headers, None, None, 0, None))
+    made = with_message_properties(local_record({}), (headers, None, None, 0, None))
     headers["limits"][1]["soft"] = 2
     headers["stamps"]["late"] = True
     assert made.headers == {"limits": [None, {"soft": 1}], "stamps": {}}

@@ -77,7 +77,7 @@ def test_discarded_data_is_not_sent() -> None:
     output.put(b"first")
     sending.push()
     output.put(b"second")
-    sending.forget()
+    sending.discard()
     sink.room = 100
     assert sending.push()
     assert sink.taken == b"f"

@@ -9,28 +9,28 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.transport.nonblocking import AGAIN, Wire, _Poll, _Select
+from minibroker_client.transport.nonblocking import WOULD_BLOCK, NonBlockingSocket, _Poll, _Select
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
 @pytest.fixture
-def both() -> Iterator[tuple[Wire, socket.socket]]:
+def both() -> Iterator[tuple[NonBlockingSocket, socket.socket]]:
     mine, other = socket.socketpair()
-    wire = Wire(mine)
+    wire = NonBlockingSocket(mine)
     with other:
         yield wire, other
         wire.close()
 
 
-def read(wire: Wire) -> list[bytes]:
+def read(wire: NonBlockingSocket) -> list[bytes]:
     came: list[bytes] = []
     wire.read(came)
     return came
 
 
-def test_reading_never_waits(both: tuple[Wire, socket.socket]) -> None:
+def test_reading_never_waits(both: tuple[NonBlockingSocket, socket.socket]) -> None:
     wire, other = both
     assert read(wire) == []
     assert not wire.peek()
@@ -43,11 +43,11 @@ def test_reading_never_waits(both: tuple[Wire, socket.socket]) -> None:
     assert read(wire) == [b""]
 
 
-def test_writing_sends_as_much_as_fits(both: tuple[Wire, socket.socket]) -> None:
+def test_writing_sends_as_much_as_fits(both: tuple[NonBlockingSocket, socket.socket]) -> None:
     wire, other = both
     data = memoryview(bytes(1 << 20))
     sent = 0
-    with suppress(*AGAIN):
+    with suppress(*WOULD_BLOCK):
         while True:
             sent += wire.write(data)
     assert sent > 0
@@ -58,7 +58,7 @@ def test_writing_sends_as_much_as_fits(both: tuple[Wire, socket.socket]) -> None
     assert wire.wait(10, writing=True)
 
 
-def test_interrupt_gives_readers_end_of_file(both: tuple[Wire, socket.socket]) -> None:
+def test_interrupt_gives_readers_end_of_file(both: tuple[NonBlockingSocket, socket.socket]) -> None:
     wire, _ = both
     wire.interrupt()
     assert wire.wait(10)
@@ -80,15 +80,17 @@ def test_poll_and_select_give_the_same_results(waits: type[_Poll | _Select]) -> 
 
 
 def test_an_unlimited_wait_returns_periodically_to_notice_a_pending_ctrl_c(
-    both: tuple[Wire, socket.socket], monkeypatch: pytest.MonkeyPatch
+    both: tuple[NonBlockingSocket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.transport.nonblocking.LOOK", 0.001)
+    monkeypatch.setattr("minibroker_client.transport.nonblocking.MAX_WAIT", 0.001)
     wire, _ = both
     assert not wire.wait(None)
     assert not wire.wait(3600)
 
 
-def test_closing_gives_a_waiting_thread_end_of_file(both: tuple[Wire, socket.socket]) -> None:
+def test_closing_gives_a_waiting_thread_end_of_file(
+    both: tuple[NonBlockingSocket, socket.socket],
+) -> None:
     wire, other = both
     found: list[bool] = []
     thread = threading.Thread(target=lambda: found.append(wire.wait(10)))
@@ -102,7 +104,9 @@ def test_closing_gives_a_waiting_thread_end_of_file(both: tuple[Wire, socket.soc
     assert wire.wait(10)
 
 
-def test_the_peer_receives_all_data_and_then_end_of_file(both: tuple[Wire, socket.socket]) -> None:
+def test_the_peer_receives_all_data_and_then_end_of_file(
+    both: tuple[NonBlockingSocket, socket.socket],
+) -> None:
     wire, other = both
     wire.write(b"last")
     assert not wire.finish(0)
@@ -116,13 +120,13 @@ def test_the_peer_receives_all_data_and_then_end_of_file(both: tuple[Wire, socke
 
 
 def test_peek_sees_end_of_file_when_another_thread_has_closed(
-    both: tuple[Wire, socket.socket],
+    both: tuple[NonBlockingSocket, socket.socket],
 ) -> None:
     class InUse:
-        def look(self) -> bool:
+        def is_readable(self) -> bool:
             raise RuntimeError("concurrent poll() invocation")
 
     wire, _ = both
-    wire._fast = InUse()
+    wire._read_waiter = InUse()
     wire.close()
     assert wire.peek()

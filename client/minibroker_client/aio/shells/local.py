@@ -47,7 +47,7 @@ class LocalShell:
         self._gate = self._inner.inner.vhost.broker.gate
         self._left = MOST
         """Events that are left of this turn of the loop."""
-        self._inner.watch(self.wake)
+        self._inner.add_wake_callback(self.wake)
         self._inner.relieve(ROOM)
 
     @property
@@ -136,7 +136,7 @@ class LocalShell:
         ok: bool | None = raw.answer(number)
         if ok is None and not raw.closed:
             answered = self._loop.create_future()
-            raw.confirms.when_answered(number, lambda _: _finish(answered))
+            raw.confirms.when_confirmed(number, lambda _: _finish(answered))
             self._confirming.add(raw)
             self._on_event()  # the answer may be there already
             await answered

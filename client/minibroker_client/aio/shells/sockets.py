@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ... import exceptions
 from ...protocol.shell import PendingAnswer
 from ...transport.base import Address, Listener
-from ...transport.dialling import explained, server_name, shown, tls_context
+from ...transport.dialling import masked_url, server_name, tls_context, with_context
 from ...transport.nonblocking import readable
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class SocketShell(asyncio.BufferedProtocol):
     ) -> None:
         self.guard: AbstractContextManager[Any] = nullcontext()
         self._loop = asyncio.get_running_loop()
-        self._where = shown(address)
+        self._where = masked_url(address)
         self._on_event: Callable[[], None] = _ignore
         self._on_lost: Callable[[], None] = _ignore
         self._flushing = False
@@ -172,7 +172,7 @@ class SocketShell(asyncio.BufferedProtocol):
                 f"{self._where} did not answer within {address.connect_timeout:g} seconds"
             ) from None
         except OSError as error:
-            raise explained(error, f"cannot connect to {self._where}") from error
+            raise with_context(error, f"cannot connect to {self._where}") from error
         except exceptions.AMQPError as error:
             error.reply_text = f"{error.reply_text} ({self._where})"
             raise

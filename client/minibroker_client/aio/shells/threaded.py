@@ -306,12 +306,12 @@ class ThreadedShell:
     async def confirmed(self, raw: Any, number: int) -> bool:
         """Whether a publish was acked: it is sent, with all others that wait, and answered."""
         channel = raw.raw
-        if channel.confirms.waits(number):
+        if channel.confirms.is_pending(number):
             self._look()  # it may have been sent with the publish
-        if channel.confirms.waits(number):
+        if channel.confirms.is_pending(number):
             await self.call(channel.flush, "basic.publish")
             self._look()
-        if channel.confirms.waits(number):
+        if channel.confirms.is_pending(number):
             raise RecoverableConnectionError("the connection is closed", "basic.publish")
         ok: bool = channel.confirms.take(number)
         return ok

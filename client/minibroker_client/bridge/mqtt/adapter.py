@@ -22,7 +22,7 @@ from minibroker.wire.properties import Properties
 
 from ... import exceptions
 from ...transport.base import Address, Capabilities, Listener, TransportChannel, answer_to, name_of
-from ...transport.dialling import shown
+from ...transport.dialling import masked_url
 from ..link import NOTES_OPTION
 from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
 from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_of
@@ -204,7 +204,7 @@ class MqttConnection:
     """The MQTT connection of a link's source or target. Not thread-safe, except for `abort`."""
 
     def __init__(self, address: Address, settings: Settings) -> None:
-        self._where = shown(address)
+        self._where = masked_url(address)
         # Notes are kept per server, because a link may fail over between several.
         notes: dict[str, ServerNotes] = address.options.get(NOTES_OPTION, {})
         self._notes = notes.setdefault(self._where, ServerNotes())

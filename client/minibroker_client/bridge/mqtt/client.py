@@ -19,8 +19,8 @@ from minibroker.wire.mqtt import LARGEST, Reason
 
 from ... import exceptions
 from ...transport.base import Address
-from ...transport.dialling import dial, shown
-from ...transport.nonblocking import AGAIN, Wire
+from ...transport.dialling import dial, masked_url
+from ...transport.nonblocking import WOULD_BLOCK, NonBlockingSocket
 from .settings import MQTT5, Settings, incompatibility
 
 MIN_PROGRESS_BYTES = 128
@@ -120,7 +120,7 @@ class MqttClient:
     def __init__(self, address: Address, settings: Settings) -> None:
         """Connect to the server and wait for its CONNACK. Raises an error if that fails."""
         self._settings = settings
-        self.where = shown(address)
+        self.where = masked_url(address)
         self.is_mqtt5 = settings.protocol == MQTT5
         self.messages: deque[mqtt.Publish] = deque()
         """The received messages that have not been dispatched yet."""
@@ -165,7 +165,7 @@ class MqttClient:
         where = replace(address, ssl=settings.ssl, connect_timeout=timeout)
         tls = bool(settings.ssl)
         self._socket = dial(where, PORT_TLS if tls else PORT, tls)
-        self._wire = Wire(self._socket)
+        self._wire = NonBlockingSocket(self._socket)
         # With a small buffer, a writable socket shows that data is getting through.
         if _unacknowledged_bytes(self._socket) is None:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_SIZE)
@@ -269,7 +269,7 @@ class MqttClient:
                         self._send_buffer[0] = rest
                     else:
                         self._send_buffer.popleft()
-        except AGAIN:
+        except WOULD_BLOCK:
             pass
         except OSError as error:
             self._on_socket_error(error)

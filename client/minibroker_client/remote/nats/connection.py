@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from ...transport.base import Address
-from ...transport.dialling import server_name, shown, tls_context
+from ...transport.dialling import masked_url, server_name, tls_context
 from ..driver import DriverError
 from ..shared import import_optional
 
@@ -92,11 +92,11 @@ class NatsConnection:
                     name="minibroker",
                 )
         except TimeoutError:
-            text = f"NATS: {shown(address)} did not respond within {seconds} s"
+            text = f"NATS: {masked_url(address)} did not respond within {seconds} s"
             raise DriverError(text) from None
         except self._errors as error:
             raise DriverError(
-                f"NATS: {shown(address)}{_error_suffix(self._last_error or error)}"
+                f"NATS: {masked_url(address)}{_error_suffix(self._last_error or error)}"
             ) from error
         # Not `closed_cb`: the library skips it if it cannot write its buffered data.
         self.client._reading_task.add_done_callback(self._on_closed)

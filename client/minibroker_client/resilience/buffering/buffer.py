@@ -575,7 +575,7 @@ class Buffer:
             background.add(self)
         return UnconfirmedPublishes(raw, back)
 
-    # -- what `Background` does: a message leaves the outbox when it is confirmed, not with the next
+    # -- what `BackgroundThread` does: a message leaves the outbox when it is confirmed, not with the next
     # call, for the process may end before that
 
     def poll(self, now: float) -> bool:
