@@ -59,24 +59,24 @@ class LRUCache(UserDict[Any, Any]):
             while self.limit and len(self.data) > self.limit:
                 self.data.popitem(last=False)
 
-    def _now(self) -> dict[Any, Any]:
+    def _snapshot(self) -> dict[Any, Any]:
         with self.mutex:
             return dict(self.data)
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._now())
+        return iter(self._snapshot())
 
     def keys(self) -> Any:
         """Return a snapshot of the keys."""
-        return self._now().keys()
+        return self._snapshot().keys()
 
     def values(self) -> Any:
         """Return a snapshot of the values."""
-        return self._now().values()
+        return self._snapshot().values()
 
     def items(self) -> Any:
         """Return a snapshot of the `(key, value)` pairs."""
-        return self._now().items()
+        return self._snapshot().items()
 
     iterkeys, itervalues, iteritems = keys, values, items
 
@@ -199,9 +199,9 @@ def dictfilter(d: Mapping[str, Any] | None = None, **kw: Any) -> dict[str, Any]:
 
 def shufflecycle(it: Iterable[Any]) -> Iterator[Any]:
     """Yield randomly chosen items of `it` indefinitely."""
-    among = list(it)
+    items = list(it)
     while True:
-        yield random.choice(among)
+        yield random.choice(items)
 
 
 def fxrange(

@@ -27,11 +27,11 @@ def symbol_by_name(
     if not isinstance(name, str):
         return name
     name = (aliases or {}).get(name) or name
-    place, _, symbol = name.rpartition(":" if ":" in name else sep)
-    if not place:
-        place, symbol = (package, symbol) if package else (symbol, "")
+    module_name, _, symbol = name.rpartition(":" if ":" in name else sep)
+    if not module_name:
+        module_name, symbol = (package, symbol) if package else (symbol, "")
     try:
-        module = (imp or import_module)(place, package=package, **kwargs)
+        module = (imp or import_module)(module_name, package=package, **kwargs)
         return getattr(module, symbol) if symbol else module
     except ValueError as error:
         raise ValueError(f"cannot import {name!r}: {error}") from error

@@ -35,10 +35,10 @@ class TokenBucket:
 
     def can_consume(self, tokens: float = 1) -> bool:
         """Consume `tokens` and return `True`, or return `False` if too few are available."""
-        there = self._refilled() >= tokens
-        if there:
+        available = self._refilled() >= tokens
+        if available:
             self._tokens -= tokens
-        return there
+        return available
 
     def expected_time(self, tokens: float = 1) -> float:
         """Return the number of seconds until `tokens` tokens are available."""
@@ -58,6 +58,6 @@ class TokenBucket:
 
     def _refilled(self) -> float:
         now = self._monotonic()
-        came = (now - self.timestamp) * self.fill_rate
-        self._tokens, self.timestamp = min(self.capacity, self._tokens + came), now
+        added = (now - self.timestamp) * self.fill_rate
+        self._tokens, self.timestamp = min(self.capacity, self._tokens + added), now
         return self._tokens
