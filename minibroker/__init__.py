@@ -32,7 +32,7 @@ __all__ = [
     "__version__",
 ]
 
-_HOMES = {
+_LAZY_MODULES = {
     "PLAIN": "wire.properties",
     "PROFILES": "model.profile",
     "Broker": "broker.broker",
@@ -54,7 +54,7 @@ is installed, and that must cost almost nothing.
 
 
 def __getattr__(name: str) -> Any:
-    home = _HOMES.get(name)
+    home = _LAZY_MODULES.get(name)
     if home is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(import_module(f".{home}", __name__), name)

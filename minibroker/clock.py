@@ -79,7 +79,7 @@ class Driver(Protocol):
         ...
 
 
-def _elapsing() -> Callable[[], int]:
+def _suspend_aware_clock() -> Callable[[], int]:
     """Return a monotonic nanosecond clock that keeps counting during system suspend, if available.
 
     On Linux, CLOCK_MONOTONIC stops during suspend and CLOCK_BOOTTIME does not. On macOS, Python's
@@ -97,7 +97,7 @@ def _elapsing() -> Callable[[], int]:
     return clock
 
 
-ELAPSING = _elapsing()
+SUSPEND_AWARE_CLOCK = _suspend_aware_clock()
 
 
 class SystemClock:
@@ -116,7 +116,7 @@ class SystemClock:
     def __init__(
         self,
         wall: Callable[[], int] = time.time_ns,
-        monotonic: Callable[[], int] = ELAPSING,
+        monotonic: Callable[[], int] = SUSPEND_AWARE_CLOCK,
     ) -> None:
         self._wall = wall
         self._monotonic = monotonic
@@ -150,11 +150,11 @@ class ManualClock:
         "_drivers",
         "_lock",
         "_now",
-        "advancing",
-        "before",
+        "advancing_thread",
+        "before_advance",
         "drive",
-        "followers",
-        "pauses",
+        "settle_hooks",
+        "time_listeners",
     )
 
     def __init__(self, start: float = 1_767_225_600_000) -> None:
@@ -163,11 +163,11 @@ class ManualClock:
                 f"start must not be negative, got {start}: AMQP has no timestamps before 1970"
             )
         self._now = round(start)
-        self.before: list[Callable[[], object]] = []
+        self.before_advance: list[Callable[[], object]] = []
         """Hooks that `advance` calls before it moves the time, so that work in flight
         can finish.
         """
-        self.pauses: list[Callable[[], bool]] = []
+        self.settle_hooks: list[Callable[[], bool]] = []
         """Hooks that `advance` calls at each point where it stops, after the due timers have run.
 
         Each hook blocks until clients have reacted, and returns whether there was any work to wait
@@ -175,13 +175,13 @@ class ManualClock:
         """
         self.drive: Callable[[], object] | None = None
         """The `drive` argument of the running `advance` call, for use by `settle_hooks`."""
-        self.followers: list[Callable[[int], object]] = []
+        self.time_listeners: list[Callable[[int], object]] = []
         """Callbacks that receive the new time, in milliseconds since the epoch, whenever it
         changes.
         """
         self._drivers: list[Driver] = []
         self._lock = threading.Lock()
-        self.advancing: int | None = None
+        self.advancing_thread: int | None = None
         """The identifier of the thread that is running `advance`, if any. Read-only."""
 
     def now(self) -> int:
@@ -220,19 +220,19 @@ class ManualClock:
             RuntimeError: `advance` was called from code that `advance` is running.
         """
         milliseconds = parse_duration(duration)
-        if self.advancing == threading.get_ident():
+        if self.advancing_thread == threading.get_ident():
             raise RuntimeError(
                 "ManualClock.advance was called from code that ManualClock.advance is "
                 "running: schedule the call instead, or make it after the outer call returns"
             )
         with self._lock:
-            self.advancing, self.drive = threading.get_ident(), drive
+            self.advancing_thread, self.drive = threading.get_ident(), drive
             try:
-                for prepare in tuple(self.before):
+                for prepare in tuple(self.before_advance):
                     prepare()
-                self._advance_to(self._now + milliseconds, tuple(self.pauses))
+                self._advance_to(self._now + milliseconds, tuple(self.settle_hooks))
             finally:
-                self.advancing = self.drive = None
+                self.advancing_thread = self.drive = None
 
     async def advance_async(self, duration: Duration) -> None:
         """Move the clock forward without blocking the event loop, so that its consumers keep
@@ -250,7 +250,7 @@ class ManualClock:
 
         await asyncio.to_thread(self.advance, duration)
 
-    def catch_up(self) -> None:
+    def run_due_now(self) -> None:
         """Run the timers that are due now, without waiting for clients.
 
         Does nothing if a thread is running `advance`, which runs them anyway.
@@ -282,5 +282,5 @@ class ManualClock:
     def _move_to(self, now: int) -> None:
         if now != self._now:
             self._now = now
-            for follow in self.followers:
+            for follow in self.time_listeners:
                 follow(now)

@@ -85,8 +85,8 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         stack.callback(steps.discard, step)
         clock.attach(waiting)
         stack.callback(clock.detach, waiting)
-        clock.pauses.append(pause)
-        stack.callback(clock.pauses.remove, pause)
+        clock.settle_hooks.append(pause)
+        stack.callback(clock.settle_hooks.remove, pause)
         stack.enter_context(broker.settler.knowing(waiting.has, lambda: _running_tasks(app)))
         yield
 

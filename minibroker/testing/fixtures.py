@@ -47,8 +47,8 @@ def fresh_broker(
     time: Clock = clock
     if kind == "system":
         time = SystemClock()
-        clock.before.append(_refuse_to_move)
-        request.addfinalizer(lambda: clock.before.remove(_refuse_to_move))
+        clock.before_advance.append(_refuse_to_move)
+        request.addfinalizer(lambda: clock.before_advance.remove(_refuse_to_move))
     if topology is not None and "data" not in settings:
         settings["state"] = _state(topology, request.config, settings)
     moving = share_clock(clock) if kind == "shared" else nullcontext()

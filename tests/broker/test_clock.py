@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.clock import ELAPSING, ManualClock, SystemClock, parse_duration
+from minibroker.clock import SUSPEND_AWARE_CLOCK, ManualClock, SystemClock, parse_duration
 from minibroker.model.timers import Timers
 
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ def test_system_clock_wall_returns_the_current_wall_clock_time() -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="another clock does it there")
 def test_system_clock_keeps_running_during_suspend() -> None:
     before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-    assert before <= ELAPSING() <= time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    assert before <= SUSPEND_AWARE_CLOCK() <= time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
 def test_manual_clock_does_not_move_until_it_is_advanced() -> None:

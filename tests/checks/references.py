@@ -228,8 +228,8 @@ INTERNAL = {
     "error exclusive finish impersonates is_local keeper leave_to_parent listed opened relieve "
     "room send served since stop_deliveries take_all take_back wait wait_until wake wakes watch "
     "withdraw",
-    "minibroker.clock.ManualClock": "advancing attach before catch_up detach drive followers "
-    "pauses",
+    "minibroker.clock.ManualClock": "advancing_thread attach before_advance run_due_now detach drive time_listeners "
+    "settle_hooks",
     "minibroker.kombu.transport.Transport": "*",
     "minibroker.management.hosted_app.HostedApp": "closing forked",
     "minibroker.model.channel.Channel": "access_changed answer begin_commit begin_transaction "

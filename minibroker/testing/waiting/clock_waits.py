@@ -52,17 +52,17 @@ class ClockWaits:
         """Channels that are not waited for until they have settled the given delivery."""
         self._looked: int | None = None
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
-        broker.clock.before.append(self._begin)
-        broker.clock.pauses.append(self._follow)
-        broker.clock.followers.append(self._look_back)
+        broker.clock.before_advance.append(self._begin)
+        broker.clock.settle_hooks.append(self._follow)
+        broker.clock.time_listeners.append(self._look_back)
 
     def close(self) -> None:
         """Remove the hooks from the clock. Calling this again has no effect."""
         clock = self._broker.clock
         with suppress(ValueError):
-            clock.before.remove(self._begin)
-            clock.pauses.remove(self._follow)
-            clock.followers.remove(self._look_back)
+            clock.before_advance.remove(self._begin)
+            clock.settle_hooks.remove(self._follow)
+            clock.time_listeners.remove(self._look_back)
 
     def _begin(self) -> None:
         """Read pending client data before the clock advances, and note whether clients are idle."""

@@ -92,7 +92,7 @@ class Settler:
         """
         if self.holds_lock():
             return False
-        advancing = getattr(self.broker.clock, "advancing", None)
+        advancing = getattr(self.broker.clock, "advancing_thread", None)
         if advancing not in {None, threading.get_ident()}:
             resting = False  # the thread that advances the clock is waiting for this one
         else:
@@ -176,7 +176,7 @@ class Settler:
 
     def _is_settled(self, vhosts: list[VHost], consumed: Collection[str]) -> bool:
         if isinstance(self.broker.clock, ManualClock):
-            self.broker.clock.catch_up()
+            self.broker.clock.run_due_now()
         before = self.broker.recorder.changes
         is_busy = self._is_held(vhosts) or self._reasons(vhosts, consumed)
         if is_busy or unread_by(self.broker.hosted):
