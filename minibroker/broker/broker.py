@@ -46,8 +46,8 @@ from ..storage.segments.filesystem import FileSystem
 from ..storage.segments.log import SEGMENT_SIZE
 from ..wire.fields import FieldValue, copy_table
 from .contents import Contents
+from .dry_run import copy_definitions
 from .local import LocalConnection
-from .rehearsal import copy_declared
 from .ticker import Ticker
 
 if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not load asyncio.
@@ -61,12 +61,12 @@ if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not
 
 BLOCKED_TIMEOUT = 60.0
 """The default time, in seconds, that a publisher waits while the broker is blocked."""
-SOME = 256
+WORK_BATCH_SIZE = 256
 """The number of entries that a queue drops or delivers at a time before other threads
 get the lock.
 """
-CALLBACK = "an on_close callback"
-HIDDEN = {METADATA[0], QUEUE_EXPIRY, USER_LIMITS}
+CLOSE_CALLBACK = "an on_close callback"
+HIDDEN_COMPONENTS = {METADATA[0], QUEUE_EXPIRY, USER_LIMITS}
 """Parameter components that `Broker.parameters` omits, because they are shown with their object."""
 
 
@@ -137,9 +137,9 @@ class Broker:
         path = data if isinstance(data, str | bytes | os.PathLike) else None
         self.directory = None if path is None else str(absolute(path))
         """The absolute path of the data directory, or `None` if there is none."""
-        self.where = "in memory" if self.directory is None else f"on {self.directory}"
+        self.location = "in memory" if self.directory is None else f"on {self.directory}"
         """A phrase that identifies this broker in the error that a forked child receives."""
-        self.since = self.clock.now()
+        self.started_at = self.clock.now()
         """The time at which the broker was created, in milliseconds since the epoch."""
         self.listeners: list[Listener] = []
         """The network listeners of all protocols."""
@@ -147,7 +147,7 @@ class Broker:
         self._lock = threading.RLock()
         self._durability: Durability | None = None
         self._ticker: Ticker | None = None
-        self._ahead = 0
+        self._clock_offset = 0
         """The number of milliseconds by which the timers' time is ahead of `clock`."""
         self.model = self._new_model(memory_limit, blocked_timeout)
         """The virtual hosts and broker-wide state, for use by servers and storage."""
@@ -161,7 +161,7 @@ class Broker:
             self.model.add_vhost("/")
         else:
             self._open(data, options)
-        self.contents = Contents(self.model, self._ensure_open, self._relieve)
+        self.contents = Contents(self.model, self._ensure_open, self._commit_if_backlogged)
         """Operations on queued messages: peek, move, copy, requeue and delete."""
         on_fork(self)
 
@@ -169,10 +169,13 @@ class Broker:
         failed = Failures().tell
         # With a manual clock, work is not split up, because the rest would not run until the clock
         # advances.
-        timers, most = Timers(), sys.maxsize
+        timers, batch_size = Timers(), sys.maxsize
         if not isinstance(self.clock, ManualClock):
             self._ticker = Ticker(self, self.clock, failed)
-            timers, most = Timers(self._ticker.earlier, self._timer_failed), SOME
+            timers, batch_size = (
+                Timers(self._ticker.on_earlier_deadline, self._timer_failed),
+                WORK_BATCH_SIZE,
+            )
         return BrokerModel(
             self.clock.now,
             partial(secrets.token_urlsafe, 16),
@@ -180,7 +183,7 @@ class Broker:
             self.profile,
             timers=timers,
             wall=getattr(self.clock, "wall", None),  # A manual clock has no separate wall time.
-            most=most,
+            most=batch_size,
             memory_limit=memory_limit,
             waiting=threading.Condition(self._lock),
             blocked_timeout=blocked_timeout,
@@ -197,7 +200,7 @@ class Broker:
         try:
             with self._lock:
                 durability = Durability(data, options, self.model, self._lock)
-                self._ahead = durability.clock.ahead
+                self._clock_offset = durability.clock.ahead
                 durability.catch_up()
         except BaseException:
             self._stop_clock()
@@ -232,15 +235,15 @@ class Broker:
         with self._lock:
             host, access = self._admit(vhost, user)
             connection = LocalConnection(host, self._lock, user, access)
-            connection.keeper = self
-            self._enter(connection)
+            connection.broker_ref = self
+            self._register(connection)
             return connection
 
     def _admit(self, vhost: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
         self._ensure_open()
         return self.model.admit(vhost, user, client_id)
 
-    def _enter(self, connection: Connection) -> None:
+    def _register(self, connection: Connection) -> None:
         connection.impersonates = self.users.impersonates(connection.user)
         connection.vhost.connections.add(connection)
 
@@ -383,11 +386,11 @@ class Broker:
             if not self.closed:
                 self._on_close.append(callback)
                 return
-        self._attempt(CALLBACK, callback)
+        self._call_and_log(CLOSE_CALLBACK, callback)
 
     # -- Interface for servers
 
-    def forget(self, callback: Callable[[], None]) -> None:
+    def remove_close_callback(self, callback: Callable[[], None]) -> None:
         """Unregister a callback that was passed to `on_close`, if it is still registered."""
         with suppress(ValueError):
             self._on_close.remove(callback)
@@ -414,10 +417,10 @@ class Broker:
         with self._lock:
             host, access = self._admit(vhost, user, client_id)
             connection = Connection(host, user, access, served)
-            self._enter(connection)
+            self._register(connection)
             return connection
 
-    def refresh(self, connection: Connection) -> None:
+    def refresh_access(self, connection: Connection) -> None:
         """Reload a connection's permissions, and cancel consumers that have lost read access.
 
         Source: RabbitMQ's `rabbit_channel`, for `connection.update-secret` (14).
@@ -445,7 +448,7 @@ class Broker:
             check_name("virtual host name", name)
             if name not in self.vhosts:
                 self.model.add_vhost(name)
-                self._keep(facts.fact(kinds.VHOST_ADDED, name))
+                self._persist(facts.fact(kinds.VHOST_ADDED, name))
 
     def describe_vhost(
         self,
@@ -471,21 +474,21 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: An argument has an invalid value.
         """
-        said: dict[str, Any] = {}
+        changes: dict[str, Any] = {}
         if description is not None:
             check_text("the vhost description", description)
-            said["description"] = description
+            changes["description"] = description
         if protected is not None:
-            said[PROTECTED] = protected
+            changes[PROTECTED] = protected
         if tags is not None:
-            said["tags"] = list(_tags(tags))
+            changes["tags"] = list(_parse_tags(tags))
         if default_queue_type is not None:
             if default_queue_type not in get_args(QueueKind):
                 raise ValueError(f"unknown queue type {default_queue_type!r}")
-            said["default_queue_type"] = default_queue_type
+            changes["default_queue_type"] = default_queue_type
         with self._lock:
             self._ensure_open()
-            self._set_parameter(name, *METADATA, {**self.model.vhost(name).metadata, **said})
+            self._set_parameter(name, *METADATA, {**self.model.vhost(name).metadata, **changes})
 
     def delete_vhost(self, name: str) -> None:
         """Delete a virtual host and everything in it, and close its connections.
@@ -502,8 +505,8 @@ class Broker:
             if host.metadata.get(PROTECTED):
                 raise PreconditionFailed(f"vhost '{name}' is protected from deletion")
             connections, queues = list(host.connections), list(host.queues.values())
-        gone = ConnectionForced(f"vhost '{name}' is deleted")
-        self.model.close_connections(connections, gone)
+        error = ConnectionForced(f"vhost '{name}' is deleted")
+        self.model.close_connections(connections, error)
 
         def remove_next() -> bool:
             queue = queues.pop() if queues else None
@@ -514,8 +517,10 @@ class Broker:
         in_turns(self._lock, remove_next)
         with self._lock:
             if self.vhosts.get(name) is host:  # Another thread may have deleted it already.
-                self.model.remove_vhost(host, gone)  # Also removes objects created in the meantime.
-                self._keep(facts.fact(kinds.VHOST_REMOVED, name))
+                self.model.remove_vhost(
+                    host, error
+                )  # Also removes objects created in the meantime.
+                self._persist(facts.fact(kinds.VHOST_REMOVED, name))
 
     def set_limits(
         self,
@@ -548,12 +553,12 @@ class Broker:
             self._ensure_open()
             limits = self.model.limits if vhost is None else self.model.vhost(vhost).limits
             limits.queues, limits.exchanges, limits.connections = queues, exchanges, connections
-            self._keep(facts.limits_set(vhost, limits))
+            self._persist(facts.limits_set(vhost, limits))
 
-    def _keep(self, fact: Fact) -> None:
+    def _persist(self, record: Fact) -> None:
         """Append a record to the journal, if the broker has a data directory."""
         if self.model.journal is not None:
-            self.model.journal.append(fact)
+            self.model.journal.append(record)
 
     # -- Users
 
@@ -592,16 +597,16 @@ class Broker:
         check_name("user name", name)
         if not name:
             raise ValueError("the user name must not be empty")
-        tags = _tags(tags)
+        tags = _parse_tags(tags)
         check_limit("connections", connections)
         check_limit("channels", channels)
         if password_hash is not None and not is_hash(password_hash):
             raise ValueError(f"the password hash for {name!r} is not in RabbitMQ's format")
-        hashed = password_hash if password is None else _hashed(password)
+        hashed = password_hash if password is None else _hash_with_salt(password)
         with self._lock:
             self._ensure_open()
             self.users.add(name, tags, connections)
-            self._keep(facts.user_added(self.users.get(name)))
+            self._persist(facts.user_added(self.users.get(name)))
             limits = None if channels is None else {"max-channels": channels}
             if limits != self.model.parameters.get((None, USER_LIMITS, name)):
                 self._set_parameter(None, USER_LIMITS, name, limits)
@@ -618,9 +623,9 @@ class Broker:
         with self._lock:
             if self.users.by_name:
                 return [self.users.by_name[name] for name in sorted(self.users.by_name)]
-            return [_guest(self.vhosts)]
+            return [_default_guest(self.vhosts)]
 
-    def keep_guest(self) -> None:
+    def materialize_guest(self) -> None:
         """Turn the default `guest` into a regular user, so that it remains when other users are
         added.
 
@@ -629,7 +634,7 @@ class Broker:
         with self._lock:
             if self.users.by_name:
                 return
-            self.add_user(GUEST, _guest(()).tags, password_hash=NOBODY)
+            self.add_user(GUEST, _default_guest(()).tags, password_hash=NOBODY)
             for vhost in self.vhosts:
                 self.set_permissions(GUEST, vhost)
 
@@ -658,14 +663,14 @@ class Broker:
             KeyError: The user does not exist.
             ValueError: The password is empty.
         """
-        hashed = None if password is None else _hashed(password)
+        hashed = None if password is None else _hash_with_salt(password)
         with self._lock:
             self._ensure_open()
             self._set_password(name, hashed)
 
     def _set_password(self, name: str, hashed: str | None) -> None:
         self.users.get(name).password = hashed
-        self._keep(facts.fact(kinds.PASSWORD_SET, name, hashed))
+        self._persist(facts.fact(kinds.PASSWORD_SET, name, hashed))
 
     def delete_user(self, name: str) -> None:
         """Delete a user and close its connections.
@@ -682,7 +687,7 @@ class Broker:
         with self._lock:
             self._ensure_open()
             self.users.remove(name)
-            self._keep(facts.fact(kinds.USER_REMOVED, name))
+            self._persist(facts.fact(kinds.USER_REMOVED, name))
             if (None, USER_LIMITS, name) in self.model.parameters:
                 self._set_parameter(None, USER_LIMITS, name, None)
             connections = [each for each in self.model.connections() if each.user == name]
@@ -720,15 +725,15 @@ class Broker:
         for verb, pattern in (("configure", configure), ("write", write), ("read", read)):
             check_text(f"the {verb} permission", pattern)
         permissions = Permissions(configure, write, read)
-        allowed = [_copied(each) for each in topics]
-        fact = facts.permissions_set(user, vhost, permissions, allowed)
+        allowed = [_copy_topic_permissions(each) for each in topics]
+        record = facts.permissions_set(user, vhost, permissions, allowed)
         with self._lock:
             self._ensure_open()
             self.model.vhost(vhost)
             account = self.users.get(user)
             account.permissions[vhost] = permissions
             account.topics[vhost] = allowed
-            self._keep(fact)
+            self._persist(record)
 
     def set_topic_permissions(
         self, user: str, vhost: str, exchange: str, *, write: str = ".*", read: str = ".*"
@@ -749,8 +754,8 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: A pattern is not a valid regular expression.
         """
-        for what, text in (("the exchange name", exchange), ("write", write), ("read", read)):
-            check_text(what, text)
+        for label, text in (("the exchange name", exchange), ("write", write), ("read", read)):
+            check_text(label, text)
         topic = TopicPermissions(exchange, write, read)
         with self._lock:
             others = self._other_topics(user, vhost, exchange)
@@ -774,16 +779,16 @@ class Broker:
             self._set_topics(user, vhost, others)
 
     def _other_topics(self, user: str, vhost: str, exchange: str) -> list[TopicPermissions]:
-        there = self.users.get(user).topics.get(vhost, ())
-        return [each for each in there if each.exchange != exchange]
+        current = self.users.get(user).topics.get(vhost, ())
+        return [each for each in current if each.exchange != exchange]
 
     def _set_topics(self, user: str, vhost: str, topics: list[TopicPermissions]) -> None:
         self._ensure_open()
         self.model.vhost(vhost)
         account = self.users.get(user)
-        fact = facts.permissions_set(user, vhost, account.permissions.get(vhost), topics)
+        record = facts.permissions_set(user, vhost, account.permissions.get(vhost), topics)
         account.topics[vhost] = topics
-        self._keep(fact)
+        self._persist(record)
 
     def clear_permissions(self, user: str, vhost: str = "/") -> None:
         """Revoke all of a user's permissions in a virtual host. This applies to new connections.
@@ -801,7 +806,7 @@ class Broker:
             account = self.users.get(user)
             account.permissions.pop(vhost, None)
             account.topics.pop(vhost, None)
-            self._keep(facts.fact(kinds.PERMISSIONS_CLEARED, user, vhost))
+            self._persist(facts.fact(kinds.PERMISSIONS_CLEARED, user, vhost))
 
     # -- Policies
 
@@ -844,14 +849,14 @@ class Broker:
             )
         # Copy the definition, because the caller may modify it later.
         policy = Policy(name, pattern, copy_table(definition), priority, apply_to)
-        fact = facts.policy_set(vhost, policy, operator)
+        record = facts.policy_set(vhost, policy, operator)
         with self._lock:
             self._ensure_open()
             host = self.model.vhost(vhost)
             policy.check(host.profile, operator)
             replaced = host.policies.delete(name, operator)
             host.policies.set(policy, operator)
-            self._keep(fact)  # Record it first: the policy is set even if applying it fails.
+            self._persist(record)  # Record it first: the policy is set even if applying it fails.
         in_turns(self._lock, partial(next, host.apply_policies(policy, replaced or policy), False))
 
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
@@ -874,7 +879,7 @@ class Broker:
             policy = host.policies.delete(name, operator)
             if policy is None:
                 return False
-            self._keep(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
+            self._persist(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
         in_turns(self._lock, partial(next, host.apply_policies(policy), False))
         return True
 
@@ -921,17 +926,17 @@ class Broker:
         with self._lock:
             return {
                 (kind, name): value
-                for (where, kind, name), value in self.model.parameters.items()
-                if where == vhost and component in {None, kind} and kind not in HIDDEN
+                for (owner, kind, name), value in self.model.parameters.items()
+                if owner == vhost and component in {None, kind} and kind not in HIDDEN_COMPONENTS
             }
 
     def _set_parameter(self, vhost: str | None, component: str, name: str, value: object) -> None:
-        fact = facts.fact(kinds.PARAMETER_SET, vhost, component, name, value)
+        record = facts.fact(kinds.PARAMETER_SET, vhost, component, name, value)
         if value is None:
             self.model.parameters.pop((vhost, component, name), None)
         else:  # Decode the record: this copies the value, or raises the error that a restart would.
-            self.model.parameters[vhost, component, name] = facts.values_of(*fact)[-1]
-        self._keep(fact)
+            self.model.parameters[vhost, component, name] = facts.values_of(*record)[-1]
+        self._persist(record)
 
     # -- Flow control
 
@@ -961,7 +966,7 @@ class Broker:
         """
         with self._lock:
             when = self.timers.next
-            return None if when is None else when - self._ahead
+            return None if when is None else when - self._clock_offset
 
     def run_due(self, now: int) -> None:
         """Run the timers that are due at `now`, releasing the lock periodically.
@@ -971,16 +976,16 @@ class Broker:
 
         def run_next() -> bool:
             try:
-                return not self.closed and self.timers.run_next(now + self._ahead)
+                return not self.closed and self.timers.run_next(now + self._clock_offset)
             except Exception as error:  # noqa: BLE001 -- raised after the other timers have run
                 errors.append(error)
                 return True
 
-        in_turns(self._lock, run_next, self._relieve)
+        in_turns(self._lock, run_next, self._commit_if_backlogged)
         if errors:
             raise errors[0]
 
-    def _relieve(self) -> None:
+    def _commit_if_backlogged(self) -> None:
         """Commit between two time slices of a long operation, if it has produced many changes."""
         if self._durability is not None:
             self._durability.committer.keep_up()
@@ -999,7 +1004,7 @@ class Broker:
         Raises:
             InternalError: The data directory cannot be written.
         """
-        self._ensure_here()
+        self._ensure_not_forked()
         if self._durability is not None:
             self._durability.committer.wait(sync=True)
 
@@ -1026,19 +1031,19 @@ class Broker:
             LogError: The broker is closed, or its data directory cannot be written.
             OSError: The copy failed.
         """
-        self._ensure_here()
+        self._ensure_not_forked()
         if self._durability is None:
             raise ValueError(
                 "cannot take a snapshot of an in-memory broker: create it with data=..."
             )
         self._durability.snapshot(path)
 
-    def rehearsal(self) -> Broker:
+    def dry_run_copy(self) -> Broker:
         """Return an in-memory broker with the same definitions, on which changes can be tried
         first.
         """
         copied = Broker(clock=ManualClock(), profile=self.profile)
-        copy_declared(self.model, copied.model)
+        copy_definitions(self.model, copied.model)
         return copied
 
     # -- Closing
@@ -1057,25 +1062,25 @@ class Broker:
             self.closed = True
             return
         self.model.stop_deliveries(self.model.connections())
-        self._call_back()
+        self._run_close_callbacks()
         with self._lock:
             if self.closed:
                 return
             # Stop deliveries again, for connections that were opened in the meantime.
             for connection in self.model.stop_deliveries(self.model.connections()):
-                self._attempt(f"closing {connection.name or 'a connection'}", connection.close)
+                self._call_and_log(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
             self.model.gate.interrupt()  # A move may be blocked there, without a connection.
-        self._call_back()  # Run callbacks that another thread has added in the meantime.
+        self._run_close_callbacks()  # Run callbacks that another thread has added in the meantime.
         self._stop_clock()
         if self._durability is not None:
             self._durability.close()
 
-    def _call_back(self) -> None:
+    def _run_close_callbacks(self) -> None:
         # Ends when the list is empty, even if other threads pop from it.
         with suppress(IndexError):
             while True:
-                self._attempt(CALLBACK, self._on_close.pop())
+                self._call_and_log(CLOSE_CALLBACK, self._on_close.pop())
 
     def forked(self, parent: int) -> None:
         """Disable the broker in a forked child, because it belongs to the parent.
@@ -1090,7 +1095,7 @@ class Broker:
         if self.directory is not None:
             serve += f" or `minibroker serve --data {self.directory}`"
         guard = ParentsGuard(
-            f"the broker {self.where} belongs to the parent process {parent} and cannot be "
+            f"the broker {self.location} belongs to the parent process {parent} and cannot be "
             "used after a fork: open it after forking, or serve it from one process with "
             f"{serve} and connect to it with an amqp:// or minibroker:// URL"
         )
@@ -1103,18 +1108,18 @@ class Broker:
         if self._durability is not None:
             self._durability.forked()
 
-    def _attempt(self, what: str, call: Callable[[], object]) -> None:
+    def _call_and_log(self, operation: str, call: Callable[[], object]) -> None:
         try:
             call()
         except Exception as error:  # noqa: BLE001 -- logged below
-            self.model.failed(what, error)
+            self.model.failed(operation, error)
 
     def _ensure_open(self) -> None:
         with self._lock:
             if self.closed:
                 raise ConnectionForced("the broker is closed")
 
-    def _ensure_here(self) -> None:
+    def _ensure_not_forked(self) -> None:
         """Raise `BrokerElsewhere` if this process is a forked child."""
         with self._lock:
             pass
@@ -1151,7 +1156,7 @@ def _check_number(name: str, value: object, unit: str) -> None:
         raise TypeError(f"{name} must be a number of {unit}, not {value!r}")
 
 
-def _tags(tags: Iterable[str]) -> tuple[str, ...]:
+def _parse_tags(tags: Iterable[str]) -> tuple[str, ...]:
     """Return tags as a tuple of strings, splitting a single string at commas.
 
     Raises `TypeError` or `ValueError` for a tag that is not a valid string.
@@ -1164,18 +1169,18 @@ def _tags(tags: Iterable[str]) -> tuple[str, ...]:
     return found
 
 
-def _hashed(password: str) -> str:
+def _hash_with_salt(password: str) -> str:
     return hash_password(password, secrets.token_bytes(SALT_SIZE))
 
 
-def _guest(vhosts: Iterable[str]) -> User:
+def _default_guest(vhosts: Iterable[str]) -> User:
     """Return the default `guest` user, which has full permissions while no user has been added."""
     everything = Permissions(".*", ".*", ".*")
     tags = frozenset({"administrator"})
     return User(GUEST, tags, dict.fromkeys(vhosts, everything), password=NOBODY)
 
 
-def _copied(topic: TopicPermissions) -> TopicPermissions:
+def _copy_topic_permissions(topic: TopicPermissions) -> TopicPermissions:
     """Copy topic permissions, which the caller may modify later. Raises `TypeError` for other
     types.
     """

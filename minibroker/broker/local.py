@@ -14,7 +14,7 @@ from ..model.connection import Connection, Event
 from ..model.queues import Entry
 from ..model.vhost import VHost
 
-LOOK = 1.0
+MAX_WAIT_SLICE = 1.0
 """Maximum duration of a single wait, in seconds.
 
 The wakeup is lost if a signal handler closes the connection just before its own thread starts to
@@ -47,8 +47,8 @@ class LocalConnection(Connection):
         super().__init__(vhost, user, access)
         self._arrived = threading.Condition(lock)
         self._waiting = 0
-        self._watchers: list[Callable[[], None]] = []
-        self.keeper: object = None
+        self._wake_callbacks: list[Callable[[], None]] = []
+        self.broker_ref: object = None
         """A reference that keeps the broker, and therefore its timers, alive as long as the
         connection.
         """
@@ -72,7 +72,7 @@ class LocalConnection(Connection):
         try:
             return self.outbox.popleft()
         except IndexError:
-            self._assist()
+            self._commit_pending_confirms()
         with self.vhost.guard:
             self._wait(timeout)
             return self.outbox.popleft()
@@ -84,7 +84,7 @@ class LocalConnection(Connection):
             TimeoutError: The timeout expired first.
             ConnectionForced: The connection is closed.
         """
-        self._assist()
+        self._commit_pending_confirms()
         if not self.outbox:
             self._wait(timeout)
 
@@ -95,30 +95,30 @@ class LocalConnection(Connection):
         Raises:
             ConnectionForced: The connection is closed and the condition is false.
         """
-        self._assist()
+        self._commit_pending_confirms()
         if condition():
             return
         with self.vhost.guard:
             if not self._sleep(condition, seconds) and self.closed:
                 raise ConnectionForced("the connection is closed")
 
-    def watch(self, watcher: Callable[[], None]) -> None:
+    def add_wake_callback(self, callback: Callable[[], None]) -> None:
         """Register a callback for when an item arrives or the connection closes, to wake an event
         loop.
 
         The callback runs with the broker lock held.
         """
         with self.vhost.guard:
-            self._watchers.append(watcher)
+            self._wake_callbacks.append(callback)
             self.wakes = True
 
     def _wake_owner(self) -> None:
         if self._waiting:
             self._arrived.notify_all()
-        for watcher in self._watchers:
-            watcher()
+        for callback in self._wake_callbacks:
+            callback()
 
-    def _assist(self) -> None:
+    def _commit_pending_confirms(self) -> None:
         """Run any commit that confirms are waiting for, since this thread is about to
         block anyway.
         """
@@ -134,7 +134,7 @@ class LocalConnection(Connection):
                 raise ConnectionForced("the connection is closed")
             raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
-    def _sleep(self, condition: Callable[[], object], left: float) -> bool:
+    def _sleep(self, condition: Callable[[], object], remaining: float) -> bool:
         """Wait for a condition or for the connection to close, and return whether the condition
         holds.
 
@@ -143,13 +143,15 @@ class LocalConnection(Connection):
         self._waiting += 1
         self.wakes = True
         try:
-            while not self._arrived.wait_for(lambda: condition() or self.closed, min(left, LOOK)):
-                left -= LOOK
-                if left <= 0:
+            while not self._arrived.wait_for(
+                lambda: condition() or self.closed, min(remaining, MAX_WAIT_SLICE)
+            ):
+                remaining -= MAX_WAIT_SLICE
+                if remaining <= 0:
                     return False
         finally:
             self._waiting -= 1
-            self.wakes = bool(self._waiting or self._watchers)
+            self.wakes = bool(self._waiting or self._wake_callbacks)
         return not self.closed or bool(condition())
 
     def close(self, error: AMQPError | None = None) -> None:

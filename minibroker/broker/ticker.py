@@ -12,9 +12,9 @@ from collections.abc import Callable
 
 from ..clock import Clock, Driver
 
-LONGEST = 5.0
+MAX_SLEEP = 5.0
 """Maximum time between clock checks while a timer is pending, in seconds."""
-RETRY = 1.0
+RETRY_DELAY = 1.0
 """Seconds before the timers are run again after a failure."""
 
 
@@ -22,17 +22,17 @@ class Ticker:
     """A thread that runs a driver's timers when they are due. Thread-safe."""
 
     def __init__(
-        self, driver: Driver, clock: Clock, failed: Callable[[str, BaseException], None]
+        self, driver: Driver, clock: Clock, report_failure: Callable[[str, BaseException], None]
     ) -> None:
         """Initialize the ticker without starting its thread.
 
         `report_failure` is called with the operation and the error after a failure; the timers keep
         running.
         """
-        self._earlier = threading.Event()
-        self._driver = weakref.ref(driver, lambda _: self._earlier.set())
+        self._wakeup = threading.Event()
+        self._driver = weakref.ref(driver, lambda _: self._wakeup.set())
         self._clock = clock
-        self._failed = failed
+        self._report_failure = report_failure
         self._thread: threading.Thread | None = None
         self._stopped = False
 
@@ -41,7 +41,7 @@ class Ticker:
         """Whether the thread is alive."""
         return self._thread is not None and self._thread.is_alive()
 
-    def earlier(self, deadline: int) -> bool:
+    def on_earlier_deadline(self, deadline: int) -> bool:
         """Wake the thread, starting it if necessary, because there is a new earliest deadline.
 
         Called with the broker lock held, so that two callers cannot both start a thread.
@@ -49,13 +49,13 @@ class Ticker:
         Returns:
             False if the thread could not be started, in which case this must be called again.
         """
-        self._earlier.set()
+        self._wakeup.set()
         if self._thread is None and not self._stopped:
             thread = threading.Thread(target=self._run, name="minibroker-ticker", daemon=True)
             try:
                 thread.start()
             except RuntimeError as error:  # The system cannot start another thread right now.
-                self._failed("starting the timer thread", error)
+                self._report_failure("starting the timer thread", error)
                 return False
             self._thread = thread
         return True
@@ -63,7 +63,7 @@ class Ticker:
     def stop(self) -> None:
         """Stop the thread and wait for it to exit. Must be called without the broker lock."""
         self._stopped = True
-        self._earlier.set()
+        self._wakeup.set()
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join()
@@ -71,21 +71,21 @@ class Ticker:
     def forked(self) -> None:
         """Disable the ticker in a forked child, which does not inherit the thread."""
         self._stopped, self._thread = True, None
-        self._earlier = threading.Event()  # The old event's lock may be held forever.
+        self._wakeup = threading.Event()  # The old event's lock may be held forever.
 
     def _run(self) -> None:
         while not self._stopped:
-            self._earlier.clear()
+            self._wakeup.clear()
             try:
                 wait = self._run_due()
             except BaseException as error:  # noqa: BLE001 -- logged; the thread has no caller
-                self._failed("running timers", error)
-                wait = RETRY
+                self._report_failure("running timers", error)
+                wait = RETRY_DELAY
             if self._driver() is None:
                 return  # Check before waiting: the wakeup may have come before `clear`.
             if wait is None or wait > 0:
                 # Cap the wait, because it is paused during system suspend but deadlines are not.
-                self._earlier.wait(None if wait is None else min(wait, LONGEST))
+                self._wakeup.wait(None if wait is None else min(wait, MAX_SLEEP))
 
     def _run_due(self) -> float | None:
         """Run the due timers, and return the seconds until the next deadline, or `None` without

@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import Any
 
 from ..broker.broker import Broker
+from ..broker.delivery_reader import DeliveryReader
 from ..broker.local import LocalConnection
-from ..broker.outbox_reader import OutboxReader
 from ..errors import AMQPError, ConnectionForced, MiniBrokerError
 from ..events import Blocked, ChannelClosed, Unblocked
 from ..model.channel import Channel as Inner
@@ -48,10 +48,10 @@ class Connection:
         """The id of the process that owns the broker, if this process was forked from it."""
         profile = broker.profile
         self.server_properties = {"product": profile.product, "version": profile.version}
-        self.reader = OutboxReader(inner, self._deal_with, lambda _: self.why_closed())
+        self.reader = DeliveryReader(inner, self._deal_with, lambda _: self.why_closed())
         self._pipe: Pipe | None = None
         self._noticed = False
-        inner.watch(self._woken)
+        inner.add_wake_callback(self._woken)
 
     @property
     def connected(self) -> bool:

@@ -116,7 +116,7 @@ class HostedApp:
             if self._broker is not None:
                 for listener in self.listeners:
                     self._broker.listeners.remove(listener)
-                self._broker.forget(self.close)
+                self._broker.remove_close_callback(self.close)
 
     def _serve(self) -> None:
         import uvicorn  # noqa: PLC0415 -- an optional dependency

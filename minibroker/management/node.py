@@ -42,7 +42,7 @@ class Node:
 
         An ID imported from RabbitMQ takes precedence.
         """
-        own = uuid5(NAMESPACE_DNS, f"{self.name} {self.broker.directory or self.broker.since}")
+        own = uuid5(NAMESPACE_DNS, f"{self.name} {self.broker.directory or self.broker.started_at}")
         return self._parameter("internal_cluster_id", f"rabbitmq-cluster-id-{own}")
 
     def _parameter(self, name: str, default: str) -> str:

@@ -154,7 +154,7 @@ class MethodConnection(ServerConnection):
             self.hang_up("")  # connection.close-ok
         elif self.state is OPEN and isinstance(method, spec.ConnectionUpdateSecret):
             assert self.model is not None
-            self.broker.refresh(self.model)
+            self.broker.refresh_access(self.model)
             self.send(0, spec.ConnectionUpdateSecretOk())
         elif not self.handshake_method(method):
             raise ChannelInvalid(f"unexpected method in connection state {self.state.value}")

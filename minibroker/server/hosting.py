@@ -245,7 +245,7 @@ class HostedServer:
         try:
             run_to_end(self._loop, self._main(broker, address, settings), broker.model.failed)
         finally:
-            broker.forget(self.close)
+            broker.remove_close_callback(self.close)
             if not self._started.done():
                 self._started.set_exception(RuntimeError("the server's event loop failed to start"))
 

@@ -272,7 +272,7 @@ class Server:
         for server in self._servers:
             server.close()
         self._remove_paths()
-        self.broker.forget(self.close_soon)
+        self.broker.remove_close_callback(self.close_soon)
         for listener in self._listeners:
             self.broker.listeners.remove(listener)
         self._fail_all(ConnectionForced(f"broker forced connection closure with reason '{reason}'"))

@@ -186,13 +186,13 @@ class TestBroker(Broker, VHostInspector):
             )
         return super()._admit(vhost, user, client_id)
 
-    def _enter(self, connection: Connection) -> None:
+    def _register(self, connection: Connection) -> None:
         connection.name = f"connection {next(self._numbers)}"
         connection.outbox = FaultyOutbox(self.faults, connection)
         connection.channel_type = FaultyChannel
         self.recorder.errors.connected(connection)
         self.faults.opened(connection)
-        super()._enter(connection)
+        super()._register(connection)
 
     def check_stock(self, kind: str, arguments: Mapping[str, object]) -> None:
         """In strict mode, reject an exchange type that requires a plugin not listed in `plugins`.

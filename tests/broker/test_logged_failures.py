@@ -124,7 +124,7 @@ def test_failing_wake_callback_does_not_affect_the_publisher(told: Told) -> None
         channel.declare_queue("q")
         consumer = broker.connect()
         consumer.channel().consume("q", no_ack=True)
-        consumer.watch(fail)
+        consumer.add_wake_callback(fail)
         for _ in range(3):
             channel.publish("", "q", b"m")
         broker.model.gate.shut("memory", lambda: "")

@@ -45,7 +45,7 @@ def test_refreshing_a_connection_reloads_its_permissions(broker: Broker) -> None
     channel.consume("q")
     broker.set_permissions("bob", read="x")
     assert channel.consumers
-    broker.refresh(connection)
+    broker.refresh_access(connection)
     assert not channel.consumers
 
 

@@ -67,7 +67,7 @@ def test_no_thread_starts_before_there_is_a_deadline() -> None:
 def test_due_timers_run_in_order_and_the_thread_then_waits() -> None:
     work = Work(900, 1000, 950)
     ticker = ticker_of(work)
-    ticker.earlier(900)
+    ticker.on_earlier_deadline(900)
     assert work.idle.wait(PATIENCE)
     assert work.ran == [900, 950, 1000]
     assert ticker.running
@@ -78,11 +78,11 @@ def test_due_timers_run_in_order_and_the_thread_then_waits() -> None:
 def test_an_earlier_deadline_wakes_the_thread() -> None:
     work = Work(900)
     ticker = ticker_of(work)
-    ticker.earlier(900)
+    ticker.on_earlier_deadline(900)
     assert work.idle.wait(PATIENCE)
     work.idle.clear()
     work.deadlines = [1000]
-    ticker.earlier(1000)
+    ticker.on_earlier_deadline(1000)
     assert work.idle.wait(PATIENCE)
     assert work.ran == [900, 1000]
     ticker.stop()
@@ -92,7 +92,7 @@ def test_thread_does_not_restart_after_stop() -> None:
     work = Work(900)
     ticker = ticker_of(work)
     ticker.stop()
-    ticker.earlier(900)
+    ticker.on_earlier_deadline(900)
     assert not ticker.running
     assert work.ran == []
 
@@ -101,7 +101,7 @@ def test_thread_exits_when_its_driver_is_collected() -> None:
     work = Work(900)
     idle = work.idle
     ticker = ticker_of(work)
-    ticker.earlier(900)
+    ticker.on_earlier_deadline(900)
     assert idle.wait(PATIENCE)
     thread = next(each for each in threading.enumerate() if each.name == "minibroker-ticker")
     del work
@@ -118,7 +118,7 @@ def test_stopping_from_its_own_thread_does_not_wait_for_itself() -> None:
 
     work = Suicidal(900)
     ticker = ticker_of(work)
-    ticker.earlier(900)
+    ticker.on_earlier_deadline(900)
     assert work.idle.wait(PATIENCE)
     ticker.stop()
     assert work.ran == [900]
@@ -135,10 +135,10 @@ def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch)
                 raise LookupError(self.failures)
             return super().next_deadline()
 
-    monkeypatch.setattr(ticker_module, "RETRY", 0.001)
+    monkeypatch.setattr(ticker_module, "RETRY_DELAY", 0.001)
     work, told = Failing(900), list[str]()
     ticker = Ticker(work, FastClock(), lambda what, error: told.append(f"{what}: {error!r}"))
-    ticker.earlier(900)
+    ticker.on_earlier_deadline(900)
     assert work.idle.wait(PATIENCE)
     assert told == ["running timers: LookupError(1)", "running timers: LookupError(0)"]
     ticker.stop()
@@ -154,8 +154,8 @@ def test_a_thread_that_cannot_start_is_started_the_next_time(
     ticker = Ticker(work, FastClock(), lambda what, _: told.append(what))
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", fail)
-        assert not ticker.earlier(900)
+        assert not ticker.on_earlier_deadline(900)
     assert told == ["starting the timer thread"]
-    assert ticker.earlier(900)
+    assert ticker.on_earlier_deadline(900)
     assert work.idle.wait(PATIENCE)
     ticker.stop()

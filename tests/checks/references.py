@@ -221,12 +221,12 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 
 
 INTERNAL = {
-    "minibroker.broker.broker.Broker": "attach directory forget forked keep_guest listeners "
-    "model new_socket next_deadline refresh rehearsal run_due since where",
+    "minibroker.broker.broker.Broker": "attach directory remove_close_callback forked materialize_guest listeners "
+    "model new_socket next_deadline refresh_access dry_run_copy run_due started_at location",
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "address channel_type congest congested ended_by "
-    "error exclusive finish impersonates is_local keeper leave_to_parent listed opened relieve "
-    "room send served since stop_deliveries take_all take_back wait wait_until wake wakes watch "
+    "error exclusive finish impersonates is_local broker_ref leave_to_parent listed opened relieve "
+    "room send served since stop_deliveries take_all take_back wait wait_until wake wakes add_wake_callback "
     "withdraw",
     "minibroker.clock.ManualClock": "advancing_thread attach before_advance run_due_now detach drive time_listeners "
     "settle_hooks",

@@ -68,7 +68,7 @@ def test_the_owner_is_woken_by_events_and_deliveries(
     connection: LocalConnection, channel: Channel
 ) -> None:
     woken: list[int] = []
-    connection.watch(lambda: woken.append(len(connection.outbox)))
+    connection.add_wake_callback(lambda: woken.append(len(connection.outbox)))
     channel.declare_queue("q")
     channel.consume("q")
     connection.send(Unblocked())

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 __all__ = ["small_pages"]
 
 SIZES = (
-    (broker, "SOME", 3),
+    (broker, "WORK_BATCH_SIZE", 3),
     (paged, "HELD", 6),
     (offsets, "HELD", 6),
     (places, "HELD", 6),

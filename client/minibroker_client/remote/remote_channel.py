@@ -185,7 +185,7 @@ class RemoteChannel(MemoryChannel):
         """Send the publish if it is pending, then return its confirm (`None` if unknown)."""
         if self.confirms.is_pending(number):
             self.flush("basic.publish")
-            self.connection.reader.deal_with_events()
+            self.connection.reader.handle_events()
         return super().answer(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:

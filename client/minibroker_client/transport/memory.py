@@ -17,8 +17,8 @@ from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from minibroker import Broker
+from minibroker.broker.delivery_reader import DeliveryReader
 from minibroker.broker.local import LocalConnection
-from minibroker.broker.outbox_reader import OutboxReader
 from minibroker.errors import (
     AMQPError,
     BrokerElsewhere,
@@ -86,7 +86,7 @@ class MemoryConnection:
         self._on_unblocked = address.options.get("on_unblocked")
         self._channels: dict[Channel, MemoryChannel] = {}
         self._popleft = inner.outbox.popleft
-        self.reader = OutboxReader(inner, self._dispatch, partial(self.handle_error, method=""))
+        self.reader = DeliveryReader(inner, self._dispatch, partial(self.handle_error, method=""))
         self.confirming = False
         """Whether any channel has been put in confirm mode."""
 
@@ -145,7 +145,7 @@ class MemoryConnection:
         Any thread may call it, under the broker's lock. From then on, use `dispatch_one` instead of
         `drain`.
         """
-        self.inner.watch(wake)
+        self.inner.add_wake_callback(wake)
 
     def when_unblocked(self, callback: Callable[[], None]) -> str | None:
         """Register a callback for the end of flow control, and return the reason for blocking.
@@ -564,7 +564,7 @@ def new_broker(address: Address) -> Broker:
             stacklevel=2,
         )
     broker = Broker()
-    broker.where = url
+    broker.location = url
     return broker
 
 

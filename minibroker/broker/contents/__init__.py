@@ -18,12 +18,12 @@ from ...model.gate import DISK
 from ...model.queues import Stream
 from ...model.vhost import VHost
 from .move import Move, Moved
-from .peek import PageReader, Peek, PeekedMessage, in_exchange, in_queue, parse_mark
+from .peek import PageReader, Peek, PeekedMessage, delayed_messages, parse_mark, queue_messages
 from .targets import MoveTarget, to_exchange, to_origin, to_queue
 
 __all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]
 
-COUNT = 50
+DEFAULT_PAGE_SIZE = 50
 """The default number of messages per page."""
 
 
@@ -49,14 +49,14 @@ class Contents:
     ) -> None:
         self._model = model
         self._ensure_open = ensure_open
-        self._relieve = relieve
+        self._between_slices = relieve
 
     def peek(
         self,
         queue: str,
         *,
         vhost: str = "/",
-        count: int = COUNT,
+        count: int = DEFAULT_PAGE_SIZE,
         after: str | int | None = None,
         unacked: bool = False,
         truncate: int | None = None,
@@ -83,7 +83,7 @@ class Contents:
         _check_page(count, truncate)
         with host.guard:
             since = parse_mark(after, host.declarations.any_queue(queue))
-        reader = PageReader(partial(in_queue, host, queue, unacked, truncate), since, count)
+        reader = PageReader(partial(queue_messages, host, queue, unacked, truncate), since, count)
         in_turns(host.guard, reader.step)
         return reader.page
 
@@ -92,7 +92,7 @@ class Contents:
         exchange: str,
         *,
         vhost: str = "/",
-        count: int = COUNT,
+        count: int = DEFAULT_PAGE_SIZE,
         after: str | None = None,
         truncate: int | None = None,
     ) -> Peek:
@@ -107,7 +107,9 @@ class Contents:
             found = host.declarations.exchange(exchange)
         if not isinstance(found, DelayedExchange):
             return Peek()
-        reader = PageReader(partial(in_exchange, host, found, truncate), parse_mark(after), count)
+        reader = PageReader(
+            partial(delayed_messages, host, found, truncate), parse_mark(after), count
+        )
         in_turns(host.guard, reader.step)
         return reader.page
 
@@ -187,7 +189,7 @@ class Contents:
             PublisherBlocked: The data directory cannot be written.
         """
         target = self._target(vhost, queue, to, exchange, routing_key)
-        return self._move(vhost, queue, target, numbers, limit, stays=True)
+        return self._move(vhost, queue, target, numbers, limit, keep_source=True)
 
     def requeue(
         self,
@@ -273,19 +275,19 @@ class Contents:
         target: MoveTarget | None,
         numbers: Iterable[int] | None,
         limit: int | None,
-        stays: bool = False,
+        keep_source: bool = False,
     ) -> Moved:
         host = self._vhost(vhost)
         if limit is not None and limit < 1:
             raise ValueError(f"limit must be at least 1, not {limit}")
         with host.guard:
             queue = host.declarations.any_queue(name)
-            if isinstance(queue, Stream) and not stays:
+            if isinstance(queue, Stream) and not keep_source:
                 raise NotImplementedByBroker(
                     f"cannot remove messages from {queue.declaration}, which is a stream: "
                     "copy them instead"
                 )
-            move = Move(host, queue, target, numbers, limit, stays)
+            move = Move(host, queue, target, numbers, limit, keep_source)
 
         def is_over() -> bool:
             self._ensure_open()
@@ -297,7 +299,7 @@ class Contents:
             self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()
 
-        in_turns(host.guard, step, self._relieve)
+        in_turns(host.guard, step, self._between_slices)
         if move.moved.count and host.journal is not None:
             host.journal.committer.wait()
         return move.moved

@@ -15,11 +15,11 @@ from itertools import islice
 from ...model.queues import BaseQueue, Stream
 from ...model.queues.browsing import BEGINNING, Mark, SeenEntry, find, look
 from ...model.vhost import VHost
-from .targets import NOT_MEANT, MoveTarget
+from .targets import NOT_SELECTED, MoveTarget
 
-AT_ONCE = 16
+BATCH_SIZE = 16
 """The number of messages moved per step. Between steps, the lock may be released."""
-REASONS = 20
+MAX_REASONS = 20
 """Maximum number of distinct reasons for skipped messages that a result lists."""
 
 
@@ -43,7 +43,7 @@ class Move:
         target: MoveTarget | None,
         numbers: Iterable[int] | None = None,
         limit: int | None = None,
-        stays: bool = False,
+        keep_source: bool = False,
     ) -> None:
         """Prepare the operation.
 
@@ -56,7 +56,7 @@ class Move:
         self.target = target
         self.numbers = None if numbers is None else deque(dict.fromkeys(numbers))
         self.limit = limit
-        self.stays = stays
+        self.keep_source = keep_source
         self.moved = Moved()
         self._since = BEGINNING
         self._last = queue.offsets.next - 1 if isinstance(queue, Stream) else queue.seq
@@ -65,29 +65,29 @@ class Move:
         """Process the next few messages, and return whether more remain. Requires the
         broker lock.
         """
-        if self.queue.deleted or self._is_enough:
+        if self.queue.deleted or self._limit_reached:
             return False
         if self.numbers is not None:
-            return self._send_chosen(self.numbers)
-        sights = self._next()
-        for sight in sights:
-            if self._is_enough:
+            return self._send_next_selected(self.numbers)
+        batch = self._next_batch()
+        for seen in batch:
+            if self._limit_reached:
                 return False
-            self._send(sight)
-        return bool(sights)
+            self._send(seen)
+        return bool(batch)
 
     @property
-    def _is_enough(self) -> bool:
+    def _limit_reached(self) -> bool:
         return self.limit is not None and self.moved.count >= self.limit
 
-    def _next(self) -> list[SeenEntry]:
+    def _next_batch(self) -> list[SeenEntry]:
         """Return the next entries in order. All of them are loaded before the queue is changed."""
-        found = list(islice(self._old_ones(), AT_ONCE))
+        found = list(islice(self._original_entries(), BATCH_SIZE))
         if found:
             self._since = found[-1].mark.behind
         return found
 
-    def _old_ones(self) -> Iterator[SeenEntry]:
+    def _original_entries(self) -> Iterator[SeenEntry]:
         """Yield the entries that were in the queue when the operation began.
 
         Numbers only increase, so newer entries are at the end of each rank and can be skipped.
@@ -95,47 +95,47 @@ class Move:
         since: Mark | None = self._since
         while since is not None:
             begin, since = since, None
-            for sight in look(self.queue, begin, AT_ONCE):
-                if sight.mark.number > self._last:
-                    since = Mark(sight.mark.rank + 1, 0)
+            for seen in look(self.queue, begin, BATCH_SIZE):
+                if seen.mark.number > self._last:
+                    since = Mark(seen.mark.rank + 1, 0)
                     break
-                yield sight
+                yield seen
 
-    def _send_chosen(self, numbers: deque[int]) -> bool:
+    def _send_next_selected(self, numbers: deque[int]) -> bool:
         """Process a single selected message, because finding one in the middle of a long queue is
         slow.
         """
         if numbers:
-            sight = find(self.queue, numbers.popleft())
-            if sight is None:
-                self._stay("the message is no longer in the queue, or is unacked")
+            seen = find(self.queue, numbers.popleft())
+            if seen is None:
+                self._record_skip("the message is no longer in the queue, or is unacked")
             else:
-                self._send(sight)
+                self._send(seen)
         return bool(numbers)
 
-    def _send(self, sight: SeenEntry) -> None:
+    def _send(self, seen: SeenEntry) -> None:
         queue = self.queue
-        message = queue.original(sight.entry)
+        message = queue.original(seen.entry)
         planned = None if self.target is None else self.target(message)
         if isinstance(planned, str):
-            if planned != NOT_MEANT:
-                self._stay(planned)
+            if planned != NOT_SELECTED:
+                self._record_skip(planned)
             return
-        entry = sight.entry if self.stays else queue.withdraw(sight.entry)
+        entry = seen.entry if self.keep_source else queue.withdraw(seen.entry)
         if entry is None:
             return  # It was dropped to make room for a message that was moved earlier.
         watcher = self.vhost.broker.watcher
         if watcher is not None:
             sent, to = (message, ()) if planned is None else (planned.message, planned.queues)
-            watcher.moved(entry, sent, to, self.stays)
+            watcher.moved(entry, sent, to, self.keep_source)
         if planned is not None:
-            planned.go()
-        if not self.stays:
+            planned.execute()
+        if not self.keep_source:
             queue.settle(entry)
         self.moved.count += 1
 
-    def _stay(self, why: str) -> None:
+    def _record_skip(self, reason: str) -> None:
         left = self.moved.left
-        if why not in left and len(left) >= REASONS:
-            why = "other reasons"
-        left[why] = left.get(why, 0) + 1
+        if reason not in left and len(left) >= MAX_REASONS:
+            reason = "other reasons"
+        left[reason] = left.get(reason, 0) + 1

@@ -18,9 +18,9 @@ from ...model.queues.browsing import BEGINNING, Mark, behind, look
 from ...model.vhost import VHost
 from ...wire.properties import Properties
 
-AT_ONCE = 64
+BATCH_SIZE = 64
 """The number of messages read per step. Between steps, the lock may be released."""
-MOST_BYTES = 16 << 20
+MAX_PAGE_BYTES = 16 << 20
 """The approximate maximum size of the bodies in one page, in bytes, regardless of the message
 count.
 """
@@ -87,10 +87,10 @@ class PageReader:
     def step(self) -> bool:
         """Read the next few messages, and return whether more remain. Requires the broker lock."""
         for seen, (mark, message) in enumerate(self.messages_from(self.since)):
-            if len(self.page.messages) >= self.count or self._size > MOST_BYTES:
+            if len(self.page.messages) >= self.count or self._size > MAX_PAGE_BYTES:
                 self.page.next = "{}.{}".format(*self.since)
                 return False
-            if seen == AT_ONCE:
+            if seen == BATCH_SIZE:
                 return True
             self.page.messages.append(message)
             self._size += len(message.body)
@@ -98,46 +98,52 @@ class PageReader:
         return False
 
 
-def in_queue(vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Mark) -> Messages:
+def queue_messages(
+    vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Mark
+) -> Messages:
     """Yield a queue's messages starting at `since`, with bodies cut to `truncate` bytes."""
     queue = vhost.queues.get(name)
     if queue is None:  # It was deleted since the last step.
         return
     in_stream, now = isinstance(queue, Stream), vhost.now()
-    for sight in look(queue, since, AT_ONCE + 1, vhost.handed_out() if unacked else None):
-        entry = sight.entry
+    for seen in look(queue, since, BATCH_SIZE + 1, vhost.handed_out() if unacked else None):
+        entry = seen.entry
         message = queue.original(entry)
         consumer = getattr(entry, "consumer", None)
         time = None if entry.expires is None else entry.expires - now
         peeked = PeekedMessage(
             entry.seq,
-            sight.state,
-            *_carried(message, truncate),
+            seen.state,
+            *_message_fields(message, truncate),
             entry.redelivered,
             entry.deliveries,
             expires_in=None if in_stream else time,
-            due_in=None if sight.due is None else sight.due - now,
+            due_in=None if seen.due is None else seen.due - now,
             age=-time if in_stream and time is not None else None,
             consumer=None if consumer is None else consumer.tag,
             origin=origin_of(message),
         )
-        yield sight.mark, peeked
+        yield seen.mark, peeked
 
 
-def in_exchange(vhost: VHost, held: DelayedExchange, truncate: int | None, since: Mark) -> Messages:
+def delayed_messages(
+    vhost: VHost, held: DelayedExchange, truncate: int | None, since: Mark
+) -> Messages:
     """Yield the messages that a delayed exchange holds, starting at `since`, earliest due first."""
     for due, arrival, message in held.held_from(*since):
         peeked = PeekedMessage(
             arrival,
             "held",
-            *_carried(message, truncate),
+            *_message_fields(message, truncate),
             due_in=due - vhost.now(),
             origin=origin_of(message),
         )
         yield Mark(due, arrival), peeked
 
 
-def _carried(message: Message, truncate: int | None) -> tuple[str, str, Properties, bytes, int]:
+def _message_fields(
+    message: Message, truncate: int | None
+) -> tuple[str, str, Properties, bytes, int]:
     """Return the fields of `PeekedMessage` from `exchange` to `size`."""
     body = message.body
     return message.exchange, message.routing_key, message.properties, body[:truncate], len(body)

@@ -23,8 +23,8 @@ REQUEUED_FROM = "x-requeued-from"
 """The header that names the queue from which a dead-lettered message was requeued."""
 REQUEUE_COUNT = "x-requeue-count"
 """The header that counts how often a message has been requeued from a dead-letter queue."""
-Why: TypeAlias = str
-NOT_MEANT: Why = ""
+SkipReason: TypeAlias = str
+NOT_SELECTED: SkipReason = ""
 """The skip reason for a message that the operation does not select. It is not reported."""
 
 
@@ -38,7 +38,7 @@ class PlannedMove:
     exchange: Exchange | None = None
     """The exchange that routes or holds the message, or `None` to enqueue it directly."""
 
-    def go(self) -> None:
+    def execute(self) -> None:
         """Deliver the message to its destination queues."""
         queues, message = self.queues, self.message
         # Route again, with side effects: an exchange may rotate its bindings or hold the message.
@@ -48,19 +48,19 @@ class PlannedMove:
         self.vhost.dead_letters.deliver(message, queues)
 
 
-MoveTarget: TypeAlias = Callable[[Message], PlannedMove | Why]
+MoveTarget: TypeAlias = Callable[[Message], PlannedMove | SkipReason]
 """A function that plans a move or returns a skip reason: `to_queue`, `to_exchange` or
 `to_origin`.
 """
 
 
-def _straight(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove | Why:
+def _plan_direct(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove | SkipReason:
     if queue.refuses(message):
         return f"queue '{queue.name}' is full"
     return PlannedMove(vhost, message, (queue,))
 
 
-def _routed(vhost: VHost, message: Message) -> PlannedMove | Why:
+def _plan_routed(vhost: VHost, message: Message) -> PlannedMove | SkipReason:
     exchange = vhost.exchanges.get(message.exchange)
     if exchange is None:
         return f"exchange '{message.exchange}' does not exist"
@@ -74,23 +74,27 @@ def _routed(vhost: VHost, message: Message) -> PlannedMove | Why:
     return PlannedMove(vhost, message, route.queues, exchange)
 
 
-def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | Why:
+def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | SkipReason:
     """Plan a move directly into a queue. The message keeps its original exchange and
     routing key.
     """
     queue = vhost.queues.get(name)
     if queue is None:
         return f"queue '{name}' no longer exists"
-    return _straight(vhost, copied(message), queue)
+    return _plan_direct(vhost, copied(message), queue)
 
 
-def to_exchange(vhost: VHost, name: str, key: str | None, message: Message) -> PlannedMove | Why:
+def to_exchange(
+    vhost: VHost, name: str, key: str | None, message: Message
+) -> PlannedMove | SkipReason:
     """Plan to republish a message to an exchange, with `key` or else with its own routing keys."""
     keys = (message.routing_key, *message.copies) if key is None else (key,)
-    return _routed(vhost, _addressed(message, name, keys, message.properties))
+    return _plan_routed(vhost, _readdress(message, name, keys, message.properties))
 
 
-def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> PlannedMove | Why:
+def to_origin(
+    vhost: VHost, source: str, only: str | None, message: Message
+) -> PlannedMove | SkipReason:
     """Plan to return a dead-lettered message to the queue from which it was first dead-lettered.
 
     If that queue no longer exists, the message is routed with its original exchange and routing
@@ -100,7 +104,7 @@ def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> 
     """
     origin = origin_of(message)
     if only is not None and (origin is None or origin.queue != only):
-        return NOT_MEANT
+        return NOT_SELECTED
     if origin is None:
         return "the message was never dead-lettered, so its origin is unknown"
     if origin.queue == source:
@@ -111,25 +115,25 @@ def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> 
     headers[REQUEUE_COUNT] = Long(counted_up(before) if isinstance(before, int) else 1)
     properties = message.properties.replace(headers=in_order(headers))
     keys = origin.routing_keys or (message.routing_key,)
-    sent = _addressed(message, origin.exchange, keys, properties, dead=False)
+    sent = _readdress(message, origin.exchange, keys, properties, keep_deaths=False)
     queue = vhost.queues.get(origin.queue)
     if queue is not None:
-        return _straight(vhost, sent, queue)
-    planned = _routed(vhost, sent)
+        return _plan_direct(vhost, sent, queue)
+    planned = _plan_routed(vhost, sent)
     if isinstance(planned, PlannedMove):
         return planned
     return f"queue '{origin.queue}' no longer exists, and {planned}"
 
 
-def _addressed(
+def _readdress(
     message: Message,
     exchange: str,
     keys: tuple[str, ...],
     properties: Properties,
-    dead: bool = True,
+    keep_deaths: bool = True,
 ) -> Message:
     """Return a copy of the message with a new exchange, routing keys and properties."""
-    deaths = message.deaths if dead else ()
+    deaths = message.deaths if keep_deaths else ()
     if message.ttl is None and not deaths and len(keys) == 1:
         return Message(exchange, keys[0], properties, message.body)
     return MarkedMessage(

@@ -71,10 +71,10 @@ def import_definitions(
     if vhost is not None and vhost not in broker.vhosts:
         raise DefinitionsError(f"no vhost {vhost!r}")
     guest_stays = guest_stays and vhost is None and bool(definitions.get("users"))
-    with broker.rehearsal() as copy:
+    with broker.dry_run_copy() as copy:
         before = export_definitions(copy, transient=True)
         if guest_stays:
-            copy.keep_guest()
+            copy.materialize_guest()
         tried = _Importer(copy, vhost)
         deque(tried.steps(definitions), maxlen=0)
         changes = difference(before, export_definitions(copy, transient=True))
@@ -92,7 +92,7 @@ def _bring_in(
     work = Work(importing.steps(definitions))
     with broker.model.guard:
         if guest_stays:
-            broker.keep_guest()
+            broker.materialize_guest()
         commits.add(work)
     in_turns(broker.model.guard, lambda: not work.done and commits.go_on())
     if work.error is not None:

@@ -60,7 +60,7 @@ def node_row(node: Node) -> Row:
         "running": True,
         "being_drained": False,
         "os_pid": str(os.getpid()),
-        "uptime": broker.clock.now() - broker.since,
+        "uptime": broker.clock.now() - broker.started_at,
         "processors": os.cpu_count() or 1,
         "run_queue": 0,
         **with_rates,

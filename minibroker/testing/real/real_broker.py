@@ -31,8 +31,8 @@ from .skips import RealClock, skip
 
 FIELDS = frozenset({
     "clock", "closed", "contents", "data", "directory", "excuses", "faults", "hosted", "model",
-    "kept_ports", "life", "listeners", "plugins", "profile", "recorder", "settler", "since",
-    "strict", "timers", "users", "vhosts", "where",
+    "kept_ports", "life", "listeners", "plugins", "profile", "recorder", "settler", "started_at",
+    "strict", "timers", "users", "vhosts", "location",
 })  # fmt: skip
 """The instance attributes of `TestBroker`, which `hasattr` on the class does not find."""
 PATIENCE = 1.0

@@ -237,7 +237,7 @@ def test_a_stream_that_grows_meanwhile_is_copied_once(broker: Broker, channel: C
     channel.declare_queue("from", durable=True, arguments={"x-queue-type": "stream"})
     channel.declare_queue("to", durable=True)
     fill(channel, "from", 20)
-    broker.contents._relieve = lambda: channel.publish("", "from", b"late")
+    broker.contents._between_slices = lambda: channel.publish("", "from", b"late")
     assert broker.contents.copy("from", "to", limit=100).count == 20
     assert bodies(broker, "to") == [str(number) for number in range(20)]
 
@@ -430,7 +430,7 @@ def test_move_raises_if_the_broker_closes_meanwhile(world: Restarts) -> None:
     for name in ("from", "to"):
         channel.declare_queue(name, durable=True)
     fill(channel, "from", 100)
-    broker.contents._relieve = world.close
+    broker.contents._between_slices = world.close
     with pytest.raises(ConnectionForced, match="the broker is closed"):
         broker.contents.move("from", "to")
     assert world.count("from") + world.count("to") == 100

@@ -182,7 +182,7 @@ def test_taking_events_keeps_deliveries_and_their_order(side: FakeSide) -> None:
     number = side.publish("q", b"3")
     side.remote.flush()
     link: Any = side.connection
-    link.reader.deal_with_events()
+    link.reader.handle_events()
     assert len(side.deliveries) == 1
     assert side.channel.unconfirmed == 0
     assert side.channel.confirmed(number)

@@ -76,8 +76,8 @@ def connection() -> Iterator[LocalConnection]:
 
 
 def asked(connection: LocalConnection) -> TestBroker:
-    assert isinstance(connection.keeper, TestBroker)
-    return connection.keeper
+    assert isinstance(connection.broker_ref, TestBroker)
+    return connection.broker_ref
 
 
 def test_published_message_is_shown_with_its_queues(connection: LocalConnection) -> None:

@@ -20,16 +20,16 @@ from ..model.connection import Event
 from ..model.queues import Consumer, Entry
 from .local import LocalConnection
 
-LOOK = 0.01
+POLL_INTERVAL = 0.01
 """Seconds between a waiting thread's checks of whether another thread has handled its confirm."""
-PATIENCE = 1.0
+READ_LOCK_TIMEOUT = 1.0
 """Seconds that a thread waits for the read lock before it proceeds without it.
 
 A callback that holds the lock may itself be waiting for this thread.
 """
 
 
-class OutboxReader:
+class DeliveryReader:
     """A thread-safe reader of one connection's delivery queue, for use by a client.
 
     Args:
@@ -41,13 +41,13 @@ class OutboxReader:
     def __init__(
         self,
         connection: LocalConnection,
-        deal_with: Callable[[Event], None],
-        failed: Callable[[MiniBrokerError], Exception],
+        handle_event: Callable[[Event], None],
+        translate_error: Callable[[MiniBrokerError], Exception],
     ) -> None:
         self._connection = connection
-        self._deal_with = deal_with
-        self._failed = failed
-        self._turn = threading.RLock()
+        self._handle_event = handle_event
+        self._translate_error = translate_error
+        self._read_lock = threading.RLock()
         """Held from taking an event until it has been handled, to preserve the order of events.
 
         A confirm must not overtake the return of its message, and an ack for multiple messages must
@@ -55,7 +55,7 @@ class OutboxReader:
         """
         self._events: deque[Event] = deque()
         """Events that were taken from between the deliveries and have not been handled yet."""
-        self._searched: tuple[Consumer, int] | None = None
+        self._scanned_to: tuple[Consumer, int] | None = None
         """The consumer and tag of the delivery up to which the queue has been scanned
         for events.
         """
@@ -71,8 +71,8 @@ class OutboxReader:
             try:
                 self._connection.wait(timeout)
             except MiniBrokerError as error:
-                raise self._failed(error) from error
-        return self._in_turn(self._take_next)
+                raise self._translate_error(error) from error
+        return self._with_read_lock(self._take_next)
 
     def wait_for(
         self, answered: Callable[[], bool], channel: Channel, timeout: float | None
@@ -88,34 +88,34 @@ class OutboxReader:
 
         end = inf if timeout is None else monotonic() + timeout
         while not done():
-            left = end - monotonic()
+            remaining = end - monotonic()
             if not self._has_event():
-                seconds = max(0, min(left, LOOK))
+                seconds = max(0, min(remaining, POLL_INTERVAL))
                 try:
                     self._connection.wait_until(lambda: self._has_event() or done(), seconds)
                 except MiniBrokerError as error:
-                    raise self._failed(error) from error
-            self.deal_with_events()
-            if left <= 0 and not done():
+                    raise self._translate_error(error) from error
+            self.handle_events()
+            if remaining <= 0 and not done():
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
         if answered():
             return True
-        self.deal_with_events()  # The last confirms, or the reason for the close.
+        self.handle_events()  # The last confirms, or the reason for the close.
         return answered()
 
-    def deal_with_events(self) -> None:
+    def handle_events(self) -> None:
         """Handle all queued events, but leave deliveries and consumer cancellations
         in the queue.
         """
-        self._in_turn(self._deal_with_events)
+        self._with_read_lock(self._handle_events)
 
-    def _in_turn(self, read: Callable[[], Entry | Event | None]) -> Entry | Event | None:
-        has_turn = self._turn.acquire(timeout=PATIENCE)
+    def _with_read_lock(self, read: Callable[[], Entry | Event | None]) -> Entry | Event | None:
+        acquired = self._read_lock.acquire(timeout=READ_LOCK_TIMEOUT)
         try:
             return read()
         finally:
-            if has_turn:
-                self._turn.release()
+            if acquired:
+                self._read_lock.release()
 
     def _take_next(self) -> Entry | Event | None:
         try:
@@ -124,19 +124,19 @@ class OutboxReader:
             return None
         if not isinstance(item, (Confirmed, Returned)):
             return item
-        self._deal_with(item)
+        self._handle_event(item)
         return None
 
-    def _deal_with_events(self) -> None:
+    def _handle_events(self) -> None:
         events = self._events
         try:
             with self._connection.vhost.guard:
                 events += self._take_events()
             while events:
-                self._deal_with(events.popleft())
+                self._handle_event(events.popleft())
         finally:
             while events:  # A handler raised, so put the remaining events back.
-                self._searched = None
+                self._scanned_to = None
                 self._connection.outbox.appendleft(events.pop())
 
     def _take_events(self) -> list[Event]:
@@ -148,7 +148,7 @@ class OutboxReader:
         outbox = self._connection.outbox
         new: list[Entry | Event] = []
         with suppress(IndexError):
-            while outbox and not self._is_searched(outbox[-1]):
+            while outbox and not self._is_scanned(outbox[-1]):
                 new.append(outbox.pop())
         events: list[Event] = []
         staying: list[Entry | Event] = []
@@ -158,7 +158,7 @@ class OutboxReader:
                 continue
             staying.append(item)
             if isinstance(item, Entry) and item.consumer is not None:
-                self._searched = item.consumer, item.tag
+                self._scanned_to = item.consumer, item.tag
         outbox.extend(staying)
         return events
 
@@ -167,11 +167,11 @@ class OutboxReader:
             for item in reversed(self._connection.outbox):
                 if not isinstance(item, (Entry, Cancelled)):
                     return True
-                if self._is_searched(item):
+                if self._is_scanned(item):
                     break
         except RuntimeError:  # Another thread changed the queue during the iteration.
             return True
         return False
 
-    def _is_searched(self, item: Entry | Event) -> bool:
-        return isinstance(item, Entry) and (item.consumer, item.tag) == self._searched
+    def _is_scanned(self, item: Entry | Event) -> bool:
+        return isinstance(item, Entry) and (item.consumer, item.tag) == self._scanned_to

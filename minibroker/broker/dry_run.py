@@ -10,7 +10,7 @@ from ..model.exchanges import Exchange, ExchangeDeclaration
 from ..model.vhost import VHost
 
 
-def copy_declared(source: BrokerModel, to: BrokerModel) -> None:
+def copy_definitions(source: BrokerModel, to: BrokerModel) -> None:
     """Copy all definitions from one broker model into another that is not in use yet.
 
     Limits and declaration rules are not checked, because the objects already exist in `source`. The
@@ -46,9 +46,11 @@ class _Declarations:
             if each.name not in to.exchanges:
                 flags = each.durable, each.auto_delete, each.internal
                 to.add_exchange(ExchangeDeclaration(each.name, each.type, *flags, each.arguments))
-        somebody = Connection(to)
+        placeholder_owner = Connection(to)
         for declaration, settings, owner in self.queues:
-            to.install_queue(declaration, settings, None if owner is None else somebody, None)
+            to.install_queue(
+                declaration, settings, None if owner is None else placeholder_owner, None
+            )
         for binding in self.bindings:
             ends = to.exchanges if isinstance(binding.destination, Exchange) else to.queues
             source, end = to.exchanges[binding.source.name], ends[binding.destination.name]
