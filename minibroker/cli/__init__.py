@@ -32,7 +32,7 @@ COMMANDS = {
     "definitions": "export or import users, policies and topology in RabbitMQ's format",
 }
 """The help line of each local command, by the name of the module that implements it."""
-STATUS = """exit status:
+EXIT_STATUS_HELP = """exit status:
   0  success, including a server that was stopped by a signal
   1  failure: a forced stop (second signal), an unexpected tour result, a corrupt
      or unrepairable log, brokers that differ, an incomplete trace, or rejected
@@ -48,7 +48,7 @@ class Parser(argparse.ArgumentParser):
     module: str | None = None
     """The module that adds this command's arguments; `None` once they are loaded."""
 
-    def complete(self) -> None:
+    def load_arguments(self) -> None:
         """Import the command's module and add its arguments, unless that was already done."""
         module, self.module = self.module, None
         if module is not None:
@@ -62,7 +62,7 @@ class Parser(argparse.ArgumentParser):
         The error is reported here, in the subcommand's parser, because only this parser knows the
         valid options to suggest.
         """
-        self.complete()
+        self.load_arguments()
         options, unknown = super().parse_known_args(args, namespace)
         for name in unknown:
             if name.startswith("--"):
@@ -107,17 +107,17 @@ def make_parser() -> Parser:
     parser = Parser(
         prog="minibroker",
         description="A RabbitMQ-compatible message broker that runs in a single process.",
-        epilog=STATUS,
+        epilog=EXIT_STATUS_HELP,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--version", action="version", version=f"minibroker {__version__}")
     parser.set_defaults(run=lambda _: print(parser.format_help(), end=""))
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
-    for name, about in COMMANDS.items():
-        commands.add_parser(name, help=about).module = name
-    for name, about in remote.COMMANDS.items():
-        description = f"{about[0].upper()}{about[1:]}."
-        commands.add_parser(name, help=about, description=description).module = "remote.arguments"
+    for name, summary in COMMANDS.items():
+        commands.add_parser(name, help=summary).module = name
+    for name, summary in remote.COMMANDS.items():
+        description = f"{summary[0].upper()}{summary[1:]}."
+        commands.add_parser(name, help=summary, description=description).module = "remote.arguments"
     # Only completion scripts call this command, so it is hidden from the help.
     commands.add_parser("complete").module = "remote.completion"
     return parser

@@ -73,14 +73,16 @@ def _check_permissions(name: str, permissions: object) -> None:
                 )
 
 
-def apply_accounts(broker: Broker, accounts: Iterable[Account], before: Iterable[str] = ()) -> None:
+def apply_accounts(
+    broker: Broker, accounts: Iterable[Account], previous_names: Iterable[str] = ()
+) -> None:
     """Create or update the given users, and delete the previously configured ones that are gone.
 
     Raises:
         OptionError: A virtual host is unknown or a pattern is invalid. No user has been changed.
     """
-    wanted = [(account, _permissions(broker, account)) for account in accounts]
-    for account, permissions in wanted:
+    resolved = [(account, _permissions(broker, account)) for account in accounts]
+    for account, permissions in resolved:
         broker.add_user(account.name, account.tags, password=account.password)
         if account.password is None:
             broker.change_password(account.name, None)  # add_user keeps the existing password
@@ -90,7 +92,7 @@ def apply_accounts(broker: Broker, accounts: Iterable[Account], before: Iterable
             )
         for vhost in set(broker.users.get(account.name).permissions) - set(permissions):
             broker.clear_permissions(account.name, vhost)
-    for name in set(before) - {account.name for account, _ in wanted}:
+    for name in set(previous_names) - {account.name for account, _ in resolved}:
         if name in broker.users.by_name:
             broker.delete_user(name)
 
@@ -110,21 +112,27 @@ def _permissions(broker: Broker, account: Account) -> dict[str, Permissions]:
         raise OptionError(f"[[users]] {account.name}: {error}") from None
 
 
-def log_earlier_users(
-    broker: Broker, accounts: Collection[Account], earlier: set[str], data: str | None
+def log_stored_users(
+    broker: Broker, accounts: Collection[Account], stored: set[str], data: str | None
 ) -> None:
     """Log the users that were loaded from the data directory but are no longer configured."""
-    kept = sorted(earlier - {account.name for account in accounts})
-    locked = [name for name in kept if broker.users.get(name).password is None]
-    able = [name for name in kept if name not in locked]
-    if able:
+    unconfigured = sorted(stored - {account.name for account in accounts})
+    without_password = [name for name in unconfigured if broker.users.get(name).password is None]
+    with_password = [name for name in unconfigured if name not in without_password]
+    if with_password:
         level = logging.WARNING if accounts else logging.INFO
         text = "users stored in %s by an earlier run can still log in: %s"
-        logger.log(level, text, data, ", ".join(map(repr, able)), extra={"fields": {"users": able}})
-    if locked:
+        logger.log(
+            level,
+            text,
+            data,
+            ", ".join(map(repr, with_password)),
+            extra={"fields": {"users": with_password}},
+        )
+    if without_password:
         logger.warning(
             "users stored in %s by an earlier run have no password, so they cannot log in "
             "with one: %s; set a password with --user %s:PASSWORD or in a [[users]] table of "
             "the --config file",
-            data, ", ".join(map(repr, locked)), locked[0], extra={"fields": {"users": locked}},
+            data, ", ".join(map(repr, without_password)), without_password[0], extra={"fields": {"users": without_password}},
         )  # fmt: skip

@@ -18,9 +18,9 @@ from minibroker_client.bridge.link import link_from_table
 from . import logging_setup
 from .processes import stopped_by_signals
 
-REFRESH_EVERY = 0.5
+REFRESH_INTERVAL = 0.5
 """Seconds between health checks, and so between updates of the terminal's status line."""
-REPORT_EVERY = 10.0
+REPORT_INTERVAL = 10.0
 """Seconds between progress log lines for each link when the output is not a terminal."""
 logger = logging.getLogger("minibroker.bridge")
 _DESCRIPTION = (
@@ -35,7 +35,7 @@ _DESCRIPTION = (
 )
 _EPILOG = (
     "On a terminal, progress is shown in a status line. Otherwise each busy link is logged "
-    f"every {REPORT_EVERY:g} seconds, as is every state change. SIGTERM or SIGINT stops the "
+    f"every {REPORT_INTERVAL:g} seconds, as is every state change. SIGTERM or SIGINT stops the "
     "bridge once the messages in flight are confirmed; a second signal stops it immediately. "
     "Exit status: 0 after a signal, 1 after a second signal or if a link failed, 2 for "
     "invalid settings."
@@ -66,13 +66,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--confirm-window", type=int, metavar="N",
         help="maximum number of unconfirmed messages (default: 1000)",
     )  # fmt: skip
-    for option, what in (
+    for option, subject in (
         ("--unroutable", "a message that the target routes to no queue"),
         ("--unfit", "a message that the target can never accept, such as an oversized one"),
     ):
         add(
             option, choices=["retry", "drop", "dead-letter"],
-            help=f"how to handle {what} (default: retry)",
+            help=f"how to handle {subject} (default: retry)",
         )  # fmt: skip
     add(
         "--config",
@@ -91,10 +91,10 @@ def _run(options: argparse.Namespace) -> int:
     logging_setup.set_up("info", "text")
     progress = Progress(sys.stderr, time.monotonic())
     for handler in logging.getLogger().handlers:
-        handler.addFilter(progress.make_way)
+        handler.addFilter(progress.clear_status_line)
     with stopped_by_signals(status=1) as stopping:
         bridge.start()
-        while not stopping.wait(REFRESH_EVERY) and not bridge.join(0):
+        while not stopping.wait(REFRESH_INTERVAL) and not bridge.join(0):
             progress.show(bridge.health().values(), time.monotonic())
         bridge.stop()
         progress.close(bridge.health().values())
@@ -141,9 +141,9 @@ class Progress:
     def __init__(self, stream: TextIO, now: float) -> None:
         """Report to `stream`. `now` is the monotonic time, as in `show`."""
         self._stream = stream
-        self._live = stream.isatty()
-        self._at = now
-        self._before: dict[str, int] = {}
+        self._is_terminal = stream.isatty()
+        self._last_report_time = now
+        self._last_forwarded: dict[str, int] = {}
         self._width = 0
         self._lock = threading.RLock()  # links log from their own threads
 
@@ -151,32 +151,32 @@ class Progress:
         """Redraw the status line or, without a terminal, log the busy links when a
         report is due.
         """
-        if self._live:
-            line = " | ".join(self._texts(healths, now))
+        if self._is_terminal:
+            line = " | ".join(self._status_lines(healths, now))
             line = line[: shutil.get_terminal_size().columns - 1]
             with self._lock:
                 self._stream.write(f"\r{line.ljust(self._width)}")
                 self._stream.flush()
                 self._width = len(line)
-        elif now - self._at >= REPORT_EVERY:
-            busy = [each for each in healths if each.lag != 0 or self._moved(each)]
-            for text in self._texts(busy, now):
+        elif now - self._last_report_time >= REPORT_INTERVAL:
+            busy = [each for each in healths if each.lag != 0 or self._has_forwarded(each)]
+            for text in self._status_lines(busy, now):
                 logger.info("%s", text)
 
-    def _moved(self, health: Health) -> bool:
-        return health.forwarded != self._before.get(health.name, 0)
+    def _has_forwarded(self, health: Health) -> bool:
+        return health.forwarded != self._last_forwarded.get(health.name, 0)
 
-    def _texts(self, healths: Iterable[Health], now: float) -> list[str]:
-        seconds = max(now - self._at, 1e-9)
-        self._at = now
+    def _status_lines(self, healths: Iterable[Health], now: float) -> list[str]:
+        seconds = max(now - self._last_report_time, 1e-9)
+        self._last_report_time = now
         texts = []
         for health in healths:
-            rate = (health.forwarded - self._before.get(health.name, 0)) / seconds
-            self._before[health.name] = health.forwarded
+            rate = (health.forwarded - self._last_forwarded.get(health.name, 0)) / seconds
+            self._last_forwarded[health.name] = health.forwarded
             texts.append(f"{health}, {rate:,.0f}/s")
         return texts
 
-    def make_way(self, _: object) -> bool:
+    def clear_status_line(self, _: object) -> bool:
         """Erase the status line before a record is logged. A logging filter that passes all
         records.
         """
@@ -189,7 +189,7 @@ class Progress:
 
     def close(self, healths: Iterable[Health]) -> None:
         """Print the final state of each link on its own line."""
-        self.make_way(None)
+        self.clear_status_line(None)
         for health in healths:
             self._stream.write(f"{health}\n")
         self._stream.flush()

@@ -26,11 +26,11 @@ from ..management.definitions import (
     read_definitions,
 )
 from ..server.settings import OptionError
-from .remote.api import DEFAULT, VARIABLE, Api, NotThere, Refused, Unreachable
-from .remote.text import say_json
+from .remote.api import DEFAULT_URL, URL_VARIABLE, Api, NotFound, RequestRejected, Unreachable
+from .remote.text import print_json
 
-EPILOG = f"""The broker's address is taken from --url, then from the {VARIABLE} environment
-variable, and defaults to {DEFAULT}. Exit status: 0 on success, 1 if the definitions were rejected,
+EPILOG = f"""The broker's address is taken from --url, then from the {URL_VARIABLE} environment
+variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the definitions were rejected,
 2 for a usage error or an unreachable broker."""
 logger = logging.getLogger("minibroker.serve")
 
@@ -44,9 +44,9 @@ def import_files(broker: Broker, path: str) -> set[str]:
     Raises:
         OptionError: A file cannot be read or imported.
     """
-    place = Path(path)
+    location = Path(path)
     users: set[str] = set()
-    for file in sorted(place.glob("*.json")) if place.is_dir() else [place]:
+    for file in sorted(location.glob("*.json")) if location.is_dir() else [location]:
         definitions = _read(str(file))
         try:
             changes = import_definitions(broker, definitions)
@@ -79,13 +79,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "exchanges and bindings. Works with MiniBroker and RabbitMQ, which use the same file "
         "format."
     )
-    several = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    exporting = several.add_parser("export", help="write the definitions to a file", epilog=EPILOG)
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    exporting = commands.add_parser("export", help="write the definitions to a file", epilog=EPILOG)
     exporting.add_argument(
         "file", nargs="?", default="-", help="the output file (default: standard output)"
     )
     exporting.set_defaults(run=partial(_run, _export))
-    importing = several.add_parser(
+    importing = commands.add_parser(
         "import",
         help="import a definitions file, completely or not at all",
         description="Import a definitions file and print the changes. If any item is invalid, "
@@ -113,15 +113,15 @@ def _run(run: Callable[[argparse.Namespace], None], options: argparse.Namespace)
     """Run a subcommand and return its exit status, printing any error as one line."""
     try:
         run(options)
-    except (DefinitionsError, Refused) as error:
-        status, why = 1, str(error)
+    except (DefinitionsError, RequestRejected) as error:
+        status, reason = 1, str(error)
     except KeyError as error:
-        status, why = 2, error.args[0]
+        status, reason = 2, error.args[0]
     except (MiniBrokerError, OSError, Unreachable, ValueError) as error:
-        status, why = 2, str(error)
+        status, reason = 2, str(error)
     else:
         return 0
-    print(f"minibroker definitions: {why}", file=sys.stderr)
+    print(f"minibroker definitions: {reason}", file=sys.stderr)
     return status
 
 
@@ -129,10 +129,10 @@ def _export(options: argparse.Namespace) -> None:
     if options.data is None:
         found = Api(options.url).get("definitions", *_vhost(options))
     else:
-        with _open(options.data) as broker:
+        with _open_data_directory(options.data) as broker:
             found = export_definitions(broker, options.vhost)
     if options.file == "-":
-        say_json(found)
+        print_json(found)
     else:
         text = json.dumps(found, indent=2, ensure_ascii=False) + "\n"
         Path(expanded(options.file)).write_text(text, encoding="utf-8")
@@ -143,7 +143,7 @@ def _import(options: argparse.Namespace) -> None:
     if options.data is None:
         changes = _send(options, definitions)
     else:
-        with _open(options.data) as broker:
+        with _open_data_directory(options.data) as broker:
             changes = import_definitions(
                 broker, definitions, options.vhost, dry_run=options.dry_run
             )
@@ -156,12 +156,12 @@ def _send(options: argparse.Namespace, definitions: dict[str, Any]) -> Changes |
     """Import definitions over the HTTP API; return `None` if the broker does not report changes."""
     kind = "definitions-preview" if options.dry_run else "definitions"
     try:
-        answer = Api(options.url).ask(
+        answer = Api(options.url).request(
             "POST", kind, *_vhost(options), body=definitions, query={"changes": "true"}
         )
-    except NotThere:
+    except NotFound:
         if options.dry_run and options.vhost is None:
-            raise Refused("this broker does not support --dry-run") from None
+            raise RequestRejected("this broker does not support --dry-run") from None
         raise
     return None if answer is None else Changes(**answer)
 
@@ -170,13 +170,13 @@ def _vhost(options: argparse.Namespace) -> tuple[str, ...]:
     return () if options.vhost is None else (options.vhost,)
 
 
-def _open(path: str) -> Broker:
+def _open_data_directory(path: str) -> Broker:
     """Open the broker stored in an existing data directory.
 
     Raises `OptionError` if the directory does not exist, because creating a new broker is never
     intended here.
     """
-    place = Path(expanded(path))
-    if not place.is_dir():
+    location = Path(expanded(path))
+    if not location.is_dir():
         raise OptionError(f"--data {path}: no such directory")
-    return Broker(data=place)
+    return Broker(data=location)

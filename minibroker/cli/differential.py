@@ -28,8 +28,8 @@ from ..testing.differential.generate import generate
 from ..testing.differential.program import Program
 from ..testing.differential.raw_connection import Address, CannotConnect
 
-SAME, DIFFERS, WRONG = 0, 1, 2
-MOST_DIFFERENCES = 20
+EXIT_SAME, EXIT_DIFFERENT, EXIT_ERROR = 0, 1, 2
+MAX_DIFFERENCES = 20
 """The run stops after this many differences, which already prove that the brokers disagree."""
 REPORT_EVERY = 500
 """Number of programs between progress lines when the output is not a terminal."""
@@ -83,15 +83,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _run(options: argparse.Namespace) -> int:
     try:
         programs = list(_programs(options))
-        measure = Address.parse(options.against)
-        version = announced_version(measure)
+        reference = Address.parse(options.against)
+        version = announced_version(reference)
         with _target(options.target, version) as target:
-            return _compare(options, programs, version, measure, Address.parse(target))
+            return _compare(options, programs, version, reference, Address.parse(target))
     except CannotConnect as error:
         print(f"minibroker: cannot connect: {error}", file=sys.stderr)
     except (OSError, ValueError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
-    return WRONG
+    return EXIT_ERROR
 
 
 def _programs(options: argparse.Namespace) -> Iterator[Program]:
@@ -133,10 +133,10 @@ def _compare(
             if outcome.difference is not None:
                 _report(outcome, version, options.save)
             _progress(counts, len(programs))
-            if counts[DIFFERENT] >= MOST_DIFFERENCES:
+            if counts[DIFFERENT] >= MAX_DIFFERENCES:
                 break
     print(_summary(counts))
-    return DIFFERS if counts[DIFFERENT] else SAME
+    return EXIT_DIFFERENT if counts[DIFFERENT] else EXIT_SAME
 
 
 def _report(outcome: Outcome, version: str, directory: str | None) -> None:

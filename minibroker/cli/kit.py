@@ -19,10 +19,10 @@ from ..testing import TestBroker
 from ..testing.control import BorrowedServer, Endpoint, HttpError, Target, serve_control
 from ..testing.waiting.heartbeats import keep_beating
 
-MARK = "minibroker-test.json"
+MARKER_FILE = "minibroker-test.json"
 
 
-class KitData:
+class DataDirectoryMarker:
     """The file that marks a data directory as disposable and stores the test clock's time.
 
     A test may delete everything in the broker and runs on its own clock. A non-empty directory
@@ -30,11 +30,11 @@ class KitData:
     """
 
     def __init__(self, directory: str) -> None:
-        self._mark = Path(directory) / MARK
+        self._path = Path(directory) / MARKER_FILE
         self.time: int | None = None
         """The clock's time at the end of the previous run, in milliseconds since the epoch."""
         try:
-            self.time = _time(self._mark.read_text(encoding="utf-8"))
+            self.time = _parse_time(self._path.read_text(encoding="utf-8"))
         except FileNotFoundError:
             if Path(directory).is_dir() and any(Path(directory).iterdir()):
                 raise OptionError(
@@ -46,16 +46,16 @@ class KitData:
                 f"--data {directory} cannot be used: {error.strerror or error}"
             ) from None
 
-    def keep(self, time: int) -> None:
+    def save_time(self, time: int) -> None:
         """Write the clock's current time to the marker file atomically. Raises `OSError`."""
-        early = self._mark.with_name(f"{MARK}.{os.getpid()}")
-        early.write_text(json.dumps({"now": time}) + "\n", encoding="utf-8")
-        early.replace(self._mark)
+        temporary = self._path.with_name(f"{MARKER_FILE}.{os.getpid()}")
+        temporary.write_text(json.dumps({"now": time}) + "\n", encoding="utf-8")
+        temporary.replace(self._path)
 
 
-def _time(said: str) -> int | None:
+def _parse_time(content: str) -> int | None:
     try:
-        time = json.loads(said)["now"]
+        time = json.loads(content)["now"]
     except (ValueError, KeyError, TypeError):
         return None
     return time if isinstance(time, int) else None
@@ -68,12 +68,12 @@ class BrokerUnderTest:
     any error that `TestBroker` raises.
     """
 
-    patience = 0.1
+    close_timeout = 0.1
     """Seconds that clients get to respond at shutdown; a test's clients are often gone or stuck."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self._values = values
-        self._data = None if values["data"] is None else KitData(values["data"])
+        self._data = None if values["data"] is None else DataDirectoryMarker(values["data"])
         clock = self._clock()
         self.broker = TestBroker(
             clock=clock,
@@ -82,7 +82,7 @@ class BrokerUnderTest:
             data=values["data"],
         )
         if self._data is not None:
-            self._data.keep(clock.now())
+            self._data.save_time(clock.now())
 
     def _clock(self) -> Clock:
         if self._values["clock"] == "system":
@@ -102,8 +102,8 @@ class BrokerUnderTest:
         borrowed = BorrowedServer(server)
         self.broker.hosted.append(borrowed)
         keep_beating(server)
-        moved = None if self._data is None else self._data.keep
-        target = Target(self.broker, borrowed, self._values["vhost"], moved)
+        on_clock_moved = None if self._data is None else self._data.save_time
+        target = Target(self.broker, borrowed, self._values["vhost"], on_clock_moved)
         host, port = self._values["control"]
         try:
             self._endpoint = serve_control(target, host, port)

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from ..management.application import Control  # needs an optional dependency
 
 DEFAULTS = {option.name: option.default for option in OPTIONS if option.name in LISTEN}
-HTTP_PORTS = {"management": 10_000, "metrics": 10_020}
+HTTP_PORT_OFFSETS = {"management": 10_000, "metrics": 10_020}
 """Offset of each HTTP port from the AMQP port, as in RabbitMQ: 15672 and 15692 for 5672."""
-LAST_PORT = 65_535
+MAX_PORT = 65_535
 logger = logging.getLogger("minibroker.serve")
 
 
@@ -30,7 +30,7 @@ class Listeners:
     """The listeners in the collected options. Raises `OptionError` if one is invalid."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
-        self.places = _places(values)
+        self.configs = _listener_configs(values)
         self._mqtt = values["mqtt"]
         self._contexts: list[tuple[ServerContext, Mapping[str, Any]]] = []
 
@@ -38,66 +38,68 @@ class Listeners:
         """Open every listener. Raises `OptionError` with the address and the reason
         if one fails.
         """
-        for place in self.places:
-            tls, host, port = self._context(place), place["host"], place["port"]
-            if place["unix"] is not None:
-                await _listen(server.listen_unix(place["unix"]), place["unix"], "path")
+        for config in self.configs:
+            tls, host, port = self._context(config), config["host"], config["port"]
+            if config["unix"] is not None:
+                await _listen(server.listen_unix(config["unix"]), config["unix"], "path")
             else:
-                other = "--port, or 0 for any free port"
-                await _listen(server.listen(host, port, tls=tls), f"{host}:{port}", other)
-            if place is self.places[0] and self._mqtt is not None:
+                alternative = "--port, or 0 for any free port"
+                await _listen(server.listen(host, port, tls=tls), f"{host}:{port}", alternative)
+            if config is self.configs[0] and self._mqtt is not None:
                 host, port = self._mqtt
-                other = "--mqtt, or 0 for any free port"
-                await _listen(server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", other)
+                alternative = "--mqtt, or 0 for any free port"
+                await _listen(
+                    server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", alternative
+                )
 
-    def _context(self, place: Mapping[str, Any]) -> ssl.SSLContext | None:
-        if place["tls-cert"] is None:
+    def _context(self, config: Mapping[str, Any]) -> ssl.SSLContext | None:
+        if config["tls-cert"] is None:
             for name in ("tls-key", "tls-ca"):
-                if place[name] is not None:
+                if config[name] is not None:
                     raise OptionError(f"--{name} requires --tls-cert")
             return None
         try:
             for name in ("tls-cert", "tls-key", "tls-ca"):
-                if place[name] is not None:
-                    readable(place[name], f"{name}:")
-            context = server_context(*_files(place))
+                if config[name] is not None:
+                    readable(config[name], f"{name}:")
+            context = server_context(*_tls_arguments(config))
         except OSError as error:
             raise OptionError(error.strerror) from None
         except ValueError as error:
             raise OptionError(str(error)) from None
-        self._contexts.append((context, place))
+        self._contexts.append((context, config))
         return context
 
     def reload(self) -> None:
         """Reload the TLS certificates. On an error, log it and keep the previous certificate."""
-        for context, place in self._contexts:
+        for context, config in self._contexts:
             try:
-                reload_context(context, *_files(place))
-                logger.info("reloaded certificate %s", place["tls-cert"])
+                reload_context(context, *_tls_arguments(config))
+                logger.info("reloaded certificate %s", config["tls-cert"])
             except ValueError as error:
                 logger.error("%s; keeping the previous certificate", error)  # noqa: TRY400 -- no traceback needed
 
 
-def _files(place: Mapping[str, Any]) -> tuple[str, str | None, str | None, bool]:
-    required = place["tls-verify"] == "required"
-    return place["tls-cert"], place["tls-key"], place["tls-ca"], required
+def _tls_arguments(config: Mapping[str, Any]) -> tuple[str, str | None, str | None, bool]:
+    required = config["tls-verify"] == "required"
+    return config["tls-cert"], config["tls-key"], config["tls-ca"], required
 
 
-def _places(values: Mapping[str, Any]) -> list[dict[str, Any]]:
+def _listener_configs(values: Mapping[str, Any]) -> list[dict[str, Any]]:
     own = {name: values[name] for name in LISTEN}
-    places = [{**own, "unix": None}]
+    configs = [{**own, "unix": None}]
     if own["unix"] is not None:
-        places.append({**DEFAULTS, "unix": own["unix"]})
+        configs.append({**DEFAULTS, "unix": own["unix"]})
     for table in values["listen"]:
         if "port" not in table and "unix" not in table:
             raise OptionError("[[listen]]: either port or unix is required")
         if "unix" in table and len(table) > 1:
             raise OptionError("[[listen]]: unix cannot be combined with other keys")
-        places.append({**DEFAULTS, **table})
-    return places
+        configs.append({**DEFAULTS, **table})
+    return configs
 
 
-async def _listen(listening: Awaitable[None], where: str, other: str) -> None:
+async def _listen(listening: Awaitable[None], address: str, alternative: str) -> None:
     """Await `listening`, converting a failure to `OptionError`.
 
     `alternative` names the setting that the error suggests changing if the address is in use.
@@ -105,11 +107,13 @@ async def _listen(listening: Awaitable[None], where: str, other: str) -> None:
     try:
         await listening
     except OSError as error:
-        taken = error.errno == errno.EADDRINUSE
-        hint = f" (another program is listening there; choose another {other})" if taken else ""
-        raise OptionError(f"cannot listen on {where}: {error.strerror or error}{hint}") from None
+        in_use = error.errno == errno.EADDRINUSE
+        hint = (
+            f" (another program is listening there; choose another {alternative})" if in_use else ""
+        )
+        raise OptionError(f"cannot listen on {address}: {error.strerror or error}{hint}") from None
     except UnicodeError:
-        raise OptionError(f"cannot listen on {where}: invalid host name") from None
+        raise OptionError(f"cannot listen on {address}: invalid host name") from None
 
 
 def open_http(
@@ -131,24 +135,24 @@ def open_http(
     Raises:
         OptionError: An explicitly configured endpoint cannot be started.
     """
-    urls: dict[str, str | None] = dict.fromkeys(HTTP_PORTS)
+    urls: dict[str, str | None] = dict.fromkeys(HTTP_PORT_OFFSETS)
     if values["no-management"]:
         return urls
     api = partial(serve, control=control, prefix=values["management-prefix"] or "")
     for name, start in (("management", api), ("metrics", serve_metrics)):
-        beside = values["port"] + HTTP_PORTS[name]
-        default_port = beside if values["port"] and beside <= LAST_PORT else 0
+        offset_port = values["port"] + HTTP_PORT_OFFSETS[name]
+        default_port = offset_port if values["port"] and offset_port <= MAX_PORT else 0
         host, port = values[name] or (values["host"], default_port)
         try:
             urls[name] = start(broker, host, port).url
         except (ImportError, OSError) as error:
             reason = error.strerror if isinstance(error, OSError) else error
-            why = f"--{name} {host}:{port}: {reason}"
+            message = f"--{name} {host}:{port}: {reason}"
             if values[name] is not None:
-                raise OptionError(why) from None
+                raise OptionError(message) from None
             logger.info(
                 "%s endpoint not started: %s",
                 name,
-                error if isinstance(error, ImportError) else why,
+                error if isinstance(error, ImportError) else message,
             )
     return urls

@@ -23,7 +23,7 @@ from . import count
 
 Command: TypeAlias = Callable[[FileSystem, argparse.Namespace], int]
 
-FINE, BAD, UNREADABLE = 0, 1, 2
+EXIT_OK, EXIT_CORRUPT, EXIT_UNREADABLE = 0, 1, 2
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -82,12 +82,12 @@ def _run(command: Command, options: argparse.Namespace) -> int:
     except BrokenPipeError:
         raise
     except (NotALog, LogLocked, LogVersionUnknown) as error:
-        return _say(f"{error}", UNREADABLE)
+        return _fail(f"{error}", EXIT_UNREADABLE)
     except OSError as error:
-        return _say(f"{options.directory} cannot be read: {error}", UNREADABLE)
+        return _fail(f"{options.directory} cannot be read: {error}", EXIT_UNREADABLE)
 
 
-def _say(text: str, status: int) -> int:
+def _fail(text: str, status: int) -> int:
     print(f"minibroker: {text}", file=sys.stderr)
     return status
 
@@ -97,15 +97,15 @@ def _check(files: FileSystem, options: argparse.Namespace) -> int:
     for line in (*report.problems, *report.summary()):
         print(line)
     print(f"{options.directory} is {'corrupt' if report.problems else 'intact'}")
-    return BAD if report.problems else FINE
+    return EXIT_CORRUPT if report.problems else EXIT_OK
 
 
 def _dump(files: FileSystem, options: argparse.Namespace) -> int:
-    status = FINE
-    for shown in dump(files, everything=options.all, body_bytes=options.body_bytes):
-        print(json.dumps(shown, ensure_ascii=sys.stdout.encoding not in {None, "utf-8"}))
-        if "damaged" in shown:
-            status = BAD
+    status = EXIT_OK
+    for record in dump(files, everything=options.all, body_bytes=options.body_bytes):
+        print(json.dumps(record, ensure_ascii=sys.stdout.encoding not in {None, "utf-8"}))
+        if "damaged" in record:
+            status = EXIT_CORRUPT
     return status
 
 
@@ -116,14 +116,14 @@ def _repair(files: FileSystem, options: argparse.Namespace) -> int:
     except LogVersionUnknown:
         raise
     except (LogError, OSError) as error:
-        return _say(f"{options.directory} could not be repaired: {error}", BAD)
+        return _fail(f"{options.directory} could not be repaired: {error}", EXIT_CORRUPT)
     if not done.problems:
         print(f"{options.directory} is intact: nothing to repair")
-        return FINE
+        return EXIT_OK
     for line in done.lines():
         print(line)
     if options.dry_run:
         print(f"nothing was changed; a repair would back up the original log to {archive.name}")
     else:
         print(f"{options.directory} was repaired; the original log is backed up in {archive.name}")
-    return FINE
+    return EXIT_OK

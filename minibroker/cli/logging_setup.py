@@ -7,29 +7,31 @@ import logging
 import sys
 from datetime import UTC, datetime
 
-TEXT = "%(asctime)s %(levelname)-7s %(message)s"
+TEXT_FORMAT = "%(asctime)s %(levelname)-7s %(message)s"
 
 
 class _JsonFormatter(logging.Formatter):
     """Formats a record as one line of JSON: time, level, logger, message and the event's fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        shown: dict[str, object] = {
+        entry: dict[str, object] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),
         }
-        shown.update(getattr(record, "fields", {}))
+        entry.update(getattr(record, "fields", {}))
         if record.exc_info:
-            shown["traceback"] = self.formatException(record.exc_info)
-        return json.dumps(shown, ensure_ascii=False, default=repr)
+            entry["traceback"] = self.formatException(record.exc_info)
+        return json.dumps(entry, ensure_ascii=False, default=repr)
 
 
-def set_up(level: str, form: str) -> None:
+def set_up(level: str, log_format: str) -> None:
     """Send log records of at least `level` to standard error, formatted as "text" or "json"."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_JsonFormatter() if form == "json" else logging.Formatter(TEXT))
+    handler.setFormatter(
+        _JsonFormatter() if log_format == "json" else logging.Formatter(TEXT_FORMAT)
+    )
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())

@@ -14,16 +14,16 @@ from typing import Any
 from ..common.advice import meant, nearest
 from ..common.userfiles import expanded, read_text
 from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
-from .rabbitmq_conf import SAME, Configuration, read_configuration
+from .rabbitmq_conf import EQUIVALENT_SETTINGS, Configuration, read_configuration
 
 PREFIX = "MINIBROKER_"
 TABLES = {"listen": LISTEN, "users": USER}
 """The arrays of tables that the configuration file may contain, with their valid keys."""
 KNOWN = {option.name: option for option in OPTIONS}
-IN_BOTH = (*SAME, "handshake_timeout", "loopback_users", "max_connections")
-OURS_ALONE = {*KNOWN, *TABLES} - {key.replace("_", "-") for key in IN_BOTH}
+SHARED_KEYS = (*EQUIVALENT_SETTINGS, "handshake_timeout", "loopback_users", "max_connections")
+MINIBROKER_ONLY_KEYS = {*KNOWN, *TABLES} - {key.replace("_", "-") for key in SHARED_KEYS}
 """Keys that never appear in a `rabbitmq.conf`, and so identify a file as MiniBroker's TOML."""
-_OTHERS = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
+_IGNORED_VARIABLES = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
 """Variables that Kubernetes sets for a service named `minibroker`, and our own non-option ones."""
 
 
@@ -44,11 +44,11 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         OptionError: A key or value is invalid, or the file cannot be read.
     """
     config = given.get("config") or environment.get(f"{PREFIX}CONFIG")
-    of_rabbitmq, content = _read(config, environment)
+    rabbitmq_config, content = _read(config, environment)
     tables = {
         name: [
             _table(each, name, str(config))
-            for source in (content, of_rabbitmq.settings)
+            for source in (content, rabbitmq_config.settings)
             for each in _tables(source.pop(name, []), name)
         ]
         for name in TABLES
@@ -58,19 +58,21 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
             hint = meant(key, KNOWN) or "; see `minibroker serve --help`"
             raise OptionError(f"{config}: unknown option {key!r}{hint}")
     # The raw value of each option and its origin. Later sources override earlier ones.
-    said = {name: (value, f"{config}: {name}") for name, value in content.items()}
-    said |= {name: (of_rabbitmq.settings[name], at) for name, at in of_rabbitmq.places.items()}
+    raw = {name: (value, f"{config}: {name}") for name, value in content.items()}
+    raw |= {
+        name: (rabbitmq_config.settings[name], at) for name, at in rabbitmq_config.locations.items()
+    }
     for option in OPTIONS:
         variable = PREFIX + option.key.upper()
         if given.get(option.key) is not None:
-            said[option.name] = given[option.key], f"--{option.name}"
+            raw[option.name] = given[option.key], f"--{option.name}"
         elif environment.get(variable):
-            said[option.name] = _split(option, environment[variable]), variable
-    values = {name: _value(KNOWN[name], *said[name]) for name in KNOWN if name in said}
+            raw[option.name] = _split(option, environment[variable]), variable
+    values = {name: _value(KNOWN[name], *raw[name]) for name in KNOWN if name in raw}
     defaults: dict[str, Any] = {each.name: [] if each.several else each.default for each in OPTIONS}
     if values.get("test"):
         defaults |= {each.name: each.in_tests for each in OPTIONS if each.in_tests is not None}
-    return defaults | values | tables | {"notes": of_rabbitmq.notes}
+    return defaults | values | tables | {"notes": rabbitmq_config.notes}
 
 
 def _read(
@@ -78,14 +80,14 @@ def _read(
 ) -> tuple[Configuration, dict[str, Any]]:
     """Return the RabbitMQ-style settings (from files and the environment) and the TOML content."""
     try:
-        if config and _is_of_rabbitmq(expanded(config)):
+        if config and _is_rabbitmq_config(expanded(config)):
             return read_configuration(expanded(config), environment), {}
         return read_configuration(None, environment), _toml(config) if config else {}
     except OSError as error:
         raise OptionError(f"{config} cannot be read: {error.strerror or error}") from None
 
 
-def _is_of_rabbitmq(path: str) -> bool:
+def _is_rabbitmq_config(path: str) -> bool:
     """Return whether `path` is a RabbitMQ configuration.
 
     A directory always is. A `.conf` file is, unless it is TOML with a key that only MiniBroker has.
@@ -96,7 +98,7 @@ def _is_of_rabbitmq(path: str) -> bool:
         keys = [key for key, value in _toml(path).items() if not isinstance(value, dict)]
     except OptionError:
         return True
-    return OURS_ALONE.isdisjoint(keys)
+    return MINIBROKER_ONLY_KEYS.isdisjoint(keys)
 
 
 def _split(option: Option, text: str) -> str | list[str]:
@@ -109,10 +111,10 @@ def _split(option: Option, text: str) -> str | list[str]:
     return [each.strip() for each in text.split(",") if each.strip()]
 
 
-def _value(option: Option, said: object, where: str) -> Any:
+def _value(option: Option, raw: object, where: str) -> Any:
     if not option.several:
-        return _parsed(option, said, where)
-    return [_parsed(option, each, where) for each in (said if isinstance(said, list) else [said])]
+        return _parsed(option, raw, where)
+    return [_parsed(option, each, where) for each in (raw if isinstance(raw, list) else [raw])]
 
 
 def _parsed(option: Option, value: object, where: str) -> Any:
@@ -137,13 +139,13 @@ def _toml(path: str) -> dict[str, Any]:
 
 def _with_dashes(table: dict[str, Any], where: str) -> dict[str, Any]:
     """Return the table with `_` in its keys replaced by `-`; the file may use either."""
-    made: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     for key, value in table.items():
         name = key.replace("_", "-")
-        if name in made:
+        if name in result:
             raise OptionError(f"{where}: {name!r} is set twice, once with - and once with _")
-        made[name] = value
-    return made
+        result[name] = value
+    return result
 
 
 def _tables(tables: object, name: str) -> list[dict[str, Any]]:
@@ -154,25 +156,25 @@ def _tables(tables: object, name: str) -> list[dict[str, Any]]:
 
 def _table(table: dict[str, Any], name: str, config: str) -> dict[str, Any]:
     keys = TABLES[name]
-    made: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     for key, value in _with_dashes(table, f"{config}: [[{name}]]").items():
         if key not in keys:
             raise OptionError(
                 f"{config}: unknown key {key!r} in [[{name}]]; valid keys are {', '.join(keys)}"
             )
         where = f"{config}: [[{name}]] {key}"
-        made[key] = _parsed(KNOWN[key], value, where) if key in KNOWN else value
-    return made
+        result[key] = _parsed(KNOWN[key], value, where) if key in KNOWN else value
+    return result
 
 
-def unread(environment: Mapping[str, str]) -> list[str]:
+def unknown_variable_warnings(environment: Mapping[str, str]) -> list[str]:
     """Return a warning for each `MINIBROKER_*` environment variable that is not an option."""
     known = ["CONFIG", *(option.key.upper() for option in OPTIONS)]
     found = [name.removeprefix(PREFIX) for name in sorted(environment) if name.startswith(PREFIX)]
-    told = []
+    warnings = []
     for name in found:
-        if name not in known and not _OTHERS.match(name):
+        if name not in known and not _IGNORED_VARIABLES.match(name):
             like = nearest(name, known)
             hint = "" if like is None else f"; did you mean {PREFIX}{like}?"
-            told.append(f"ignoring unknown environment variable {PREFIX}{name}{hint}")
-    return told
+            warnings.append(f"ignoring unknown environment variable {PREFIX}{name}{hint}")
+    return warnings

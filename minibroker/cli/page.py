@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ..management.hosted_app import HostedApp
 from .processes import stopped_by_signals
-from .remote.api import DEFAULT, Api, Unreachable
+from .remote.api import DEFAULT_URL, Api, Unreachable
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette
@@ -23,7 +23,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--url",
         metavar="URL",
-        help=f"the broker's HTTP API, as http://user:password@host:15672 (default: {DEFAULT})",
+        help=f"the broker's HTTP API, as http://user:password@host:15672 (default: {DEFAULT_URL})",
     )
     parser.add_argument(
         "--port", type=int, default=0, help="port for the web UI (default: any free port)"
@@ -36,7 +36,7 @@ def _run(options: argparse.Namespace) -> int:
         if not 0 <= options.port <= 65_535:
             raise ValueError(f"--port {options.port}: must be between 0 and 65535")
         api = Api(options.url)
-        hosted = HostedApp(lambda: _application(api), _tell, "127.0.0.1", options.port)
+        hosted = HostedApp(lambda: _application(api), _print_error, "127.0.0.1", options.port)
     except (ImportError, OSError, ValueError) as error:
         print(f"minibroker page: {error}", file=sys.stderr)
         return 2
@@ -53,5 +53,5 @@ def _application(api: Api) -> Starlette:
     return make(api.send, Unreachable)
 
 
-def _tell(what: str, error: BaseException) -> None:
-    print(f"minibroker page: {what}: {error}", file=sys.stderr)
+def _print_error(action: str, error: BaseException) -> None:
+    print(f"minibroker page: {action}: {error}", file=sys.stderr)

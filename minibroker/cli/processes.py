@@ -18,7 +18,7 @@ from ..server.settings import OptionError
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 SIGHUP: signal.Signals | None = getattr(signal, "SIGHUP", None)
 """The signal that requests a reload; `None` on Windows, which does not have it."""
-SLEEP = 0.1
+SLEEP_INTERVAL = 0.1
 """Seconds per sleep: a signal does not interrupt a sleep, and may arrive just before one starts."""
 
 
@@ -44,7 +44,7 @@ class StopFlag:
         """Wait at most `timeout` seconds for the flag, and return whether it is set."""
         end = time.monotonic() + timeout
         while not self._is_set and (left := end - time.monotonic()) > 0:
-            time.sleep(min(left, SLEEP))
+            time.sleep(min(left, SLEEP_INTERVAL))
         return self._is_set
 
 
@@ -58,11 +58,11 @@ def stopped_by_signals(status: int) -> Iterator[StopFlag]:
             os._exit(status)
         stopping.set()
 
-    before = {number: signal.signal(number, stop) for number in STOP_SIGNALS}
+    previous = {number: signal.signal(number, stop) for number in STOP_SIGNALS}
     try:
         yield stopping
     finally:
-        for number, handler in before.items():
+        for number, handler in previous.items():
             signal.signal(number, handler)
 
 
@@ -76,7 +76,7 @@ def on_signal(
         signal.signal(number, lambda *_: loop.call_soon_threadsafe(callback))
 
 
-def forget_signal(loop: asyncio.AbstractEventLoop, number: signal.Signals) -> None:
+def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: signal.Signals) -> None:
     """Remove the event loop's handler for a signal. The caller installs the replacement."""
     with suppress(NotImplementedError):
         loop.remove_signal_handler(number)
@@ -168,7 +168,7 @@ class ReadyFile:
 
     def __init__(self, path: str) -> None:
         self.path = Path(path)
-        self._said: str | None = None
+        self._content: str | None = None
         if not self.path.parent.is_dir():
             raise OptionError(f"--ready-file {path}: directory {self.path.parent} does not exist")
         if self.path.is_dir():
@@ -176,29 +176,29 @@ class ReadyFile:
         try:
             self.path.unlink(missing_ok=True)
         except OSError as error:
-            raise self._cannot(error) from None
+            raise self._write_error(error) from None
 
     def write(self, content: Mapping[str, object]) -> None:
         """Replace the file's content atomically. Raises `OptionError` if it cannot be written."""
-        said = json.dumps(content) + "\n"
+        text = json.dumps(content) + "\n"
         # `tempfile` would create a file that only its owner (possibly root in a container) can
         # read.
-        early = self.path.with_name(f".{self.path.name}.{os.getpid()}")
+        temporary = self.path.with_name(f".{self.path.name}.{os.getpid()}")
         try:
-            with early.open("x", encoding="utf-8") as file:
-                file.write(said)
-            early.replace(self.path)
+            with temporary.open("x", encoding="utf-8") as file:
+                file.write(text)
+            temporary.replace(self.path)
         except OSError as error:
             with suppress(OSError):
-                early.unlink(missing_ok=True)
-            raise self._cannot(error) from None
-        self._said = said
+                temporary.unlink(missing_ok=True)
+            raise self._write_error(error) from None
+        self._content = text
 
     def remove(self) -> None:
         """Delete the file, unless another process has overwritten it in the meantime."""
         with suppress(OSError, UnicodeDecodeError):
-            if self._said is not None and self.path.read_text(encoding="utf-8") == self._said:
+            if self._content is not None and self.path.read_text(encoding="utf-8") == self._content:
                 self.path.unlink()
 
-    def _cannot(self, error: OSError) -> OptionError:
+    def _write_error(self, error: OSError) -> OptionError:
         return OptionError(f"--ready-file {self.path} cannot be written: {error.strerror or error}")

@@ -17,7 +17,7 @@ from ..management.process import machine_memory
 from ..management.to_json import VERBS
 from ..server.settings import OptionError
 
-SAME = {
+EQUIVALENT_SETTINGS = {
     "channel_max": "channel-max",
     "consumer_timeout": "consumer-timeout",
     "default_queue_type": "default-queue-type",
@@ -39,11 +39,11 @@ VARIABLES = {
     "RABBITMQ_DEFAULT_VHOST": "default_vhost",
 }
 """Environment variables, and the keys that they override."""
-AS_IT_IS = re.compile(r"definitions\.(import_backend|skip_if_unchanged)|log\.console")
+ALWAYS_IN_EFFECT = re.compile(r"definitions\.(import_backend|skip_if_unchanged)|log\.console")
 """Keys that are ignored without a warning, because MiniBroker always behaves that way."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 LINE = re.compile(r"""\s*([\w.$-]+)\s*=\s*(?:'([^']*)'|([^#]*?))\s*(?:#.*)?""")
-NAMED = re.compile(r"\$\(\s*([^()]+?)\s*\)")
+REFERENCE = re.compile(r"\$\(\s*([^()]+?)\s*\)")
 """`$(NAME)` in a value: a reference to another key or to an environment variable."""
 
 Line: TypeAlias = tuple[str, str, str]
@@ -73,7 +73,7 @@ def read_configuration(path: str | None, environment: Mapping[str, str]) -> Conf
         lines += [line for file in files for line in _lines(file)]
         values = {key: value for key, value, _ in lines}
         last = {key: place for key, _, place in lines}
-        lines = [(key, _filled(key, values, environment, at), at) for key, at in last.items()]
+        lines = [(key, _interpolated(key, values, environment, at), at) for key, at in last.items()]
         advanced = folder / "advanced.config"
     for variable, key in VARIABLES.items():
         if environment.get(variable):
@@ -103,19 +103,21 @@ def _lines(file: Path) -> Iterator[Line]:
         yield key, value, f"{file}, line {number}: {key}"
 
 
-def _filled(key: str, values: dict[str, str], environment: Mapping[str, str], place: str) -> str:
+def _interpolated(
+    key: str, values: dict[str, str], environment: Mapping[str, str], place: str
+) -> str:
     """Return a key's value with each `$(NAME)` substituted. Raises `OptionError`."""
 
     def meant(match: re.Match[str]) -> str:
         # Exclude the key itself to prevent cycles.
         others = {name: value for name, value in values.items() if name != key}
         if match[1] in others:
-            return _filled(match[1], others, environment, place)
+            return _interpolated(match[1], others, environment, place)
         if match[1] not in environment:
             raise OptionError(f"{place}: {match[0]} is not set")
         return environment[match[1]]
 
-    return NAMED.sub(meant, values[key])
+    return REFERENCE.sub(meant, values[key])
 
 
 class Configuration:
@@ -129,29 +131,29 @@ class Configuration:
         self._lines = {key: place for key, _, place in lines}
         self.settings: dict[str, Any] = {}
         """The settings, in the structure of MiniBroker's TOML file."""
-        self.places: dict[str, str] = {}
+        self.locations: dict[str, str] = {}
         """The file, line and key that each setting came from, for error messages."""
-        for key, name in SAME.items():
-            self._move(key, name)
+        for key, name in EQUIVALENT_SETTINGS.items():
+            self._translate(key, name)
         for key in ("vm_memory_high_watermark", "vm_memory_high_watermark.relative"):
-            self._move(key, "memory-limit", _share_of_memory)
+            self._translate(key, "memory-limit", _share_of_memory)
         for key in ("log.level", "log.default.level", "log.console.level"):
-            self._move(key, "log-level", lambda level: LEVELS.get(level, level))
-        self._move("loopback_users", "loopback-users")
+            self._translate(key, "log-level", lambda level: LEVELS.get(level, level))
+        self._translate("loopback_users", "loopback-users")
         self._loopback_users()
         self._address("management", "management", "15672")
         self._address("prometheus", "metrics", "15692")
         self._mqtt()
         self._default_user()
         self._listeners()
-        unknown = [key for key in self._values if not AS_IT_IS.fullmatch(key)]
+        unknown = [key for key in self._values if not ALWAYS_IN_EFFECT.fullmatch(key)]
         self.notes = [f"{self._lines[key]} is not supported and has no effect" for key in unknown]
         """Warnings about the unsupported keys."""
 
     def _take(self, key: str) -> str | None:
         return self._values.pop(key, None)
 
-    def _is(self, key: str, yes: str = "true", no: str = "false") -> bool:
+    def _take_flag(self, key: str, yes: str = "true", no: str = "false") -> bool:
         """Consume a key whose value must be `yes` or `no`, and return whether it is `yes`."""
         value = self._values.pop(key, no).lower()
         if value not in {yes, no}:
@@ -163,9 +165,9 @@ class Configuration:
 
     def _set(self, key: str, name: str, value: object) -> None:
         self.settings[name] = value
-        self.places[name] = self._lines[key]
+        self.locations[name] = self._lines[key]
 
-    def _move(self, key: str, name: str, change: Callable[[str], str] = str) -> None:
+    def _translate(self, key: str, name: str, change: Callable[[str], str] = str) -> None:
         if key in self._values:
             value = self._values.pop(key)
             try:
@@ -184,8 +186,8 @@ class Configuration:
     def _loopback_users(self) -> None:
         """Collect the `loopback_users.*` names, which include `guest` unless it is set to false."""
         keys = self._keys("loopback_users.")
-        said = {key.partition(".")[2]: self._is(key) for key in keys}
-        names = [name for name, is_one in ({"guest": True} | said).items() if is_one]
+        flags = {key.partition(".")[2]: self._take_flag(key) for key in keys}
+        names = [name for name, is_one in ({"guest": True} | flags).items() if is_one]
         if keys:
             self._set(keys[0], "loopback-users", ",".join(names) or "none")
 
@@ -193,13 +195,15 @@ class Configuration:
         """Use the first MQTT listener. Only one is supported, so any further ones get a warning."""
         if self._values.get("mqtt.listeners.tcp") == "none":
             del self._values["mqtt.listeners.tcp"]
-        if first := next(self._places("mqtt.listeners.tcp."), None):
+        if first := next(self._take_listeners("mqtt.listeners.tcp."), None):
             key, place = first
             self._set(key, "mqtt", f"{_bracketed(place['host'])}:{place['port']}")
 
     def _default_user(self) -> None:
         name, password = self._take("default_user"), self._take("default_pass")
-        tags = {key.rpartition(".")[2]: self._is(key) for key in self._keys("default_user_tags.")}
+        tags = {
+            key.rpartition(".")[2]: self._take_flag(key) for key in self._keys("default_user_tags.")
+        }
         verbs = {verb: self._take(f"default_permissions.{verb}") for verb in VERBS}
         verbs = {verb: pattern for verb, pattern in verbs.items() if pattern is not None}
         user: dict[str, Any] = {"name": name or "guest", "password": password or "guest"}
@@ -215,8 +219,10 @@ class Configuration:
         tls = self._tls()
         if "tls-cert" not in tls and (keys := self._keys("listeners.ssl.")):
             raise OptionError(f"{self._lines[keys[0]]}: ssl_options.certfile is missing")
-        plain = list(self._places("listeners.tcp."))
-        places = plain + [(key, place | tls) for key, place in self._places("listeners.ssl.")]
+        plain = list(self._take_listeners("listeners.tcp."))
+        places = plain + [
+            (key, place | tls) for key, place in self._take_listeners("listeners.ssl.")
+        ]
         if (plain or self._take("listeners.tcp") == "none") and places:
             key, first = places.pop(0)
             for name, value in first.items():
@@ -224,7 +230,7 @@ class Configuration:
         if places:
             self.settings["listen"] = [place for _, place in places]
 
-    def _places(self, prefix: str) -> Iterator[tuple[str, dict[str, str]]]:
+    def _take_listeners(self, prefix: str) -> Iterator[tuple[str, dict[str, str]]]:
         """Consume the keys with this prefix lazily, yielding each with its host and port."""
         for key in self._keys(prefix):
             host, _, port = self._values.pop(key).rpartition(":")
@@ -236,8 +242,8 @@ class Configuration:
             "tls-key": self._take("ssl_options.keyfile"),
             "tls-ca": self._take("ssl_options.cacertfile"),
         }
-        required = self._is("ssl_options.fail_if_no_peer_cert")
-        if self._is("ssl_options.verify", "verify_peer", "verify_none"):
+        required = self._take_flag("ssl_options.fail_if_no_peer_cert")
+        if self._take_flag("ssl_options.verify", "verify_peer", "verify_none"):
             found["tls-verify"] = "required" if required else "optional"
         else:
             found["tls-ca"] = None
@@ -250,9 +256,9 @@ def _bracketed(host: str) -> str:
 
 def _share_of_memory(text: str) -> str:
     """Convert a fraction of this machine's memory to bytes."""
-    whole = machine_memory()
-    if not whole:
+    total = machine_memory()
+    if not total:
         raise ValueError(
             "cannot determine the machine's memory size; use vm_memory_high_watermark.absolute"
         )
-    return f"{float(text) * whole:.0f}"
+    return f"{float(text) * total:.0f}"

@@ -20,9 +20,9 @@ from ..recording import Event, Header, ProxySettings, RecordingProxy, TraceWrite
 from . import logging_setup
 from .processes import on_signal
 
-LOOPBACK = "127.0.0.1:0"
+DEFAULT_LISTEN = "127.0.0.1:0"
 """The default address: any free port on loopback."""
-STOPPED, FAILED, WRONG = 0, 1, 2
+EXIT_OK, EXIT_FAILED, EXIT_ERROR = 0, 1, 2
 logger = logging.getLogger("minibroker.record")
 _DESCRIPTION = (
     "Run a proxy in front of a broker and record its traffic in a trace file: the clients' "
@@ -50,8 +50,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     add("--overwrite", action="store_true", help="overwrite an existing trace file")
     add(
-        "--listen", default=LOOPBACK, metavar="HOST:PORT",
-        help=f"address for clients to connect to, without TLS (default: {LOOPBACK}, any free port)",
+        "--listen", default=DEFAULT_LISTEN, metavar="HOST:PORT",
+        help=f"address for clients to connect to, without TLS (default: {DEFAULT_LISTEN}, any free port)",
     )  # fmt: skip
     add(
         "--upstream-ca", type=expanded, metavar="FILE",
@@ -71,7 +71,7 @@ def run_record(options: argparse.Namespace) -> int:
         return asyncio.run(_record(options))
     except (OSError, ValueError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
-        return WRONG
+        return EXIT_ERROR
 
 
 async def _record(options: argparse.Namespace) -> int:
@@ -87,8 +87,8 @@ async def _record(options: argparse.Namespace) -> int:
     try:
         await proxy.start()
     except OSError as error:
-        why = error.strerror or error
-        raise ValueError(f"--listen: cannot listen on {options.listen}: {why}") from None
+        reason = error.strerror or error
+        raise ValueError(f"--listen: cannot listen on {options.listen}: {reason}") from None
     try:
         # No client has been accepted yet, because the event loop has not run since `start`.
         recording.writer = _writer(options, proxy.upstream.url)
@@ -99,7 +99,7 @@ async def _record(options: argparse.Namespace) -> int:
         await proxy.close()
         recording.close()
     logger.info("recorded %d events", recording.events)
-    return FAILED if recording.failed else STOPPED
+    return EXIT_FAILED if recording.failed else EXIT_OK
 
 
 def _writer(options: argparse.Namespace, upstream: str) -> TraceWriter:
@@ -111,10 +111,10 @@ def _writer(options: argparse.Namespace, upstream: str) -> TraceWriter:
             redact=options.redact,
         )  # fmt: skip
     except FileExistsError:
-        why = f"{out} already exists; choose another name or pass --overwrite"
+        reason = f"{out} already exists; choose another name or pass --overwrite"
     except OSError as error:
-        why = f"{out} cannot be written: {error.strerror or error}"
-    raise ValueError(f"--out: {why}")
+        reason = f"{out} cannot be written: {error.strerror or error}"
+    raise ValueError(f"--out: {reason}")
 
 
 def _stopped_by_signals() -> asyncio.Event:
@@ -124,7 +124,7 @@ def _stopped_by_signals() -> asyncio.Event:
 
     def stop() -> None:
         if stopping.is_set():
-            os._exit(FAILED)
+            os._exit(EXIT_FAILED)
         stopping.set()
 
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -136,7 +136,7 @@ def _address(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65535:
         raise ValueError(
-            f"--listen: expected HOST:PORT, not {text!r}; use {LOOPBACK} for any free port"
+            f"--listen: expected HOST:PORT, not {text!r}; use {DEFAULT_LISTEN} for any free port"
         )
     return host.removeprefix("[").removesuffix("]"), int(port)
 

@@ -22,7 +22,7 @@ from . import count
 from .processes import stopped_by_signals
 from .replay_target import Counts, DeclarationFailed, Targets, is_built_in
 
-DONE, FAILED, WRONG = 0, 1, 2
+EXIT_OK, EXIT_FAILED, EXIT_ERROR = 0, 1, 2
 _DESCRIPTION = (
     "Republish the messages in a trace from `minibroker record` with their original timing, "
     "after declaring the recorded exchanges, queues and bindings. Only publishes are "
@@ -79,7 +79,7 @@ def _speed(text: str) -> float | None:
 
 
 @dataclass(slots=True)
-class Survey:
+class TraceSummary:
     """A summary of a trace, collected in a first pass before anything is published."""
 
     topology: Topology = field(default_factory=lambda: Topology(forget=False))
@@ -93,10 +93,10 @@ class Survey:
     """Connections whose recording ended early."""
 
     @classmethod
-    def of(cls, events: Iterable[Event], selection: Selection) -> Survey:
+    def of(cls, events: Iterable[Event], selection: Selection) -> TraceSummary:
         """Summarize all events. Errors raised by `events` propagate."""
         survey = cls()
-        left = survey._noting(events)
+        left = survey._scan(events)
         for message in publishes(left, selection):
             survey.messages += 1
             survey.vhosts.add(message.vhost)
@@ -105,7 +105,7 @@ class Survey:
             pass  # declarations may follow the last message
         return survey
 
-    def _noting(self, events: Iterable[Event]) -> Iterator[Event]:
+    def _scan(self, events: Iterable[Event]) -> Iterator[Event]:
         for event in events:
             self.topology.take(event)
             if isinstance(event, NotRecorded):
@@ -118,23 +118,23 @@ def run_replay(options: argparse.Namespace) -> int:
     selection = Selection(options.exchange, options.routing_key, options.count)
     try:
         trace = read_trace(options.trace)
-        survey = Survey.of(trace, selection)
-        for oddity in _oddities(trace, survey):
-            print(f"{trace.path}: {oddity}", file=sys.stderr)
+        survey = TraceSummary.of(trace, selection)
+        for warning in _warnings(trace, survey):
+            print(f"{trace.path}: {warning}", file=sys.stderr)
         _check(options, survey)
         if options.dry_run:
             if options.declare:
                 _show_topology(survey.topology)
             _show_messages(publishes(trace, selection))
-            return DONE
+            return EXIT_OK
         with Targets(options.to) as targets:
             return _replay(options, targets, survey, publishes(trace, selection))
     except (OSError, ValueError, MiniBrokerClientError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
-        return WRONG
+        return EXIT_ERROR
 
 
-def _oddities(trace: Trace, survey: Survey) -> Iterator[str]:
+def _warnings(trace: Trace, survey: TraceSummary) -> Iterator[str]:
     """Yield warnings about a truncated trace, recording gaps and conflicting declarations."""
     if trace.torn is not None:
         yield (
@@ -145,12 +145,12 @@ def _oddities(trace: Trace, survey: Survey) -> Iterator[str]:
         yield f"connection {gap.connection} was not recorded after {gap.at:.0f} ms: {gap.reason}"
     for event in survey.topology.changed:
         yield (
-            f"{_in_words(event)} was redeclared with different settings at {event.at:.0f} ms; "
+            f"{_describe(event)} was redeclared with different settings at {event.at:.0f} ms; "
             "using the first declaration"
         )
 
 
-def _check(options: argparse.Namespace, survey: Survey) -> None:
+def _check(options: argparse.Namespace, survey: TraceSummary) -> None:
     if options.to is None and not options.dry_run:
         raise ValueError(
             "--to is required: pass a broker URL, or use --dry-run to preview the replay"
@@ -164,7 +164,10 @@ def _check(options: argparse.Namespace, survey: Survey) -> None:
 
 
 def _replay(
-    options: argparse.Namespace, targets: Targets, survey: Survey, messages: Iterator[Published]
+    options: argparse.Namespace,
+    targets: Targets,
+    survey: TraceSummary,
+    messages: Iterator[Published],
 ) -> int:
     try:
         for vhost in sorted(survey.vhosts):
@@ -173,13 +176,13 @@ def _replay(
             targets.declare(survey.topology)
     except DeclarationFailed as error:
         print(f"minibroker: {error}; use --no-declare to skip the declarations", file=sys.stderr)
-        return FAILED
-    with stopped_by_signals(FAILED) as stopping:
+        return EXIT_FAILED
+    with stopped_by_signals(EXIT_FAILED) as stopping:
         counts = replay(messages, targets, options.speed, time.monotonic, stopping.wait)
     print(counts)
     if stopping.is_set():
         print(f"interrupted by a signal; {survey.messages} messages were selected", file=sys.stderr)
-    return DONE if counts.confirmed == survey.messages else FAILED
+    return EXIT_OK if counts.confirmed == survey.messages else EXIT_FAILED
 
 
 def replay(
@@ -196,10 +199,10 @@ def replay(
     try:
         for message in paced(messages, speed, now, wait):
             targets.publish(message)
-        targets.settle()
+        targets.wait_for_confirms()
     except (MiniBrokerClientError, OSError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
-        targets.lost()
+        targets.mark_lost()
     return targets.counts
 
 
@@ -210,9 +213,9 @@ def _show_topology(topology: Topology) -> None:
     for vhost, declared in topology.vhosts.items():
         for exchange in declared.exchanges.values():
             if not is_built_in(exchange):
-                print(f"declare {_in_words(exchange)} in virtual host {vhost!r}")
+                print(f"declare {_describe(exchange)} in virtual host {vhost!r}")
         for queue in declared.queues.values():
-            print(f"declare {_in_words(queue)} in virtual host {vhost!r}")
+            print(f"declare {_describe(queue)} in virtual host {vhost!r}")
         for bound in declared.bindings.values():
             print(
                 f"bind {'queue' if bound.to_queue else 'exchange'} {bound.destination!r} to "
@@ -229,7 +232,7 @@ def _show_messages(messages: Iterable[Published]) -> None:
         )
 
 
-def _in_words(event: ExchangeDeclared | QueueDeclared) -> str:
+def _describe(event: ExchangeDeclared | QueueDeclared) -> str:
     if isinstance(event, ExchangeDeclared):
         return f"exchange {event.exchange!r} of type {event.type}"
     return f"queue {event.queue!r}"

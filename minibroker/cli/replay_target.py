@@ -22,11 +22,11 @@ from ..recording.playback import VHostTopology
 from ..wire.amqp import spec
 from ..wire.properties import PSEUDO_QUEUE
 
-OUTSTANDING = 1000
+MAX_UNCONFIRMED = 1000
 """The maximum number of unconfirmed messages."""
-PATIENCE = 60.0
+CONFIRM_TIMEOUT = 60.0
 """Seconds to wait for confirms."""
-MOST_REASONS = 10
+MAX_REPORTED_REASONS = 10
 """The maximum number of distinct rejection reasons that are printed."""
 
 
@@ -34,7 +34,7 @@ class DeclarationFailed(Exception):
     """A declaration or binding failed. The message names the object and the reason."""
 
 
-class UnfitMessage(Exception):
+class UnencodableMessage(Exception):
     """The client cannot encode a message's properties."""
 
 
@@ -74,16 +74,16 @@ class Target:
         self.connection = connection.connect()
         self._counts = counts
         self._reasons: set[str] = set()
-        self._proven: set[str] = set()
+        self._accepting_exchanges: set[str] = set()
         """Exchanges that have accepted a message."""
         self.names: dict[str, str] = {}
         """Maps each server-named queue in the trace to its new name on the target broker."""
-        self._capable = connection.capabilities
+        self._capabilities = connection.capabilities
         self._channel = self._open_channel()
 
     def _open_channel(self) -> TransportChannel:
         channel = self.connection.link.channel(Listener(self._returned, lambda _: None))
-        if self._capable.confirms:
+        if self._capabilities.confirms:
             channel.call(spec.ConfirmSelect())
         return channel
 
@@ -95,43 +95,43 @@ class Target:
 
         Raises `MiniBrokerClientError` if the connection is lost.
         """
-        alone = event.exchange not in self._proven or _may_be_refused(event)
-        if alone:
-            self.settle(0)
+        isolated = event.exchange not in self._accepting_exchanges or _may_be_rejected(event)
+        if isolated:
+            self.wait_for_confirms(0)
         try:
             self._send(event)
-        except (ChannelException, UnfitMessage) as error:
+        except (ChannelException, UnencodableMessage) as error:
             # A channel error also loses every unconfirmed message.
-            with_it = self._channel.unconfirmed if isinstance(error, ChannelException) else 0
+            unconfirmed = self._channel.unconfirmed if isinstance(error, ChannelException) else 0
             self._counts.published += 1
-            self._refused(1 + with_it, event, error)
+            self._record_rejection(1 + unconfirmed, event, error)
             return
         self._counts.published += 1
-        if alone:
-            if self.settle(0, event):
-                self._proven.add(event.exchange)
-        elif self._channel.unconfirmed >= OUTSTANDING:
-            self.settle(OUTSTANDING // 2)
+        if isolated:
+            if self.wait_for_confirms(0, event):
+                self._accepting_exchanges.add(event.exchange)
+        elif self._channel.unconfirmed >= MAX_UNCONFIRMED:
+            self.wait_for_confirms(MAX_UNCONFIRMED // 2)
 
     def _send(self, event: Published) -> None:
-        key = event.routing_key if event.exchange else self._named(event.routing_key)
+        key = event.routing_key if event.exchange else self._queue_name(event.routing_key)
         values = event.properties.as_dict()
         if event.properties.reply_to is not None:
-            values["reply_to"] = self._named(event.properties.reply_to)
+            values["reply_to"] = self._queue_name(event.properties.reply_to)
         body = event.body if event.body is not None else bytes(event.size)
         channel = self._channel
-        mandatory = event.mandatory and self._capable.returns
+        mandatory = event.mandatory and self._capabilities.returns
         try:
             properties = channel.properties(values)
         # for example, a timestamp outside the range of datetime
         except (TypeError, ValueError, OSError) as error:
-            raise UnfitMessage(f"cannot encode the properties: {error}") from error
+            raise UnencodableMessage(f"cannot encode the properties: {error}") from error
         channel.publish(event.exchange, key, body, properties, mandatory)
 
-    def _named(self, queue: str) -> str:
+    def _queue_name(self, queue: str) -> str:
         return self.names.get(queue, queue)
 
-    def settle(self, outstanding: int, event: Published | None = None) -> bool:
+    def wait_for_confirms(self, outstanding: int, event: Published | None = None) -> bool:
         """Wait until at most `outstanding` messages are unconfirmed.
 
         Args:
@@ -145,29 +145,31 @@ class Target:
             MiniBrokerClientError: The connection was lost.
             TimeoutError: The confirms did not arrive in time.
         """
-        if not self._capable.confirms:
+        if not self._capabilities.confirms:
             return True
         try:
-            refused = self._channel.wait_for_confirms(outstanding, PATIENCE)
+            refused = self._channel.wait_for_confirms(outstanding, CONFIRM_TIMEOUT)
         except ChannelException as error:
-            self._refused(self._channel.unconfirmed, event, error)
+            self._record_rejection(self._channel.unconfirmed, event, error)
             return False
         if refused:
-            self._refused(len(refused), event, "nacked by the broker")
+            self._record_rejection(len(refused), event, "nacked by the broker")
         return not refused
 
-    def _refused(self, count: int, event: Published | None, why: Exception | str) -> None:
+    def _record_rejection(
+        self, count: int, event: Published | None, reason: Exception | str
+    ) -> None:
         self._counts.refused += count
         if self._channel.closed:
             self._channel = self._open_channel()
         about = "messages"
         if event is not None:
             about = f"exchange {event.exchange!r}, routing key {event.routing_key!r}"
-        if str(why) not in self._reasons and len(self._reasons) < MOST_REASONS:
-            self._reasons.add(str(why))
-            print(f"rejected: {about}: {why}", file=sys.stderr)
+        if str(reason) not in self._reasons and len(self._reasons) < MAX_REPORTED_REASONS:
+            self._reasons.add(str(reason))
+            print(f"rejected: {about}: {reason}", file=sys.stderr)
 
-    def lost(self) -> None:
+    def mark_lost(self) -> None:
         """Count all unconfirmed messages as lost."""
         self._counts.lost += self._channel.unconfirmed
 
@@ -201,21 +203,21 @@ class Target:
     def _bind(self, event: Bound) -> None:
         method: spec.QueueBind | spec.ExchangeBind
         if event.to_queue:
-            queue, key = self._named(event.destination), self._named(event.routing_key)
+            queue, key = self._queue_name(event.destination), self._queue_name(event.routing_key)
             method = spec.QueueBind(queue, event.source, key, arguments=event.arguments)
         else:
             ends = event.destination, event.source
             method = spec.ExchangeBind(*ends, event.routing_key, arguments=event.arguments)
         self._call(f"binding of {event.destination!r} to exchange {event.source!r}", method)
 
-    def _call(self, what: str, method: spec.MethodRecord) -> Any:
+    def _call(self, subject: str, method: spec.MethodRecord) -> Any:
         try:
             return self._channel.call(method)
         except MiniBrokerClientError as error:
-            raise DeclarationFailed(f"{what}: {error}") from error
+            raise DeclarationFailed(f"{subject}: {error}") from error
 
 
-def _may_be_refused(event: Published) -> bool:
+def _may_be_rejected(event: Published) -> bool:
     """Return whether a broker might reject the message because of its properties.
 
     RabbitMQ closes the channel for a user ID that differs from the connection's, a non-numeric
@@ -237,11 +239,11 @@ class Targets:
     def __init__(self, url: str) -> None:
         self.counts = Counts()
         self._url = url
-        self._by_vhost: dict[str, Target] = {}
+        self._by_trace_vhost: dict[str, Target] = {}
         """Targets by recorded virtual host. If the URL names a virtual host, all map
         to that one.
         """
-        self._by_place: dict[str, Target] = {}
+        self._by_broker_vhost: dict[str, Target] = {}
         """Targets by virtual host on the target broker."""
 
     def target(self, vhost: str) -> Target:
@@ -249,13 +251,13 @@ class Targets:
 
         Raises `MiniBrokerClientError`, `OSError` or `ValueError`.
         """
-        if vhost not in self._by_vhost:
+        if vhost not in self._by_trace_vhost:
             connection = Connection(self._url, virtual_host=vhost)
-            there = connection.parameters.virtual_host
-            if there not in self._by_place:
-                self._by_place[there] = Target(connection, self.counts)
-            self._by_vhost[vhost] = self._by_place[there]
-        return self._by_vhost[vhost]
+            broker_vhost = connection.parameters.virtual_host
+            if broker_vhost not in self._by_broker_vhost:
+                self._by_broker_vhost[broker_vhost] = Target(connection, self.counts)
+            self._by_trace_vhost[vhost] = self._by_broker_vhost[broker_vhost]
+        return self._by_trace_vhost[vhost]
 
     def declare(self, topology: Topology) -> None:
         """Declare the recorded topology of every virtual host. Raises `DeclarationFailed`."""
@@ -266,20 +268,20 @@ class Targets:
         """Publish a message in its virtual host. See `target` and `Target.publish` for errors."""
         self.target(message.vhost).publish(message)
 
-    def settle(self) -> None:
+    def wait_for_confirms(self) -> None:
         """Wait for all confirms on every connection. See `Target.wait_for_confirms` for errors."""
-        for target in self._by_place.values():
-            target.settle(0)
+        for target in self._by_broker_vhost.values():
+            target.wait_for_confirms(0)
 
-    def lost(self) -> None:
+    def mark_lost(self) -> None:
         """Count all unconfirmed messages as lost after a connection failure."""
-        for target in self._by_place.values():
-            target.lost()
+        for target in self._by_broker_vhost.values():
+            target.mark_lost()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for target in self._by_place.values():
+        for target in self._by_broker_vhost.values():
             with suppress(MiniBrokerClientError, OSError):
                 target.connection.close()

@@ -24,10 +24,10 @@ from ..server import Server
 from ..server.hosting import new_event_loop, tell_failures
 from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
 from . import logging_setup
-from .accounts import accounts_of, apply_accounts, log_earlier_users
+from .accounts import accounts_of, apply_accounts, log_stored_users
 from .listeners import Listeners, open_http
-from .options import collect, unread
-from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, forget_signal, on_signal
+from .options import collect, unknown_variable_warnings
+from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, on_signal, remove_signal_handler
 
 if TYPE_CHECKING:
     from .kit import BrokerUnderTest
@@ -86,7 +86,7 @@ def _run(options: argparse.Namespace) -> int:
         except ImportError as error:
             raise OptionError(f"--loop: {error}") from None
         logging_setup.set_up(values["log-level"], values["log-format"])
-        for text in [*unread(os.environ), *values["notes"]]:
+        for text in [*unknown_variable_warnings(os.environ), *values["notes"]]:
             logger.warning(text)
         return BrokerProcess(vars(options), values).run(loop)
     except OptionError as error:
@@ -113,10 +113,10 @@ def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
         broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)
     accounts = accounts_of(values)
     apply_accounts(broker, accounts)
-    log_earlier_users(broker, accounts, earlier_users, values["data"])
+    log_stored_users(broker, accounts, earlier_users, values["data"])
 
 
-def _spare_the_collector() -> None:
+def _tune_garbage_collector() -> None:
     """Make full garbage collections rare.
 
     Messages create no reference cycles, yet scanning a million of them takes 0.1 s. Cycles left by
@@ -147,7 +147,7 @@ class BrokerProcess:
         self._kit: BrokerUnderTest | None = None
         """The test broker, with `--test`."""
         self._stopping = asyncio.Event()
-        self._reload_asked = False
+        self._reload_pending = False
         """Whether SIGHUP arrived during startup, before a reload was possible."""
 
     def run(self, loop: asyncio.AbstractEventLoop) -> int:
@@ -156,7 +156,7 @@ class BrokerProcess:
         for number in STOP_SIGNALS:
             signal.signal(number, lambda *_: os._exit(0))
         if SIGHUP is not None:
-            signal.signal(SIGHUP, self._ask_reload)
+            signal.signal(SIGHUP, self._defer_reload)
         status = 0
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
             broker = self._open_broker()
@@ -188,11 +188,11 @@ class BrokerProcess:
                 f"{error}; stop the other broker first, or use a different --data directory"
             ) from None
         except LogCorrupt as error:
-            look = (
+            hint = (
                 f"run `minibroker log check {data}` for details and `minibroker log repair "
                 f"{data}` to repair it"
             )
-            raise OptionError(f"{data} is corrupt: {error}; {look}") from None
+            raise OptionError(f"{data} is corrupt: {error}; {hint}") from None
         except LogError as error:
             raise OptionError(f"{data}: {error}") from None
         except OSError as error:
@@ -208,7 +208,7 @@ class BrokerProcess:
             on_signal(loop, number, partial(self._signalled, number))
         if SIGHUP is not None:
             on_signal(loop, SIGHUP, partial(self._reload, broker))
-        if self._reload_asked:
+        if self._reload_pending:
             self._reload(broker)
         if self._parent is not None:
             self._parent.watch(loop, self._parent_ended)
@@ -217,7 +217,7 @@ class BrokerProcess:
             "control": None if control is None else control.url,
             **open_http(broker, self._values, None if kit is None else kit.control),
         }
-        _spare_the_collector()
+        _tune_garbage_collector()
         sys.setswitchinterval(SWITCH_INTERVAL)
         try:
             self._announce(server, broker, urls)
@@ -227,7 +227,7 @@ class BrokerProcess:
                 self._ready.remove()
             if control is not None:
                 control.close()
-        await server.close(CLOSE_TIMEOUT if kit is None else kit.patience)
+        await server.close(CLOSE_TIMEOUT if kit is None else kit.close_timeout)
 
     def _announce(self, server: Server, broker: Broker, urls: Mapping[str, str | None]) -> None:
         control, management = urls["control"], urls["management"]
@@ -243,7 +243,7 @@ class BrokerProcess:
                 "blocked": broker.blocked,
             }
             self._ready.write(content)
-            self._keep_ready(self._ready, broker, content)
+            self._refresh_ready_file(self._ready, broker, content)
         if control is not None:
             logger.info(
                 "test control endpoint on %s", control, extra={"fields": {"control": control}}
@@ -258,21 +258,25 @@ class BrokerProcess:
         logger.info("Server startup complete")  # RabbitMQ's log line, which some tools wait for.
         logger.info("ready on %s", ", ".join(server.urls), extra={"fields": {"urls": server.urls}})
 
-    def _keep_ready(self, ready: ReadyFile, broker: Broker, said: dict[str, object]) -> None:
+    def _refresh_ready_file(
+        self, ready: ReadyFile, broker: Broker, content: dict[str, object]
+    ) -> None:
         """Keep the `blocked` field of the ready file up to date. Reschedules itself."""
         if self._stopping.is_set():
             return
         blocked = broker.blocked
-        if blocked != said["blocked"]:
+        if blocked != content["blocked"]:
             with suppress(OptionError):  # the disk may be full; the next check retries
-                ready.write({**said, "blocked": blocked})
-                said["blocked"] = blocked
-        asyncio.get_running_loop().call_later(READY_INTERVAL, self._keep_ready, ready, broker, said)
+                ready.write({**content, "blocked": blocked})
+                content["blocked"] = blocked
+        asyncio.get_running_loop().call_later(
+            READY_INTERVAL, self._refresh_ready_file, ready, broker, content
+        )
 
     # -- Signals
 
-    def _ask_reload(self, *_: object) -> None:
-        self._reload_asked = True
+    def _defer_reload(self, *_: object) -> None:
+        self._reload_pending = True
 
     def _signalled(self, number: signal.Signals) -> None:
         if self._stopping.is_set():
@@ -284,13 +288,13 @@ class BrokerProcess:
             pid = self._values["parent-pid"]
             self._stop(f"process {pid} has exited", {"parent": pid})
 
-    def _stop(self, why: str, fields: Mapping[str, object]) -> None:
+    def _stop(self, reason: str, fields: Mapping[str, object]) -> None:
         loop = asyncio.get_running_loop()
         for each in STOP_SIGNALS:
             # The event loop cannot handle a second signal while durable data is being flushed.
-            forget_signal(loop, each)
+            remove_signal_handler(loop, each)
             signal.signal(each, lambda *_: os._exit(1))
-        logger.info("%s: stopping", why, extra={"fields": fields})
+        logger.info("%s: stopping", reason, extra={"fields": fields})
         self._stopping.set()
 
     def _reload(self, broker: Broker) -> None:

@@ -47,21 +47,23 @@ class Tour:
         self.write = write
         self.clock = ManualClock()
         self.broker = Broker(clock=self.clock)
-        self.surprises: list[str] = []
+        self.mismatches: list[str] = []
 
-    def tell(self, text: str) -> None:
+    def narrate(self, text: str) -> None:
         """Print a line of narration."""
         self.write(f"   {text}")
 
-    def show(self, what: str, received: object, expected: object) -> None:
+    def show(self, label: str, received: object, expected: object) -> None:
         """Print a result, and record a mismatch if it differs from the expected value."""
-        self.write(f"   {what + ':':<34} {_shown(received)}")
+        self.write(f"   {label + ':':<34} {_format_value(received)}")
         if received != expected:
-            self.surprises.append(f"{what}: {_shown(received)} instead of {_shown(expected)}")
-            self.write(f"   {'!! expected:':<34} {_shown(expected)}")
+            self.mismatches.append(
+                f"{label}: {_format_value(received)} instead of {_format_value(expected)}"
+            )
+            self.write(f"   {'!! expected:':<34} {_format_value(expected)}")
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     return ", ".join(map(str, value)) or "nothing" if isinstance(value, list) else str(value)
 
 
@@ -71,7 +73,7 @@ def _received(connection: LocalConnection) -> list[Entry]:
     return [item for item in items if isinstance(item, Entry)]
 
 
-def _work_off(connection: Connection) -> None:
+def _drain(connection: Connection) -> None:
     """Dispatch all pending deliveries to the consumers of a client connection."""
     with suppress(TimeoutError):
         while True:
@@ -106,8 +108,8 @@ def _routing(tour: Tour) -> None:
             channel.publish(exchange, key, b"hello", Properties(headers=headers))
             queues = ["mail", "europe", "payments", "pictures"]
             arrived = [name for name in queues if channel.get(name, no_ack=True)]
-            words = key or " ".join(f"{name}={value}" for name, value in (headers or {}).items())
-            tour.show(f"{exchange} <- {words}", arrived, expected)
+            label = key or " ".join(f"{name}={value}" for name, value in (headers or {}).items())
+            tour.show(f"{exchange} <- {label}", arrived, expected)
 
 
 def _redelivery(tour: Tour) -> None:
@@ -126,9 +128,9 @@ def _redelivery(tour: Tour) -> None:
         producer = Producer(connection, exchange=mail.exchange, routing_key="letter")
         for name in ("Ada", "Grace"):
             producer.publish({"to": name}, declare=[mail])
-        tour.tell("published letters to Ada and to Grace; Ada's is requeued the first time")
+        tour.narrate("published letters to Ada and to Grace; Ada's is requeued the first time")
         with Consumer(connection, mail, callbacks=[handle], prefetch_count=1):
-            _work_off(connection)
+            _drain(connection)
         tour.show("the consumer received", seen, ["Ada", "Ada (redelivered)", "Grace"])
         tour.show("messages left in the queue", mail(connection).queue_declare(passive=True)[1], 0)
 
@@ -142,10 +144,10 @@ def _expiry(tour: Tour) -> None:
         channel.declare_queue("inbox", arguments={"x-dead-letter-exchange": "late"})
         channel.publish("", "inbox", b"milk", Properties(expiration="2000"))
         channel.publish("", "inbox", b"honey")
-        tour.tell("milk has a TTL of 2000 ms and honey has none; advancing the clock by 1999 ms")
+        tour.narrate("milk has a TTL of 2000 ms and honey has none; advancing the clock by 1999 ms")
         tour.clock.advance("1999ms")
         tour.show("ready in inbox, expired", _ready(channel, "inbox", "expired"), [2, 0])
-        tour.tell("advancing the clock by 1 ms")
+        tour.narrate("advancing the clock by 1 ms")
         tour.clock.advance("1ms")
         tour.show("ready in inbox, expired", _ready(channel, "inbox", "expired"), [1, 1])
         got = channel.get("expired", no_ack=True)
@@ -168,7 +170,7 @@ def _ready(channel: Channel, *queues: str) -> list[int]:
     return [channel.declare_queue(queue, passive=True).message_count for queue in queues]
 
 
-LADDER = {"1m": 60, "9m": 540, "20m": 1200}
+RETRY_DELAYS = {"1m": 60, "9m": 540, "20m": 1200}
 """The delay of each retry in seconds, by the suffix of its wait queue."""
 
 
@@ -183,7 +185,7 @@ def _retries(tour: Tour) -> None:
             message_ttl=seconds,
             queue_arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "work"},
         )
-        for name, seconds in LADDER.items()
+        for name, seconds in RETRY_DELAYS.items()
     ]
 
     def attempt(body: Any, message: Message) -> None:
@@ -198,14 +200,16 @@ def _retries(tour: Tour) -> None:
     with Connection(tour.broker) as connection, Consumer(connection, work, callbacks=[attempt]):
         producer = Producer(connection)
         producer.publish("call the dentist", routing_key="work")
-        tour.tell(f"a job that always fails is retried after delays of {', '.join(LADDER)}")
+        tour.narrate(
+            f"a job that always fails is retried after delays of {', '.join(RETRY_DELAYS)}"
+        )
         for _ in range(30):
-            _work_off(connection)
+            _drain(connection)
             clock.advance("1m")
-        _work_off(connection)
+        _drain(connection)
     tour.show("attempts at", tries, ["0 min", "1 min", "10 min", "30 min"])
     tour.show("minutes on the broker's clock", (clock.now() - start) // 60_000, 30)
-    tour.tell(f"this took {(time.perf_counter() - began) * 1000:.1f} ms of real time")
+    tour.narrate(f"this took {(time.perf_counter() - began) * 1000:.1f} ms of real time")
 
 
 def _priorities(tour: Tour) -> None:
@@ -214,7 +218,9 @@ def _priorities(tour: Tour) -> None:
         channel.declare_queue("calls", arguments={"x-max-priority": 9})
         for name, priority in (("a", 1), ("b", 9), ("c", 1), ("d", 5), ("e", 99)):
             channel.publish("", "calls", name.encode(), Properties(priority=priority))
-        tour.tell("published with priorities a=1, b=9, c=1, d=5, e=99 (the queue's maximum is 9)")
+        tour.narrate(
+            "published with priorities a=1, b=9, c=1, d=5, e=99 (the queue's maximum is 9)"
+        )
         channel.consume("calls", no_ack=True)
         bodies = [entry.message.body.decode() for entry in _received(connection)]
         tour.show("the consumer received", bodies, ["b", "e", "d", "a", "c"])
@@ -228,18 +234,20 @@ def _publishers(tour: Tour) -> None:
         channel.confirm_select()
         for body in (b"1", b"2", b"3"):
             channel.publish("", "small", body)
-        tour.tell("published 3 messages in confirm mode to a queue with a maximum length of 2")
+        tour.narrate("published 3 messages in confirm mode to a queue with a maximum length of 2")
         channel.publish("", "nowhere", b"4", mandatory=True)
-        tour.tell("then published a mandatory message to a queue that does not exist")
-        heard: list[str] = []
+        tour.narrate("then published a mandatory message to a queue that does not exist")
+        received: list[str] = []
         while connection.outbox:
             event = connection.drain(timeout=0)
             if isinstance(event, Confirmed):
-                heard.append(f"{event.tag} {'confirmed' if event.ok else 'nacked'}")
+                received.append(f"{event.tag} {'confirmed' if event.ok else 'nacked'}")
             elif isinstance(event, Returned):
-                heard.append(f"{event.message.body.decode()} returned {event.reply_text}")
-        tour.show("the publisher received", heard[:3], ["1 confirmed", "2 confirmed", "3 nacked"])
-        tour.show("and then", heard[3:], ["4 returned NO_ROUTE", "4 confirmed"])
+                received.append(f"{event.message.body.decode()} returned {event.reply_text}")
+        tour.show(
+            "the publisher received", received[:3], ["1 confirmed", "2 confirmed", "3 nacked"]
+        )
+        tour.show("and then", received[3:], ["4 returned NO_ROUTE", "4 confirmed"])
 
 
 def _stream(tour: Tour) -> None:
@@ -284,10 +292,10 @@ def run(write: Callable[[str], object] = print) -> list[str]:
         for number, (title, scene) in enumerate(SCENES.items(), start=1):
             write(f"\n{number}. {title}")
             scene(tour)
-    if tour.surprises:
+    if tour.mismatches:
         write("\nSome results were not as expected:")
-        for surprise in tour.surprises:
-            write(f"   {surprise}")
+        for mismatch in tour.mismatches:
+            write(f"   {mismatch}")
     else:
         write("\nAll results were as expected.")
-    return tour.surprises
+    return tour.mismatches

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from api_pages import Api, Contents, attribute_texts, cell
-from minibroker.cli.rabbitmq_conf import SAME
+from minibroker.cli.rabbitmq_conf import EQUIVALENT_SETTINGS
 from minibroker.model.arguments import KINDS
 from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS, Argument
 from minibroker.model.policy import KEYS_WITHOUT_EFFECT
@@ -141,7 +141,9 @@ def settings() -> str:
         (f"`{BRIDGES.get(each.name, each.name)}`", cell(texts[each.name]), _default_of(each))
         for each in fields(BridgeLink)
     )
-    renamed = sorted((f"`{key}`", f"`{name}`") for key, name in SAME.items() if key != name)
+    renamed = sorted(
+        (f"`{key}`", f"`{name}`") for key, name in EQUIVALENT_SETTINGS.items() if key != name
+    )
     return "".join(
         [
             _head("Settings", "`minibroker/server/settings.py` and the `BridgeLink` class"),

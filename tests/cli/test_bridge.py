@@ -97,11 +97,11 @@ def test_a_terminal_has_one_line_that_is_overwritten() -> None:
 def test_a_log_record_replaces_the_status_line() -> None:
     terminal, health = Terminal(), Health("up")
     progress = Progress(terminal, now=0.0)
-    assert progress.make_way(None)
+    assert progress.clear_status_line(None)
     assert terminal.getvalue() == ""
     progress.show([health], now=1.0)
     line = terminal.getvalue()
-    assert progress.make_way(None)
+    assert progress.clear_status_line(None)
     assert terminal.getvalue() == f"{line}\r{' ' * (len(line) - 1)}\r"
 
 

@@ -116,11 +116,11 @@ def test_the_default_queue_type_applies_to_virtual_hosts_without_their_own(
     file.write_text(json.dumps({"vhosts": vhosts, "queues": queues}))
     _prepare(broker, collect({"default_queue_type": "quorum", "definitions": str(file)}, {}))
     api = Api(url)
-    api.ask("PUT", "vhosts", "late", body={})
-    api.ask("PUT", "queues", "late", "q", body={"durable": True})
+    api.request("PUT", "vhosts", "late", body={})
+    api.request("PUT", "queues", "late", "q", body={"durable": True})
     wanted = {"/": "quorum", "early": "quorum", "late": "quorum", "own": "classic"}
     assert {each["vhost"]: each["type"] for each in api.get("queues")} == wanted
     assert {each["name"]: each["default_queue_type"] for each in api.get("vhosts")} == wanted
     assert api.get("overview")["default_queue_type"] == "quorum"
-    preview = api.ask("POST", "definitions-preview", body={"queues": queues})
+    preview = api.request("POST", "definitions-preview", body={"queues": queues})
     assert not any(preview.values())

@@ -106,7 +106,7 @@ def test_progress_is_printed_periodically_without_a_terminal(
 def test_the_run_stops_after_too_many_differences(
     like_4_2: str, like_3_10: str, program: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.cli.differential.MOST_DIFFERENCES", 1)
+    monkeypatch.setattr("minibroker.cli.differential.MAX_DIFFERENCES", 1)
     for number in range(3):
         copy = program.with_name(f"again-{number}.json")
         copy.write_text(program.read_text(encoding="utf-8"), encoding="utf-8")

@@ -27,7 +27,7 @@ else:
 def places(**values: Any) -> list[tuple[str | None, int | None, str | None, str | None]]:
     listeners = Listeners({**collect({}, {}), **values})
     return [
-        (each["host"], each["port"], each["unix"], each["tls-cert"]) for each in listeners.places
+        (each["host"], each["port"], each["unix"], each["tls-cert"]) for each in listeners.configs
     ]
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from minibroker.cli.options import OPTIONS, OptionError, collect, unread
+from minibroker.cli.options import OPTIONS, OptionError, collect, unknown_variable_warnings
 
 
 def collected(
@@ -200,7 +200,7 @@ def test_test_mode_changes_defaults_but_not_explicit_values() -> None:
 
 
 def test_unknown_variables_get_a_warning_with_a_suggestion() -> None:
-    assert unread({
+    assert unknown_variable_warnings({
         "MINIBROKER_PORT": "1", "MINIBROKER_CONFIG": "x", "MINIBROKER_MEMORY_LIMT": "1GiB",
         "MINIBROKER_COLOUR": "red", "HOME": "/", "MINIBROKER_SERVICE_HOST": "10.0.0.1",
         "MINIBROKER_PORT_5672_TCP_ADDR": "10.0.0.1", "MINIBROKER_TEST_REDIS_URL": "redis://",

@@ -14,7 +14,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.cli import main
-from minibroker.cli.replay import Survey, replay
+from minibroker.cli.replay import TraceSummary, replay
 from minibroker.cli.replay_target import Counts, Targets
 from minibroker.recording import Selection
 from minibroker.recording.events import NotRecorded
@@ -198,7 +198,7 @@ def test_unusable_input_is_a_one_line_error_and_exits_with_2(
 
 
 def test_the_summary_reads_past_the_last_selected_message() -> None:
-    survey = Survey.of([*MESSAGES, *DECLARED], Selection(count=1))
+    survey = TraceSummary.of([*MESSAGES, *DECLARED], Selection(count=1))
     assert (survey.messages, survey.vhosts, survey.without_body) == (1, {"/"}, 0)
     assert list(survey.topology.vhosts["/"].queues) == ["eu", "jobs"]
 

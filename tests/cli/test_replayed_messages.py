@@ -73,7 +73,7 @@ def test_everything_is_declared_and_bound(broker: Broker, targets: Targets) -> N
     targets.declare(topology(*events))
     targets.publish(published("f", "a.b"))
     targets.publish(published("f", "b.a"))
-    targets.settle()
+    targets.wait_for_confirms()
     assert bodies(broker, "q") == [b"x"]
     assert targets.counts == Counts(2)
 
@@ -91,7 +91,7 @@ def test_server_named_queues_use_their_new_name_everywhere(
     assert new.startswith("amq.gen-")
     targets.publish(published("", old, b"1", properties=Properties(reply_to=old)))
     targets.publish(published("e", "k", b"2", properties=Properties(reply_to="mine")))
-    targets.settle()
+    targets.wait_for_confirms()
     channel = broker.connect("/").channel()
     first, second = channel.get(new), channel.get(new)
     assert first is not None
@@ -132,13 +132,13 @@ def test_each_message_goes_to_its_virtual_host_unless_the_url_names_one(
         targets.declare(topology(*events))
         for message in messages:
             targets.publish(message)
-        targets.settle()
+        targets.wait_for_confirms()
         assert targets.target("/") is not targets.target("other")
     assert (bodies(broker, "q"), bodies(broker, "q", "other")) == ([b"1"], [b"2"])
     with Targets(f"{url}/other") as targets:
         for message in messages:
             targets.publish(message)
-        targets.settle()
+        targets.wait_for_confirms()
         assert targets.target("/") is targets.target("other")
     assert (bodies(broker, "q"), bodies(broker, "q", "other")) == ([], [b"1", b"2"])
 
@@ -167,7 +167,7 @@ def test_a_rejected_message_does_not_affect_other_messages(
             for number in range(20):
                 targets.publish(published("", jobs, b"%d" % number))
             targets.publish(wrong)
-        targets.settle()
+        targets.wait_for_confirms()
         raw = targets.target("/").connection.channel().raw
         count = raw.call(QueueDeclare(jobs, passive=True)).message_count
         raw.call(QueueDelete(jobs))
@@ -182,7 +182,7 @@ def test_a_rejected_message_does_not_affect_other_messages(
 def test_an_unroutable_message_counts_as_returned_if_mandatory(targets: Targets) -> None:
     targets.publish(published("", "none", mandatory=True))
     targets.publish(published("", "none"))
-    targets.settle()
+    targets.wait_for_confirms()
     assert targets.counts == Counts(2, returned=1)
 
 
@@ -194,7 +194,7 @@ def test_a_nacked_message_counts_as_rejected(
     )
     for _ in range(3):
         targets.publish(published("", "full"))
-    targets.settle()
+    targets.wait_for_confirms()
     assert targets.counts == Counts(3, refused=2)
     assert "nacked by the broker" in capsys.readouterr().err
 
@@ -202,7 +202,7 @@ def test_a_nacked_message_counts_as_rejected(
 def test_unrecorded_bodies_are_filled_with_zeros(broker: Broker, targets: Targets) -> None:
     targets.declare(topology(queue("q")))
     targets.publish(published("", "q", None))
-    targets.settle()
+    targets.wait_for_confirms()
     assert bodies(broker, "q") == [bytes(3)]
 
 
@@ -211,7 +211,7 @@ def test_many_messages_keep_their_order(broker: Broker, targets: Targets) -> Non
     expected = [b"%d" % number for number in range(2500)]
     for body in expected:
         targets.publish(published("", "q", body))
-    targets.settle()
+    targets.wait_for_confirms()
     assert bodies(broker, "q") == expected
     assert targets.counts.confirmed == 2500
 
@@ -221,7 +221,7 @@ def test_in_process_and_native_protocol_brokers_can_be_targets(broker: Broker) -
         targets.declare(topology(queue("q")))
         targets.publish(published("", "q"))
         targets.publish(published("none", "q"))
-        targets.settle()
+        targets.wait_for_confirms()
         assert targets.counts == Counts(2, refused=1)
     assert bodies(broker, "q") == [b"x"]
     with Targets("memory://replayed") as targets:
@@ -229,5 +229,5 @@ def test_in_process_and_native_protocol_brokers_can_be_targets(broker: Broker) -
         targets.publish(published("", "q"))
         targets.publish(published("none", "q"))
         targets.publish(published("", "q"))
-        targets.settle()
+        targets.wait_for_confirms()
         assert targets.counts == Counts(3, refused=1)

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import pika
 import pytest
 
-from minibroker.cli.kit import KitData
+from minibroker.cli.kit import DataDirectoryMarker
 from minibroker.cli.options import OptionError
 from minibroker.wire.amqp import spec
 
@@ -212,33 +212,33 @@ def test_a_normal_server_does_not_import_the_test_kit() -> None:
 
 
 def test_the_marker_file_stores_the_time_between_runs(tmp_path: Path) -> None:
-    data = KitData(str(tmp_path))
+    data = DataDirectoryMarker(str(tmp_path))
     assert data.time is None
-    data.keep(5)
-    data.keep(7)
-    assert KitData(str(tmp_path)).time == 7
+    data.save_time(5)
+    data.save_time(7)
+    assert DataDirectoryMarker(str(tmp_path)).time == 7
     assert [each.name for each in tmp_path.iterdir()] == ["minibroker-test.json"]
 
 
 def test_a_missing_data_directory_is_accepted_and_not_created(tmp_path: Path) -> None:
-    assert KitData(str(tmp_path / "new")).time is None
+    assert DataDirectoryMarker(str(tmp_path / "new")).time is None
     assert not (tmp_path / "new").exists()
 
 
 def test_a_directory_without_the_marker_is_left_untouched(tmp_path: Path) -> None:
     (tmp_path / "0.segment").write_text("")
     with pytest.raises(OptionError, match="not created with --test, and a test could delete it"):
-        KitData(str(tmp_path))
+        DataDirectoryMarker(str(tmp_path))
 
 
 @pytest.mark.parametrize("said", ["", "{", "[]", "{}", '{"now": "x"}'])
 def test_a_marker_without_a_valid_time_still_marks_the_directory(tmp_path: Path, said: str) -> None:
     (tmp_path / "minibroker-test.json").write_text(said)
     (tmp_path / "0.segment").write_text("")
-    assert KitData(str(tmp_path)).time is None
+    assert DataDirectoryMarker(str(tmp_path)).time is None
 
 
 def test_a_path_that_is_not_a_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(OptionError, match="file cannot be used: Not a directory"):
-        KitData(str(tmp_path / "file"))
+        DataDirectoryMarker(str(tmp_path / "file"))

@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from minibroker.cli.processes import StopFlag, forget_signal, on_signal
+from minibroker.cli.processes import StopFlag, on_signal, remove_signal_handler
 
 from .served import PATIENCE
 
@@ -32,7 +32,7 @@ def test_a_signal_callback_runs_in_the_event_loop(kind: type[asyncio.AbstractEve
         on_signal(loop, signal.SIGTERM, heard.set)
         signal.raise_signal(signal.SIGTERM)
         await heard.wait()
-        forget_signal(loop, signal.SIGTERM)
+        remove_signal_handler(loop, signal.SIGTERM)
 
     before = signal.getsignal(signal.SIGTERM)
     loop = kind()

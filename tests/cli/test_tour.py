@@ -26,7 +26,7 @@ def test_each_scene_runs_independently(title: str, lines: list[str]) -> None:
     with tour.broker:
         SCENES[title](tour)
         tour.broker._check()
-    assert tour.surprises == []
+    assert tour.mismatches == []
     assert lines
 
 

@@ -17,16 +17,16 @@ from urllib.parse import quote, urlencode
 
 from ...common.urls import is_url, read_url
 
-VARIABLE = "MINIBROKER_URL"
+URL_VARIABLE = "MINIBROKER_URL"
 """The environment variable that holds the broker's URL."""
-DEFAULT = "http://guest:guest@localhost:15672"
+DEFAULT_URL = "http://guest:guest@localhost:15672"
 
 
-class Refused(Exception):
+class RequestRejected(Exception):
     """The broker rejected a request. The message gives the reason."""
 
 
-class NotThere(Refused):
+class NotFound(RequestRejected):
     """The object does not exist, or the broker does not support the request."""
 
 
@@ -36,14 +36,14 @@ class Unreachable(Exception):
 
 PORTS = {"http": 15672, "https": 443}
 """The default port for each scheme. A TLS proxy in front of the API normally listens on 443."""
-IN_VHOSTS = {
+VHOST_SCOPED = {
     "exchanges": "exchange",
     "permissions": "permission",
     "policies": "policy",
     "queues": "queue",
 }
 """Resources that are addressed by virtual host and name, with the singular of each."""
-WRONG_PASSWORD = {"", "not authorized", "login failed"}
+LOGIN_FAILURE_REASONS = {"", "not authorized", "login failed"}
 """The `reason` values with which brokers report wrong credentials."""
 TIMEOUT = 30.0
 """Seconds to wait for a response to begin. Requests that move messages use no timeout."""
@@ -54,13 +54,15 @@ class Api:
 
     def __init__(self, url: str | None = None) -> None:
         """Parse the URL. Raises `ValueError`, without any password in it, if the URL is invalid."""
-        url = (os.environ.get(VARIABLE) or DEFAULT) if url is None else url
+        url = (os.environ.get(URL_VARIABLE) or DEFAULT_URL) if url is None else url
         if not url.strip():  # probably an unset variable in a script
             raise ValueError("the URL is empty")
         text = url.strip() if is_url(url) else f"http://{url.strip()}"
         parts = read_url(text)
         if parts.scheme not in PORTS:
-            raise ValueError(f"{parts.scheme}:// is not an HTTP API URL; use one such as {DEFAULT}")
+            raise ValueError(
+                f"{parts.scheme}:// is not an HTTP API URL; use one such as {DEFAULT_URL}"
+            )
         self.user = parts.user or "guest"
         password = parts.password or ("guest" if parts.user is None else "")
         self._login = "Basic " + base64.b64encode(f"{self.user}:{password}".encode()).decode()
@@ -68,14 +70,14 @@ class Api:
         host, port = parts.host or "localhost", parts.port or PORTS[parts.scheme]
         kind = HTTPSConnection if parts.scheme == "https" else HTTPConnection
         self._connect = partial(kind, host, port)
-        self.place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         """The host and port, for error messages."""
 
     def get(self, *names: str, **query: str) -> Any:
         """Send a GET request and return the decoded JSON. Raises the same errors as `request`."""
-        return self.ask("GET", *names, query=query)
+        return self.request("GET", *names, query=query)
 
-    def ask(
+    def request(
         self,
         method: str,
         *names: str,
@@ -104,8 +106,8 @@ class Api:
         if body is not None:
             content = json.dumps(body).encode()
             sent["Content-Type"] = "application/json"
-        status, _, said = self.send(method, path, content, sent, timeout)
-        return self._read(names, status, said)
+        status, _, response_body = self.send(method, path, content, sent, timeout)
+        return self._parse_response(names, status, response_body)
 
     def send(
         self,
@@ -127,52 +129,52 @@ class Api:
             return answer.status, answer.getheader("Content-Type", ""), answer.read()
         except ssl.SSLError as error:
             raise Unreachable(
-                f"TLS connection to {self.place} failed: {error.reason or error}"
+                f"TLS connection to {self.address} failed: {error.reason or error}"
             ) from None
         except HTTPException:
             raise Unreachable(
-                f"{self.place} is not an HTTP server; the HTTP API has its own port, usually 15672"
+                f"{self.address} is not an HTTP server; the HTTP API has its own port, usually 15672"
             ) from None
         except OSError as error:
-            raise Unreachable(f"cannot reach {self.place}: {error.strerror or error}") from None
+            raise Unreachable(f"cannot reach {self.address}: {error.strerror or error}") from None
         finally:
             connection.close()
 
-    def _read(self, names: tuple[str, ...], status: int, said: bytes) -> Any:
+    def _parse_response(self, names: tuple[str, ...], status: int, response_body: bytes) -> Any:
         try:
-            found = json.loads(said) if said.strip() else None
+            found = json.loads(response_body) if response_body.strip() else None
         except ValueError:
             found = None
             if status < 400:
                 raise Unreachable(
-                    f"{self.place} responded, but is not a broker's HTTP API"
+                    f"{self.address} responded, but is not a broker's HTTP API"
                 ) from None
         if status < 400:
             return found
         reason = found.get("reason", "") if isinstance(found, dict) else ""
-        words = reason if isinstance(reason, str) else json.dumps(reason)
-        if status == 401 and words.lower().replace("_", " ") in WRONG_PASSWORD:
+        message = reason if isinstance(reason, str) else json.dumps(reason)
+        if status == 401 and message.lower().replace("_", " ") in LOGIN_FAILURE_REASONS:
             raise Unreachable(
-                f"{self.place} rejected the login of user {self.user!r}; check the user name and "
+                f"{self.address} rejected the login of user {self.user!r}; check the user name and "
                 "password"
             )
         # An AMQP reply text, which names the missing object.
-        if status == 404 and words.startswith("no "):
-            raise NotThere(f"there is {words}")
+        if status == 404 and message.startswith("no "):
+            raise NotFound(f"there is {message}")
         # RabbitMQ responds with 405 to a request that it does not support.
         if status in {404, 405}:
-            raise NotThere(f"there is no {_named(names)}")
-        raise Refused(words or f"{self.place} responded with HTTP status {status}")
+            raise NotFound(f"there is no {_describe_path(names)}")
+        raise RequestRejected(message or f"{self.address} responded with HTTP status {status}")
 
 
-def _named(path: tuple[str, ...]) -> str:
+def _describe_path(path: tuple[str, ...]) -> str:
     """Describe the object that a path addresses, for an error message."""
-    if len(path) >= 3 and path[0] in IN_VHOSTS:
-        return f"{IN_VHOSTS[path[0]]} {path[2]!r} in virtual host {path[1]!r}"
+    if len(path) >= 3 and path[0] in VHOST_SCOPED:
+        return f"{VHOST_SCOPED[path[0]]} {path[2]!r} in virtual host {path[1]!r}"
     if len(path) >= 2:
         kind = (
             "virtual host"
-            if path[0] in {*IN_VHOSTS, "bindings", "vhosts"}
+            if path[0] in {*VHOST_SCOPED, "bindings", "vhosts"}
             else path[0].removesuffix("s")
         )
         return f"{kind} {path[1]!r}"

@@ -8,17 +8,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias
 
-from .api import DEFAULT, VARIABLE, Api, Refused, Unreachable
+from .api import DEFAULT_URL, URL_VARIABLE, Api, RequestRejected, Unreachable
 from .completion import SHELLS, add_name, run_completion
 from .lists import LISTS, run_list, run_status
-from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_send_on
+from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_transfer
 from .objects import OBJECTS, run_close, run_declare, run_delete
 
 Run: TypeAlias = Callable[[Api, Namespace], int | None]
 """A command's implementation. Returns the exit status; `None` means 0."""
 
-EPILOG = f"""The broker's address is taken from --url, then from the {VARIABLE} environment
-variable, and defaults to {DEFAULT}. Exit status: 0 on success, 1 if the broker rejected the request
+EPILOG = f"""The broker's address is taken from --url, then from the {URL_VARIABLE} environment
+variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the broker rejected the request
 or some messages could not be processed, 2 for a usage error or an unreachable broker."""
 
 
@@ -52,11 +52,11 @@ def _run(run: Run, options: Namespace) -> int | None:
     """Run a command and return its exit status, printing any error as one line."""
     try:
         return run(Api(options.url), options)
-    except Refused as error:
-        status, why = 1, str(error)
+    except RequestRejected as error:
+        status, reason = 1, str(error)
     except (Unreachable, ValueError) as error:
-        status, why = 2, str(error)
-    print(f"minibroker {options.command}: {why}", file=sys.stderr)
+        status, reason = 2, str(error)
+    print(f"minibroker {options.command}: {reason}", file=sys.stderr)
     return status
 
 
@@ -170,9 +170,9 @@ OTHER_COMMANDS: dict[str, tuple[Run, Callable[[ArgumentParser], None]]] = {
     "peek": (run_peek, _peek),
     "get": (run_get, _get),
     "publish": (run_publish, _publish),
-    "move": (run_send_on, _move),
-    "copy": (run_send_on, _move),
-    "requeue": (run_send_on, _requeue),
+    "move": (run_transfer, _move),
+    "copy": (run_transfer, _move),
+    "requeue": (run_transfer, _requeue),
     "purge": (run_purge, _queue),
     "close": (run_close, _close),
 }

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from .. import Parser, make_parser
-from .api import Api, Refused, Unreachable
+from .api import Api, RequestRejected, Unreachable
 
 TIMEOUT = 2.0
 """Seconds to wait for the broker to list its names."""
-BREAKS = ":="
+WORD_BREAKS = ":="
 """Characters that end a word in bash, which inserts a completion after the last of them."""
 SHELLS = {
     "bash": """\
@@ -68,7 +68,7 @@ def _complete(options: argparse.Namespace) -> None:
     words, done = options.words[1:] if options.words[:1] == ["--"] else options.words, 0
     if options.line is not None:
         words = split_line(options.line)[1:]
-        done = max(words[-1].rfind(each) for each in BREAKS) + 1 if words else 0
+        done = max(words[-1].rfind(each) for each in WORD_BREAKS) + 1 if words else 0
     for each in filter(str.isprintable, candidates(make_parser(), words)):
         print(each[done:])
 
@@ -87,7 +87,7 @@ def split_line(line: str) -> list[str]:
 def candidates(parser: Parser, words: Sequence[str]) -> list[str]:
     """Return the valid completions for the last of `words`."""
     *before, last = words or [""]
-    place = 0
+    position = 0
     given = {"vhost": "/"}  # the option values seen so far
     option: argparse.Action | None = None  # the option whose value comes next
     for word in before:
@@ -97,16 +97,16 @@ def candidates(parser: Parser, words: Sequence[str]) -> list[str]:
             found = parser._option_string_actions.get(word)
             option = found if found is not None and found.nargs != 0 else None
         elif word in _commands(parser):
-            parser, place = _commands(parser)[word], 0
-            parser.complete()
+            parser, position = _commands(parser)[word], 0
+            parser.load_arguments()
         else:
-            place += 1
+            position += 1
     if option is not None:
         possible = _values(option, given)
     elif last.startswith("-"):
         possible = [each for each in parser._option_string_actions if each.startswith("--")]
     else:
-        possible = [*_commands(parser), *_argument(parser, place, given)]
+        possible = [*_commands(parser), *_positional_values(parser, position, given)]
     return sorted({str(each) for each in possible if str(each).startswith(last)})
 
 
@@ -114,19 +114,19 @@ def _commands(parser: Parser) -> dict[str, Parser]:
     """Return the parser's subcommands, except for hidden ones."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            told = {each.dest for each in action._choices_actions}
-            return {name: each for name, each in action.choices.items() if name in told}
+            documented = {each.dest for each in action._choices_actions}
+            return {name: each for name, each in action.choices.items() if name in documented}
     return {}
 
 
-def _argument(parser: Parser, place: int, given: dict[str, str]) -> list[Any]:
+def _positional_values(parser: Parser, position: int, given: dict[str, str]) -> list[Any]:
     """Return the possible values of the positional argument at an index."""
-    there = [
+    positionals = [
         each
         for each in parser._actions
         if not each.option_strings and not isinstance(each, argparse._SubParsersAction)
     ]
-    return _values(there[place], given) if place < len(there) else []
+    return _values(positionals[position], given) if position < len(positionals) else []
 
 
 def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
@@ -136,7 +136,9 @@ def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
         return list(argument.choices or ())
     path = (kind, given["vhost"]) if kind in {"exchanges", "policies", "queues"} else (kind,)
     try:
-        found = Api(given.get("url")).ask("GET", *path, query={"columns": "name"}, timeout=TIMEOUT)
-    except (Refused, Unreachable, ValueError):
+        found = Api(given.get("url")).request(
+            "GET", *path, query={"columns": "name"}, timeout=TIMEOUT
+        )
+    except (RequestRejected, Unreachable, ValueError):
         return []
     return [each["name"] for each in found if each["name"]]

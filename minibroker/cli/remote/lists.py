@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeAlias
 
 from .api import Api
-from .text import as_text, say_json, table, terminal_width
+from .text import as_text, print_json, table, terminal_width
 
 Column: TypeAlias = str | Callable[[Any], Any]
 """A field name, with dots for nested fields, or a function that computes a value from an object."""
@@ -101,7 +101,7 @@ def run_list(api: Api, options: Namespace) -> None:
         wanted = options.name.lower()
         found = [each for each in found if wanted in as_text(_value(each, first)).lower()]
     if options.json:
-        say_json(found)
+        print_json(found)
         return
     if len({each.get("vhost") for each in found}) > 1:
         columns = {"vhost": "vhost", **columns}
@@ -121,7 +121,7 @@ def run_status(api: Api, options: Namespace) -> None:
     """Print the broker's version, listeners, and message and object counts."""
     overview = api.get("overview")
     if options.json:
-        say_json(overview)
+        print_json(overview)
         return
     rows = list(_overview(overview))
     width = max(len(name) for name, _ in rows)

@@ -12,13 +12,13 @@ from typing import Any
 from ...common.advice import meant
 from ...wire.properties import FIELDS
 from . import rabbitmq
-from .api import Api, NotThere, Refused
-from .objects import pairs, texts
-from .text import as_text, escaped, say_json, table, terminal_width
+from .api import Api, NotFound, RequestRejected
+from .objects import json_pairs, string_pairs
+from .text import as_text, escaped, print_json, table, terminal_width
 
 PREVIEW_BYTES = 500
 """Number of body bytes to request for a one-line preview."""
-NUMBERS = ("delivery_mode", "priority", "timestamp")
+INTEGER_PROPERTIES = ("delivery_mode", "priority", "timestamp")
 """The integer properties. All other properties except `headers` are strings."""
 
 
@@ -32,13 +32,13 @@ def run_peek(api: Api, options: Namespace) -> None:
         body["truncate"] = PREVIEW_BYTES
     kind = "exchanges" if options.exchange else "queues"
     try:
-        page = api.ask("POST", kind, vhost, options.name, "peek", body=body)
-    except NotThere:
+        page = api.request("POST", kind, vhost, options.name, "peek", body=body)
+    except NotFound:
         # Raises if the object is missing. Otherwise the broker does not support `peek`.
         api.get(kind, vhost, options.name)
         page = rabbitmq.peek(api, vhost, options.name, body)
     if options.json:
-        say_json(page)
+        print_json(page)
         return
     _show(page["messages"], options.full)
     if page["next"] is not None:
@@ -53,9 +53,9 @@ def run_get(api: Api, options: Namespace) -> None:
             "codes"
         )
     body = {"count": options.count, "encoding": "auto", "ackmode": "ack_requeue_false"}
-    found = api.ask("POST", "queues", options.vhost, options.name, "get", body=body)
+    found = api.request("POST", "queues", options.vhost, options.name, "get", body=body)
     if options.json:
-        say_json(found)
+        print_json(found)
     elif options.raw:
         sys.stdout.buffer.writelines(_body(each) + b"\n" for each in found)
         sys.stdout.buffer.flush()
@@ -80,7 +80,7 @@ COLUMNS = {
     "body": "body",
 }
 """The field for each column title. A column is shown only if some message has a value for it."""
-USUAL = {"state": "ready", "redelivered": False, "delivery_count": 0, "message_count": 0}
+HIDDEN_DEFAULTS = {"state": "ready", "redelivered": False, "delivery_count": 0, "message_count": 0}
 """Default values that are omitted from the output, as empty fields are."""
 
 
@@ -94,13 +94,13 @@ def _show(messages: Iterable[Any], full: bool) -> None:
             lines = [escaped(line.removesuffix("\r")) for line in body.split("\n")]
             print("", *lines, "", sep="\n")
         return
-    kept = {
+    columns = {
         title: name
         for title, name in COLUMNS.items()
         if any(each.get(name, "") != "" for each in found)
     }
-    rows = [[each.get(name) for name in kept.values()] for each in found]
-    print(*table(list(kept), rows, terminal_width()) if found else ["no messages"], sep="\n")
+    rows = [[each.get(name) for name in columns.values()] for each in found]
+    print(*table(list(columns), rows, terminal_width()) if found else ["no messages"], sep="\n")
 
 
 def _flat(message: Any) -> dict[str, Any]:
@@ -112,7 +112,9 @@ def _flat(message: Any) -> dict[str, Any]:
     if "origin" in found:
         found["origin"] = found["origin"]["queue"]
     found = {
-        name: value for name, value in found.items() if value not in (None, "", USUAL.get(name))
+        name: value
+        for name, value in found.items()
+        if value not in (None, "", HIDDEN_DEFAULTS.get(name))
     }
     return {**found, "body": body}
 
@@ -120,16 +122,16 @@ def _flat(message: Any) -> dict[str, Any]:
 def run_publish(api: Api, options: Namespace) -> int:
     """Publish one message, with the body from the command line or standard input."""
     body = sys.stdin.buffer.read() if options.body in {None, "-"} else os.fsencode(options.body)
-    properties = pairs(options.property)
+    properties = json_pairs(options.property)
     if options.header:
-        properties["headers"] = pairs(options.header)
+        properties["headers"] = json_pairs(options.header)
     properties.setdefault("delivery_mode", 1 if options.transient else 2)
-    for name, text in texts(options.property).items():
+    for name, text in string_pairs(options.property).items():
         if name not in FIELDS:  # the API would silently ignore it
             raise ValueError(f"unknown property {name!r}{meant(name, FIELDS)}")
-        if name in NUMBERS and not isinstance(properties[name], int):
+        if name in INTEGER_PROPERTIES and not isinstance(properties[name], int):
             raise ValueError(f"property {name} must be an integer")
-        if name not in {"headers", *NUMBERS} and not isinstance(properties[name], str):
+        if name not in {"headers", *INTEGER_PROPERTIES} and not isinstance(properties[name], str):
             properties[name] = text  # keep the string as typed, even if it looks like a number
     sent = {
         "routing_key": options.name,
@@ -138,11 +140,11 @@ def run_publish(api: Api, options: Namespace) -> int:
         "properties": properties,
     }
     exchange = options.exchange or "amq.default"
-    answer = api.ask("POST", "exchanges", options.vhost, exchange, "publish", body=sent)
+    answer = api.request("POST", "exchanges", options.vhost, exchange, "publish", body=sent)
     if options.json:
-        say_json(answer)
+        print_json(answer)
     elif not answer["routed"]:
-        raise Refused(_unroutable_text(options))
+        raise RequestRejected(_unroutable_text(options))
     return 0 if answer["routed"] else 1
 
 
@@ -161,7 +163,7 @@ def _unroutable_text(options: Namespace) -> str:
 
 def run_purge(api: Api, options: Namespace) -> None:
     """Delete all ready messages from a queue."""
-    api.ask("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
+    api.request("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
     print(f"purged queue {escaped(options.name)}")
 
 
@@ -170,10 +172,10 @@ def run_delete_messages(api: Api, options: Namespace) -> int:
     return _change_messages(api, options, "delete", {"numbers": options.numbers}, "deleted")
 
 
-DONE = {"move": "moved", "copy": "copied", "requeue": "requeued"}
+PAST_TENSE = {"move": "moved", "copy": "copied", "requeue": "requeued"}
 
 
-def run_send_on(api: Api, options: Namespace) -> int:
+def run_transfer(api: Api, options: Namespace) -> int:
     """Move or copy messages, or requeue dead-lettered messages."""
     body = {"numbers": options.numbers, "limit": options.limit}
     if options.command == "requeue":
@@ -183,7 +185,7 @@ def run_send_on(api: Api, options: Namespace) -> int:
     else:
         body |= {"to": options.to, "exchange": options.exchange, "routing_key": options.key}
     body = {name: value for name, value in body.items() if value is not None}
-    return _change_messages(api, options, options.command, body, DONE[options.command])
+    return _change_messages(api, options, options.command, body, PAST_TENSE[options.command])
 
 
 def _change_messages(
@@ -192,16 +194,16 @@ def _change_messages(
     """Run an operation on messages and print the result. Return 1 if any could not be processed."""
     vhost = options.vhost
     try:
-        found = api.ask("POST", "queues", vhost, options.name, verb, body=body, timeout=None)
-    except NotThere:
+        found = api.request("POST", "queues", vhost, options.name, verb, body=body, timeout=None)
+    except NotFound:
         api.get("queues", vhost, options.name)
         if "to" in body:
             api.get("queues", vhost, body["to"])
         if "exchange" in body:
             api.get("exchanges", vhost, body["exchange"] or "amq.default")
-        found = rabbitmq.send_on(api, vhost, options.name, verb, body)
+        found = rabbitmq.move_with_shovel(api, vhost, options.name, verb, body)
     if options.json:
-        say_json(found)
+        print_json(found)
     else:
         uncounted = "not all" if found["left"] else "all"
         print(f"{uncounted if found['count'] is None else found['count']} {done}")

@@ -10,14 +10,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from .api import IN_VHOSTS, Api, NotThere
+from .api import VHOST_SCOPED, Api, NotFound
 from .text import escaped
 
 
-def texts(said: list[str] | None) -> dict[str, str]:
+def string_pairs(items: list[str] | None) -> dict[str, str]:
     """Parse `NAME=VALUE` items into a dict of strings. Raises `ValueError`."""
     found: dict[str, str] = {}
-    for each in said or ():
+    for each in items or ():
         name, equals, value = each.partition("=")
         if not equals or not name:
             raise ValueError(f"expected NAME=VALUE, not {each!r}")
@@ -25,9 +25,9 @@ def texts(said: list[str] | None) -> dict[str, str]:
     return found
 
 
-def pairs(said: list[str] | None) -> dict[str, Any]:
+def json_pairs(items: list[str] | None) -> dict[str, Any]:
     """Parse `NAME=VALUE` items into a dict, decoding each value that is valid JSON."""
-    found: dict[str, Any] = texts(said)
+    found: dict[str, Any] = string_pairs(items)
     for name, text in found.items():
         with suppress(ValueError):
             found[name] = json.loads(text)
@@ -35,14 +35,14 @@ def pairs(said: list[str] | None) -> dict[str, Any]:
 
 
 def _queue(options: Namespace) -> dict[str, Any]:
-    arguments = pairs(options.argument)
+    arguments = json_pairs(options.argument)
     if options.type:
         arguments["x-queue-type"] = options.type
     return _declaration(options, arguments)
 
 
 def _exchange(options: Namespace) -> dict[str, Any]:
-    return {"type": options.type, **_declaration(options, pairs(options.argument))}
+    return {"type": options.type, **_declaration(options, json_pairs(options.argument))}
 
 
 def _declaration(options: Namespace, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -65,7 +65,7 @@ def _policy(options: Namespace) -> dict[str, Any]:
         raise ValueError("a policy requires at least one setting, such as --set max-length=1000")
     return {
         "pattern": options.pattern,
-        "definition": pairs(options.set),
+        "definition": json_pairs(options.set),
         "apply-to": options.apply_to,
         "priority": options.priority,
     }
@@ -101,20 +101,20 @@ OBJECTS = {
 def run_declare(api: Api, options: Namespace) -> None:
     """Create or update an object."""
     if options.object == "binding":
-        body = {"routing_key": options.key, "arguments": pairs(options.argument)}
-        api.ask("POST", *_path(options), body=body)
+        body = {"routing_key": options.key, "arguments": json_pairs(options.argument)}
+        api.request("POST", *_path(options), body=body)
         print(f"bound {escaped(options.name)} to exchange {escaped(options.source)}")
         return
     # A PUT on an existing virtual host would reset its description and default queue type.
     if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
-        api.ask("PUT", *_path(options), body=OBJECTS[options.object].body(options))
+        api.request("PUT", *_path(options), body=OBJECTS[options.object].body(options))
     print(f"declared {options.object} {escaped(options.name)}")
 
 
 def run_delete(api: Api, options: Namespace) -> None:
     """Delete an object."""
     key = [_binding_key(api, options)] if options.object == "binding" else []
-    api.ask("DELETE", *_path(options), *key)
+    api.request("DELETE", *_path(options), *key)
     print(f"deleted {options.object} {escaped(options.name)}")
 
 
@@ -124,15 +124,15 @@ def _path(options: Namespace) -> tuple[str, ...]:
         kind = "e" if options.to_exchange else "q"
         return "bindings", vhost, "e", options.source, kind, options.name
     path = OBJECTS[options.object].path
-    return (path, vhost, options.name) if path in IN_VHOSTS else (path, options.name)
+    return (path, vhost, options.name) if path in VHOST_SCOPED else (path, options.name)
 
 
 def _binding_key(api: Api, options: Namespace) -> str:
-    wanted = pairs(options.argument)
+    wanted = json_pairs(options.argument)
     for each in api.get(*_path(options)):
         if each["routing_key"] == options.key and (each.get("arguments") or {}) == wanted:
             return str(each["properties_key"])
-    raise NotThere(f"there is no such binding with routing key {options.key!r}")
+    raise NotFound(f"there is no such binding with routing key {options.key!r}")
 
 
 def run_close(api: Api, options: Namespace) -> None:
@@ -145,9 +145,9 @@ def run_close(api: Api, options: Namespace) -> None:
         in {each["name"], each["name"].partition(" -> ")[0], each.get("user_provided_name")}
     ]
     if not found:
-        raise NotThere(
+        raise NotFound(
             f"there is no connection {escaped(wanted)}; list them with `minibroker connections`"
         )
     for name in found:
-        api.ask("DELETE", "connections", name, headers={"X-Reason": options.reason})
+        api.request("DELETE", "connections", name, headers={"X-Reason": options.reason})
         print(f"closed connection {escaped(name)}")

@@ -11,39 +11,39 @@ import time
 from typing import Any
 from urllib.parse import quote
 
-from .api import Api, NotThere, Refused
+from .api import Api, NotFound, RequestRejected
 
-PAUSE = 0.3
+POLL_INTERVAL = 0.3
 """Seconds between checks of whether a shovel has finished."""
-STUCK_AFTER = 30.0
+STALL_TIMEOUT = 30.0
 """Seconds without progress after which a shovel is considered stuck."""
-COUNTED_AFTER = 12.0
+STATS_DELAY = 12.0
 """Seconds after which RabbitMQ's queue statistics can be assumed to be up to date."""
-LOOK = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_true"}
+GET_AND_REQUEUE = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_true"}
 """The body of a `get` request that fetches the first message and requeues it."""
 
 
-def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, Any]:
+def peek(api: Api, vhost: str, queue: str, parameters: dict[str, Any]) -> dict[str, Any]:
     """Fetch and requeue the first messages of a queue, warning that they become redelivered.
 
     Raises:
         RequestRejected: The queue has a delivery limit, so messages could be lost, or `after` or
             `unacked` was requested.
     """
-    if wanted.get("unacked") or wanted.get("after") is not None:
-        raise Refused(
+    if parameters.get("unacked") or parameters.get("after") is not None:
+        raise RequestRejected(
             "RabbitMQ can show only the first ready messages of a queue; --after and --unacked "
             "are not supported"
         )
     if has_delivery_limit(api.get("queues", vhost, queue), _version(api)):
-        raise Refused(
+        raise RequestRejected(
             "RabbitMQ can only peek by fetching and requeueing, which counts toward the "
             f"delivery limit of queue {queue!r} and could drop its messages"
         )
-    body = {**LOOK, "count": wanted["count"]}
-    if "truncate" in wanted:
-        body["truncate"] = wanted["truncate"]
-    found = api.ask("POST", "queues", vhost, queue, "get", body=body)
+    body = {**GET_AND_REQUEUE, "count": parameters["count"]}
+    if "truncate" in parameters:
+        body["truncate"] = parameters["truncate"]
+    found = api.request("POST", "queues", vhost, queue, "get", body=body)
     if found:
         print(
             "minibroker peek: RabbitMQ can only peek by fetching and requeueing, so these "
@@ -58,8 +58,8 @@ def has_delivery_limit(queue: dict[str, Any], version: str) -> bool:
     if queue.get("type") != "quorum":
         return False
     policy = queue.get("effective_policy_definition") or {}
-    said = queue["arguments"].get("x-delivery-limit"), policy.get("delivery-limit")
-    limits: list[int] = [each for each in said if each is not None]
+    configured = queue["arguments"].get("x-delivery-limit"), policy.get("delivery-limit")
+    limits: list[int] = [each for each in configured if each is not None]
     return max(limits) >= 0 if limits else not version.startswith("3.")
 
 
@@ -67,48 +67,50 @@ def _version(api: Api) -> str:
     return str(api.get("overview")["rabbitmq_version"])
 
 
-def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any]) -> dict[str, Any]:
+def move_with_shovel(
+    api: Api, vhost: str, queue: str, verb: str, parameters: dict[str, Any]
+) -> dict[str, Any]:
     """Move all of a queue's messages with a shovel that deletes itself when it is done.
 
     Raises `RequestRejected` for any other operation, and if the shovel cannot be used.
     """
-    if verb != "move" or "numbers" in wanted or "limit" in wanted:
-        raise Refused(
+    if verb != "move" or "numbers" in parameters or "limit" in parameters:
+        raise RequestRejected(
             "RabbitMQ supports only moving all messages of a queue: minibroker move QUEUE TARGET"
         )
     source = api.get("queues", vhost, queue)
     if source.get("type") == "stream":
-        raise Refused("messages cannot be moved out of a stream")
-    if "exchange" in wanted:
-        _ensure_routes(api, vhost, wanted["exchange"] or "amq.default")
+        raise RequestRejected("messages cannot be moved out of a stream")
+    if "exchange" in parameters:
+        _ensure_routes(api, vhost, parameters["exchange"] or "amq.default")
     uri = f"amqp:///{quote(vhost, safe='')}"
     value = {
         "src-protocol": "amqp091", "src-uri": uri, "src-queue": queue,
         "src-delete-after": "queue-length", "dest-protocol": "amqp091", "dest-uri": uri,
         "dest-add-forward-headers": False, "ack-mode": "on-confirm",
     }  # fmt: skip
-    if "to" in wanted:
-        value["dest-queue"] = wanted["to"]
+    if "to" in parameters:
+        value["dest-queue"] = parameters["to"]
     else:
-        value["dest-exchange"] = wanted["exchange"]
-        if "routing_key" in wanted:
-            value["dest-exchange-key"] = wanted["routing_key"]
+        value["dest-exchange"] = parameters["exchange"]
+        if "routing_key" in parameters:
+            value["dest-exchange-key"] = parameters["routing_key"]
     name = f"minibroker-move-{secrets.token_hex(6)}"
     path = "parameters", "shovel", vhost, name
     try:
-        api.ask("PUT", *path, body={"value": value})
-    except Refused as error:
-        raise Refused(
+        api.request("PUT", *path, body={"value": value})
+    except RequestRejected as error:
+        raise RequestRejected(
             "moving messages on RabbitMQ requires the rabbitmq_shovel plugin "
             f"(rabbitmq-plugins enable rabbitmq_shovel): {error}"
         ) from None
-    _wait(api, path, (vhost, queue))
-    count = _left(api, source)
+    _wait_for_shovel(api, path, (vhost, queue))
+    count = _remaining_count(api, source)
     reason = "the target rejected them, or they arrived during the move"
     return {"count": None, "left": [{"reason": reason, "count": count}] if count else []}
 
 
-def _left(api: Api, before: dict[str, Any]) -> int:
+def _remaining_count(api: Api, before: dict[str, Any]) -> int:
     """Count the messages left after a shovel, which also finishes if the target rejected some.
 
     Queue statistics lag by seconds. A `get` is current, but in a queue with a delivery limit it
@@ -116,14 +118,14 @@ def _left(api: Api, before: dict[str, Any]) -> int:
     """
     path = "queues", before["vhost"], before["name"]
     if not has_delivery_limit(before, _version(api)):
-        first = api.ask("POST", *path, "get", body={**LOOK, "truncate": 1})
+        first = api.request("POST", *path, "get", body={**GET_AND_REQUEUE, "truncate": 1})
         return first[0]["message_count"] + 1 if first else 0
-    end = time.monotonic() + COUNTED_AFTER
+    end = time.monotonic() + STATS_DELAY
     while True:
         count: int = api.get(*path).get("messages_ready", 0)
         if (before.get("messages_ready") and not count) or time.monotonic() >= end:
             return count
-        time.sleep(PAUSE)
+        time.sleep(POLL_INTERVAL)
 
 
 def _ensure_routes(api: Api, vhost: str, name: str) -> None:
@@ -131,23 +133,23 @@ def _ensure_routes(api: Api, vhost: str, name: str) -> None:
     exchange = api.get("exchanges", vhost, name)
     may_pass_on = exchange.get("policy") or "alternate-exchange" in exchange["arguments"]
     if not (may_pass_on or api.get("exchanges", vhost, name, "bindings", "source")):
-        raise Refused(f"exchange {name!r} has no bindings, so the messages would be lost")
+        raise RequestRejected(f"exchange {name!r} has no bindings, so the messages would be lost")
 
 
-def _wait(api: Api, path: tuple[str, ...], source: tuple[str, str]) -> None:
+def _wait_for_shovel(api: Api, path: tuple[str, ...], source: tuple[str, str]) -> None:
     """Wait until the shovel has deleted itself. Raises `RequestRejected` if it stalls."""
     left, since = -1, time.monotonic()
     while True:
         try:
             api.get(*path)
-        except NotThere:
+        except NotFound:
             return
         ready = api.get("queues", *source).get("messages_ready", 0)
         if ready != left:
             left, since = ready, time.monotonic()
-        elif time.monotonic() - since > STUCK_AFTER:
-            api.ask("DELETE", *path)
-            raise Refused(
+        elif time.monotonic() - since > STALL_TIMEOUT:
+            api.request("DELETE", *path)
+            raise RequestRejected(
                 f"the shovel made no progress and {ready} messages remain; see RabbitMQ's log"
             )
-        time.sleep(PAUSE)
+        time.sleep(POLL_INTERVAL)

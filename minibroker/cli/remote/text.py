@@ -11,7 +11,7 @@ from typing import Any
 from unicodedata import combining, east_asian_width
 
 GAP = "  "
-NARROW = 10
+MIN_COLUMN_WIDTH = 10
 """A column is never truncated to fewer characters than this."""
 
 
@@ -65,13 +65,13 @@ def table(
     return lines
 
 
-def _fit(widths: list[int], room: int) -> None:
+def _fit(widths: list[int], available: int) -> None:
     """Shrink the widest columns, in place, until the total width fits."""
-    while sum(widths) > room and max(widths) > NARROW:
+    while sum(widths) > available and max(widths) > MIN_COLUMN_WIDTH:
         widest = max(widths)
         at = widths.index(widest)
-        next_one = max((each for each in widths if each < widest), default=NARROW)
-        widths[at] = max(widest - (sum(widths) - room), next_one - 1, NARROW)
+        next_one = max((each for each in widths if each < widest), default=MIN_COLUMN_WIDTH)
+        widths[at] = max(widest - (sum(widths) - available), next_one - 1, MIN_COLUMN_WIDTH)
 
 
 def _cell(text: str, room: int, right: bool) -> str:
@@ -101,6 +101,6 @@ def terminal_width() -> int | None:
         return None
 
 
-def say_json(found: object) -> None:
+def print_json(found: object) -> None:
     """Print a value as JSON, with non-ASCII characters escaped."""
     print(json.dumps(found, indent=2))

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     ],
 )
 def test_broker_urls_are_parsed_leniently(url: str, place: str) -> None:
-    assert Api(url).place == place
+    assert Api(url).address == place
 
 
 @pytest.mark.parametrize("url", ["", " "])

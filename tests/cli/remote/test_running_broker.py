@@ -170,8 +170,8 @@ def test_move_does_not_fetch_from_a_queue_with_a_delivery_limit(
     command("declare", "queue", here, "--type", "quorum", "--argument", "x-delivery-limit=5")
     command("declare", "queue", there)
     command("publish", here, "1")
-    monkeypatch.setattr(rabbitmq, "COUNTED_AFTER", 0)
-    monkeypatch.delattr(rabbitmq, "LOOK")
+    monkeypatch.setattr(rabbitmq, "STATS_DELAY", 0)
+    monkeypatch.delattr(rabbitmq, "GET_AND_REQUEUE")
     # What it says depends on how old RabbitMQ's counts are.
     assert main(["move", here, there, "--url", command.url]) in {0, 1}
     assert len(command.json("get", there)) == 1
@@ -194,7 +194,7 @@ def test_a_virtual_host_that_is_declared_again_keeps_its_settings(
     command: Command, name: Callable[[str], str]
 ) -> None:
     vhost = name("v")
-    Api(command.url).ask("PUT", "vhosts", vhost, body={"description": "kept"})
+    Api(command.url).request("PUT", "vhosts", vhost, body={"description": "kept"})
     command("declare", "vhost", vhost)
     assert command.json("vhosts", vhost)[0]["description"] == "kept"
     command("delete", "vhost", vhost)
