@@ -20,10 +20,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast, get_args
 
 from ..clock import Clock, ManualClock, SystemClock
-from ..common.failures import Failures
-from ..common.forks import give_free, on_fork
-from ..common.turns import after_others, in_turns
-from ..common.userfiles import absolute
+from ..common.failures import FailureLog
+from ..common.forks import on_fork, reset_lock_after_fork
+from ..common.time_slices import run_in_slices, yield_and_acquire
+from ..common.userfiles import absolute_path
 from ..errors import ConnectionForced, PreconditionFailed
 from ..model.access import Access, Permissions, TopicPermissions
 from ..model.arguments import QueueKind
@@ -135,7 +135,7 @@ class Broker:
         self.profile = get_profile(profile)
         self.closed = False
         path = data if isinstance(data, str | bytes | os.PathLike) else None
-        self.directory = None if path is None else str(absolute(path))
+        self.directory = None if path is None else str(absolute_path(path))
         """The absolute path of the data directory, or `None` if there is none."""
         self.location = "in memory" if self.directory is None else f"on {self.directory}"
         """A phrase that identifies this broker in the error that a forked child receives."""
@@ -166,7 +166,7 @@ class Broker:
         on_fork(self)
 
     def _new_model(self, memory_limit: int | None, blocked_timeout: float | None) -> BrokerModel:
-        failed = Failures().tell
+        failed = FailureLog().report
         # With a manual clock, work is not split up, because the rest would not run until the clock
         # advances.
         timers, batch_size = Timers(), sys.maxsize
@@ -187,7 +187,7 @@ class Broker:
             memory_limit=memory_limit,
             waiting=threading.Condition(self._lock),
             blocked_timeout=blocked_timeout,
-            wait_for_guard=after_others,
+            wait_for_guard=yield_and_acquire,
             failed=failed,
         )
 
@@ -514,7 +514,7 @@ class Broker:
                 host.remove_queue(queue)
             return bool(queues)
 
-        in_turns(self._lock, remove_next)
+        run_in_slices(self._lock, remove_next)
         with self._lock:
             if self.vhosts.get(name) is host:  # Another thread may have deleted it already.
                 self.model.remove_vhost(
@@ -857,7 +857,9 @@ class Broker:
             replaced = host.policies.delete(name, operator)
             host.policies.set(policy, operator)
             self._persist(record)  # Record it first: the policy is set even if applying it fails.
-        in_turns(self._lock, partial(next, host.apply_policies(policy, replaced or policy), False))
+        run_in_slices(
+            self._lock, partial(next, host.apply_policies(policy, replaced or policy), False)
+        )
 
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
         """Delete a policy.
@@ -880,7 +882,7 @@ class Broker:
             if policy is None:
                 return False
             self._persist(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
-        in_turns(self._lock, partial(next, host.apply_policies(policy), False))
+        run_in_slices(self._lock, partial(next, host.apply_policies(policy), False))
         return True
 
     # -- Parameters
@@ -981,7 +983,7 @@ class Broker:
                 errors.append(error)
                 return True
 
-        in_turns(self._lock, run_next, self._commit_if_backlogged)
+        run_in_slices(self._lock, run_next, self._commit_if_backlogged)
         if errors:
             raise errors[0]
 
@@ -1088,7 +1090,7 @@ class Broker:
         Afterwards `close` does nothing, and all other calls raise `BrokerElsewhere`. See
         `forks.ForkAware`.
         """
-        give_free(self._lock)  # Code that still uses the old lock must not deadlock.
+        reset_lock_after_fork(self._lock)  # Code that still uses the old lock must not deadlock.
         if self.closed:
             return
         serve = "broker.listen()"

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from math import inf
 from typing import ClassVar, Self
 
-from ..common.turns import in_turns
+from ..common.time_slices import run_in_slices
 from ..errors import AMQPError, ConnectionForced
 from ..model.access import UNRESTRICTED, Access
 from ..model.connection import Connection, Event
@@ -171,7 +171,7 @@ class LocalConnection(Connection):
 
     def finish(self, go_on: Callable[[], bool]) -> None:
         """Call a step function until it returns False, releasing the broker lock periodically."""
-        in_turns(self.vhost.guard, go_on)
+        run_in_slices(self.vhost.guard, go_on)
 
     def __enter__(self) -> Self:
         return self

@@ -14,7 +14,7 @@ from importlib import import_module
 from io import TextIOWrapper
 from typing import Any
 
-from ..common.advice import meant
+from ..common.advice import did_you_mean
 from ..version import __version__
 from . import remote
 
@@ -68,12 +68,14 @@ class Parser(argparse.ArgumentParser):
             if name.startswith("--"):
                 name = name.partition("=")[0]  # noqa: PLW2901 -- strips the value
                 known = re.findall(r"--[\w-]+", self.format_usage())
-                self.error(f"unknown option {name}{meant(name, known)}")
+                self.error(f"unknown option {name}{did_you_mean(name, known)}")
         return options, unknown
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
-            self.error(f"unknown command {value!r}{meant(value, action.choices)}; see --help")
+            self.error(
+                f"unknown command {value!r}{did_you_mean(value, action.choices)}; see --help"
+            )
         super()._check_value(action, value)
 
 

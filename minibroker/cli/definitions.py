@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from ..broker.broker import Broker
-from ..common.userfiles import expanded
+from ..common.userfiles import expand_home
 from ..errors import MiniBrokerError
 from ..management.definitions import (
     Changes,
@@ -64,7 +64,7 @@ def import_files(broker: Broker, path: str) -> set[str]:
 def _read(path: str) -> dict[str, Any]:
     """Read a definitions file; `-` is standard input. Raises `OptionError`."""
     try:
-        data = sys.stdin.buffer.read() if path == "-" else Path(expanded(path)).read_bytes()
+        data = sys.stdin.buffer.read() if path == "-" else Path(expand_home(path)).read_bytes()
         return read_definitions(data)
     except OSError as error:
         raise OptionError(f"{path} cannot be read: {error.strerror or error}") from None
@@ -135,7 +135,7 @@ def _export(options: argparse.Namespace) -> None:
         print_json(found)
     else:
         text = json.dumps(found, indent=2, ensure_ascii=False) + "\n"
-        Path(expanded(options.file)).write_text(text, encoding="utf-8")
+        Path(expand_home(options.file)).write_text(text, encoding="utf-8")
 
 
 def _import(options: argparse.Namespace) -> None:
@@ -176,7 +176,7 @@ def _open_data_directory(path: str) -> Broker:
     Raises `OptionError` if the directory does not exist, because creating a new broker is never
     intended here.
     """
-    location = Path(expanded(path))
+    location = Path(expand_home(path))
     if not location.is_dir():
         raise OptionError(f"--data {path}: no such directory")
     return Broker(data=location)

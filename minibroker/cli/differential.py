@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from ..broker.broker import Broker
-from ..common.userfiles import expanded, read_text
+from ..common.userfiles import expand_home, read_text
 from ..testing.differential.comparison import (
     BROKEN,
     DIFFERENT,
@@ -67,13 +67,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--replay",
-        type=expanded,
+        type=expand_home,
         metavar="PATH",
         help="rerun a saved difference, or a directory of them, instead of random programs",
     )
     parser.add_argument(
         "--save",
-        type=expanded,
+        type=expand_home,
         metavar="DIR",
         help="save each difference as a file in this directory",
     )

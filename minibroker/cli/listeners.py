@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..broker.broker import Broker
-from ..common.userfiles import readable
+from ..common.userfiles import check_readable
 from ..management import serve, serve_metrics
 from ..server import Server
 from ..server.settings import LISTEN, OPTIONS, OptionError
@@ -61,7 +61,7 @@ class Listeners:
         try:
             for name in ("tls-cert", "tls-key", "tls-ca"):
                 if config[name] is not None:
-                    readable(config[name], f"{name}:")
+                    check_readable(config[name], f"{name}:")
             context = server_context(*_tls_arguments(config))
         except OSError as error:
             raise OptionError(error.strerror) from None

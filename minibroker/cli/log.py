@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TypeAlias
 
-from ..common.userfiles import expanded
+from ..common.userfiles import expand_home
 from ..errors import LogError, LogLocked, LogVersionUnknown
 from ..storage.inspection import DiskArchive, NotALog, check, dump, open_directory, repair
 from ..storage.inspection.dump import BODY_BYTES
@@ -39,7 +39,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         added = commands.add_parser(name, help=what, description=description, epilog=epilog)
         added.add_argument(
             "directory",
-            type=expanded,
+            type=expand_home,
             metavar="DIR",
             help="the data directory, as passed to --data or Broker(data=...)",
         )

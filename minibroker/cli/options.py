@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ..common.advice import meant, nearest
-from ..common.userfiles import expanded, read_text
+from ..common.advice import closest_match, did_you_mean
+from ..common.userfiles import expand_home, read_text
 from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
 from .rabbitmq_conf import EQUIVALENT_SETTINGS, Configuration, read_configuration
 
@@ -55,7 +55,7 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
     }
     for key in content:
         if key not in KNOWN:
-            hint = meant(key, KNOWN) or "; see `minibroker serve --help`"
+            hint = did_you_mean(key, KNOWN) or "; see `minibroker serve --help`"
             raise OptionError(f"{config}: unknown option {key!r}{hint}")
     # The raw value of each option and its origin. Later sources override earlier ones.
     raw = {name: (value, f"{config}: {name}") for name, value in content.items()}
@@ -80,8 +80,8 @@ def _read(
 ) -> tuple[Configuration, dict[str, Any]]:
     """Return the RabbitMQ-style settings (from files and the environment) and the TOML content."""
     try:
-        if config and _is_rabbitmq_config(expanded(config)):
-            return read_configuration(expanded(config), environment), {}
+        if config and _is_rabbitmq_config(expand_home(config)):
+            return read_configuration(expand_home(config), environment), {}
         return read_configuration(None, environment), _toml(config) if config else {}
     except OSError as error:
         raise OptionError(f"{config} cannot be read: {error.strerror or error}") from None
@@ -174,7 +174,7 @@ def unknown_variable_warnings(environment: Mapping[str, str]) -> list[str]:
     warnings = []
     for name in found:
         if name not in known and not _IGNORED_VARIABLES.match(name):
-            like = nearest(name, known)
+            like = closest_match(name, known)
             hint = "" if like is None else f"; did you mean {PREFIX}{like}?"
             warnings.append(f"ignoring unknown environment variable {PREFIX}{name}{hint}")
     return warnings

@@ -15,7 +15,7 @@ import ssl
 import sys
 from datetime import UTC, datetime
 
-from ..common.userfiles import expanded
+from ..common.userfiles import expand_home
 from ..recording import Event, Header, ProxySettings, RecordingProxy, TraceWriter
 from . import logging_setup
 from .processes import on_signal
@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--upstream", required=True, metavar="URL", help="the broker: amqp://host or amqps://host")
     add(
-        "--out", required=True, type=expanded, metavar="FILE",
+        "--out", required=True, type=expand_home, metavar="FILE",
         help="the trace file to create; it must not exist yet",
     )  # fmt: skip
     add("--overwrite", action="store_true", help="overwrite an existing trace file")
@@ -54,7 +54,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"address for clients to connect to, without TLS (default: {DEFAULT_LISTEN}, any free port)",
     )  # fmt: skip
     add(
-        "--upstream-ca", type=expanded, metavar="FILE",
+        "--upstream-ca", type=expand_home, metavar="FILE",
         help="CA certificates to trust for amqps://, in PEM format",
     )  # fmt: skip
     add("--no-bodies", action="store_true", help="record only the size of each message body")

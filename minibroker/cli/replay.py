@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from minibroker_client.exceptions import MiniBrokerClientError
 
-from ..common.userfiles import expanded
+from ..common.userfiles import expand_home
 from ..recording import Event, Selection, Topology, Trace, paced, publishes, read_trace
 from ..recording.events import ExchangeDeclared, NotRecorded, Published, QueueDeclared
 from . import count
@@ -42,7 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `minibroker replay`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     add = parser.add_argument
-    add("trace", type=expanded, metavar="TRACE", help="a trace file from `minibroker record`")
+    add("trace", type=expand_home, metavar="TRACE", help="a trace file from `minibroker record`")
     add("--to", metavar="URL", help="the broker: amqp://user:password@host/ or any transport URL")
     add(
         "--speed", type=_speed, default=1.0, metavar="N",

@@ -6,12 +6,12 @@ import sys
 import warnings
 from collections.abc import Iterable
 
-ALIKE = 0.75
+SIMILARITY_CUTOFF = 0.75
 """The minimum similarity, from 0 to 1, for a name to be suggested."""
-MOST = 100
+MAX_WARNINGS_PER_LINE = 100
 """Maximum number of warnings for one line of user code."""
-_told: dict[tuple[str, int], int] = {}
-_OURS = frozenset({"celery", "kombu", "minibroker", "minibroker_client"})
+_warning_counts: dict[tuple[str, int], int] = {}
+_LIBRARY_PACKAGES = frozenset({"celery", "kombu", "minibroker", "minibroker_client"})
 """The packages whose stack frames are skipped to find the user's code."""
 
 
@@ -27,35 +27,35 @@ def warn_user(text: str) -> None:
     """
     level, frame = 1, sys._getframe()
     while frame.f_back is not None:
-        if frame.f_globals.get("__name__", "").partition(".")[0] not in _OURS:
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in _LIBRARY_PACKAGES:
             break
         level, frame = level + 1, frame.f_back
     line = frame.f_code.co_filename, frame.f_lineno
-    _told[line] = _told.get(line, 0) + 1
-    if _told[line] <= MOST:
+    _warning_counts[line] = _warning_counts.get(line, 0) + 1
+    if _warning_counts[line] <= MAX_WARNINGS_PER_LINE:
         warnings.warn(text, UsageWarning, stacklevel=level)
 
 
-def nearest(name: str, known: Iterable[str]) -> str | None:
+def closest_match(name: str, known: Iterable[str]) -> str | None:
     """Return the known name that is most similar to `name`, or `None` if none is close."""
     from difflib import get_close_matches  # noqa: PLC0415 -- only needed after an error
 
-    names = {_plain(each): each for each in known}
-    found = get_close_matches(_plain(name), names, 1, ALIKE)
+    names = {_normalize(each): each for each in known}
+    found = get_close_matches(_normalize(name), names, 1, SIMILARITY_CUTOFF)
     return names[found[0]] if found else None
 
 
-def meant(name: str, known: Iterable[str]) -> str:
+def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return "; did you mean …?" to append to an error about `name`, or "" if no name is close."""
-    found = nearest(name, known)
+    found = closest_match(name, known)
     return "" if found is None else f"; did you mean {found!r}?"
 
 
-def _plain(name: str) -> str:
+def _normalize(name: str) -> str:
     return name.lower().replace("-", "_")
 
 
-def line_of_caller() -> tuple[str, int]:
+def caller_location() -> tuple[str, int]:
     """Return the file name and line number of the code that called into the
     `minibroker` package.
     """

@@ -10,7 +10,7 @@ try:
 except ImportError:  # pragma: no cover -- not a POSIX system
     resource = None  # type: ignore[assignment]  # checked before use
 
-KEPT = 32
+RESERVED_DESCRIPTORS = 32
 """The number of descriptors reserved for storage and the application, up to an eighth
 of the limit.
 """
@@ -31,7 +31,7 @@ def max_open_files() -> int | None:
     return None if limit == resource.RLIM_INFINITY else limit
 
 
-def ensure_some_are_left(descriptor: int) -> None:
+def ensure_spare_descriptors(descriptor: int) -> None:
     """Check that a new descriptor would not be one of the reserved ones.
 
     `descriptor` can be any open descriptor. It is duplicated to find the next free number.
@@ -45,11 +45,11 @@ def ensure_some_are_left(descriptor: int) -> None:
         return
     following = os.dup(descriptor)
     os.close(following)
-    if following >= limit - min(KEPT, limit // 8):
+    if following >= limit - min(RESERVED_DESCRIPTORS, limit // 8):
         raise TooManyFiles
 
 
-def explained(error: Exception) -> str:
+def explain_error(error: Exception) -> str:
     """Return an error's message, with advice on raising the open file limit if that
     is the cause.
     """

@@ -7,47 +7,47 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from .descriptors import explained
+from .descriptors import explain_error
 
-AGAIN = 3600.0
+REPEAT_INTERVAL = 3600.0
 """Seconds after which a recurring failure is logged again."""
-MOST = 1000
+MAX_CAUSES = 1000
 """Maximum number of distinct causes that are tracked."""
-QUIET = 60.0
+OUTAGE_LOG_INTERVAL = 60.0
 """Seconds during which a recurring outage is not logged again."""
 logger = logging.getLogger("minibroker.broker")
 
 
-class Failures:
+class FailureLog:
     """A logger that reports each distinct cause of failure at most once an hour. Thread-safe."""
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         """Initialize the log. `now` returns the time in seconds."""
         self._now = now
-        self._told: dict[tuple[object, ...], float] = {}
+        self._logged_at: dict[tuple[object, ...], float] = {}
 
-    def tell(self, what: str, error: BaseException) -> None:
+    def report(self, operation: str, error: BaseException) -> None:
         """Log that an operation failed, unless the same cause was logged recently.
 
         Never raises, because the caller has to keep running.
         """
         cause, now = _cause_of(error), self._now()
-        told = self._told.get(cause)
-        if told is not None and now - told < AGAIN:
+        logged_at = self._logged_at.get(cause)
+        if logged_at is not None and now - logged_at < REPEAT_INTERVAL:
             return
-        if len(self._told) >= MOST:
-            self._told.clear()
-        self._told[cause] = now
+        if len(self._logged_at) >= MAX_CAUSES:
+            self._logged_at.clear()
+        self._logged_at[cause] = now
         with suppress(Exception):  # An application's logging handler may raise.
             trace = None if isinstance(error, OSError) else error
-            logger.error("%s failed: %s", what, reason_of(error), exc_info=trace)
+            logger.error("%s failed: %s", operation, describe_error(error), exc_info=trace)
 
 
 class Outage:
     """A temporary failure condition that is logged once when it begins and once when it ends."""
 
     def __init__(
-        self, log: logging.Logger, begins: str, ends: str, now: Callable[[], float]
+        self, log: logging.Logger, begin_message: str, end_message: str, now: Callable[[], float]
     ) -> None:
         """Initialize the outage as inactive.
 
@@ -55,11 +55,11 @@ class Outage:
         duration in seconds.
         """
         self._log = log
-        self._begins = begins
-        self._ends = ends
+        self._begin_message = begin_message
+        self._end_message = end_message
         self._now = now
-        self._told = -QUIET
-        self._is_told = False
+        self._logged_at = -OUTAGE_LOG_INTERVAL
+        self._was_logged = False
         self.since: float | None = None
         """The time at which the outage began, as returned by `now`, or `None` if there is no
         outage.
@@ -70,22 +70,22 @@ class Outage:
         if self.since is not None:
             return
         self.since = now = self._now()
-        self._is_told = now - self._told >= QUIET
-        if self._is_told:
-            self._told = now
-            self._log.warning(self._begins, reason_of(error))
+        self._was_logged = now - self._logged_at >= OUTAGE_LOG_INTERVAL
+        if self._was_logged:
+            self._logged_at = now
+            self._log.warning(self._begin_message, describe_error(error))
 
     def end(self) -> None:
         """Mark the end of the outage, if there is one."""
         since, self.since = self.since, None
-        if since is not None and self._is_told:
-            self._log.warning(self._ends, self._now() - since)
+        if since is not None and self._was_logged:
+            self._log.warning(self._end_message, self._now() - since)
 
 
-def reason_of(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return a description of an error that includes its type or errno."""
     if isinstance(error, OSError):
-        return explained(error)
+        return explain_error(error)
     return f"{type(error).__name__}: {error}"
 
 

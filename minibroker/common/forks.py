@@ -23,16 +23,16 @@ class ForkAware(Protocol):
         """
 
 
-class _ForkListener:
+class _ForkRegistry:
     """The fork listeners of this process, held by weak reference."""
 
     def __init__(self) -> None:
-        self.all: WeakSet[ForkAware] = WeakSet()
+        self.listeners: WeakSet[ForkAware] = WeakSet()
         self.process = os.getpid()
 
-    def in_child(self) -> None:
+    def notify_in_child(self) -> None:
         parent, self.process = self.process, os.getpid()
-        inherited, self.all = list(self.all), WeakSet()
+        inherited, self.listeners = list(self.listeners), WeakSet()
         first: Exception | None = None
         for each in inherited:
             try:
@@ -43,17 +43,17 @@ class _ForkListener:
             raise first  # Python prints the error and continues.
 
 
-_told = _ForkListener()
+_registry = _ForkRegistry()
 
 
-def on_fork(inherited: ForkAware) -> None:
+def on_fork(listener: ForkAware) -> None:
     """Register an object to be notified in the child at the next fork. It is held by weak
     reference.
     """
-    _told.all.add(inherited)
+    _registry.listeners.add(listener)
 
 
-def give_free(lock: threading.RLock) -> None:
+def reset_lock_after_fork(lock: threading.RLock) -> None:
     """Reset a lock in a forked child, because the thread that holds it may no longer exist.
 
     This uses the same mechanism as `threading.Condition`. The lock is left alone if the forking
@@ -64,4 +64,4 @@ def give_free(lock: threading.RLock) -> None:
 
 
 if hasattr(os, "register_at_fork"):  # Not available on systems without fork.
-    os.register_at_fork(after_in_child=_told.in_child)
+    os.register_at_fork(after_in_child=_registry.notify_in_child)

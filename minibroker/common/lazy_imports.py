@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import Any
 
 
-def lazy_getattr(package: str, homes: Mapping[str, str]) -> Callable[[str], Any]:
+def lazy_getattr(package: str, modules: Mapping[str, str]) -> Callable[[str], Any]:
     """Return a `__getattr__` function for a package that imports each name on first use.
 
     `modules` maps each name to the submodule that defines it, or to `module:name` if the name is
@@ -20,7 +20,7 @@ def lazy_getattr(package: str, homes: Mapping[str, str]) -> Callable[[str], Any]
     """
 
     def get(name: str) -> Any:
-        home = homes.get(name)
+        home = modules.get(name)
         if home is not None:
             module, _, there = home.partition(":")
             value = getattr(import_module(f"{package}.{module}"), there or name)

@@ -11,27 +11,27 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, quote, unquote
 
-FORM = "scheme://user:password@host:port/vhost"
+URL_FORMAT = "scheme://user:password@host:port/vhost"
 ESCAPES = {"/": "%2F", "?": "%3F", "#": "%23"}
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
-_NEXT = re.compile(r";(?=\s*(?:[A-Za-z][A-Za-z0-9+.-]*://|file:))")
+_URL_SEPARATOR = re.compile(r";(?=\s*(?:[A-Za-z][A-Za-z0-9+.-]*://|file:))")
 """Matches a `;` that separates two URLs, but not one inside a URL."""
-_NEXT_LOGIN = re.compile(r"(@[^@;]*);(?=[^@;:/]+:[^@;]*@)")
+_LOGIN_SEPARATOR = re.compile(r"(@[^@;]*);(?=[^@;:/]+:[^@;]*@)")
 """Matches a `;` between one `user:password@host` and another that has no scheme."""
-_THIS_HOST = re.compile(
+_UNAMBIGUOUS_HOST = re.compile(
     r"(?:.*@)?(?:localhost|\d+(?:\.\d+){3}|\[[^]]*\])(?::\d*)?", re.IGNORECASE | re.DOTALL
 )
 """Matches an authority that cannot be the start of a user name and password."""
 _PARAMETER = re.compile(r"[^?#@]*\?[\w.-]+=")
 """Matches a path without `@`, followed by the first query parameter name."""
-_REPLACED = "\N{REPLACEMENT CHARACTER}"
-KEYS = frozenset({"azureservicebus", "sqs"})
+_REPLACEMENT_CHARACTER = "\N{REPLACEMENT CHARACTER}"
+BASE64_PASSWORD_SCHEMES = frozenset({"azureservicebus", "sqs"})
 """Schemes whose passwords are base64 keys that may contain `/`, and whose paths never
 contain `@`.
 """
-NAMES = frozenset({"memory"})
+HOSTLESS_SCHEMES = frozenset({"memory"})
 """Schemes that have a name instead of a host. The name may contain `?` and `#` unescaped."""
-_QUERIES = ("azureservicebus", "mongodb", "mqtt", "nats", "sqs")
+_DRIVER_QUERY_SCHEMES = ("azureservicebus", "mongodb", "mqtt", "nats", "sqs")
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ def has_own_query(scheme: str) -> bool:
     """Return whether the query string of URLs with this scheme is passed to the
     backend's driver.
     """
-    return scheme.startswith(_QUERIES)
+    return scheme.startswith(_DRIVER_QUERY_SCHEMES)
 
 
 def is_url(text: str) -> bool:
@@ -85,9 +85,9 @@ def split_urls(text: str) -> list[str]:
 
 def _pieces(text: str) -> Iterator[str]:
     """Split a string at each `;` that is followed by a scheme or by another `user:password@`."""
-    for piece in _NEXT.split(text):
+    for piece in _URL_SEPARATOR.split(text):
         if piece.lstrip()[:5].lower() != "file:":
-            while (found := _NEXT_LOGIN.search(piece)) is not None:
+            while (found := _LOGIN_SEPARATOR.search(piece)) is not None:
                 yield piece[: found.end(1)]
                 piece = piece[found.end() :]  # noqa: PLW2901 -- continue with the remainder
         yield piece
@@ -102,74 +102,78 @@ def read_url(url: str) -> BrokerURL:
     """
     scheme, colon, rest = url.strip().partition("://")
     if not colon or not _SCHEME.fullmatch(scheme):
-        raise ValueError(f"a broker URL must have the form {FORM}, such as amqp://localhost")
+        raise ValueError(f"a broker URL must have the form {URL_FORMAT}, such as amqp://localhost")
     scheme = scheme.lower()
     for character in "\r\n\t":  # Left over if part of the URL was read from a file.
         rest = rest.replace(character, "")
-    authority, path = _divided(scheme, rest)
-    login, _, place = authority.rpartition("@")
+    authority, path = _split_authority(scheme, rest)
+    login, _, host_and_port = authority.rpartition("@")
     user, _, password = login.partition(":")
-    host, port = _place(scheme, place)
-    path, query = _query(scheme, path)
+    host, port = _parse_host(scheme, host_and_port)
+    path, query = _split_query(scheme, path)
     return BrokerURL(
         scheme,
-        _unescaped(user, "user name") or None,
-        _unescaped(password, "password") or None,
+        _unescape(user, "user name") or None,
+        _unescape(password, "password") or None,
         host,
         port,
-        _unescaped(path, "path"),
+        _unescape(path, "path"),
         query,
     )
 
 
-def _divided(scheme: str, rest: str) -> tuple[str, str]:
+def _split_authority(scheme: str, rest: str) -> tuple[str, str]:
     """Split the text after `://` into the authority (user, password and host) and the remainder."""
-    authority, path = _cut(r"/|\?[\w.-]+=" if scheme in NAMES else r"[/?#]", rest, 0)
-    if "@" not in path or not authority or (scheme in NAMES and ":" not in authority):
+    authority, path = _split_at(
+        r"/|\?[\w.-]+=" if scheme in HOSTLESS_SCHEMES else r"[/?#]", rest, 0
+    )
+    if "@" not in path or not authority or (scheme in HOSTLESS_SCHEMES and ":" not in authority):
         return authority, path
-    if _THIS_HOST.fullmatch(authority) or (has_own_query(scheme) and _PARAMETER.match(path)):
+    if _UNAMBIGUOUS_HOST.fullmatch(authority) or (has_own_query(scheme) and _PARAMETER.match(path)):
         return authority, path
     last = rest.rindex("@")
-    if scheme in KEYS:
-        return _cut(r"[/?#]", rest, last)
-    there = [each for each in ESCAPES if each in rest[:last]]
-    written = " and ".join(f"{ESCAPES[each]} for {each!r}" for each in there)
+    if scheme in BASE64_PASSWORD_SCHEMES:
+        return _split_at(r"[/?#]", rest, last)
+    unescaped = [each for each in ESCAPES if each in rest[:last]]
+    written = " and ".join(f"{ESCAPES[each]} for {each!r}" for each in unescaped)
     raise ValueError(
-        f"this {scheme}:// URL has {' and '.join(map(repr, there))} before an '@': in a user "
+        f"this {scheme}:// URL has {' and '.join(map(repr, unescaped))} before an '@': in a user "
         f"name or password, write {written} (use urllib.parse.quote(password, safe='')); in a "
         "virtual host, write %40 for '@'"
     )
 
 
-def _cut(pattern: str, text: str, start: int) -> tuple[str, str]:
+def _split_at(pattern: str, text: str, start: int) -> tuple[str, str]:
     found = re.compile(pattern).search(text, start)
     end = len(text) if found is None else found.start()
     return text[:end], text[end:]
 
 
-def _place(scheme: str, place: str) -> tuple[str, int | None]:
-    if "," in place:
-        return place, None
-    if place.startswith("["):
-        host, _, port = place[1:].partition("]")
+def _parse_host(scheme: str, host_and_port: str) -> tuple[str, int | None]:
+    if "," in host_and_port:
+        return host_and_port, None
+    if host_and_port.startswith("["):
+        host, _, port = host_and_port[1:].partition("]")
         port = port.removeprefix(":")
     else:
-        host, _, port = place.partition(":")
+        host, _, port = host_and_port.partition(":")
     if port and not (port.isascii() and port.isdecimal() and int(port) < 1 << 16):
         raise ValueError(
             f"this {scheme}:// URL has an invalid port (expected 0 to 65535): use the form "
-            f"{FORM}, with %2F, %3F and %23 for '/', '?' and '#' in the password"
+            f"{URL_FORMAT}, with %2F, %3F and %23 for '/', '?' and '#' in the password"
         )
-    return _unescaped(host, "host"), int(port) if port else None
+    return _unescape(host, "host"), int(port) if port else None
 
 
-def _query(scheme: str, path: str) -> tuple[str, list[tuple[str, str]]]:
+def _split_query(scheme: str, path: str) -> tuple[str, list[tuple[str, str]]]:
     """Split off the query string, and return the path and the (name, value) pairs."""
     plain, _, query = path.partition("?")
-    if scheme in NAMES and "=" not in query:
+    if scheme in HOSTLESS_SCHEMES and "=" not in query:
         return path, []
     if path.startswith("#"):
-        raise ValueError(f"this {scheme}:// URL has a '#' after its host: use the form {FORM}")
+        raise ValueError(
+            f"this {scheme}:// URL has a '#' after its host: use the form {URL_FORMAT}"
+        )
     if any(each and "=" not in each for each in query.split("&")):
         raise ValueError(
             f"this {scheme}:// URL has no name=value after its '?': in a virtual host, write "
@@ -178,11 +182,11 @@ def _query(scheme: str, path: str) -> tuple[str, list[tuple[str, str]]]:
     return plain, parse_qsl(query)
 
 
-def _unescaped(text: str, what: str) -> str:
+def _unescape(text: str, label: str) -> str:
     found = unquote(text)
-    if found.count(_REPLACED) > text.count(_REPLACED):
+    if found.count(_REPLACEMENT_CHARACTER) > text.count(_REPLACEMENT_CHARACTER):
         raise ValueError(
-            f"the {what} of a broker URL has a percent escape that is not valid UTF-8: write "
+            f"the {label} of a broker URL has a percent escape that is not valid UTF-8: write "
             "%25 for a literal '%' and, for example, %C3%A4 for 'ä'"
         )
     return found

@@ -9,37 +9,37 @@ import os
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from pathlib import Path
 
-_MARKED = (
+_BOM_ENCODINGS = (
     (BOM_UTF8, "utf-8-sig"), (BOM_UTF32_LE, "utf-32"), (BOM_UTF32_BE, "utf-32"),
     (BOM_UTF16_LE, "utf-16"), (BOM_UTF16_BE, "utf-16"),
 )  # fmt: skip
 
 
-def expanded(path: str) -> str:
+def expand_home(path: str) -> str:
     """Expand a leading `~` as a shell does, unless the path exists literally."""
     if not path.startswith("~") or os.path.lexists(path):
         return path
     return os.path.expanduser(path)  # noqa: PTH111 -- Path.expanduser raises without a home
 
 
-def absolute(path: str | bytes | os.PathLike[str]) -> Path:
+def absolute_path(path: str | bytes | os.PathLike[str]) -> Path:
     """Return the path, expanded and absolute, so that it stays valid after `os.chdir`."""
-    return Path(expanded(os.fsdecode(path))).absolute()
+    return Path(expand_home(os.fsdecode(path))).absolute()
 
 
-def readable(path: str | os.PathLike[str], what: str) -> str:
+def check_readable(path: str | os.PathLike[str], label: str) -> str:
     """Check that a file can be opened for reading, and return its expanded path.
 
     Raises:
         OSError: The file cannot be opened. The message includes `label` and the path.
     """
-    place = expanded(os.fspath(path))
+    full_path = expand_home(os.fspath(path))
     try:
-        os.close(os.open(place, os.O_RDONLY))
+        os.close(os.open(full_path, os.O_RDONLY))
     except OSError as error:
-        text = f"{what} {place!r} cannot be read: {error.strerror}"
+        text = f"{label} {full_path!r} cannot be read: {error.strerror}"
         raise type(error)(error.errno, text) from None
-    return place
+    return full_path
 
 
 def read_text(path: str | os.PathLike[str]) -> str:
@@ -49,10 +49,10 @@ def read_text(path: str | os.PathLike[str]) -> str:
         OSError: The file cannot be read.
         ValueError: The encoding is not supported.
     """
-    return decoded(Path(expanded(os.fspath(path))).read_bytes())
+    return decode_text(Path(expand_home(os.fspath(path))).read_bytes())
 
 
-def decoded(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
     """Decode a text file's contents, and normalize line endings to LF.
 
     Supports UTF-8 and UTF-16 with or without a byte-order mark, and UTF-32 with one.
@@ -60,7 +60,7 @@ def decoded(data: bytes) -> str:
     Raises:
         ValueError: The data has another encoding. The message advises saving it as UTF-8.
     """
-    encoding = next((name for mark, name in _MARKED if data.startswith(mark)), None)
+    encoding = next((name for mark, name in _BOM_ENCODINGS if data.startswith(mark)), None)
     if encoding is None:
         # A settings file starts with an ASCII character, which has a zero byte in UTF-16.
         encoding = {b"\0": "utf-16-be"}.get(data[:1]) or {b"\0": "utf-16-le"}.get(data[1:2])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..common.advice import nearest, warn_user
+from ..common.advice import closest_match, warn_user
 from ..errors import AMQPError
 from ..version import __version__
 from ..wire.amqp import spec
@@ -53,7 +53,7 @@ class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hi
 def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
     """Warn about likely typos in option names. Other unknown options are for other transports."""
     for name in options:
-        like = None if name in OPTIONS else nearest(name, OPTIONS)
+        like = None if name in OPTIONS else closest_match(name, OPTIONS)
         if like is not None:
             warn_user(f"unknown transport option {name!r}; did you mean {like!r}?")
 

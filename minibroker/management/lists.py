@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
-from ..common.turns import in_turns
+from ..common.time_slices import run_in_slices
 from ..model.guard import Guard
 from .refusals import Refused, bad_request
 from .request import ApiRequest
@@ -140,7 +140,7 @@ def of_each(guard: Guard, found: Sequence[T], look: Callable[[T], R]) -> list[R]
         given.extend([look(each) for each in found[begin : begin + BATCH]])
         return len(given) < len(found)
 
-    in_turns(guard, look_at_some)
+    run_in_slices(guard, look_at_some)
     return given
 
 

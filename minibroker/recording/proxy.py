@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Self, TypeAlias
 from urllib.parse import quote
 
-from ..common.failures import Failures
+from ..common.failures import FailureLog
 from ..common.real_time import new_event_loop
 from ..common.urls import read_url
 from ..server.hosting import run_to_end
@@ -338,7 +338,7 @@ class HostedProxy:
         self._stop = asyncio.Event()
         started: Future[None] = Future()
         self._thread = threading.Thread(
-            target=lambda: run_to_end(self._loop, self._main(started), Failures().tell),
+            target=lambda: run_to_end(self._loop, self._main(started), FailureLog().report),
             name="minibroker-recording",
             daemon=True,
         )

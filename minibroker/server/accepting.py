@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from functools import partial
 
-from ..common.descriptors import ensure_some_are_left
+from ..common.descriptors import ensure_spare_descriptors
 from ..common.failures import Outage
 
 AT_ONCE = 100
@@ -98,7 +98,7 @@ class Acceptor:
     def _accept(self) -> None:
         for _ in range(AT_ONCE):
             try:
-                ensure_some_are_left(self._made.fileno())
+                ensure_spare_descriptors(self._made.fileno())
                 client, _address = self._made.accept()
             except (BlockingIOError, InterruptedError):
                 self._shortage.end()

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
-from ..common.userfiles import expanded
+from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
 from ..model.declare import LONGEST_NAME
 from ..model.profile import DEFAULT, PROFILES, Profile, get_profile
@@ -166,7 +166,7 @@ def _text(text: str) -> str:
 
 
 def _path(text: str) -> str:
-    return expanded(_text(text))
+    return expand_home(_text(text))
 
 
 def parse_name(text: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import ssl
 
-from ..common.userfiles import readable
+from ..common.userfiles import check_readable
 
 __all__ = ["ServerContext", "reload_context", "server_context"]
 
@@ -86,8 +86,8 @@ def server_context(
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # some Python builds use OpenSSL's default
     context.sslobject_class = _Handshake
     try:
-        chain = readable(certificate, "certificate")
-        key = None if key is None else readable(key, "key")
+        chain = check_readable(certificate, "certificate")
+        key = None if key is None else check_readable(key, "key")
         context.load_cert_chain(chain, key, password=_no_password)
     except (OSError, ssl.SSLError) as error:
         where = certificate if key is None else f"{certificate} and {key}"
@@ -95,7 +95,7 @@ def server_context(
     context.certificate = certificate
     if authority is not None:
         try:
-            context.load_verify_locations(readable(authority, "authority"))
+            context.load_verify_locations(check_readable(authority, "authority"))
         except (OSError, ssl.SSLError) as error:
             raise ValueError(f"cannot load CA certificates from {authority}: {error}") from None
         context.verify_mode = ssl.CERT_REQUIRED if required else ssl.CERT_OPTIONAL

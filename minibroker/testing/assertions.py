@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from ..common.advice import meant
+from ..common.advice import did_you_mean
 from ..wire.properties import FIELDS, Properties
 from .matching import ANYTHING, difference, differs, matches
 from .texts import counted, listed
@@ -451,7 +451,7 @@ def description(
     """
     for name in properties:
         if name not in PROPERTIES:
-            hint = meant(name, [*PROPERTIES, "exchange", "routing_key"])
+            hint = did_you_mean(name, [*PROPERTIES, "exchange", "routing_key"])
             raise TypeError(f"unknown message property {name!r}{hint}")
     asked = {"exchange": exchange, "routing_key": routing_key, "body": body}
     if headers is not None:
@@ -563,5 +563,5 @@ def wanted(fields: Mapping[str, object]) -> str:
 def no_queue(name: str, known: Iterable[str], these: str = "existing queues") -> str:
     """Return the error message for a missing queue, listing the `known` queues after `label`."""
     names = sorted(known)
-    hint = meant(name, names)
+    hint = did_you_mean(name, names)
     return f"queue {name!r} does not exist{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker, ManualClock, Properties
-from minibroker.common.failures import AGAIN, MOST, Failures
+from minibroker.common.failures import MAX_CAUSES, REPEAT_INTERVAL, FailureLog
 from minibroker.model.channel import Channel
 
 if TYPE_CHECKING:
@@ -50,24 +50,24 @@ def raised(error: Exception) -> Exception:
 
 def test_each_cause_is_logged_once_per_interval(told: Told) -> None:
     now = [0.0]
-    failures = Failures(lambda: now[0])
+    failures = FailureLog(lambda: now[0])
     for number in range(3):
-        failures.tell(f"work {number}", raised(ValueError(number)))
-    failures.tell("work", raised(LookupError("other")))
+        failures.report(f"work {number}", raised(ValueError(number)))
+    failures.report("work", raised(LookupError("other")))
     assert told.lines == [
         "work 0 failed: ValueError: 0",
         "work failed: LookupError: other",
     ]
-    now[0] = AGAIN
-    failures.tell("work 4", raised(ValueError(4)))
+    now[0] = REPEAT_INTERVAL
+    failures.report("work 4", raised(ValueError(4)))
     assert told.lines[2:] == ["work 4 failed: ValueError: 4"]
 
 
 def test_os_errors_are_logged_on_one_line_and_once_per_errno(told: Told) -> None:
-    failures = Failures()
+    failures = FailureLog()
     for code in (errno.ENOSPC, errno.EIO, errno.EIO):
-        failures.tell("work", raised(OSError(code, os.strerror(code))))
-    failures.tell("work", raised(ValueError()))
+        failures.report("work", raised(OSError(code, os.strerror(code))))
+    failures.report("work", raised(ValueError()))
     assert [line[:22] for line in told.lines[:2]] == [
         "work failed: [Errno 28",
         "work failed: [Errno 5]",
@@ -76,11 +76,11 @@ def test_os_errors_are_logged_on_one_line_and_once_per_errno(told: Told) -> None
 
 
 def test_number_of_tracked_causes_is_bounded(told: Told) -> None:
-    failures = Failures()
-    for number in range(MOST + 1):
-        failures.tell("work", OSError(number, "no traceback"))
-    assert len(failures._told) == 1
-    assert len(told.lines) == MOST + 1
+    failures = FailureLog()
+    for number in range(MAX_CAUSES + 1):
+        failures.report("work", OSError(number, "no traceback"))
+    assert len(failures._logged_at) == 1
+    assert len(told.lines) == MAX_CAUSES + 1
 
 
 def test_failing_log_handler_does_not_raise_to_the_caller() -> None:
@@ -90,7 +90,7 @@ def test_failing_log_handler_does_not_raise_to_the_caller() -> None:
 
     broken, logger = Broken(), logging.getLogger("minibroker.broker")
     logger.addHandler(broken)
-    Failures().tell("work", ValueError())
+    FailureLog().report("work", ValueError())
     logger.removeHandler(broken)
 
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker, Properties
-from minibroker.common import turns
-from minibroker.common.turns import in_turns
+from minibroker.common import time_slices
+from minibroker.common.time_slices import run_in_slices
 from minibroker.errors import PreconditionFailed
 
 from .restarts import PERSISTENT, Restarts
@@ -77,7 +77,7 @@ def test_other_threads_get_the_lock_between_slices() -> None:
         began.set()
         return not taken.is_set()
 
-    in_turns(lock, step)  # it would never end if the other one had to wait for that
+    run_in_slices(lock, step)  # it would never end if the other one had to wait for that
     thread.join(60)
     assert not thread.is_alive()
 
@@ -179,7 +179,7 @@ def test_clients_are_served_while_a_vhost_is_deleted(
             came.append(broker.connect("v"))
             came[-1].channel().declare_queue(f"new {len(came)}")
 
-    monkeypatch.setattr("minibroker.broker.broker.in_turns", one_by_one)
+    monkeypatch.setattr("minibroker.broker.broker.run_in_slices", one_by_one)
     broker.delete_vhost("v")
     assert [each.closed for each in came] == [True, True]
     assert (vhost.queues, "v" in broker.vhosts) == ({}, False)
@@ -412,7 +412,7 @@ def test_delayed_messages_with_the_same_due_time_arrive_in_order(
     assert drained(channel, "q") == list(range(20))
 
 
-@pytest.mark.parametrize("lets_go_at", [1, turns.TRIES])
+@pytest.mark.parametrize("lets_go_at", [1, time_slices.YIELD_ATTEMPTS])
 @pytest.mark.parametrize("call", ["publish", "get", "ack"])
 def test_thread_yields_to_the_lock_holder_before_blocking(
     broker: Broker, channel: Channel, monkeypatch: pytest.MonkeyPatch, call: str, lets_go_at: int
@@ -428,7 +428,7 @@ def test_thread_yields_to_the_lock_holder_before_blocking(
         if len(slept) == lets_go_at:
             owner.submit(broker._lock.release).result()
 
-    monkeypatch.setattr(turns, "time", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(time_slices, "time", SimpleNamespace(sleep=sleep))
     with ThreadPoolExecutor(1) as owner:
         owner.submit(broker._lock.acquire).result()
         getattr(channel, call)(*arguments)
@@ -438,5 +438,7 @@ def test_thread_yields_to_the_lock_holder_before_blocking(
 
 def test_thread_blocks_if_the_lock_stays_held() -> None:
     asked: list[bool] = []
-    turns.after_others(SimpleNamespace(acquire=lambda blocking=True: asked.append(blocking)))
-    assert asked == [False] * turns.TRIES + [True]
+    time_slices.yield_and_acquire(
+        SimpleNamespace(acquire=lambda blocking=True: asked.append(blocking))
+    )
+    assert asked == [False] * time_slices.YIELD_ATTEMPTS + [True]

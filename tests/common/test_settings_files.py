@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from minibroker import Broker
-from minibroker.common.userfiles import decoded, expanded, read_text
+from minibroker.common.userfiles import decode_text, expand_home, read_text
 
 TEXT = 'name = "größe"\n'
 
@@ -17,13 +17,13 @@ TEXT = 'name = "größe"\n'
 )
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_common_editor_encodings_are_decoded(encoding: str, end: str) -> None:
-    assert decoded(TEXT.replace("\n", end).encode(encoding)) == TEXT
+    assert decode_text(TEXT.replace("\n", end).encode(encoding)) == TEXT
 
 
 def test_other_encoding_is_rejected_with_the_line_number() -> None:
     with pytest.raises(ValueError, match="line 2 is not valid UTF-8: save the file as UTF-8"):
-        decoded(f"a = 1\n{TEXT}".encode("cp1252"))
-    assert decoded(b"") == ""
+        decode_text(f"a = 1\n{TEXT}".encode("cp1252"))
+    assert decode_text(b"") == ""
 
 
 def test_tilde_is_expanded_unless_the_literal_path_exists(
@@ -31,11 +31,11 @@ def test_tilde_is_expanded_unless_the_literal_path_exists(
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
-    assert expanded("~/a") == f"{tmp_path}/home/a"
-    assert expanded("a~b") == "a~b"
+    assert expand_home("~/a") == f"{tmp_path}/home/a"
+    assert expand_home("a~b") == "a~b"
     with Broker(data="~/queues"):
         assert (tmp_path / "home" / "queues").is_dir()
     (tmp_path / "~").mkdir()
     (tmp_path / "~" / "a").write_text("kept")
-    assert expanded("~/a") == "~/a"
+    assert expand_home("~/a") == "~/a"
     assert read_text("~/a") == "kept"

@@ -143,7 +143,7 @@ def test_clients_are_served_during_an_import_and_see_an_exchanges_bindings_atomi
         while step():
             seen.append((len(vhost.queues), len(vhost.exchanges["amq.fanout"].bindings)))
 
-    monkeypatch.setattr("minibroker.management.definitions.importing.in_turns", in_turns)
+    monkeypatch.setattr("minibroker.management.definitions.importing.run_in_slices", in_turns)
     names = ["a", "b", "c"]
     bindings = [{"vhost": "/", "source": "amq.fanout", "destination": name} for name in names]
     import_definitions(broker, {"queues": [queue(name) for name in names], "bindings": bindings})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.common.turns import in_turns
+from minibroker.common.time_slices import run_in_slices
 
 
 def test_a_virtual_host_gives_its_queues_a_type(ask):
@@ -36,9 +36,9 @@ def test_listing_queues_survives_a_concurrent_vhost_deletion(ask, broker, monkey
 
     def after_its_end(guard, step):
         broker.delete_vhost("v")
-        in_turns(guard, step)
+        run_in_slices(guard, step)
 
-    monkeypatch.setattr("minibroker.management.lists.in_turns", after_its_end)
+    monkeypatch.setattr("minibroker.management.lists.run_in_slices", after_its_end)
     assert ask("GET", "/queues").status == 200
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.common import descriptors
-from minibroker.common.descriptors import TooManyFiles, ensure_some_are_left, explained
+from minibroker.common.descriptors import TooManyFiles, ensure_spare_descriptors, explain_error
 from minibroker.server import accepting
 from minibroker.server.accepting import Acceptor, new_shortage
 
@@ -113,22 +113,22 @@ def test_a_recurring_outage_is_logged_once_a_minute(
 
 def test_the_last_descriptors_are_reserved_for_storage(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as made:
-        ensure_some_are_left(made.fileno())
+        ensure_spare_descriptors(made.fileno())
         free = os.dup(made.fileno())
         os.close(free)
         monkeypatch.setattr(
             descriptors, "max_open_files", lambda: free + 1
         )  # there would be one more
         with pytest.raises(TooManyFiles):
-            ensure_some_are_left(made.fileno())
+            ensure_spare_descriptors(made.fileno())
         monkeypatch.setattr(descriptors, "max_open_files", lambda: None)
-        ensure_some_are_left(made.fileno())
+        ensure_spare_descriptors(made.fileno())
 
 
 def test_errors_caused_by_a_resource_limit_are_explained() -> None:
-    assert "fs.file-max" in explained(OSError(errno.ENFILE, "Too many open files in system"))
-    assert explained(OSError(errno.ENOSPC, "full")) == "[Errno 28] full"
-    assert explained(ValueError("nonsense")) == "nonsense"
+    assert "fs.file-max" in explain_error(OSError(errno.ENFILE, "Too many open files in system"))
+    assert explain_error(OSError(errno.ENOSPC, "full")) == "[Errno 28] full"
+    assert explain_error(ValueError("nonsense")) == "nonsense"
 
 
 def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(

@@ -54,7 +54,9 @@ def test_a_run_repeats_exactly_however_long_it_really_takes(monkeypatch):
     stories = []
     for seconds in (0, 3600):
         passed = count(step=seconds)
-        monkeypatch.setattr("minibroker.common.turns.monotonic", lambda passed=passed: next(passed))
+        monkeypatch.setattr(
+            "minibroker.common.time_slices.monotonic", lambda passed=passed: next(passed)
+        )
         world = World(3)
         world.run()
         stories.append((list(world.story), world.turns.time, world.files.count))

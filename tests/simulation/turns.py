@@ -19,7 +19,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from minibroker.common import turns
+from minibroker.common import time_slices
 from minibroker.storage.commit import durability
 from minibroker.storage.commit.committer import Committer
 
@@ -176,7 +176,7 @@ class Turns:
         names = patch.object(secrets, "token_urlsafe", lambda size: secret.randbytes(size).hex())
         numbers = patch.object(secrets, "token_bytes", secret.randbytes)
         sleeping = SimpleNamespace(sleep=self.sleep)
-        clock = patch.multiple(turns, monotonic=self.work, time=sleeping)
+        clock = patch.multiple(time_slices, monotonic=self.work, time=sleeping)
         for module in users:
             module.threading = self
         gc.collect(0)

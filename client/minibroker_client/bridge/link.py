@@ -13,7 +13,7 @@ from math import inf
 from os import PathLike
 from typing import Any, Literal, get_args
 
-from minibroker.common.advice import meant, nearest
+from minibroker.common.advice import closest_match, did_you_mean
 from minibroker.common.userfiles import read_text
 from minibroker.errors import PreconditionFailed
 from minibroker.model.arguments import QueueDeclaration, parse_queue
@@ -329,11 +329,14 @@ def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
         supported = [option.name for option in OPTIONS if option.is_for_any(families)]
         for name in options:
             if not any(name == option.name for option in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)):
-                raise ValueError(f"unknown option {name!r}{meant(str(name), supported)}")
+                raise ValueError(f"unknown option {name!r}{did_you_mean(str(name), supported)}")
     for given in (options.get("ssl"), *(place.ssl for place in places)):
         for name in given if isinstance(given, Mapping) else ():
             if name not in TLS_OPTIONS:
-                known = meant(str(name), TLS_OPTIONS) or f" (valid options: {sorted(TLS_OPTIONS)})"
+                known = (
+                    did_you_mean(str(name), TLS_OPTIONS)
+                    or f" (valid options: {sorted(TLS_OPTIONS)})"
+                )
                 raise ValueError(f"unknown TLS option {name!r}{known}")
 
 
@@ -355,7 +358,7 @@ def _check_arguments(link: BridgeLink) -> None:
     if not arguments:
         return
     for name in arguments:
-        hint = "" if name in QUEUE_ARGUMENTS else meant(str(name), QUEUE_ARGUMENTS)
+        hint = "" if name in QUEUE_ARGUMENTS else did_you_mean(str(name), QUEUE_ARGUMENTS)
         if hint:
             raise ValueError(f"queue_arguments: unknown argument {name!r}{hint}")
     if arguments.get("x-queue-type") == "stream":
@@ -423,7 +426,7 @@ def link_from_table(table: Any) -> BridgeLink:
     known = {_TOML_NAMES.get(each.name, each.name) for each in fields(BridgeLink)}
     for setting in sorted(table):
         if setting not in known:
-            suggestion = _SETTING_HINTS.get(str(setting)) or nearest(str(setting), known)
+            suggestion = _SETTING_HINTS.get(str(setting)) or closest_match(str(setting), known)
             more = (
                 ", ".join(sorted(known)) if suggestion is None else f"did you mean {suggestion!r}?"
             )

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from minibroker.common.advice import meant, warn_user
+from minibroker.common.advice import did_you_mean, warn_user
 
 ALL = "all"
 REMOTE = "redis sqs mongodb azureservicebus nats"
@@ -284,7 +284,7 @@ def _ignored_option_warning(name: str, families: set[str], has_envelope: bool) -
         )
         return why and f"Kombu's transport option {name!r} is ignored: {why}"
     names = [option.name for option in OPTIONS if option.is_for_any(families)]
-    return f"unknown transport option {name!r}{meant(name, names)}"
+    return f"unknown transport option {name!r}{did_you_mean(name, names)}"
 
 
 def with_lease_aliases(options: Mapping[str, Any]) -> Mapping[str, Any]:

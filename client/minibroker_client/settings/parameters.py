@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, cast
 from urllib.parse import quote, urlencode
 
-from minibroker.common.advice import meant
+from minibroker.common.advice import did_you_mean
 from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, write_url
 
 from ..transport import scheme_of
@@ -238,7 +238,7 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
             rest.append((name, value))
         else:
             known = sorted({*_QUERY, *_TLS_QUERY})
-            hint = meant(name, known) or f"; available: {', '.join(known)}"
+            hint = did_you_mean(name, known) or f"; available: {', '.join(known)}"
             raise ValueError(f"unknown parameter {name!r} in broker URL{hint}")
     if rest:
         found["query"] = urlencode(rest)

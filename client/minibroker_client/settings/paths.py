@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote
 
 from minibroker.common.advice import warn_user
-from minibroker.common.userfiles import expanded
+from minibroker.common.userfiles import expand_home
 
 _QUERY = re.compile(r"\?(?=$|[A-Za-z_][\w.-]*=)")
 """The start of a query string. Any other `?` is part of the path."""
@@ -18,7 +18,7 @@ _WINDOWS = os.name == "nt"
 
 def absolute_path(name: str) -> str:
     """Expand `~` and make a path absolute, relative to the current directory."""
-    path = expanded(name)
+    path = expand_home(name)
     if not path or Path(path).is_absolute():
         return path
     return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` must be preserved

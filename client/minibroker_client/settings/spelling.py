@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, ParamSpec
 
-from minibroker.common.advice import meant
+from minibroker.common.advice import did_you_mean
 
 P = ParamSpec("P")
 
@@ -47,7 +47,7 @@ def _unknown_keyword_message(init: Callable[..., None], given: dict[str, Any]) -
             instead = (
                 f": {KOMBU_ARGUMENT_HINTS[name]}"
                 if name in KOMBU_ARGUMENT_HINTS
-                else meant(name, known)
+                else did_you_mean(name, known)
             )
             return f"got an unexpected keyword argument {name!r}{instead}"
     return None

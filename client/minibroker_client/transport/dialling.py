@@ -9,7 +9,7 @@ from typing import Any
 
 from minibroker.common.unix_sockets import unix_socket
 from minibroker.common.urls import write_url
-from minibroker.common.userfiles import readable
+from minibroker.common.userfiles import check_readable
 
 from .base import Address
 
@@ -122,7 +122,7 @@ def tls_context(options: bool | Mapping[str, Any]) -> ssl.SSLContext:
 def tls_files(options: Mapping[str, Any]) -> dict[str, str]:
     """Return the file paths in the TLS options. Raises `OSError` if a file is unreadable."""
     return {
-        name: readable(options[name], f"TLS option {name}:")
+        name: check_readable(options[name], f"TLS option {name}:")
         for name in ("ca_certs", "certfile", "keyfile")
         if options.get(name)
     }

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from ...common.turns import in_turns
+from ...common.time_slices import run_in_slices
 from ...errors import NotImplementedByBroker
 from ...model.broker_model import BrokerModel
 from ...model.declare import check_name
@@ -84,7 +84,7 @@ class Contents:
         with host.guard:
             since = parse_mark(after, host.declarations.any_queue(queue))
         reader = PageReader(partial(queue_messages, host, queue, unacked, truncate), since, count)
-        in_turns(host.guard, reader.step)
+        run_in_slices(host.guard, reader.step)
         return reader.page
 
     def peek_held(
@@ -110,7 +110,7 @@ class Contents:
         reader = PageReader(
             partial(delayed_messages, host, found, truncate), parse_mark(after), count
         )
-        in_turns(host.guard, reader.step)
+        run_in_slices(host.guard, reader.step)
         return reader.page
 
     def move(  # noqa: PLR0913 -- selects the messages and their target
@@ -299,7 +299,7 @@ class Contents:
             self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()
 
-        in_turns(host.guard, step, self._between_slices)
+        run_in_slices(host.guard, step, self._between_slices)
         if move.moved.count and host.journal is not None:
             host.journal.committer.wait()
         return move.moved

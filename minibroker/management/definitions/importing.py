@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...common.turns import in_turns
+from ...common.time_slices import run_in_slices
 from ...errors import AMQPError, PreconditionFailed
 from ...model.arguments import QueueDeclaration, check_equivalent_exchange, check_equivalent_queue
 from ...model.commits import Work
@@ -94,7 +94,7 @@ def _bring_in(
         if guest_stays:
             broker.materialize_guest()
         commits.add(work)
-    in_turns(broker.model.guard, lambda: not work.done and commits.go_on())
+    run_in_slices(broker.model.guard, lambda: not work.done and commits.go_on())
     if work.error is not None:
         raise work.error
     return importing.left_out

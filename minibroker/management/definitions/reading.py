@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from ...common.advice import meant
-from ...common.userfiles import decoded
+from ...common.advice import did_you_mean
+from ...common.userfiles import decode_text
 from ..from_json import JsonObject
 
 _COMMENT = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|#[^\n]*', re.DOTALL)
@@ -30,7 +30,7 @@ def read_definitions(data: str | bytes) -> dict[str, Any]:
             the line.
     """
     try:
-        text = data.removeprefix("\ufeff") if isinstance(data, str) else decoded(data)
+        text = data.removeprefix("\ufeff") if isinstance(data, str) else decode_text(data)
         found = _parsed(text)
     except json.JSONDecodeError as error:
         where = f"line {error.lineno}, column {error.colno}"
@@ -55,7 +55,7 @@ def misspelled(given: Iterable[str], known: Iterable[str]) -> Iterator[str]:
     """
     known = set(known)
     for name in sorted(set(given) - known):
-        if advice := meant(name, known):
+        if advice := did_you_mean(name, known):
             yield f"unknown field {name}{advice}"
 
 

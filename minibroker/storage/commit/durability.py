@@ -17,7 +17,7 @@ from shutil import rmtree
 from tempfile import mkdtemp
 from typing import Any
 
-from ...common.userfiles import absolute
+from ...common.userfiles import absolute_path
 from ...errors import InternalError, LogError
 from ...model.broker_model import BrokerModel
 from ..journal import checkpoint as checkpoints
@@ -108,7 +108,7 @@ class Durability:
             LogError: The log is closed or cannot be written.
             OSError: The copy failed.
         """
-        target = absolute(path).resolve()  # Do not replace a symlink.
+        target = absolute_path(path).resolve()  # Do not replace a symlink.
         if target.exists() and any(target.iterdir()):
             raise FileExistsError(
                 f"cannot write a snapshot to {target}: the directory is not empty"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 
-from ...common.failures import reason_of
+from ...common.failures import describe_error
 from ...common.signals import raised_by_signal_handler
 from ...errors import LogCorrupt
 from ..journal import checkpoint as checkpoints
@@ -175,7 +175,7 @@ class Upkeep:
         if what not in self._told:
             self._told.add(what)
             expected = isinstance(error, OSError | LogCorrupt)
-            logger.warning(what, reason_of(error), exc_info=None if expected else error)
+            logger.warning(what, describe_error(error), exc_info=None if expected else error)
 
     # -- Reclaiming space
 

@@ -15,9 +15,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from ...common.failures import Outage, reason_of
+from ...common.failures import Outage, describe_error
 from ...common.signals import raised_by_signal_handler
-from ...common.turns import in_turns
+from ...common.time_slices import run_in_slices
 from ...model.channel import Channel
 from ...model.commits import Commit
 from ...model.gate import BEHIND, DISK
@@ -180,7 +180,7 @@ class LogWriter:
         batch: Batch | None = None
         try:
             while (found := self._take(sync, captured)) is None:
-                in_turns(self.lock, self.model.commits.go_on)
+                run_in_slices(self.lock, self.model.commits.go_on)
             sync, batch = found
             if batch is not None:
                 self._append(batch)
@@ -201,7 +201,7 @@ class LogWriter:
         with self.lock:
             long = self._written(batch, later)
         for queue in long:
-            in_turns(self.lock, partial(self._page_out, queue))
+            run_in_slices(self.lock, partial(self._page_out, queue))
 
     def _take(
         self, sync: bool, captured: Callable[[], None] | None
@@ -374,7 +374,7 @@ class LogWriter:
             self.process = NOBODY
             taken = self.journal.taken
             self.journal.stop()
-            self._failed(OSError(reason_of(error)), taken)
+            self._failed(OSError(describe_error(error)), taken)
             for batch in self._unsynced:
                 _answer(batch.confirms, ok=False)
             _answer(self.journal.confirms, ok=False)
@@ -384,7 +384,7 @@ class LogWriter:
         """Return the reason why the log cannot be written, as a message for publishers
         and waiters.
         """
-        reason = None if self.error is None else reason_of(self.error)
+        reason = None if self.error is None else describe_error(self.error)
         if self.ended:
             return f"the data directory cannot be written until the broker is restarted: {reason}"
         return f"the data directory cannot be written: {reason}"

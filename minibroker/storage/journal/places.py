@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar, cast
 
-from ...common.descriptors import explained
+from ...common.descriptors import explain_error
 from ...errors import InternalError, LogCorrupt
 from ...model.message import Message, copied, spilled
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
@@ -237,7 +237,7 @@ class QueuePlace(Place, Generic[QueueT]):
             for (message, _, time), seq in zip(read, page.seqs, strict=True):
                 entries.append(revive(message, seq, when(message.position, time)))
         except (LogCorrupt, OSError, ValueError) as error:
-            what = f"{self.queue!r} cannot be read from the data directory: {explained(error)}"
+            what = f"{self.queue!r} cannot be read from the data directory: {explain_error(error)}"
             raise InternalError(what) from error
         return entries
 

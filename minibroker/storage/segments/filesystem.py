@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Protocol
 
-from ...common.userfiles import absolute
+from ...common.userfiles import absolute_path
 
 PIECE = 1 << 20
 """The number of bytes copied or written at a time for a large file."""
@@ -129,7 +129,7 @@ class DiskFileSystem:
     """A `FileSystem` for a directory on disk. The directory is created if it does not exist."""
 
     def __init__(self, directory: str | bytes | os.PathLike[str]) -> None:
-        self.directory = absolute(directory)
+        self.directory = absolute_path(directory)
         made = [each for each in (self.directory, *self.directory.parents) if not each.exists()]
         self.directory.mkdir(parents=True, exist_ok=True)
         for each in made:

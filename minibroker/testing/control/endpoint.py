@@ -20,7 +20,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import cast
 from urllib.parse import parse_qsl, urlsplit
 
-from ...common.failures import Failures
+from ...common.failures import FailureLog
 
 POLL = 0.05
 """Seconds between checks for shutdown, and the delay before a failed operation is retried."""
@@ -65,7 +65,7 @@ class Endpoint(ThreadingHTTPServer):
         port: int = 0,
     ) -> None:
         self.answer = answer
-        self._failures = Failures()
+        self._failures = FailureLog()
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _Handler)
         shown = f"[{host}]" if ":" in host else host
@@ -80,7 +80,7 @@ class Endpoint(ThreadingHTTPServer):
             try:
                 self.handle_request()  # returns after `timeout` if no request arrives
             except Exception as error:  # noqa: BLE001 -- logged, and the server keeps running
-                self._failures.tell("the control API", error)
+                self._failures.report("the control API", error)
                 time.sleep(POLL)
 
     def close(self) -> None:
@@ -103,7 +103,7 @@ class Endpoint(ThreadingHTTPServer):
         try:
             return super().get_request()
         except OSError as error:
-            self._failures.tell("accepting a request", error)
+            self._failures.report("accepting a request", error)
             time.sleep(POLL)
             raise
 
@@ -113,7 +113,7 @@ class Endpoint(ThreadingHTTPServer):
         if isinstance(error, ConnectionError | TimeoutError) or error is None:
             logger.debug("%s", client_address, exc_info=True)  # noqa: LOG014 -- in a handler
         else:
-            self._failures.tell("handling a request", error)
+            self._failures.report("handling a request", error)
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -11,7 +11,7 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from ...clock import ManualClock
-from ...common.advice import meant
+from ...common.advice import did_you_mean
 from ...model.connection import Connection
 from ...model.queues import BaseQueue
 from ...model.users import GUEST, User
@@ -175,7 +175,7 @@ def _look_up(what: str, name: str, known: Mapping[str, T], where: str = "") -> T
     if found is not None:
         return found
     names = sorted(known)
-    hint = meant(name, names)
+    hint = did_you_mean(name, names)
     raise HttpError(404, f"{what} {name!r} does not exist{where}{hint}", {"known": names[:100]})
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ...clock import Duration, parse_duration
-from ...common.advice import line_of_caller
+from ...common.advice import caller_location
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
 from ..watching.client_errors import KINDS_OF_ERRORS
 from .case import KINDS, TEXT, Action, Case, ConfirmOutcome, Kind
@@ -88,7 +88,7 @@ class Fault:
     def __init__(self, trigger: Trigger, faults: Faults) -> None:
         self.trigger = trigger
         self.actions: list[Action] = []
-        self.line = line_of_caller()
+        self.line = caller_location()
         """The file name and line number where the fault was created."""
         self.raised = ""
         """The `repr` of an exception from a `call` callback that could not reach the test."""

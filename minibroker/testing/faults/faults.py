@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...clock import Duration
-from ...common.advice import line_of_caller
+from ...common.advice import caller_location
 from ...model.connection import Connection
 from ...model.guard import Guard
 from ...model.message import Message
@@ -286,7 +286,7 @@ class Faults:
                 f"refuse_logins(times={times}): times must be at least 1, or None for all logins"
             )
         with self.guard:
-            refusal = Refusal(user, times, line_of_caller())
+            refusal = Refusal(user, times, caller_location())
             self._refusals.append(refusal)
             self.awaited[refusal] = None
 

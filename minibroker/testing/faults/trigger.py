@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import TypeAlias
 
-from ...common.advice import nearest
+from ...common.advice import closest_match
 from ...model.connection import Connection
 from ...model.naming import name_of_connection
 from ...model.vhost import VHost
@@ -169,7 +169,7 @@ def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
         lines = [f"there was no {trigger.kind}"]
         for name, wanted in trigger.filters.given():
             known = _names(vhosts, name)
-            if isinstance(wanted, str) and wanted not in known and nearest(wanted, known):
+            if isinstance(wanted, str) and wanted not in known and closest_match(wanted, known):
                 lines.append(_instead(name, wanted, known))
         return "; ".join(lines)
     fewest = min(map(len, trigger.missed))
@@ -185,7 +185,7 @@ def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
 
 def _instead(name: str, wanted: object, there: list[str]) -> str:
     """Describe a filter's expected value together with the most similar actual values."""
-    near = nearest(wanted, there) if isinstance(wanted, str) else None
+    near = closest_match(wanted, there) if isinstance(wanted, str) else None
     if near is not None:
         return f"{name} {wanted!r} (did you mean {near!r}?)"
     few = ", ".join(map(repr, there[:FEW])) + (", ..." if len(there) > FEW else "")

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from ...common.failures import Failures
+from ...common.failures import FailureLog
 from ...common.real_time import new_event_loop
 from ...common.urls import read_url
 from ...model.users import GUEST
@@ -45,7 +45,7 @@ class RealServer:
         self._thread.start()
 
     def _run(self) -> None:
-        run_to_end(self._loop, self._until_closed(), Failures().tell)
+        run_to_end(self._loop, self._until_closed(), FailureLog().report)
 
     async def _until_closed(self) -> None:
         await self._stop.wait()

@@ -11,7 +11,7 @@ import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ...common.advice import line_of_caller, warn_at
+from ...common.advice import caller_location, warn_at
 from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
@@ -101,7 +101,7 @@ class ClockWaits:
         held = [each for each in self._held() if begins or each.connection in unread]
         if held:
             lines = [hint, "the clock advanced without waiting for:", *self._settler.holders(held)]
-            warn_at("\n  ".join(lines), line_of_caller())
+            warn_at("\n  ".join(lines), caller_location())
 
     def _wait(self) -> None:
         deadline, grace = Deadline(None), Deadline(GRACE)

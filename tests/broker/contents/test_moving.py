@@ -40,7 +40,7 @@ def _turns_are_short(monkeypatch: pytest.MonkeyPatch) -> None:
                 more = step()
             between()
 
-    monkeypatch.setattr("minibroker.broker.contents.in_turns", in_turns)
+    monkeypatch.setattr("minibroker.broker.contents.run_in_slices", in_turns)
 
 
 def bodies(broker: Broker, queue: str) -> list[str]:

@@ -20,7 +20,7 @@ from types import SimpleNamespace
 import pytest
 
 import minibroker.testing
-from minibroker.common import turns
+from minibroker.common import time_slices
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Endpoint
 from minibroker.testing.patches import addresses
@@ -133,9 +133,9 @@ def test_incremental_work_progresses_even_if_the_lock_is_slow(monkeypatch) -> No
 
         def __exit__(self, *_: object) -> None: ...
 
-    monkeypatch.setattr(turns, "monotonic", lambda: now[0])
+    monkeypatch.setattr(time_slices, "monotonic", lambda: now[0])
     steps = iter([True, True, False])
-    turns.in_turns(LateLock(), lambda: next(steps))
+    time_slices.run_in_slices(LateLock(), lambda: next(steps))
     assert next(steps, "done") == "done"
 
 

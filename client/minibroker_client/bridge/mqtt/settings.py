@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import Any
 from urllib.parse import parse_qsl
 
-from minibroker.common.advice import meant
+from minibroker.common.advice import did_you_mean
 from minibroker.wire.mqtt import PropertyValues
 
 from ...settings.options import parse_flag
@@ -75,7 +75,9 @@ def settings_of(address: Address) -> Settings:
     if unknown:
         # also suggest the `ssl_*` URL parameters
         names = [*_READERS, *(f"ssl_{name}" for name in TLS_OPTIONS)]
-        known = meant(unknown[0], names) or f" (valid options: {', '.join(sorted(_READERS))})"
+        known = (
+            did_you_mean(unknown[0], names) or f" (valid options: {', '.join(sorted(_READERS))})"
+        )
         raise ValueError(f"unknown option {unknown[0]!r} for mqtt://{known}")
     read: dict[str, Any] = {
         name: _READERS[name](name, given[name]) for name in _READERS if name in given

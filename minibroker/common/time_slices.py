@@ -11,32 +11,32 @@ from .real_time import monotonic
 if TYPE_CHECKING:
     from ..model.guard import Guard
 
-TURN = 0.002
+SLICE_SECONDS = 0.002
 """The approximate time, in seconds, for which one slice holds the lock."""
 PAUSE = 0.0001
 """The minimum pause between slices, in seconds.
 
 A lock that is released and immediately reacquired is not handed to a waiting thread.
 """
-TRIES = 4
+YIELD_ATTEMPTS = 4
 """The number of times `yield_and_acquire` yields to other threads before it blocks on the lock."""
 
 
-def after_others(guard: Guard) -> None:
+def yield_and_acquire(guard: Guard) -> None:
     """Acquire a contended lock, first yielding a few times so that its holder can finish.
 
     A thread that blocks on the lock acquires it without holding the GIL, and so stalls the thread
     that does hold the GIL. With several busy threads, every message would then cost a thread
     switch.
     """
-    for _ in range(TRIES):
+    for _ in range(YIELD_ATTEMPTS):
         time.sleep(0)
         if guard.acquire(False):
             return
     guard.acquire()
 
 
-def in_turns(
+def run_in_slices(
     guard: Guard, step: Callable[[], bool], between: Callable[[], None] = lambda: None
 ) -> None:
     """Call `step` with the lock held until it returns False, releasing the lock periodically.
@@ -46,7 +46,7 @@ def in_turns(
     more = True
     while more:
         with guard:
-            end = monotonic() + TURN
+            end = monotonic() + SLICE_SECONDS
             while more and monotonic() < end:
                 more = step()
         between()
