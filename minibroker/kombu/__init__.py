@@ -19,12 +19,17 @@ if TYPE_CHECKING:
 
 __all__ = ["Transport", "broker", "make_known", "reset", "use"]
 
-_HOMES = {"Transport": "transport", "broker": "brokers", "reset": "brokers", "use": "brokers"}
+_LAZY_MODULES = {
+    "Transport": "transport",
+    "broker": "brokers",
+    "reset": "brokers",
+    "use": "brokers",
+}
 
 make_known()
 
 
-__getattr__ = lazy_getattr(__name__, _HOMES)
+__getattr__ = lazy_getattr(__name__, _LAZY_MODULES)
 
 
 def __dir__() -> list[str]:

@@ -18,13 +18,13 @@ from weakref import WeakSet
 from ..broker.broker import Broker
 from ..common.urls import read_url
 from ..errors import ConnectionForced, NotAllowed
-from .shared_names import SharedNames, names, why_not_here
+from .shared_names import SharedNames, fork_error_text, names
 
 if TYPE_CHECKING:
     from .kombu_connection import Connection
 
 BrokerT = TypeVar("BrokerT", bound=Broker)
-HERE = frozenset({"", "localhost"})
+DEFAULT_NAMES = frozenset({"", "localhost"})
 """The host names that Kombu uses for a URL without a host. They refer to the default broker."""
 
 
@@ -37,10 +37,10 @@ class Address:
     user: str
 
 
-def plain_name(name: str | None) -> str:
+def normalize_name(name: str | None) -> str:
     """Return the canonical form of a broker name. Host names in URLs are case-insensitive."""
     lower = (name or "").lower()
-    return "" if lower in HERE else lower
+    return "" if lower in DEFAULT_NAMES else lower
 
 
 def address_of(client: Any) -> Address:
@@ -55,17 +55,17 @@ def address_of(client: Any) -> Address:
         host = parts.host
         vhost = parts.vhost or vhost
         user = parts.user or user
-    return Address(plain_name(host), vhost or "/", user or "guest")
+    return Address(normalize_name(host), vhost or "/", user or "guest")
 
 
-class Brokers:
+class BrokerRegistry:
     """A thread-safe registry of brokers by name. A forked child gets an error for its parent's."""
 
     def __init__(self, names: SharedNames) -> None:
         """Create a registry. `names` shares the names in use with forked children."""
         self._lock = threading.RLock()
-        self._made: dict[str, Broker] = {}
-        self._lent: dict[str, list[Broker]] = {}
+        self._created: dict[str, Broker] = {}
+        self._overrides: dict[str, list[Broker]] = {}
         """The brokers installed by `use`, innermost first."""
         self._names = names
         self._connections: WeakSet[Connection] = WeakSet()
@@ -76,61 +76,61 @@ class Brokers:
         Raises:
             NotAllowed: This process was forked from the one that owns the broker.
         """
-        name = plain_name(name)
+        name = normalize_name(name)
         with self._lock:
-            lent = self._lent.get(name)
-            if lent:
-                return lent[0]
-            found = self._made.get(name)
+            overrides = self._overrides.get(name)
+            if overrides:
+                return overrides[0]
+            found = self._created.get(name)
             if found is None or found.closed:
                 process = self._names.process_of(name)
                 if process is not None:
-                    raise NotAllowed(why_not_here(process))
-                found = self._made[name] = Broker()
+                    raise NotAllowed(fork_error_text(process))
+                found = self._created[name] = Broker()
                 self._names.add(name)
             return found
 
-    def lend(self, name: str, broker: Broker) -> None:
+    def push_override(self, name: str, broker: Broker) -> None:
         """Make a name refer to `broker`, and close the name's connections to other brokers."""
-        name = plain_name(name)
+        name = normalize_name(name)
         with self._lock:
-            self._lent.setdefault(name, []).insert(0, broker)
+            self._overrides.setdefault(name, []).insert(0, broker)
             self._names.add(name)
             self._disconnect(name, broker)
 
-    def take_back(self, name: str, broker: Broker) -> None:
+    def pop_override(self, name: str, broker: Broker) -> None:
         """Remove an override, so that the name refers to the previous broker again."""
-        name = plain_name(name)
+        name = normalize_name(name)
         with self._lock:
-            lent = self._lent.get(name, [])
-            if broker in lent:
-                lent.remove(broker)
-            if not lent and name not in self._made:
+            overrides = self._overrides.get(name, [])
+            if broker in overrides:
+                overrides.remove(broker)
+            if not overrides and name not in self._created:
                 self._names.discard(name)
             self._disconnect(name, None)
 
     def _disconnect(self, name: str, keep: Broker | None) -> None:
         for connection in list(self._connections):
             if connection.broker_name == name and connection.broker is not keep:
-                why = f"the name {name!r} now refers to another broker"
-                connection.replace(ConnectionForced(why))
+                reason = f"the name {name!r} now refers to another broker"
+                connection.disconnect(ConnectionForced(reason))
 
     def reset(self) -> None:
         """Close and remove the brokers that this registry created."""
         with self._lock:
-            made = list(self._made.values())
+            created = list(self._created.values())
             for connection in list(self._connections):
-                if connection.broker in made:
-                    connection.replace(ConnectionForced("the broker was reset"))
-            for name in self._made:
-                if not self._lent.get(name):
+                if connection.broker in created:
+                    connection.disconnect(ConnectionForced("the broker was reset"))
+            for name in self._created:
+                if not self._overrides.get(name):
                     self._names.discard(name)
-            self._made.clear()
+            self._created.clear()
             self._names.forget_inherited()
-        for each in made:
+        for each in created:
             each.close()
 
-    def connected(self, connection: Connection) -> None:
+    def track(self, connection: Connection) -> None:
         """Track a connection, so that it is closed when its name refers to another broker."""
         with self._lock:
             self._connections.add(connection)
@@ -139,14 +139,14 @@ class Brokers:
         """Discard the inherited brokers in a forked child, where they are only stale copies."""
         self._lock = threading.RLock()  # a thread of the parent may hold the inherited lock
         parent = os.getppid()
-        self._made.clear()
-        self._lent.clear()
+        self._created.clear()
+        self._overrides.clear()
         for connection in self._connections:
-            connection.elsewhere = parent
+            connection.owner_pid = parent
         self._connections = WeakSet()
 
 
-brokers = Brokers(names)
+brokers = BrokerRegistry(names)
 """The registry of this process."""
 
 if hasattr(os, "register_at_fork"):
@@ -202,11 +202,11 @@ def use(broker: BrokerT, name: str = "") -> Iterator[BrokerT]:
     # With `--minibroker-real`, reading `connect` on the `RealBroker` skips the test.
     if not callable(getattr(broker, "connect", None)):
         raise TypeError(f"use() expects a Broker, got {broker!r}")
-    brokers.lend(name, broker)
+    brokers.push_override(name, broker)
     try:
         yield broker
     finally:
-        brokers.take_back(name, broker)
+        brokers.pop_override(name, broker)
 
 
 def reset() -> None:

@@ -28,10 +28,10 @@ text: Any = import_module("kombu.utils.text")
 
 HEADERS = "application_headers"
 """py-amqp's name for the `headers` property."""
-PLAIN = tuple(name for name in FIELDS if name not in {"headers", "timestamp"})
+SIMPLE_PROPERTIES = tuple(name for name in FIELDS if name not in {"headers", "timestamp"})
 
 
-def ids_of(method: type[spec.MethodRecord] | None) -> tuple[int, int]:
+def method_ids(method: type[spec.MethodRecord] | None) -> tuple[int, int]:
     """Return the class id and method id that py-amqp's errors use for a method."""
     return (0, 0) if method is None else spec.LAYOUTS[method][:2]
 
@@ -45,44 +45,46 @@ def as_amqp_error(error: MiniBrokerError, method: type[spec.MethodRecord] | None
     if isinstance(error, AMQPError):
         soft = isinstance(error, ChannelException)
         other = exceptions.ChannelError if soft else exceptions.ConnectionError
-        return exceptions.error_for_code(error.reply_code, error.reply_text, ids_of(method), other)
+        return exceptions.error_for_code(
+            error.reply_code, error.reply_text, method_ids(method), other
+        )
     kind = "basic_publish: timed out: " if isinstance(error, PublisherBlocked) else ""
     return exceptions.RecoverableConnectionError(f"{kind}{error}")
 
 
-def already_closed(what: str) -> Any:
+def already_closed(kind: str) -> Any:
     """Return py-amqp's exception for an operation on a closed connection or channel."""
-    return exceptions.RecoverableConnectionError(f"{what} already closed")
+    return exceptions.RecoverableConnectionError(f"{kind} already closed")
 
 
-def table_of(table: Mapping[str, Any] | None) -> dict[str, Any]:
+def to_broker_table(table: Mapping[str, Any] | None) -> dict[str, Any]:
     """Convert a py-amqp table to a broker table. `None` becomes an empty table."""
-    return {key: _field(value) for key, value in table.items()} if table else {}
+    return {key: _to_broker_value(value) for key, value in table.items()} if table else {}
 
 
-def _field(value: Any) -> Any:
+def _to_broker_value(value: Any) -> Any:
     if isinstance(value, str | int | float) or value is None:
         return value
     if isinstance(value, bytes):
         return _decoded(value, "utf-8")
     if isinstance(value, Mapping):
-        return table_of(value)
+        return to_broker_table(value)
     if isinstance(value, list | tuple):
-        return [_field(element) for element in value]
+        return [_to_broker_value(element) for element in value]
     if isinstance(value, datetime) and value.tzinfo is None:
         return value.replace(tzinfo=UTC)
     return value
 
 
-def record_of(properties: Mapping[str, Any]) -> Properties:
+def to_broker_properties(properties: Mapping[str, Any]) -> Properties:
     """Convert py-amqp message properties to the broker's, ignoring non-AMQP keys.
 
     Raises:
         amqp.exceptions.FrameSyntaxError: A value cannot be encoded in AMQP.
     """
-    values = {name: properties.get(name) for name in PLAIN}
+    values = {name: properties.get(name) for name in SIMPLE_PROPERTIES}
     given = properties.get(HEADERS)
-    headers = None if given is None else table_of(given)
+    headers = None if given is None else to_broker_table(given)
     record = Properties(headers=headers, timestamp=_time(properties.get("timestamp")), **values)
     try:
         record.encoded = encode_properties(record)
@@ -101,7 +103,7 @@ def _time(seconds: Any) -> Any:
         return FarTimestamp(seconds)
 
 
-def body_of(message: Any) -> bytes:
+def encode_body(message: Any) -> bytes:
     """Return a py-amqp message's body as bytes. For a string, also set `content_encoding`."""
     body = message.body
     if not isinstance(body, str):
@@ -111,7 +113,7 @@ def body_of(message: Any) -> bytes:
     return body.encode(encoding)
 
 
-def message_of(message: Message, auto_decode: bool) -> Any:
+def to_amqp_message(message: Message, auto_decode: bool) -> Any:
     """Convert a broker message to a py-amqp message.
 
     With `auto_decode`, the body is decoded to a string if its content encoding allows it.
@@ -119,7 +121,7 @@ def message_of(message: Message, auto_decode: bool) -> Any:
     record = message.properties
     properties = record.as_dict()
     if record.headers is not None:
-        properties[HEADERS] = _python(properties.pop("headers"))
+        properties[HEADERS] = _to_amqp_value(properties.pop("headers"))
     when = record.timestamp
     if when is not None:
         properties["timestamp"] = int(when if isinstance(when, FarTimestamp) else when.timestamp())
@@ -136,13 +138,13 @@ def _decoded(body: bytes, encoding: str) -> str | bytes:
         return body
 
 
-def _python(value: Any) -> Any:
+def _to_amqp_value(value: Any) -> Any:
     if isinstance(value, FarTimestamp):
         return int(value)
     if isinstance(value, Mapping):
-        return {key: _python(each) for key, each in value.items()}
+        return {key: _to_amqp_value(each) for key, each in value.items()}
     if isinstance(value, list | tuple):
-        return [_python(each) for each in value]
+        return [_to_amqp_value(each) for each in value]
     if isinstance(value, datetime):
         return value.astimezone(UTC).replace(tzinfo=None)
     return value

@@ -21,12 +21,12 @@ from . import conversions
 from .conversions import (
     already_closed,
     base,
-    body_of,
+    encode_body,
     exceptions,
-    ids_of,
-    message_of,
-    record_of,
-    table_of,
+    method_ids,
+    to_amqp_message,
+    to_broker_properties,
+    to_broker_table,
 )
 
 if TYPE_CHECKING:
@@ -64,23 +64,23 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         connection = self.connection
         if connection is None:
             raise already_closed("connection")
-        connection.ensure_here()
+        connection.check_process()
         try:
             return function(*args, **kwargs)
         except MiniBrokerError as error:
-            raise self._failed(connection, error, method) from error
+            raise self._translate_error(connection, error, method) from error
 
-    def _failed(self, connection: Connection, error: MiniBrokerError, method: type) -> Any:
+    def _translate_error(self, connection: Connection, error: MiniBrokerError, method: type) -> Any:
         """Close the channel or connection as AMQP requires, and return the error to raise."""
         if connection.inner.closed:
             return connection.already_closed()
         inner = self.inner
         if inner.closed:  # closed by the broker: report the reason unless it was already reported
-            why = connection.take_end_of(inner)
-            if why is None:
+            close_error = connection.pop_channel_error(inner)
+            if close_error is None:
                 return already_closed("channel")
             self._reopen()
-            return conversions.as_amqp_error(why)
+            return conversions.as_amqp_error(close_error)
         if isinstance(error, ChannelException):
             inner.close()
             self._reopen()
@@ -88,7 +88,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             connection.fail()
         return conversions.as_amqp_error(error, method)
 
-    def ask(self, method: spec.MethodRecord) -> Any:
+    def call_method(self, method: spec.MethodRecord) -> Any:
         """Execute an AMQP method on the broker and return the reply. Raises like `call`."""
         return self.call(type(method), call, self.inner, method)
 
@@ -128,14 +128,14 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         `timeout` is the number of seconds to wait while the broker blocks publishers. Raises
         `MessageNacked` if the broker rejects the message.
         """
-        body = body_of(msg)  # must come first: it may set the content encoding
-        message = exchange, routing_key, body, record_of(msg.properties), mandatory
+        body = encode_body(msg)  # must come first: it may set the content encoding
+        message = exchange, routing_key, body, to_broker_properties(msg.properties), mandatory
         connection = self.connection
         if connection is None or not connection.confirm_publish:
             self.call(spec.BasicPublish, self.inner.publish, *message, timeout, immediate)
             return
         answer: list[bool] = []
-        connection.ensure_here()
+        connection.check_process()
         with self.inner.guard:  # no other thread may handle the confirm before it is registered
             inner, outstanding = self.inner, self._outstanding
             if not inner.confirms:
@@ -148,26 +148,26 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         finally:
             outstanding.pop(tag, None)
         if not answered:
-            raise connection.why_closed() if connection.inner.closed else already_closed("channel")
+            raise connection.close_error() if connection.inner.closed else already_closed("channel")
         if not answer[0]:
             text = f"the broker rejected message {tag} on channel {self.channel_id}"
             raise exceptions.MessageNacked(text)
 
     def confirm_select(self, nowait: bool = False) -> None:
         """Enable confirms, which are passed to `events["basic_ack"]` and `events["basic_nack"]`."""
-        self.ask(spec.ConfirmSelect())
+        self.call_method(spec.ConfirmSelect())
 
     def tx_select(self) -> None:
         """Enable transactions on the channel."""
-        self.ask(spec.TxSelect())
+        self.call_method(spec.TxSelect())
 
     def tx_commit(self) -> None:
         """Commit the current transaction."""
-        self.ask(spec.TxCommit())
+        self.call_method(spec.TxCommit())
 
     def tx_rollback(self) -> None:
         """Roll back the current transaction."""
-        self.ask(spec.TxRollback())
+        self.call_method(spec.TxRollback())
 
     # -- Events
 
@@ -194,12 +194,15 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def _returned(self, event: Returned) -> None:
         error: Exception = exceptions.error_for_code(
-            event.reply_code, event.reply_text, ids_of(spec.BasicReturn), exceptions.ChannelError
+            event.reply_code,
+            event.reply_text,
+            method_ids(spec.BasicReturn),
+            exceptions.ChannelError,
         )
         callbacks = self.events.get("basic_return")
         if not callbacks:
             raise error
-        message = message_of(event.message, self.auto_decode)
+        message = to_amqp_message(event.message, self.auto_decode)
         for callback in tuple(callbacks):
             callback(error, event.message.exchange, event.message.routing_key, message)
 
@@ -218,7 +221,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     def flow(self, active: bool) -> None:
         """Handle `channel.flow`. As on RabbitMQ, `active=False` is not supported."""
         if not active:
-            self.ask(spec.ChannelFlow(active=False))
+            self.call_method(spec.ChannelFlow(active=False))
 
     def _reopen(self) -> None:
         """Replace the broker channel with a new one, as py-amqp does after a channel error."""
@@ -233,7 +236,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         if connection is None:
             return
         connection.channels.pop(self.channel_id, None)
-        if connection.elsewhere is None:
+        if connection.owner_pid is None:
             self.inner.close()
         self.collect()
 
@@ -270,7 +273,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
                 tag=consumer_tag,
                 no_ack=no_ack,
                 exclusive=exclusive,
-                arguments=table_of(arguments),
+                arguments=to_broker_table(arguments),
                 callback=self._delivered,
             )
             self.callbacks[tag] = callback
@@ -287,15 +290,15 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             return
         self.call(spec.BasicCancel, self.inner.cancel, consumer_tag)
         with self.inner.guard:
-            under_way = deque(connection.inner.take_back(self.inner, consumer_tag))
+            prefetched = deque(connection.inner.take_back(self.inner, consumer_tag))
         try:
-            while under_way:
-                self._delivered(under_way.popleft())
+            while prefetched:
+                self._delivered(prefetched.popleft())
         finally:  # if the callback raises, `drain_events` delivers the remaining messages
-            connection.inner.outbox.extendleft(reversed(under_way))
-        self._forget(consumer_tag)
+            connection.inner.outbox.extendleft(reversed(prefetched))
+        self._remove_consumer(consumer_tag)
 
-    def _forget(self, tag: str) -> Callable[[str], object] | None:
+    def _remove_consumer(self, tag: str) -> Callable[[str], object] | None:
         self.no_ack_consumers.discard(tag)
         self.callbacks.pop(tag, None)
         return self.cancel_callbacks.pop(tag, None)
@@ -307,7 +310,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             return  # the broker closed that channel and already requeued the message
         callback = self.callbacks.get(consumer.tag)
         if callback is not None:
-            callback(self._received(entry, {"consumer_tag": consumer.tag}))
+            callback(self._build_message(entry, {"consumer_tag": consumer.tag}))
             return
         logger.warning(
             "received a delivery for consumer %r, which has no callback: %r", consumer.tag, entry
@@ -319,9 +322,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         """Handle a consumer that the broker cancelled."""
         if tag in self.inner.consumers:  # a new consumer already reuses the tag
             return
-        on_cancel = self._forget(tag)
+        on_cancel = self._remove_consumer(tag)
         if on_cancel is None:
-            raise exceptions.ConsumerCancelled(tag, ids_of(spec.BasicCancel))
+            raise exceptions.ConsumerCancelled(tag, method_ids(spec.BasicCancel))
         on_cancel(tag)
 
     def basic_get(self, queue: str = "", no_ack: bool = False) -> Any:
@@ -329,20 +332,20 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         got = self.call(spec.BasicGet, self.inner.get, queue, no_ack)
         if got is None:
             return None
-        return self._received(got.entry, {"message_count": got.message_count})
+        return self._build_message(got.entry, {"message_count": got.message_count})
 
-    def _received(self, entry: Entry, more: dict[str, Any]) -> Any:
+    def _build_message(self, entry: Entry, extra_info: dict[str, Any]) -> Any:
         message = entry.message
-        made = message_of(message, self.auto_decode)
-        made.channel = self
-        made.delivery_info = {
-            **more,
+        result = to_amqp_message(message, self.auto_decode)
+        result.channel = self
+        result.delivery_info = {
+            **extra_info,
             "delivery_tag": entry.tag,
             "redelivered": entry.redelivered,
             "exchange": message.exchange,
             "routing_key": message.routing_key,
         }
-        return made
+        return result
 
     # -- Settling
 
@@ -356,15 +359,15 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Redeliver the channel's unacked messages (`basic.recover`)."""
-        self.ask(spec.BasicRecover(requeue))
+        self.call_method(spec.BasicRecover(requeue))
 
     def basic_recover_async(self, requeue: bool = False) -> None:
         """Redeliver the channel's unacked messages (`basic.recover-async`)."""
-        self.ask(spec.BasicRecoverAsync(requeue))
+        self.call_method(spec.BasicRecoverAsync(requeue))
 
     def basic_qos(self, prefetch_size: int, prefetch_count: int, a_global: bool) -> None:
         """Set the prefetch limit."""
-        self.ask(spec.BasicQos(prefetch_size, prefetch_count, a_global))
+        self.call_method(spec.BasicQos(prefetch_size, prefetch_count, a_global))
 
     # -- Exchanges
 
@@ -380,11 +383,13 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     ) -> None:
         """Declare an exchange."""
         flags = passive, durable, auto_delete
-        self.ask(spec.ExchangeDeclare(exchange, type, *flags, arguments=table_of(arguments)))
+        self.call_method(
+            spec.ExchangeDeclare(exchange, type, *flags, arguments=to_broker_table(arguments))
+        )
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, nowait: bool = False) -> None:
         """Delete an exchange."""
-        self.ask(spec.ExchangeDelete(exchange, if_unused, nowait))
+        self.call_method(spec.ExchangeDelete(exchange, if_unused, nowait))
 
     def exchange_bind(
         self,
@@ -395,7 +400,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """Bind an exchange to another exchange."""
-        self.ask(spec.ExchangeBind(destination, source, routing_key, nowait, table_of(arguments)))
+        self.call_method(
+            spec.ExchangeBind(destination, source, routing_key, nowait, to_broker_table(arguments))
+        )
 
     def exchange_unbind(
         self,
@@ -406,7 +413,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """Remove a binding between two exchanges."""
-        self.ask(spec.ExchangeUnbind(destination, source, routing_key, nowait, table_of(arguments)))
+        self.call_method(
+            spec.ExchangeUnbind(
+                destination, source, routing_key, nowait, to_broker_table(arguments)
+            )
+        )
 
     # -- Queues
 
@@ -422,7 +433,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     ) -> Any:
         """Declare a queue and return its name and counts, or `None` with `nowait`."""
         flags = passive, durable, exclusive, auto_delete, nowait
-        declared = self.ask(spec.QueueDeclare(queue, *flags, table_of(arguments)))
+        declared = self.call_method(spec.QueueDeclare(queue, *flags, to_broker_table(arguments)))
         return None if nowait else conversions.amqp_protocol.queue_declare_ok_t(*declared)
 
     def queue_bind(
@@ -434,7 +445,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """Bind a queue to an exchange."""
-        self.ask(spec.QueueBind(queue, exchange, routing_key, nowait, table_of(arguments)))
+        self.call_method(
+            spec.QueueBind(queue, exchange, routing_key, nowait, to_broker_table(arguments))
+        )
 
     def queue_unbind(
         self,
@@ -445,16 +458,16 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """Remove a binding between a queue and an exchange."""
-        self.ask(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments)))
+        self.call_method(spec.QueueUnbind(queue, exchange, routing_key, to_broker_table(arguments)))
 
     def queue_purge(self, queue: str = "", nowait: bool = False) -> int | None:
         """Purge a queue. Return the number of messages removed, or `None` with `nowait`."""
-        purged = self.ask(spec.QueuePurge(queue, nowait))
+        purged = self.call_method(spec.QueuePurge(queue, nowait))
         return None if nowait else purged.message_count
 
     def queue_delete(
         self, queue: str = "", if_unused: bool = False, if_empty: bool = False, nowait: bool = False
     ) -> int | None:
         """Delete a queue. Return its number of ready messages, or `None` with `nowait`."""
-        deleted = self.ask(spec.QueueDelete(queue, if_unused, if_empty, nowait))
+        deleted = self.call_method(spec.QueueDelete(queue, if_unused, if_empty, nowait))
         return None if nowait else deleted.message_count

@@ -22,7 +22,7 @@ from ..model.queues import Entry
 from ..wire.amqp.spec import ChannelOpen
 from .conversions import already_closed, as_amqp_error, exceptions
 from .kombu_channel import Channel
-from .shared_names import why_not_here
+from .shared_names import fork_error_text
 
 
 class Connection:
@@ -44,14 +44,14 @@ class Connection:
         self.on_blocked: Callable[[str], object] | None = options.get("on_blocked")
         self.on_unblocked: Callable[[], object] | None = options.get("on_unblocked")
         self.channels: dict[int, Channel] = {}
-        self.elsewhere: int | None = None
+        self.owner_pid: int | None = None
         """The id of the process that owns the broker, if this process was forked from it."""
         profile = broker.profile
         self.server_properties = {"product": profile.product, "version": profile.version}
-        self.reader = DeliveryReader(inner, self._deal_with, lambda _: self.why_closed())
-        self._pipe: Pipe | None = None
-        self._noticed = False
-        inner.add_wake_callback(self._woken)
+        self.reader = DeliveryReader(inner, self._dispatch, lambda _: self.close_error())
+        self._pipe: WakeupPipe | None = None
+        self._close_reported = False
+        inner.add_wake_callback(self._wake_hub)
 
     @property
     def connected(self) -> bool:
@@ -60,34 +60,36 @@ class Connection:
         Kombu reconnects silently when this is false. If it became false before an error was raised,
         the application would never restart its consumers.
         """
-        return self.elsewhere is None and not (self.inner.closed and self._noticed)
+        return self.owner_pid is None and not (self.inner.closed and self._close_reported)
 
-    def replace(self, reason: ConnectionForced) -> None:
+    def disconnect(self, reason: ConnectionForced) -> None:
         """Close the connection because its broker is being replaced.
 
         A connection with consumers raises an error; any other one reconnects silently.
         """
-        self._noticed = not any(channel.inner.consumers for channel in self.channels.values())
+        self._close_reported = not any(
+            channel.inner.consumers for channel in self.channels.values()
+        )
         self.inner.close(reason)
 
     def already_closed(self) -> Any:
         """Return the error to raise for an operation on the closed connection."""
-        self._noticed = True
+        self._close_reported = True
         return already_closed("connection")
 
-    def why_closed(self) -> Any:
+    def close_error(self) -> Any:
         """Return the error to raise for a wait that was interrupted by the connection closing."""
-        self._noticed = True
+        self._close_reported = True
         return as_amqp_error(self.inner.ended_by())
 
     def fail(self) -> None:
         """Close the connection for a connection-level error that the caller is about to raise."""
-        self._noticed = True
+        self._close_reported = True
         self.inner.close()
 
     def channel(self, channel_id: int | None = None) -> Channel:
         """Open a channel."""
-        self.ensure_here()
+        self.check_process()
         try:
             inner = self.inner.channel(channel_id)
         except MiniBrokerError as error:
@@ -95,13 +97,13 @@ class Connection:
                 raise self.already_closed() from error
             self.fail()
             raise as_amqp_error(error, ChannelOpen) from error
-        made = self.channels[inner.number] = Channel(self, inner)
-        return made
+        channel = self.channels[inner.number] = Channel(self, inner)
+        return channel
 
-    def ensure_here(self) -> None:
+    def check_process(self) -> None:
         """Raise `amqp.exceptions.NotAllowed` if this process was forked from the broker's."""
-        if self.elsewhere is not None:
-            raise exceptions.NotAllowed(why_not_here(self.elsewhere))
+        if self.owner_pid is not None:
+            raise exceptions.NotAllowed(fork_error_text(self.owner_pid))
 
     # -- Events
 
@@ -116,15 +118,15 @@ class Connection:
             amqp.exceptions.AMQPError: The broker closed a channel or the connection, or cancelled a
                 consumer.
         """
-        self.ensure_here()
+        self.check_process()
         try:
             item = self.reader.take(timeout)
         finally:
             if self._pipe is not None:
-                self._calm()
-        self._deal_with(item)
+                self._clear_wakeup()
+        self._dispatch(item)
 
-    def take_end_of(self, channel: Inner) -> AMQPError | None:
+    def pop_channel_error(self, channel: Inner) -> AMQPError | None:
         """Remove and return the error that closed a channel, if its event is still queued."""
         with self.inner.vhost.guard:
             for item in list(self.inner.outbox):
@@ -134,7 +136,7 @@ class Connection:
                         return item.error
         return None
 
-    def _deal_with(self, item: Entry | Event | None) -> None:
+    def _dispatch(self, item: Entry | Event | None) -> None:
         if isinstance(item, Entry):
             item.consumer.callback(item)  # type: ignore[union-attr, misc]  # set by basic_consume
         elif isinstance(item, Blocked):
@@ -150,7 +152,7 @@ class Connection:
 
     # -- Event loop integration
 
-    def _woken(self) -> None:
+    def _wake_hub(self) -> None:
         """Wake the hub for a new delivery or event, or a close. Runs under the broker's lock."""
         if self._pipe is not None:
             self._pipe.write()
@@ -159,7 +161,7 @@ class Connection:
         """Register with a Kombu hub, which then calls `callback` whenever events may be pending."""
         with self.inner.vhost.guard:
             if self._pipe is None:
-                self._pipe = Pipe()
+                self._pipe = WakeupPipe()
             pipe = self._pipe
             if self.inner.outbox or self.inner.closed:
                 pipe.write()
@@ -174,7 +176,7 @@ class Connection:
                 loop.remove_reader(pipe.fileno())
             pipe.close()
 
-    def _calm(self) -> None:
+    def _clear_wakeup(self) -> None:
         """Clear the wakeup pipe once nothing is pending; the hub handles one event per wakeup."""
         with self.inner.vhost.guard:
             if self._pipe is not None and not self.inner.outbox and not self.inner.closed:
@@ -184,9 +186,9 @@ class Connection:
 
     def close(self) -> None:
         """Close the connection and its channels. Idempotent."""
-        self._noticed = True
+        self._close_reported = True
         self.collect()
-        if self.elsewhere is None:
+        if self.owner_pid is None:
             self.inner.close()
             self.unwatch()
 
@@ -197,7 +199,7 @@ class Connection:
             channel.collect()
 
 
-class Pipe:
+class WakeupPipe:
     """A pipe that wakes an event loop and holds at most one byte. Callers must hold a lock."""
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import ModuleType
 
-TABLE = "kombu.transport"
+ALIASES_MODULE = "kombu.transport"
 NAMES = ("minibroker", "minibroker+memory")
 """Kombu looks up the second name when it uses a URL from a failover list unparsed."""
 CLASS = "minibroker.kombu.transport:Transport"
@@ -29,14 +29,14 @@ def make_known() -> None:
     If Kombu is not imported yet, they are registered when it is. Importing `minibroker.kombu` calls
     this function. Idempotent.
     """
-    module = sys.modules.get(TABLE)
+    module = sys.modules.get(ALIASES_MODULE)
     if module is not None:
-        _enter(module)
+        _add_aliases(module)
     elif not any(isinstance(finder, _ImportHook) for finder in sys.meta_path):
         sys.meta_path.insert(0, _ImportHook())
 
 
-def _enter(module: ModuleType) -> None:
+def _add_aliases(module: ModuleType) -> None:
     aliases: dict[str, str] | None = getattr(module, "TRANSPORT_ALIASES", None)
     if aliases is not None:  # missing while another thread or a submodule is still importing it
         for name in NAMES:
@@ -50,7 +50,7 @@ class _ImportHook:
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Return the module's regular spec, with a loader that also registers the URL schemes."""
-        if fullname != TABLE:
+        if fullname != ALIASES_MODULE:
             return None
         sys.meta_path.remove(self)
         spec = find_spec(fullname)
@@ -62,7 +62,7 @@ class _ImportHook:
         def run_and_enter(module: ModuleType) -> None:
             del loader.exec_module
             run(module)
-            _enter(module)
+            _add_aliases(module)
 
         loader.exec_module = run_and_enter  # type: ignore[method-assign]  # this instance only
         return spec

@@ -18,29 +18,29 @@ class SharedNames:
     """A set of broker names in shared memory, written by this process and read by its children."""
 
     def __init__(self) -> None:
-        self._own = _memory()
+        self._own = _shared_memory()
         self._inherited: dict[int, memoryview] = {}
         forks.on_fork(self)
 
     def add(self, name: str) -> None:
         """Record that this process has a broker with this name."""
-        self._replace(0, _number(name))
+        self._replace(0, _name_hash(name))
 
     def discard(self, name: str) -> None:
         """Record that this process no longer has a broker with this name."""
-        self._replace(_number(name), 0)
+        self._replace(_name_hash(name), 0)
 
     def _replace(self, old: int, new: int) -> None:
         if new and new in self._own:
             return
-        for place, number in enumerate(self._own):
+        for index, number in enumerate(self._own):
             if number == old:
-                self._own[place] = new
+                self._own[index] = new
                 return
 
     def process_of(self, name: str) -> int | None:
         """Return the id of the ancestor process that has a broker with this name, or `None`."""
-        number = _number(name)
+        number = _name_hash(name)
         for process, names in self._inherited.items():
             if number in names:
                 return process
@@ -53,11 +53,11 @@ class SharedNames:
     def forked(self, parent: int) -> None:
         """Switch to new memory in a forked child, and keep the parent's memory for reading."""
         self._inherited[parent] = self._own
-        self._own = _memory()
+        self._own = _shared_memory()
         forks.on_fork(self)
 
 
-def why_not_here(parent: int) -> str:
+def fork_error_text(parent: int) -> str:
     """Return the error message for using a parent process's broker in a forked child."""
     return (
         f"the broker is in the memory of process {parent}, from which this process "
@@ -66,12 +66,12 @@ def why_not_here(parent: int) -> str:
     )
 
 
-def _memory() -> memoryview:
+def _shared_memory() -> memoryview:
     """Allocate memory that is shared with forked children; empty on platforms without fork."""
     return memoryview(mmap.mmap(-1, SIZE) if hasattr(os, "fork") else b"").cast("Q")
 
 
-def _number(name: str) -> int:
+def _name_hash(name: str) -> int:
     """Return a nonzero hash of a name that is the same in a forked child."""
     return hash(name) % (2**64 - 1) + 1
 

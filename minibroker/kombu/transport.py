@@ -14,9 +14,9 @@ from .conversions import as_amqp_error, base, pyamqp, text
 from .kombu_channel import Channel
 from .kombu_connection import Connection
 
-OWN_CHOICE = (3, 3), (4, 0)
+NONSTANDARD_QOS_VERSIONS = (3, 3), (4, 0)
 """The range of RabbitMQ versions (end exclusive) in which `global` in qos is nonstandard."""
-LONGEST_SLEEP = 0.1
+WAKEUP_INTERVAL = 0.1
 """The maximum time that the event loop sleeps, in seconds.
 
 A Celery worker checks for a shutdown request only when its loop wakes, and there is no socket
@@ -53,9 +53,9 @@ class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hi
 def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
     """Warn about likely typos in option names. Other unknown options are for other transports."""
     for name in options:
-        like = None if name in OPTIONS else closest_match(name, OPTIONS)
-        if like is not None:
-            warn_user(f"unknown transport option {name!r}; did you mean {like!r}?")
+        suggestion = None if name in OPTIONS else closest_match(name, OPTIONS)
+        if suggestion is not None:
+            warn_user(f"unknown transport option {name!r}; did you mean {suggestion!r}?")
 
 
 class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hints
@@ -105,9 +105,9 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
             inner = broker.connect(address.vhost, address.user)
         except AMQPError as error:
             raise as_amqp_error(error, spec.ConnectionOpen) from error
-        made = Connection(self.client, inner, broker, address.name)
-        brokers.connected(made)
-        return made
+        connection = Connection(self.client, inner, broker, address.name)
+        brokers.track(connection)
+        return connection
 
     def create_channel(self, connection: Connection) -> Channel:
         """Open a channel."""
@@ -141,7 +141,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         """Register a connection with a Kombu hub, which then handles its deliveries and events."""
         connection.watch(loop, self.on_readable, connection, loop)
         self._stop_waking()
-        self._waker = loop.call_repeatedly(LONGEST_SLEEP, lambda: None)
+        self._waker = loop.call_repeatedly(WAKEUP_INTERVAL, lambda: None)
 
     def unregister_from_event_loop(self, connection: Connection, loop: Any) -> None:
         """Unregister a connection from a Kombu hub."""
@@ -156,6 +156,6 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
 
     def qos_semantics_matches_spec(self, connection: Connection) -> bool:
         """Return whether `global` in qos follows the AMQP spec in the emulated RabbitMQ version."""
-        first, last = OWN_CHOICE
+        first, last = NONSTANDARD_QOS_VERSIONS
         version = text.version_string_as_tuple(connection.server_properties["version"])
         return not first <= tuple(version) < last

@@ -11,7 +11,7 @@ import pytest
 import minibroker.kombu
 from minibroker import Broker, ManualClock
 from minibroker.errors import NotAllowed
-from minibroker.kombu.brokers import Address, Brokers, address_of, plain_name
+from minibroker.kombu.brokers import Address, BrokerRegistry, address_of, normalize_name
 from minibroker.kombu.shared_names import SharedNames
 
 kombu: Any = import_module("kombu")
@@ -113,7 +113,7 @@ def test_consumer_gets_an_error_when_the_broker_is_replaced() -> None:
             assert not connection.connected
 
 
-def forked(brokers: Brokers, names: SharedNames) -> Brokers:
+def forked(brokers: BrokerRegistry, names: SharedNames) -> BrokerRegistry:
     """What a child has, as far as this process can play one."""
     names.forked(os.getppid())
     brokers.forked()
@@ -122,7 +122,7 @@ def forked(brokers: Brokers, names: SharedNames) -> Brokers:
 
 def test_forked_child_does_not_use_its_copy_of_the_broker() -> None:
     names = SharedNames()
-    brokers = Brokers(names)
+    brokers = BrokerRegistry(names)
     parents = brokers.find("mine")
     child = forked(brokers, names)
     with pytest.raises(NotAllowed, match=f"memory of process {os.getppid()}.*server.url"):
@@ -134,7 +134,7 @@ def test_forked_child_does_not_use_its_copy_of_the_broker() -> None:
 
 def test_forked_child_gets_a_new_broker_after_reset() -> None:
     names = SharedNames()
-    brokers = Brokers(names)
+    brokers = BrokerRegistry(names)
     parents = brokers.find("")
     child = forked(brokers, names)
     child.reset()
@@ -189,5 +189,5 @@ def test_url_shown_by_kombu_refers_to_the_same_broker() -> None:
 
 
 def test_broker_names_are_compared_like_host_names() -> None:
-    assert plain_name("TESTS") == "tests"
-    assert plain_name(None) == plain_name("localhost") == ""
+    assert normalize_name("TESTS") == "tests"
+    assert normalize_name(None) == normalize_name("localhost") == ""

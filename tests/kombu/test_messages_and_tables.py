@@ -10,7 +10,12 @@ from typing import Any
 import pytest
 
 from minibroker import Message, Properties
-from minibroker.kombu.conversions import body_of, message_of, record_of, table_of
+from minibroker.kombu.conversions import (
+    encode_body,
+    to_amqp_message,
+    to_broker_properties,
+    to_broker_table,
+)
 from minibroker.wire.fields import FarTimestamp
 
 amqp: Any = import_module("amqp")
@@ -19,7 +24,7 @@ NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
 
 def back(record: Properties, body: bytes = b"", auto_decode: bool = True) -> Any:
-    return message_of(Message("", "q", record, body), auto_decode)
+    return to_amqp_message(Message("", "q", record, body), auto_decode)
 
 
 def test_all_properties_round_trip() -> None:
@@ -38,11 +43,11 @@ def test_all_properties_round_trip() -> None:
         "user_id": "guest",
         "app_id": "app",
     }
-    assert back(record_of(given)).properties == given
+    assert back(to_broker_properties(given)).properties == given
 
 
 def test_unknown_and_none_properties_are_omitted() -> None:
-    record = record_of({"cluster_id": "c", "own": 1, "priority": None})
+    record = to_broker_properties({"cluster_id": "c", "own": 1, "priority": None})
     assert record.as_dict() == {}
     assert back(record).properties == {}
 
@@ -55,7 +60,7 @@ def test_values_arrive_with_py_amqps_types() -> None:
         "text": "é".encode(),
         "bytes": b"\xff",
     }
-    assert back(record_of({"application_headers": headers})).headers == {
+    assert back(to_broker_properties({"application_headers": headers})).headers == {
         "naive": NOON.replace(tzinfo=None),
         "aware": NOON.replace(tzinfo=None),
         "tuple": [1, [2]],
@@ -66,7 +71,7 @@ def test_values_arrive_with_py_amqps_types() -> None:
 
 @pytest.mark.parametrize("number", [1_767_268_800_000, 1_767_268_800_000_000_000])
 def test_a_timestamp_beyond_all_dates_stays_a_number(number: int) -> None:
-    record = record_of({"timestamp": number})
+    record = to_broker_properties({"timestamp": number})
     assert isinstance(record.timestamp, FarTimestamp)
     assert back(record).properties == {"timestamp": number}
     far = Properties(headers={"when": FarTimestamp(1 << 41)})
@@ -75,7 +80,7 @@ def test_a_timestamp_beyond_all_dates_stays_a_number(number: int) -> None:
 
 def test_nothing_is_shared_between_publisher_and_consumers() -> None:
     given = {"deep": {"list": [1]}}
-    record = record_of({"application_headers": given})
+    record = to_broker_properties({"application_headers": given})
     given["deep"]["list"].append(2)
     first = back(record).headers
     first["deep"]["list"].append(3)
@@ -96,15 +101,15 @@ def test_unencodable_value_is_rejected_as_in_py_amqp(
     properties: dict[str, Any], names: str
 ) -> None:
     with pytest.raises(amqp.exceptions.FrameSyntaxError, match=names):
-        record_of(properties)
+        to_broker_properties(properties)
 
 
 def test_string_body_is_encoded_and_sets_the_content_encoding() -> None:
     plain = amqp.Message("é")
-    assert body_of(plain) == "é".encode()
+    assert encode_body(plain) == "é".encode()
     assert plain.properties["content_encoding"] == "utf-8"
-    assert body_of(amqp.Message("é", content_encoding="latin-1")) == b"\xe9"
-    assert body_of(amqp.Message(bytearray(b"b"))) == b"b"
+    assert encode_body(amqp.Message("é", content_encoding="latin-1")) == b"\xe9"
+    assert encode_body(amqp.Message(bytearray(b"b"))) == b"b"
 
 
 def test_body_is_decoded_according_to_its_content_encoding() -> None:
@@ -117,5 +122,5 @@ def test_body_is_decoded_according_to_its_content_encoding() -> None:
 
 
 def test_missing_table_becomes_an_empty_table() -> None:
-    assert table_of(None) == {}
-    assert table_of({}) == {}
+    assert to_broker_table(None) == {}
+    assert to_broker_table({}) == {}

@@ -14,7 +14,7 @@ import pytest
 from minibroker import Broker
 from minibroker.errors import ConnectionForced
 from minibroker.kombu import use
-from minibroker.kombu.kombu_connection import Pipe
+from minibroker.kombu.kombu_connection import WakeupPipe
 
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker
@@ -210,17 +210,17 @@ def test_closing_twice_does_nothing(connection: Any, hub: Any) -> None:
 
 
 @pytest.fixture
-def pipe() -> Iterator[Pipe]:
-    made = Pipe()
+def pipe() -> Iterator[WakeupPipe]:
+    made = WakeupPipe()
     yield made
     made.close()
 
 
-def ready(pipe: Pipe) -> bool:
+def ready(pipe: WakeupPipe) -> bool:
     return bool(select.select([pipe.fileno()], [], [], 0)[0])
 
 
-def test_pipe_is_readable_from_a_write_until_it_is_cleared(pipe: Pipe) -> None:
+def test_pipe_is_readable_from_a_write_until_it_is_cleared(pipe: WakeupPipe) -> None:
     assert not ready(pipe)
     pipe.write()
     assert ready(pipe)
@@ -231,7 +231,7 @@ def test_pipe_is_readable_from_a_write_until_it_is_cleared(pipe: Pipe) -> None:
     assert ready(pipe)
 
 
-def test_pipe_never_fills(pipe: Pipe) -> None:
+def test_pipe_never_fills(pipe: WakeupPipe) -> None:
     for _ in range(100_000):
         pipe.write()
     pipe.clear()
@@ -239,7 +239,7 @@ def test_pipe_never_fills(pipe: Pipe) -> None:
 
 
 def test_pipe_closes_its_descriptors() -> None:
-    made = Pipe()
+    made = WakeupPipe()
     place = made.fileno()
     made.close()
     with pytest.raises(OSError, match="Bad file descriptor"):
