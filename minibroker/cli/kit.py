@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from ..clock import Clock, ManualClock, SystemClock
-from ..management.refusals import Refused
+from ..management.errors import ApiError
 from ..server import Server
 from ..server.settings import OptionError, profile_of
 from ..testing import TestBroker
@@ -95,7 +95,7 @@ class BrokerUnderTest:
         try:
             return self._endpoint.answer(method, path, fields)
         except HttpError as error:
-            raise Refused(error.status, "bad_request", str(error)) from None
+            raise ApiError(error.status, "bad_request", str(error)) from None
 
     def open_control(self, server: Server) -> Endpoint:
         """Open the control endpoint. Call in the server's event loop. Raises `OptionError`."""

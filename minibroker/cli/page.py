@@ -48,7 +48,7 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _application(api: Api) -> Starlette:
-    from ..management.page_proxy import make  # noqa: PLC0415 -- an optional dependency
+    from ..management.ui_proxy import make  # noqa: PLC0415 -- an optional dependency
 
     return make(api.send, Unreachable)
 

@@ -75,12 +75,12 @@ def serve(
     node, prefix = Node(broker), f"/{prefix.strip('/')}".rstrip("/")
 
     def application() -> Starlette:
-        from .application import below, make  # noqa: PLC0415 -- an optional dependency
+        from .application import make, mount_under  # noqa: PLC0415 -- an optional dependency
 
         found = make(node, origins, control, lambda: hosted.closing)
-        return below(prefix, found) if prefix else found
+        return mount_under(prefix, found) if prefix else found
 
-    failed, look = broker.model.failed, node.history.look
+    failed, look = broker.model.failed, node.history.sample
     hosted = HostedApp(application, failed, host, port, beat=look, broker=broker)
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
     return hosted

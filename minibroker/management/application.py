@@ -23,9 +23,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocket
 
 from ..errors import AMQPError, MiniBrokerError
-from .login import Login, credentials, ensure_own_page, is_from_here, log_in
+from .errors import ApiError, api_error_of, bad_request, not_found
+from .login import Login, credentials, ensure_allowed_origin, is_local_request, log_in
 from .node import Node
-from .refusals import Refused, bad_request, not_found, refusal_of
 from .request import ApiRequest, Handler, Resource, json_response
 from .routes import (
     cluster,
@@ -45,7 +45,7 @@ from .routes import (
 )
 from .routes.event_stream import event_stream
 from .routes.mqtt_websocket import MQTTWebSocket, subprotocol_of
-from .routes.page_files import is_open, page_routes, reference
+from .routes.ui_files import allows_auto_login, reference, ui_routes
 
 MODULES = (
     overview, health, vhosts, queues, exchanges, messages, connections, users, policies,
@@ -54,7 +54,7 @@ MODULES = (
 """The modules whose `RESOURCES` are served under `/api`. The first matching path wins."""
 MAX_BODY = 20_000_000
 """The maximum size of a request body in bytes, as in RabbitMQ (since 3.12.7)."""
-READING = {"GET", "HEAD"}
+READ_METHODS = {"GET", "HEAD"}
 
 Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
 """Handles a test kit control request, given its method, path and fields. Raises `ApiError`."""
@@ -71,39 +71,39 @@ def make(
     origins = [each.rstrip("/").lower() for each in named]  # normalized as browsers send them
     resources: list[Resource] = [each for module in MODULES for each in module.RESOURCES]
     if control is not None:
-        resources += _passed_on(control)
+        resources += _test_control_resources(control)
     api = [Route(f"/api{each.path}", Endpoint(node, each, origins)) for each in resources]
     # Flower omits `/api` from its list requests if `--broker_api` has no trailing slash.
-    beside_the_api = [*queues.LISTS, *metrics.resources(node)]
+    root_resources = [*queues.LISTS, *metrics.resources(node)]
 
     async def live(request: Request) -> Response:
-        ensure_own_page(request.headers, origins)
+        ensure_allowed_origin(request.headers, origins)
         return await event_stream(request, partial(_get, api), is_closing)
 
     async def mqtt(socket: WebSocket) -> None:
         try:
-            ensure_own_page(socket.headers, origins)
+            ensure_allowed_origin(socket.headers, origins)
             subprotocol = subprotocol_of(socket)
-        except Refused as refused:
-            await socket.send_denial_response(_refusal(refused))
+        except ApiError as refused:
+            await socket.send_denial_response(_error_response(refused))
             return
         await socket.accept(subprotocol)
         await MQTTWebSocket(node.broker, socket).serve()
 
     routes: list[BaseRoute] = [
-        *page_routes(lambda: is_open(node.broker), control is not None),
+        *ui_routes(lambda: allows_auto_login(node.broker), control is not None),
         reference(resources),
         Route("/api/live", live),
         WebSocketRoute("/ws", mqtt),
         *api,
-        *(Route(each.path, Endpoint(node, each, origins)) for each in beside_the_api),
+        *(Route(each.path, Endpoint(node, each, origins)) for each in root_resources),
     ]
     app = Starlette(
         routes=routes,
         middleware=[Middleware(_with_raw_path), Middleware(GZipMiddleware)],
         exception_handlers={
-            404: lambda *_: _refusal(not_found()),
-            Refused: lambda _, refused: _refusal(cast("Refused", refused)),
+            404: lambda *_: _error_response(not_found()),
+            ApiError: lambda _, refused: _error_response(cast("ApiError", refused)),
         },
     )
     if origins:
@@ -114,7 +114,7 @@ def make(
     return app
 
 
-def _passed_on(control: Control) -> list[Resource]:
+def _test_control_resources(control: Control) -> list[Resource]:
     """Return the `/api/test` resources, which forward clock and fault requests to the test kit."""
 
     def pass_on(method: str, request: ApiRequest) -> object:
@@ -126,7 +126,7 @@ def _passed_on(control: Control) -> list[Resource]:
     return [Resource(path, methods, "administrator") for path in paths]
 
 
-def below(prefix: str, app: Starlette) -> Starlette:
+def mount_under(prefix: str, app: Starlette) -> Starlette:
     """Mount an application under a path prefix, and redirect `/` to it."""
     root = Route("/", lambda _: RedirectResponse(f"{prefix}/"))
     return Starlette(routes=[root, Mount(prefix, app)])
@@ -143,9 +143,9 @@ def _get(api: Sequence[Route], request: Request) -> Response:
                 break
             try:
                 return endpoint.call(handler, Request({**request.scope, **found}), b"")
-            except Refused as refused:
-                return _refusal(refused)
-    return _refusal(not_found())
+            except ApiError as refused:
+                return _error_response(refused)
+    return _error_response(not_found())
 
 
 def _with_raw_path(app: ASGIApp) -> ASGIApp:
@@ -176,12 +176,12 @@ class Endpoint:
         request = Request(scope, receive)
         try:
             response = await self._answer(request)
-        except Refused as refused:
-            response = _refusal(refused)
+        except ApiError as refused:
+            response = _error_response(refused)
         except Exception as error:  # noqa: BLE001 -- reported below
             self.node.broker.model.failed(f"handling {request.method} {self.resource.path}", error)
             reason = "internal error; see the broker's log"
-            response = _refusal(Refused(500, "internal_error", reason))
+            response = _error_response(ApiError(500, "internal_error", reason))
         if request.method == "HEAD":
             response.body = b""  # Content-Length keeps the size of the GET response
         await response(scope, receive, send)
@@ -193,10 +193,10 @@ class Endpoint:
         allow = {"allow": ", ".join(sorted(handlers))}
         if request.method not in handlers:
             reason = f"{self.resource.path} does not support {request.method}"
-            response = _refusal(Refused(405, "method_not_allowed", reason))
+            response = _error_response(ApiError(405, "method_not_allowed", reason))
             response.headers.update(allow)
             return response
-        ensure_own_page(request.headers, self.origins)
+        ensure_allowed_origin(request.headers, self.origins)
         handler = handlers[request.method]
         if handler is None:
             return Response(headers=allow)
@@ -204,10 +204,10 @@ class Endpoint:
 
     def call(self, handler: Handler, request: Request, content: bytes) -> Response:
         """Authenticate the user and run a handler in the calling thread. Raises `ApiError`."""
-        headers, from_here, login = request.headers, is_from_here(request), Login()
-        if self.resource.needs is not None:
+        headers, from_here, login = request.headers, is_local_request(request), Login()
+        if self.resource.required_tag is not None:
             login = log_in(self.node.broker, *credentials(headers.get("authorization")), from_here)
-            login.ensure(self.resource.needs)
+            login.ensure(self.resource.required_tag)
         names = {name: unquote(value) for name, value in request.path_params.items()}
         if names.get("node", self.node.name) != self.node.name:
             raise not_found()
@@ -218,9 +218,9 @@ class Endpoint:
                 return found
             return Response(status_code=204) if found is None else json_response(200, found)
         except AMQPError as error:
-            raise refusal_of(error) from None
+            raise api_error_of(error) from None
         except (KeyError, MiniBrokerError, TypeError, ValueError) as error:
-            if request.method in READING:
+            if request.method in READ_METHODS:
                 raise  # a read request has no input that could be at fault
             # A KeyError means that an object was deleted after its lookup. Its `str` adds quotes.
             raise bad_request(
@@ -238,7 +238,7 @@ async def _content(request: Request) -> bytes:
     return bytes(content)
 
 
-def _refusal(refused: Refused) -> Response:
+def _error_response(refused: ApiError) -> Response:
     if refused.error:
         response = json_response(refused.status, {"error": refused.error, "reason": refused.reason})
     else:

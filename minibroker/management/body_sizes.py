@@ -13,9 +13,9 @@ from ..model.queues import BaseQueue, Queue, Stream
 from ..model.queues.paged import Page, PagedFifo
 from ..model.queues.ready import Levels
 
-Held = dict[BaseQueue, list[Message]]
+UnackedByQueue = dict[BaseQueue, list[Message]]
 
-SAMPLE = 250
+SAMPLE_SIZE = 250
 """The number of messages to measure. Larger queues are extrapolated from this sample."""
 
 
@@ -36,7 +36,7 @@ class BodySizes:
         return self.ready + self.unacked
 
 
-def body_sizes(held_by: Callable[[Channel], Held], queue: BaseQueue) -> BodySizes:
+def body_sizes(unacked_of: Callable[[Channel], UnackedByQueue], queue: BaseQueue) -> BodySizes:
     """Measure a queue. The result is exact for streams and for up to `SAMPLE_SIZE` messages.
 
     `unacked_of` is a cached `unacked_by_queue`, because one channel may consume from thousands of
@@ -48,7 +48,7 @@ def body_sizes(held_by: Callable[[Channel], Held], queue: BaseQueue) -> BodySize
     in_memory = (piece for _, _, piece in queue.ready.pieces() if not isinstance(piece, Page))
     ready, persistent_ready = _estimate(map(queue.original, in_memory), queue.message_count)
     channels = dict.fromkeys(consumer.channel for consumer in queue.consumers.all if queue.unacked)
-    with_consumers = (message for each in channels for message in held_by(each)[queue])
+    with_consumers = (message for each in channels for message in unacked_of(each)[queue])
     unacked, persistent_unacked = _estimate(with_consumers, queue.unacked)
     count = persistent_ready + persistent_unacked
     persistent = (ready + unacked) * count // max(queue.message_count + queue.unacked, 1)
@@ -59,7 +59,7 @@ def body_sizes(held_by: Callable[[Channel], Held], queue: BaseQueue) -> BodySize
 
 def _estimate(messages: Iterable[Message], count: int) -> tuple[int, int]:
     """Extrapolate the body size and persistent count of `count` messages from a sample."""
-    sample = list(islice(messages, SAMPLE))
+    sample = list(islice(messages, SAMPLE_SIZE))
     if not sample:
         return 0, 0
     size = sum(len(each.body) for each in sample)
@@ -67,10 +67,12 @@ def _estimate(messages: Iterable[Message], count: int) -> tuple[int, int]:
     return size * count // len(sample), persistent * count // len(sample)
 
 
-def held(channel: Channel) -> Held:
+def unacked_by_queue(channel: Channel) -> UnackedByQueue:
     """Return a sample of a channel's unacked messages, grouped by queue."""
-    found: Held = defaultdict(list)
-    for entry in islice(channel.unacked.values(), SAMPLE if len(channel.consumers) == 1 else None):
-        if len(found[entry.queue]) < SAMPLE:
+    found: UnackedByQueue = defaultdict(list)
+    for entry in islice(
+        channel.unacked.values(), SAMPLE_SIZE if len(channel.consumers) == 1 else None
+    ):
+        if len(found[entry.queue]) < SAMPLE_SIZE:
             found[entry.queue].append(entry.queue.original(entry))
     return found

@@ -18,7 +18,7 @@ class JsonObject:
     """
 
     fields: Mapping[str, Any]
-    place: str = ""
+    location: str = ""
     """The object's location in a definitions file; empty for a request body."""
     names_read: set[str] = field(default_factory=set)
 
@@ -60,7 +60,7 @@ class JsonObject:
         is any other empty value.
         """
         found = self._value(name, {})
-        if found == [] or (self.place and not found):
+        if found == [] or (self.location and not found):
             return {}
         if not isinstance(found, dict):
             raise wrong_type(name, "an object", found)
@@ -75,7 +75,7 @@ class JsonObject:
 
     def inner(self, name: str) -> JsonObject:
         """Return a nested object as a `JsonObject`."""
-        return JsonObject(self.table(name), self.place)
+        return JsonObject(self.table(name), self.location)
 
     def _value(self, name: str, default: object) -> Any:
         self.names_read.add(name)
@@ -83,7 +83,7 @@ class JsonObject:
         if found is not None:
             return found
         if default is REQUIRED:
-            raise ValueError(f"{name} is missing") if self.place else _keys_missing(name)
+            raise ValueError(f"{name} is missing") if self.location else _keys_missing(name)
         return default
 
 
@@ -93,9 +93,9 @@ def _has_null(value: object) -> bool:
     return any(map(_has_null, value)) if isinstance(value, list) else value is None
 
 
-def wrong_type(name: str, wanted: str, found: object) -> ValueError:
+def wrong_type(name: str, expected: str, found: object) -> ValueError:
     """Return the error for a field that has the wrong type."""
-    return ValueError(f"{name}: expected {wanted}, not {found!r:.100}")
+    return ValueError(f"{name}: expected {expected}, not {found!r:.100}")
 
 
 def _keys_missing(*names: str) -> ValueError:

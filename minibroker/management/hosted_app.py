@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from ..broker.broker import Broker
 
-BEAT = 5.0
+BEAT_INTERVAL = 5.0
 """Seconds between calls of `beat`."""
 CLOSE_TIMEOUT = 1
 """Seconds that requests in progress get to finish at shutdown."""
@@ -104,7 +104,7 @@ class HostedApp:
             with selectors.DefaultSelector() as waiting:
                 for each in (*self._sockets, self._woken):
                     waiting.register(each, selectors.EVENT_READ)
-                while not waiting.select(BEAT):
+                while not waiting.select(BEAT_INTERVAL):
                     self._beat()
             if not self.closing:
                 self._serve()
@@ -150,15 +150,15 @@ class HostedApp:
             runner.run(self._serve_until_closed(self._server))
 
     async def _serve_until_closed(self, server: uvicorn.Server) -> None:
-        beating = asyncio.create_task(self._go_on_beating())
+        beating = asyncio.create_task(self._beat_periodically())
         try:
             await server.serve(sockets=self._sockets)
         finally:
             beating.cancel()
 
-    async def _go_on_beating(self) -> None:
+    async def _beat_periodically(self) -> None:
         while True:
-            await asyncio.sleep(BEAT)
+            await asyncio.sleep(BEAT_INTERVAL)
             await asyncio.to_thread(self._beat)
 
     def close(self) -> None:

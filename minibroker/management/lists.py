@@ -15,9 +15,9 @@ from typing import Any, TypeAlias, TypeVar
 
 from ..common.time_slices import run_in_slices
 from ..model.guard import Guard
-from .refusals import Refused, bad_request
+from .errors import ApiError, bad_request
 from .request import ApiRequest
-from .to_json import LEFT_OUT, Fields, Row, row_of
+from .to_json import OMITTED, Fields, Row, row_of
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -26,7 +26,7 @@ Columns: TypeAlias = dict[str, "Columns | None"]
 all of them.
 """
 
-BATCH = 16
+BATCH_SIZE = 16
 """The number of objects processed between opportunities to release the broker's lock."""
 PAGE_SIZE, MAX_PAGE_SIZE = 100, 500
 
@@ -48,18 +48,18 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
         return listed(request, found, fields)
     number = _number(query["page"], "page", None)
     size = _number(query.get("page_size", str(PAGE_SIZE)), "page_size", MAX_PAGE_SIZE)
-    meant = found
+    matching = found
     if "name" in query:
-        matches = _matcher(query["name"], request.asks_for("use_regex"))
+        matches = _matcher(query["name"], request.query_flag("use_regex"))
         name_of = _field(fields, "name")
-        meant = [each for each in found if matches(str(name_of(each)))]
-    count = -(-len(meant) // size)
+        matching = [each for each in found if matches(str(name_of(each)))]
+    count = -(-len(matching) // size)
     if number > max(count, 1):
         reason = f"page {number} is out of range: the page count is {count} at page size {size}"
-        raise Refused(400, "page_out_of_range", reason)
-    items = _sorted(request, meant, fields)[(number - 1) * size : number * size]
+        raise ApiError(400, "page_out_of_range", reason)
+    items = _sorted(request, matching, fields)[(number - 1) * size : number * size]
     return {
-        "filtered_count": len(meant),
+        "filtered_count": len(matching),
         "item_count": len(items),
         "items": _rows(request, items, fields),
         "page": number,
@@ -72,18 +72,18 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
 def _field(fields: Fields[Any] | None, name: str) -> Callable[[Any], object]:
     """Return a function that reads one field of an object, or `OMITTED` if it is absent."""
     if fields is None:
-        return lambda row: row.get(name, LEFT_OUT)
-    return fields.get(name, lambda _: LEFT_OUT)
+        return lambda row: row.get(name, OMITTED)
+    return fields.get(name, lambda _: OMITTED)
 
 
-def _number(text: str, name: str, most: int | None) -> int:
+def _number(text: str, name: str, maximum: int | None) -> int:
     if not text.removeprefix("-").isdecimal():
         raise bad_request(f"{name} must be an integer, not {text!r:.100}")
-    if int(text) >= 1 and (most is None or int(text) <= most):
+    if int(text) >= 1 and (maximum is None or int(text) <= maximum):
         return int(text)
-    rule = "at least 1" if most is None else f"between 1 and {most}"
+    rule = "at least 1" if maximum is None else f"between 1 and {maximum}"
     reason = f"{name} must be {rule}, not {text!r:.100}"
-    raise Refused(400, "invalid_pagination_parameters", reason)
+    raise ApiError(400, "invalid_pagination_parameters", reason)
 
 
 def _matcher(name: str, is_pattern: bool) -> Callable[[str], object]:
@@ -104,10 +104,10 @@ def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -
     `sort_reverse` returns exactly the same list backwards.
     """
     first, *inner = request.query.get("sort", "").split(".")
-    step = -1 if request.asks_for("sort_reverse") else 1
+    step = -1 if request.query_flag("sort_reverse") else 1
     if not first:
         return found[::step]
-    values: list[Any] = of_each(request.broker.model.guard, found, _field(fields, first))
+    values: list[Any] = map_under_lock(request.broker.model.guard, found, _field(fields, first))
     if inner or set(map(type, values)) != {int}:  # plain integers need no sort key
         values = [_rank(value, inner) for value in values]
     order = sorted(range(len(found)), key=values.__getitem__)
@@ -118,7 +118,7 @@ def _rank(value: object, inner: Sequence[str]) -> tuple[int, Any]:
     """Return the sort key of a value: missing values first, then numbers, then strings."""
     for name in inner:
         value = value.get(name) if isinstance(value, Mapping) else None
-    if value is None or value is LEFT_OUT:
+    if value is None or value is OMITTED:
         return 0, 0
     return (1, value) if isinstance(value, int | float) else (2, str(value))
 
@@ -127,21 +127,21 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
     columns = _columns(request.query.get("columns", ""))
     if fields is not None:
         wanted = {name: fields[name] for name in columns or fields if name in fields}
-        found = of_each(request.broker.model.guard, found, partial(row_of, wanted))
-    return [_chosen(row, columns) for row in found] if columns else list(found)
+        found = map_under_lock(request.broker.model.guard, found, partial(row_of, wanted))
+    return [_select_columns(row, columns) for row in found] if columns else list(found)
 
 
-def of_each(guard: Guard, found: Sequence[T], look: Callable[[T], R]) -> list[R]:
+def map_under_lock(guard: Guard, found: Sequence[T], function: Callable[[T], R]) -> list[R]:
     """Apply a function to each object under the broker's lock, yielding it between batches."""
-    given: list[R] = []
+    results: list[R] = []
 
     def look_at_some() -> bool:
-        begin = len(given)
-        given.extend([look(each) for each in found[begin : begin + BATCH]])
-        return len(given) < len(found)
+        begin = len(results)
+        results.extend([function(each) for each in found[begin : begin + BATCH_SIZE]])
+        return len(results) < len(found)
 
     run_in_slices(guard, look_at_some)
-    return given
+    return results
 
 
 def _columns(text: str) -> Columns:
@@ -156,12 +156,12 @@ def _columns(text: str) -> Columns:
     return found
 
 
-def _chosen(row: Mapping[str, object], columns: Columns) -> Row:
+def _select_columns(row: Mapping[str, object], columns: Columns) -> Row:
     chosen: Row = {}
     for name, inner in columns.items():
-        value = row.get(name, LEFT_OUT)
+        value = row.get(name, OMITTED)
         if inner and isinstance(value, Mapping):
-            value = _chosen(value, inner) or LEFT_OUT
-        if value is not LEFT_OUT:
+            value = _select_columns(value, inner) or OMITTED
+        if value is not OMITTED:
             chosen[name] = value
     return chosen

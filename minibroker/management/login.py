@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 from starlette.requests import HTTPConnection
 
 from ..server.sockets import is_loopback
-from .refusals import Refused, bad_request, not_authorised
+from .errors import ApiError, bad_request, not_authorised
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
@@ -37,7 +37,7 @@ TAGS: dict[Tag, tuple[set[str], str]] = {
     "administrator": (set(), "Not administrator user"),
 }
 """For each tag, the other tags that imply it and the error text for a user who lacks it."""
-LOCAL = (".localhost", ".local", ".internal", ".test", ".home.arpa")
+LOCAL_SUFFIXES = (".localhost", ".local", ".internal", ".test", ".home.arpa")
 """Domain suffixes that no public server can have (RFC 6761, 6762, 8375; ICANN for `internal`)."""
 
 
@@ -61,10 +61,10 @@ class Login:
 def credentials(header: str | None) -> tuple[str, bytes]:
     """Parse the name and password from an `Authorization` header (RFC 7617). Raises `ApiError`."""
     if header is None:
-        raise Refused(401, "", "")
+        raise ApiError(401, "", "")
     scheme, _, encoded = header.partition(" ")
     if scheme.lower() != "basic":
-        raise _unknown()
+        raise _login_failed()
     with suppress(binascii.Error, UnicodeDecodeError):
         name, colon, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
         if colon:
@@ -72,16 +72,16 @@ def credentials(header: str | None) -> tuple[str, bytes]:
     raise bad_request("malformed Authorization header")
 
 
-def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login:
+def log_in(broker: Broker, name: str, password: bytes, is_local: bool) -> Login:
     """Authenticate a user. Loopback-only users need a local request. Raises `ApiError`."""
     users = broker.users
     with broker.model.guard:
-        is_right = users.verify(name, password)
-        may_come = from_here or name not in users.loopback
-        users.attempts["http", is_right and may_come] += 1
-        if not is_right:
-            raise _unknown()
-        if not may_come:
+        verified = users.verify(name, password)
+        allowed = is_local or name not in users.loopback
+        users.attempts["http", verified and allowed] += 1
+        if not verified:
+            raise _login_failed()
+        if not allowed:
             raise not_authorised("User can only log in via localhost")
         user = users.by_name.get(name)
         # A broker without users has only the implicit `guest`, who is an administrator.
@@ -90,11 +90,11 @@ def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login
     return login
 
 
-def _unknown() -> Refused:
-    return Refused(401, "not_authorized", "Not_Authorized")
+def _login_failed() -> ApiError:
+    return ApiError(401, "not_authorized", "Not_Authorized")
 
 
-def ensure_own_page(headers: Mapping[str, str], origins: Collection[str]) -> None:
+def ensure_allowed_origin(headers: Mapping[str, str], origins: Collection[str]) -> None:
     """Raise `ApiError` for a cross-origin request, unless its origin is in `origins`."""
     origin = headers.get("origin")
     if origin is None:
@@ -106,22 +106,22 @@ def ensure_own_page(headers: Mapping[str, str], origins: Collection[str]) -> Non
         raise _forbidden(f"origin {origin}")
 
 
-def _forbidden(who: str) -> Refused:
-    return Refused(
+def _forbidden(origin: str) -> ApiError:
+    return ApiError(
         403,
         "forbidden",
-        f"requests from {who} are not allowed; add the origin to `origins` to allow them",
+        f"requests from {origin} are not allowed; add the origin to `origins` to allow them",
     )
 
 
-def is_from_here(request: HTTPConnection) -> bool:
+def is_local_request(request: HTTPConnection) -> bool:
     """Return whether a request comes from loopback and its `Host` is an IP address or
     local name.
     """
-    return is_loopback(request.client) and _is_own_name(request.headers.get("host", ""))
+    return is_loopback(request.client) and _is_local_hostname(request.headers.get("host", ""))
 
 
-def _is_own_name(host: str) -> bool:
+def _is_local_hostname(host: str) -> bool:
     try:
         name = (urlsplit(f"//{host}").hostname or "").rstrip(".")
     except ValueError:
@@ -132,5 +132,5 @@ def _is_own_name(host: str) -> bool:
         ipaddress.ip_address(name)
     except ValueError:
         own = socket.gethostname().lower()
-        return name.endswith(LOCAL) or name in {own, socket.getfqdn(own).lower()}
+        return name.endswith(LOCAL_SUFFIXES) or name in {own, socket.getfqdn(own).lower()}
     return True

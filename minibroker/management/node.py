@@ -11,7 +11,7 @@ from uuid import NAMESPACE_DNS, uuid5
 
 from ..model.counts import Counts
 from .rates import History, Rates
-from .to_json import LEFT_OUT, Fields, Row
+from .to_json import OMITTED, Fields, Row
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
@@ -77,8 +77,8 @@ class Node:
 
         def details(name: str, thing: T) -> object:
             number = numbers[name](thing)
-            if number is LEFT_OUT:
-                return LEFT_OUT
+            if number is OMITTED:
+                return OMITTED
             return self.rates.details((identity(thing), name), number)
 
         fields: dict[str, Callable[[T], object]] = {}
@@ -86,6 +86,6 @@ class Node:
             fields |= {name: get, f"{name}_details": partial(details, name)}
         return fields
 
-    def message_stats(self, identity: Hashable, counts: Counts, none: object = LEFT_OUT) -> object:
+    def message_stats(self, identity: Hashable, counts: Counts, none: object = OMITTED) -> object:
         """Return the message counters with their rates, or `none` if all counters are zero."""
         return self.rates.of((identity, "stats"), counts) if any(counts.values()) else none

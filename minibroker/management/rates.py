@@ -19,10 +19,10 @@ INTERVAL = 5_000
 
 A rate is averaged over at least this period, if there are readings that far apart.
 """
-KEPT = 600_000
+RETENTION = 600_000
 """Milliseconds to retain samples, and the readings of a counter that is no longer requested."""
 
-Look = tuple[int, int]
+Reading = tuple[int, int]
 """A timestamp and a counter's value at that time."""
 
 
@@ -52,50 +52,50 @@ class Rates:
     """Computes rates from two readings per counter. Not thread-safe: hold the broker's lock."""
 
     def __init__(self) -> None:
-        self._looks: dict[Hashable, tuple[Look, Look]] = {}
-        self._since: dict[Hashable, Look] = {}
+        self._readings: dict[Hashable, tuple[Reading, Reading]] = {}
+        self._since: dict[Hashable, Reading] = {}
         self._cleared = _now()
 
-    def details(self, thing: Hashable, number: int) -> dict[str, float]:
+    def details(self, key: Hashable, number: int) -> dict[str, float]:
         """Record a reading of the counter identified by `key`, and return its rate per second."""
         now = _now()
-        if now - self._cleared > KEPT:
-            self._forget(now)
+        if now - self._cleared > RETENTION:
+            self._evict_stale(now)
         here = now, number
-        before, last = self._looks.get(thing, (here, here))
+        before, last = self._readings.get(key, (here, here))
         if now - last[0] >= INTERVAL or last[0] == before[0]:
             before, last = last, here
-            self._looks[thing] = before, last
+            self._readings[key] = before, last
         passed, more = now - before[0], number - before[1]
         return {"rate": round(more * 1000 / passed, 2) if more and passed > 0 else 0.0}
 
-    def of(self, thing: Hashable, numbers: Mapping[str, int]) -> dict[str, object]:
+    def of(self, key: Hashable, numbers: Mapping[str, int]) -> dict[str, object]:
         """Return an object's counters, each followed by a `…_details` entry with its rate."""
         shown: dict[str, object] = {}
         for name, number in numbers.items():
             shown[name] = number
-            shown[f"{name}_details"] = self.details((thing, name), number)
+            shown[f"{name}_details"] = self.details((key, name), number)
         return shown
 
-    def unchanged_since(self, thing: Hashable, number: int) -> int:
+    def unchanged_since(self, key: Hashable, number: int) -> int:
         """Return the time at which a counter was first seen with its current value."""
         now = _now()
-        since, before = self._since.get(thing, (now, number))
+        since, before = self._since.get(key, (now, number))
         if before != number:
             since = now
-        self._since[thing] = since, number
+        self._since[key] = since, number
         return since
 
     def clear(self) -> None:
         """Discard all readings."""
-        self._looks.clear()
+        self._readings.clear()
         self._since.clear()
 
-    def _forget(self, now: int) -> None:
+    def _evict_stale(self, now: int) -> None:
         self._cleared = now
         self._since.clear()
-        self._looks = {
-            thing: looks for thing, looks in self._looks.items() if now - looks[1][0] < KEPT
+        self._readings = {
+            key: looks for key, looks in self._readings.items() if now - looks[1][0] < RETENTION
         }
 
 
@@ -110,27 +110,27 @@ class History:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._looks: deque[tuple[int, dict[str, int]]] = deque(maxlen=KEPT // INTERVAL + 1)
+        self._samples: deque[tuple[int, dict[str, int]]] = deque(maxlen=RETENTION // INTERVAL + 1)
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Record a sample, unless the previous one is too recent."""
         now = _now()
         with self._broker.model.guard:
-            if not self._looks or now - self._looks[-1][0] >= INTERVAL * 0.9:
+            if not self._samples or now - self._samples[-1][0] >= INTERVAL * 0.9:
                 vhosts = self._broker.vhosts.values()
                 counts = add_up(map(vhost_counts, vhosts))
-                self._looks.append((now, {**counts, **message_totals(vhosts)}))
+                self._samples.append((now, {**counts, **message_totals(vhosts)}))
 
     def clear(self) -> None:
         """Discard all samples. The caller must hold the broker's lock."""
-        self._looks.clear()
+        self._samples.clear()
 
     def add_samples(self, overview: dict[str, Any], query: Mapping[str, str]) -> None:
         """Add samples to the `…_details` entries of an overview, if the query requests them.
 
         The caller must hold the broker's lock.
         """
-        self.look()
+        self.sample()
         for group, name in GROUPS.items():
             age, step = query.get(f"{name}_age", ""), query.get(f"{name}_incr", "")
             if not (age.isdecimal() and step.isdecimal() and int(step)):
@@ -144,8 +144,8 @@ class History:
         """Return the samples no older than `age`, newest first and at least roughly
         `step` apart.
         """
-        chosen = [self._looks[-1]]
-        for at, numbers in reversed(self._looks):
+        chosen = [self._samples[-1]]
+        for at, numbers in reversed(self._samples):
             if chosen[0][0] - at <= age and chosen[-1][0] - at > step * 0.9:
                 chosen.append((at, numbers))
         return chosen

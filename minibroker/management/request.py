@@ -17,10 +17,10 @@ from ..model.channel import Channel
 from ..model.exchanges import Exchange
 from ..model.queues import BaseQueue
 from ..model.vhost import VHost
+from .errors import ApiError, bad_request, not_authorised, or_not_found
 from .from_json import JsonObject
 from .login import Login, Tag
 from .node import Node
-from .refusals import Refused, bad_request, not_authorised, or_not_found
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
@@ -41,7 +41,7 @@ class ApiRequest:
     query: QueryParams
     headers: Headers
     content: bytes
-    from_here: bool
+    is_local: bool
     """Whether the request comes from this machine and addresses it by a local name."""
 
     @property
@@ -60,7 +60,7 @@ class ApiRequest:
             raise bad_request("not_json")
         return JsonObject(found or {})
 
-    def asks_for(self, name: str) -> bool:
+    def query_flag(self, name: str) -> bool:
         """Return whether the query contains `name=true`."""
         return self.query.get(name, "").lower() == "true"
 
@@ -69,7 +69,7 @@ class ApiRequest:
         `sees_all` tag.
         """
         found = or_not_found(self.broker.vhosts.get(self.names["vhost"]))
-        if not (self.login.has(sees_all) or self._may_enter(found)):
+        if not (self.login.has(sees_all) or self._has_access(found)):
             raise not_authorised(NO_ACCESS)
         return found
 
@@ -81,7 +81,7 @@ class ApiRequest:
         return [
             each
             for _, each in sorted(self.broker.vhosts.items())
-            if only in {None, each.name} and (self.login.has(sees_all) or self._may_enter(each))
+            if only in {None, each.name} and (self.login.has(sees_all) or self._has_access(each))
         ]
 
     def queue(self) -> BaseQueue:
@@ -101,14 +101,14 @@ class ApiRequest:
         """Open a channel as the user in the path's virtual host, with an AMQP client's rules."""
         vhost = self.broker.vhosts.get(self.names["vhost"])
         if vhost is None:
-            raise Refused(404, "not_found", "vhost_not_found")
-        if not self._may_enter(vhost):
+            raise ApiError(404, "not_found", "vhost_not_found")
+        if not self._has_access(vhost):
             raise not_authorised(NO_ACCESS)
         with self.broker.connect(vhost.name, self.login.name) as connection:
             connection.listed = False
             yield connection.channel()
 
-    def _may_enter(self, vhost: VHost) -> bool:
+    def _has_access(self, vhost: VHost) -> bool:
         try:
             self.broker.users.access(self.login.name, vhost.name, self.broker.profile)
         except NotAllowed:
@@ -133,7 +133,7 @@ class Resource:
     path: str
     methods: Mapping[str, Handler]
     """The handlers by HTTP method. The GET handler also serves HEAD."""
-    needs: Tag | None = "management"
+    required_tag: Tag | None = "management"
     """The user tag that is required; `None` if no login is required."""
 
 
@@ -145,6 +145,6 @@ def json_response(status: int, found: object) -> Response:
     return Response(text.encode(errors="replace"), status, headers, "application/json")
 
 
-def put_response(was_there: bool) -> Response:
+def put_response(existed: bool) -> Response:
     """Return the response to a PUT: 201 if the object is new, 204 if it existed."""
-    return Response(status_code=204 if was_there else 201)
+    return Response(status_code=204 if existed else 201)

@@ -20,7 +20,7 @@ Row: TypeAlias = dict[str, Any]
 """The JSON representation of one object."""
 Fields: TypeAlias = Mapping[str, Callable[[T], object]]
 """A getter for each JSON field, for objects whose fields are numerous or expensive to compute."""
-LEFT_OUT: Any = object()
+OMITTED: Any = object()
 """The value that a getter returns for a field that does not apply to the object."""
 
 VERBS = ("configure", "write", "read")
@@ -28,9 +28,9 @@ VHOST_LIMITS = {"max-connections": "connections", "max-queues": "queues"}
 """RabbitMQ's names for the virtual host limits, mapped to MiniBroker's."""
 
 
-def row_of(fields: Fields[T], thing: T) -> Row:
+def row_of(fields: Fields[T], item: T) -> Row:
     """Compute all fields of an object, except those that are `OMITTED`."""
-    return {name: value for name, get in fields.items() if (value := get(thing)) is not LEFT_OUT}
+    return {name: value for name, get in fields.items() if (value := get(item)) is not OMITTED}
 
 
 def as_json(value: object) -> object:

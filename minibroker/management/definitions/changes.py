@@ -38,8 +38,8 @@ class Changes:
 
     def __str__(self) -> str:
         parts = {"created": self.created, "changed": self.changed, "removed": self.removed}
-        said = [f"{len(things)} {what}" for what, things in parts.items() if things]
-        return ", ".join(said) or "nothing changed"
+        counts = [f"{len(things)} {what}" for what, things in parts.items() if things]
+        return ", ".join(counts) or "nothing changed"
 
     def lines(self) -> Iterator[str]:
         """Yield one human-readable line for each change and each skipped item."""
@@ -51,9 +51,9 @@ class Changes:
 def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
     """Return the changes that turn one export into another."""
     changes = Changes()
-    for section, words in SECTIONS.items():
-        old = {_named(words, item): item for item in before[section]}
-        new = {_named(words, item): item for item in after[section]}
+    for section, template in SECTIONS.items():
+        old = {_describe(template, item): item for item in before[section]}
+        new = {_describe(template, item): item for item in after[section]}
         changes.created += [name for name in new if name not in old]
         if section != "queues":  # Queues never change, although a later export may add their type.
             changes.changed += [name for name in new if name in old and new[name] != old[name]]
@@ -61,6 +61,6 @@ def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
     return changes
 
 
-def _named(words: str, item: Mapping[str, Any]) -> str:
+def _describe(template: str, item: Mapping[str, Any]) -> str:
     arguments = item.get("arguments")
-    return words.format(**item, with_arguments=f" and {arguments}" if arguments else "")
+    return template.format(**item, with_arguments=f" and {arguments}" if arguments else "")

@@ -80,15 +80,15 @@ def import_definitions(
         changes = difference(before, export_definitions(copy, transient=True))
     changes.left_out = tried.left_out
     if not dry_run:
-        changes.left_out = _bring_in(broker, vhost, definitions, guest_stays)
+        changes.left_out = _apply(broker, vhost, definitions, guest_stays)
     return changes
 
 
-def _bring_in(
+def _apply(
     broker: Broker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
     """Apply validated definitions in steps, sharing the broker's lock. Return the skipped items."""
-    importing, commits = _Importer(broker, vhost, tried=True), broker.model.commits
+    importing, commits = _Importer(broker, vhost, validated=True), broker.model.commits
     work = Work(importing.steps(definitions))
     with broker.model.guard:
         if guest_stays:
@@ -107,8 +107,8 @@ class _Importer:
     case it is skipped.
     """
 
-    def __init__(self, broker: Broker, vhost: str | None, tried: bool = False) -> None:
-        self._tried = tried
+    def __init__(self, broker: Broker, vhost: str | None, validated: bool = False) -> None:
+        self._validated = validated
         self.broker = broker
         self.vhost = vhost
         self.left_out: list[str] = []
@@ -118,57 +118,57 @@ class _Importer:
     def steps(self, definitions: Mapping[str, Any]) -> Iterator[None]:
         """Import one item per step. Bindings come last, in one step per source exchange."""
         self.left_out += misspelled(definitions, SECTIONS)
-        for section, bring in self._sections().items():
+        for section, handler in self._sections().items():
             for item in items(definitions, section):
-                self._bring(item, bring)
+                self._import_item(item, handler)
                 yield
         for (vhost, exchange), bindings in self._bindings.items():
-            for each in bindings if _is_there(vhost, exchange) else ():
-                if _is_there(vhost, each.destination):
+            for each in bindings if _still_exists(vhost, exchange) else ():
+                if _still_exists(vhost, each.destination):
                     vhost.bind(exchange, each.destination, each.routing_key, each.arguments)
             yield
         for connection in self._connections.values():
             connection.close()
 
-    def _bring(self, item: JsonObject, bring: Callable[[JsonObject], None]) -> None:
+    def _import_item(self, item: JsonObject, handler: Callable[[JsonObject], None]) -> None:
         try:
-            bring(item)
+            handler(item)
         except (AMQPError, KeyError, TypeError, ValueError) as error:
             why = error.args[0] if isinstance(error, KeyError) else error
-            if not self._tried:
-                raise DefinitionsError(f"{item.place}: {why}") from None
-            self._leave_out(item, f"the broker was modified during the import: {why}")
+            if not self._validated:
+                raise DefinitionsError(f"{item.location}: {why}") from None
+            self._skip(item, f"the broker was modified during the import: {why}")
             return
         for words in misspelled(item.fields, item.names_read):
-            self._leave_out(item, words)
+            self._skip(item, words)
 
     def _sections(self) -> dict[str, Callable[[JsonObject], None]]:
         """Return the handler of each section, in dependency order."""
-        whole: dict[str, Callable[[JsonObject], None]] = {
+        broker_wide: dict[str, Callable[[JsonObject], None]] = {
             "vhosts": self._vhost,
             "users": self._user,
             "permissions": self._permissions,
             "topic_permissions": self._topic_permissions,
             "global_parameters": self._global_parameter,
         }
-        inside: dict[str, Callable[[JsonObject], None]] = {
+        per_vhost: dict[str, Callable[[JsonObject], None]] = {
             "policies": self._policy,
             "parameters": self._parameter,
             "exchanges": self._exchange,
             "queues": self._queue,
             "bindings": self._binding,
         }
-        return {**whole, **inside} if self.vhost is None else inside
+        return {**broker_wide, **per_vhost} if self.vhost is None else per_vhost
 
-    def _leave_out(self, item: JsonObject, what: str) -> None:
-        self.left_out.append(f"{item.place}: {what}")
+    def _skip(self, item: JsonObject, reason: str) -> None:
+        self.left_out.append(f"{item.location}: {reason}")
 
     # -- Broker-wide objects
 
     def _vhost(self, item: JsonObject) -> None:
         name = item.text("name")
         self.broker.add_vhost(name)
-        metadata = JsonObject({**item.fields, **item.table("metadata")}, item.place)
+        metadata = JsonObject({**item.fields, **item.table("metadata")}, item.location)
         kind = metadata.text("default_queue_type", None)
         self.broker.describe_vhost(
             name,
@@ -191,7 +191,7 @@ class _Importer:
 
     def _user(self, item: JsonObject) -> None:
         name, password = item.text("name"), item.text("password", None)
-        kept = item.text("password_hash", None) or None
+        password_hash = item.text("password_hash", None) or None
         limits = item.inner("limits")
         self.broker.add_user(
             name,
@@ -199,9 +199,9 @@ class _Importer:
             limits.number("max-connections", None),
             channels=limits.number("max-channels", None),
             password=password,
-            password_hash=kept,
+            password_hash=password_hash,
         )
-        if password is None and kept is None:
+        if password is None and password_hash is None:
             self.broker.change_password(name, None)
 
     def _permissions(self, item: JsonObject) -> None:
@@ -216,7 +216,7 @@ class _Importer:
     def _topic_permissions(self, item: JsonObject) -> None:
         name, vhost = item.text("user"), item.text("vhost")
         if vhost not in self.broker.users.get(name).permissions:
-            self._leave_out(item, f"{name!r} has no permissions in vhost {vhost!r}")
+            self._skip(item, f"{name!r} has no permissions in vhost {vhost!r}")
             return
         exchange, write, read = item.text("exchange"), item.text("write"), item.text("read")
         self.broker.set_topic_permissions(name, vhost, exchange, write=write, read=read)
@@ -246,7 +246,7 @@ class _Importer:
     def _policy(self, item: JsonObject, name: str | None = None, operator: bool = False) -> None:
         definition = item.table("definition")
         for key in sorted(PLUGIN_KEYS & definition.keys()):
-            self._leave_out(item, f"{key} requires a RabbitMQ plugin")
+            self._skip(item, f"{key} requires a RabbitMQ plugin")
         self.broker.set_policy(
             item.text("name") if name is None else name,
             item.text("pattern"),
@@ -264,7 +264,7 @@ class _Importer:
             self._limit(vhost, item.inner("value"))
         elif component == "operator_policy":
             fields = {**item.table("value"), "vhost": vhost}
-            self._policy(JsonObject(fields, item.place), name, operator=True)
+            self._policy(JsonObject(fields, item.location), name, operator=True)
         else:
             self.broker.set_parameter(component, name, item.fields.get("value"), vhost=vhost)
 
@@ -288,16 +288,16 @@ class _Importer:
         vhost = self._vhost_of(item)
         name, kind = item.text("name"), item.text("type", None)
         arguments = item.table("arguments")
-        from_elsewhere = name.startswith("amq.")  # another broker generated this name
+        server_named = name.startswith("amq.")  # another broker generated this name
         current = vhost.queues.get(name)
         if current is not None and current.kind == vhost.default_queue_type:
             # The broker added this argument when the queue was declared.
             kind = kind or current.declaration.arguments.get("x-queue-type")
-        if kind is not None or from_elsewhere:
+        if kind is not None or server_named:
             arguments = {"x-queue-type": kind or "classic", **arguments}
         if vhost.profile.queue_mode_refused:
             for key in sorted(OBSOLETE_ARGUMENTS & arguments.keys()):
-                self._leave_out(item, f"{key} is not supported by RabbitMQ {vhost.profile.version}")
+                self._skip(item, f"{key} is not supported by RabbitMQ {vhost.profile.version}")
                 arguments = {each: arguments[each] for each in arguments if each != key}
         declaration = QueueDeclaration(
             name,
@@ -305,7 +305,7 @@ class _Importer:
             auto_delete=item.flag("auto_delete"),
             arguments=arguments,
             vhost=vhost.name,
-            server_named=from_elsewhere,
+            server_named=server_named,
         )
         if current is None:
             vhost.declarations.declare_queue(declaration, self._connection(vhost), False)
@@ -318,21 +318,19 @@ class _Importer:
         try:
             compare(*args)
         except PreconditionFailed as error:
-            self._leave_out(
-                item, f"already exists with different settings and was not changed: {error}"
-            )
+            self._skip(item, f"already exists with different settings and was not changed: {error}")
 
     def _binding(self, item: JsonObject) -> None:
         vhost = self._vhost_of(item)
         source = item.text("source")
         if source.startswith("amq.rabbitmq.") and source not in vhost.exchanges:
-            self._leave_out(item, f"exchange {source!r} is internal to RabbitMQ")
+            self._skip(item, f"exchange {source!r} is internal to RabbitMQ")
             return
-        what = item.text("destination_type", "queue")
-        if what not in {"queue", "exchange"}:
+        destination_type = item.text("destination_type", "queue")
+        if destination_type not in {"queue", "exchange"}:
             raise ValueError("destination_type: expected queue or exchange")
         binding = vhost.declarations.binding(
-            what,
+            destination_type,
             item.text("destination"),
             source,
             item.text("routing_key", ""),
@@ -343,7 +341,7 @@ class _Importer:
             self._bindings.setdefault((vhost, binding.source), []).append(binding)
 
 
-def _is_there(vhost: VHost, end: Destination) -> bool:
+def _still_exists(vhost: VHost, end: Destination) -> bool:
     """Return whether a queue or exchange has not been deleted in the meantime."""
     ends = vhost.exchanges if isinstance(end, Exchange) else vhost.queues
     return ends.get(end.name) is end

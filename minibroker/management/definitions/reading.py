@@ -13,7 +13,7 @@ from ..from_json import JsonObject
 
 _COMMENT = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|#[^\n]*', re.DOTALL)
 """Matches a string literal or a comment."""
-_LAST_COMMA = re.compile(r'("(?:[^"\\]|\\.)*")|,(?=\s*[}\]])', re.DOTALL)
+_TRAILING_COMMA = re.compile(r'("(?:[^"\\]|\\.)*")|,(?=\s*[}\]])', re.DOTALL)
 """Matches a string literal or a trailing comma."""
 
 
@@ -65,7 +65,7 @@ def _parsed(text: str) -> Any:
     except json.JSONDecodeError:
         # Substitute spaces, so that line and column numbers in errors stay correct.
         without = _COMMENT.sub(lambda part: part[1] or re.sub(r"[^\n]", " ", part[0]), text)
-        return json.loads(_LAST_COMMA.sub(lambda part: part[1] or " ", without))
+        return json.loads(_TRAILING_COMMA.sub(lambda part: part[1] or " ", without))
 
 
 def items(definitions: Mapping[str, Any], section: str) -> Iterator[JsonObject]:

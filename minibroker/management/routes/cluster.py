@@ -7,7 +7,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from ...model.queues import KINDS
-from ..refusals import Refused, bad_request, or_not_found
+from ..errors import ApiError, bad_request, or_not_found
 from ..request import ApiRequest, Resource
 
 PLUGIN_LISTS = (
@@ -83,13 +83,13 @@ def _sync_mirrors(request: ApiRequest) -> None:
 def _add_replica(request: ApiRequest) -> None:
     request.queue()
     if request.body.text("node") != request.node.name:
-        raise Refused(503, "service_unavailable", "node_not_running")
+        raise ApiError(503, "service_unavailable", "node_not_running")
 
 
 def _delete_replica(request: ApiRequest) -> None:
     request.queue()
     if request.body.text("node") == request.node.name:
-        raise Refused(503, "service_unavailable", "last_node")
+        raise ApiError(503, "service_unavailable", "last_node")
 
 
 def _shrink(_: ApiRequest) -> object:
@@ -116,5 +116,5 @@ RESOURCES = (
     Resource(f"{REPLICAS}/delete", {"DELETE": _delete_replica}, "administrator"),
     *(Resource("/nodes/{node}/memory/" + path, {"GET": _ets}, "monitoring") for path in ETS),
     Resource("/queues/{vhost}/{queue}/actions", {"POST": _sync_mirrors}),
-    Resource("/auth", {"GET": lambda _: {"oauth_enabled": False}}, needs=None),
+    Resource("/auth", {"GET": lambda _: {"oauth_enabled": False}}, required_tag=None),
 )

@@ -14,11 +14,11 @@ from ...model.queues import Consumer
 from ...model.vhost import VHost
 from ...server.protocol import ServerConnection
 from ...server.sasl import Peer
+from ..errors import not_authorised, not_found, or_not_found
 from ..lists import detailed, listed, paged
 from ..node import Node
-from ..refusals import not_authorised, not_found, or_not_found
 from ..request import ApiRequest, Resource
-from ..to_json import LEFT_OUT, Fields, Row, as_json, row_of
+from ..to_json import OMITTED, Fields, Row, as_json, row_of
 
 SHORT_NAMES = {
     "commonName": "CN",
@@ -37,7 +37,7 @@ def connection_fields(node: Node) -> Fields[Connection]:
     """Return the fields of a connection. Socket details are omitted for in-process connections."""
 
     def served(
-        get: Callable[[ServerConnection], object], without: object = LEFT_OUT
+        get: Callable[[ServerConnection], object], without: object = OMITTED
     ) -> Callable[[Connection], Any]:
         return lambda found: without if found.served is None else get(found.served)
 
@@ -64,7 +64,7 @@ def connection_fields(node: Node) -> Fields[Connection]:
         "timeout": served(lambda it: it.heartbeats.interval, 0),
         "client_properties": served(lambda it: as_json(it.client_properties), {}),
         "user_provided_name": served(
-            lambda it: it.client_properties.get("connection_name", LEFT_OUT)
+            lambda it: it.client_properties.get("connection_name", OMITTED)
         ),
         "auth_mechanism": served(lambda it: it.peer.mechanism),
         "ssl": served(lambda it: it.peer.cipher is not None, False),
@@ -89,9 +89,9 @@ def _state(connection: Connection) -> str:
     return "blocked" if connection.served is None or not connection.served.reading else "blocking"
 
 
-def _distinguished_name(peer: Peer, whose: str) -> str | None:
+def _distinguished_name(peer: Peer, field: str) -> str | None:
     """Format a certificate's subject or issuer, such as `CN=guest,O=Example` (RFC 4514)."""
-    names = None if peer.certificate is None else peer.certificate.get(whose)
+    names = None if peer.certificate is None else peer.certificate.get(field)
     if not isinstance(names, tuple):
         return None
     pairs = [pair for each in reversed(names) for pair in each]

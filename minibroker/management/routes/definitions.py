@@ -10,7 +10,7 @@ from urllib.parse import quote
 from starlette.responses import JSONResponse
 
 from ..definitions import export_definitions, import_definitions, read_definitions
-from ..refusals import bad_request
+from ..errors import bad_request
 from ..request import ApiRequest, Resource
 
 
@@ -35,7 +35,7 @@ def _import(request: ApiRequest, dry_run: bool = False) -> object:
     changes = import_definitions(
         request.broker, definitions, _vhost(request), dry_run=dry_run, guest_stays=True
     )
-    return asdict(changes) if dry_run or request.asks_for("changes") else None
+    return asdict(changes) if dry_run or request.query_flag("changes") else None
 
 
 def _file(request: ApiRequest) -> bytes:

@@ -14,16 +14,16 @@ from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from ..refusals import bad_request
+from ..errors import bad_request
 
-PERIOD = 0.5
+MIN_POLL_INTERVAL = 0.5
 """The minimum time between polls, in seconds."""
-STEP = 0.25
+SHUTDOWN_CHECK_INTERVAL = 0.25
 """The maximum time to notice that the server is closing, in seconds."""
-REST = 10
+IDLE_FACTOR = 10
 """The pause after a poll, as a multiple of the time that the poll took."""
 MAX_PATHS = 20
-KEEP_ALIVE = 15
+KEEP_ALIVE_INTERVAL = 15
 """Seconds of silence after which a keep-alive comment is sent, to detect disconnected clients."""
 
 
@@ -65,13 +65,15 @@ async def _events(
                 name = json.dumps(path).encode()
                 yield b'data: {"path":%s,"status":%d,"body":%s}\n\n' % (name, *answer)
         now = loop.time()
-        if now - sent_at > KEEP_ALIVE:
+        if now - sent_at > KEEP_ALIVE_INTERVAL:
             sent_at = now
             yield b": still here\n\n"
-        for _ in range(round(max(PERIOD, REST * (now - begun)) / STEP)):
+        for _ in range(
+            round(max(MIN_POLL_INTERVAL, IDLE_FACTOR * (now - begun)) / SHUTDOWN_CHECK_INTERVAL)
+        ):
             if is_closing():
                 return
-            await asyncio.sleep(STEP)
+            await asyncio.sleep(SHUTDOWN_CHECK_INTERVAL)
 
 
 def _for_path(request: Request, path: str) -> Request:

@@ -16,11 +16,11 @@ from ...model.counts import exchange_counts
 from ...model.exchanges import Binding, Exchange
 from ...model.vhost import VHost
 from ...wire.fields import Table
+from ..errors import not_found
 from ..lists import detailed, listed, paged
 from ..node import Node
-from ..refusals import not_found
 from ..request import ApiRequest, Resource, put_response
-from ..to_json import LEFT_OUT, Fields, Row, as_json, binding_row
+from ..to_json import OMITTED, Fields, Row, as_json, binding_row
 
 
 class ExchangeInVHost(NamedTuple):
@@ -48,7 +48,7 @@ def _fields(node: Node) -> Fields[ExchangeInVHost]:
 
 def _policy_name(found: ExchangeInVHost) -> object:
     policy = found.vhost.policies.match_exchange(found.exchange.name)
-    return LEFT_OUT if policy is None else policy.name
+    return OMITTED if policy is None else policy.name
 
 
 def _exchanges(request: ApiRequest) -> object:
@@ -69,7 +69,7 @@ def _exchange(request: ApiRequest) -> object:
 def _put(request: ApiRequest) -> object:
     with request.channel() as channel:
         name, body = request.exchange_name(), request.body
-        was_there = name in channel.vhost.exchanges
+        existed = name in channel.vhost.exchanges
         channel.declare_exchange(
             name,
             body.text("type", "direct"),
@@ -78,13 +78,13 @@ def _put(request: ApiRequest) -> object:
             internal=body.flag("internal"),
             arguments=body.amqp_table("arguments"),
         )
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete(request: ApiRequest) -> None:
     exchange = request.exchange()
     with request.channel() as channel:
-        channel.delete_exchange(exchange.name, request.asks_for("if-unused"))
+        channel.delete_exchange(exchange.name, request.query_flag("if-unused"))
 
 
 # -- Bindings
@@ -121,7 +121,7 @@ def _all_bindings(request: ApiRequest) -> object:
     return _bindings(request, find)
 
 
-def _to(request: ApiRequest) -> object:
+def _to_destination(request: ApiRequest) -> object:
     end = request.queue() if "queue" in request.names else request.exchange()
 
     def find(vhost: VHost) -> list[Binding]:
@@ -194,9 +194,9 @@ RESOURCES = (
     Resource("/exchanges/{vhost}/{exchange}", {"GET": _exchange, "PUT": _put, "DELETE": _delete}),
     Resource("/bindings", {"GET": _all_bindings}),
     Resource("/bindings/{vhost}", {"GET": _all_bindings}),
-    Resource("/queues/{vhost}/{queue}/bindings", {"GET": _to}),
+    Resource("/queues/{vhost}/{queue}/bindings", {"GET": _to_destination}),
     Resource("/exchanges/{vhost}/{exchange}/bindings/source", {"GET": _from_exchange}),
-    Resource("/exchanges/{vhost}/{exchange}/bindings/destination", {"GET": _to}),
+    Resource("/exchanges/{vhost}/{exchange}/bindings/destination", {"GET": _to_destination}),
     Resource(TO_QUEUE, {"GET": _between, "POST": _bind}),
     Resource(TO_EXCHANGE, {"GET": _between, "POST": _bind}),
     Resource(TO_QUEUE + "/{key}", {"GET": _binding, "DELETE": _unbind}),

@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 
 from ...server.tls import ServerContext
-from ..refusals import bad_request
+from ..errors import bad_request
 from ..request import ApiRequest, Handler, Resource, json_response
 
 OK = {"status": "ok"}
 SECONDS = {"days": 86_400, "weeks": 604_800, "months": 2_592_000, "years": 31_536_000}
-OTHER_NAMES = {
+PROTOCOL_ALIASES = {
     "amqp": "amqp091 amqp0-9-1 amqp0.9.1 amqp10 amqp1-0 amqp1.0",
     "amqp/ssl": "amqps",
     "mqtt": "mqtt311 mqtt3.1.1",
@@ -18,7 +18,7 @@ OTHER_NAMES = {
     "http": "http/api management ui",
 }
 """Alternative names for the listener protocols."""
-PROTOCOLS = {other: name for name, others in OTHER_NAMES.items() for other in others.split()}
+PROTOCOLS = {other: name for name, others in PROTOCOL_ALIASES.items() for other in others.split()}
 
 
 def _failed(reason: str, **more: object) -> object:

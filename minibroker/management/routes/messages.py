@@ -21,8 +21,8 @@ from ...wire.amqp import encode_properties
 from ...wire.as_json import bytes_from_json, bytes_to_json
 from ...wire.lettered import Long
 from ...wire.properties import FIELDS, Properties
+from ..errors import ApiError, bad_request
 from ..from_json import JsonObject, wrong_type
-from ..refusals import Refused, bad_request
 from ..request import DEFAULT_EXCHANGE, ApiRequest, Resource
 from ..to_json import Row, as_json
 
@@ -33,8 +33,8 @@ CONFIRM_TIMEOUT = 30.0
 """Seconds to wait for the confirm of a published message."""
 MAX_PEEK = 10_000
 """The maximum number of messages on one page."""
-NUMBERS = ("delivery_mode", "priority", "timestamp")
-TIMES = ("expires_in", "due_in", "age")
+INTEGER_PROPERTIES = ("delivery_mode", "priority", "timestamp")
+DURATION_FIELDS = ("expires_in", "due_in", "age")
 """Durations in milliseconds, which only some messages have."""
 ACK_MODES: dict[str, Callable[[Channel], None]] = {
     "ack_requeue_true": lambda channel: channel.nack(0, multiple=True, requeue=True),
@@ -59,7 +59,7 @@ def _publish(request: ApiRequest) -> object:
         try:
             channel.publish(exchange, key, payload, properties, mandatory=True, timeout=0)
         except PublisherBlocked as error:
-            raise Refused(503, "unavailable", str(error)) from None
+            raise ApiError(503, "unavailable", str(error)) from None
         except ChannelException as error:
             raise bad_request(f"{error.reply_code} {error.reply_text}") from None
         return {"routed": _is_routed(channel)}
@@ -92,10 +92,10 @@ def _properties(body: JsonObject) -> Properties:
     if "headers" in found:
         found["headers"] = _header(body.inner("properties").amqp_table("headers"))
     for name, value in found.items():
-        wanted = dict if name == "headers" else int if name in NUMBERS else str
-        if type(value) is not wanted:
-            words = {int: "an integer", str: "a string", dict: "an object"}
-            raise wrong_type(name, words[wanted], value)
+        expected = dict if name == "headers" else int if name in INTEGER_PROPERTIES else str
+        if type(value) is not expected:
+            type_names = {int: "an integer", str: "a string", dict: "an object"}
+            raise wrong_type(name, type_names[expected], value)
     if (seconds := found.get("timestamp")) is not None:
         try:
             found["timestamp"] = datetime.fromtimestamp(seconds, UTC)
@@ -221,7 +221,7 @@ def _peeked_row(found: PeekedMessage, encoding: str) -> Row:
         "routing_key": found.routing_key,
         **_content(found.properties, found.body, encoding),
     }
-    row |= {name: time for name in TIMES if (time := getattr(found, name)) is not None}
+    row |= {name: time for name in DURATION_FIELDS if (time := getattr(found, name)) is not None}
     if found.consumer is not None:
         row["consumer_tag"] = found.consumer
     if found.origin is not None:

@@ -23,7 +23,7 @@ from ...model.channel import Channel
 from ...model.counts import SIZES, Counts, add_up, queue_counts, vhost_counts
 from ...model.queues import KINDS, BaseQueue
 from ...model.vhost import VHost
-from ..lists import of_each
+from ..lists import map_under_lock
 from ..node import Node
 from ..request import ApiRequest, Resource
 from ..to_json import Fields, row_of
@@ -100,7 +100,7 @@ CONNECTIONS = {
         "connection_channels": "channels",
     },
 }
-NOT_ADDED = {"queue_consumer_capacity", "queue_head_message_timestamp"}
+NOT_SUMMABLE = {"queue_consumer_capacity", "queue_head_message_timestamp"}
 """Metrics whose sum over all objects would be meaningless."""
 
 # Message counters, mapped to their names in `Counts`.
@@ -168,7 +168,7 @@ NODE = {
         "queues_deleted_total": "queue_deleted",
     },
 }
-NEVER = ("alarms_file_descriptor_limit", "unreachable_cluster_peers_count")
+ALWAYS_ZERO = ("alarms_file_descriptor_limit", "unreachable_cluster_peers_count")
 """Metrics that alert rules expect, but which are always 0 here."""
 
 
@@ -197,7 +197,7 @@ class Metrics:
         self._guard = node.broker.model.guard
         self._last: Counter[tuple[str, str]] = Counter()
         """The last value of each counter in `aggregated`, by name and labels."""
-        self._gone: Counter[tuple[str, str]] = Counter()
+        self._offsets: Counter[tuple[str, str]] = Counter()
         """The total by which each counter has decreased, which is added back to keep
         it monotonic.
         """
@@ -208,15 +208,15 @@ class Metrics:
         with self._guard:
             vhosts = list(self._broker.vhosts.values())
             counts = add_up(map(vhost_counts, vhosts))
-            found += [*self._about_all(vhosts, counts), *_totals(vhosts, counts)]
+            found += [*self._broker_wide(vhosts, counts), *_totals(vhosts, counts)]
             # With thousands of queues, most are idle and contribute nothing.
             used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
         for objects, metrics, _ in self._groups(vhosts, used):
-            added = {name: get for name, get in metrics.items() if name not in NOT_ADDED}
-            rows = of_each(self._guard, objects, partial(row_of, added))
+            added = {name: get for name, get in metrics.items() if name not in NOT_SUMMABLE}
+            rows = map_under_lock(self._guard, objects, partial(row_of, added))
             found += [Sample(name, sum(row.get(name, 0) for row in rows), {}) for name in added]
         with self._guard:
-            return _as_text(map(self._never_falling, found), "rabbitmq_")
+            return _as_text(map(self._monotonic, found), "rabbitmq_")
 
     def per_object(self) -> str:
         """Render `/metrics/per-object`: every queue, channel and connection separately."""
@@ -225,7 +225,7 @@ class Metrics:
             vhosts = list(self._broker.vhosts.values())
             counts, queues = add_up(map(vhost_counts, vhosts)), _queues(vhosts)
             found += [
-                *self._about_all(vhosts, counts),
+                *self._broker_wide(vhosts, counts),
                 *_published(vhosts, "channel_", "exchange_"),
             ]
         found += [*self._deliveries(queues, "channel_", "queue_"), *map(_queue_info, queues)]
@@ -256,7 +256,7 @@ class Metrics:
             + _as_text(cluster, "rabbitmq_cluster_")
         )
 
-    def _never_falling(self, sample: Sample) -> Sample:
+    def _monotonic(self, sample: Sample) -> Sample:
         """Adjust a summed counter so that it does not decrease when objects are deleted.
 
         Prometheus treats a decrease as a counter reset, and would count the whole value again.
@@ -264,9 +264,9 @@ class Metrics:
         if not sample.name.endswith("_total"):
             return sample
         series = sample.name, str(sample.labels)
-        self._gone[series] += max(self._last[series] - sample.value, 0)
+        self._offsets[series] += max(self._last[series] - sample.value, 0)
         self._last[series] = sample.value
-        return sample._replace(value=sample.value + self._gone[series])
+        return sample._replace(value=sample.value + self._offsets[series])
 
     def _of_node(self, families: Collection[str] | None = None) -> Iterator[Sample]:
         """Yield the node metrics of the given families, or of all.
@@ -278,9 +278,9 @@ class Metrics:
             yield Sample(name, int(node[field]), {})
         if families is None:
             yield Sample("erlang_uptime_seconds", node["uptime"] / 1000, {})
-            yield from (Sample(name, 0, {}) for name in NEVER)
+            yield from (Sample(name, 0, {}) for name in ALWAYS_ZERO)
 
-    def _about_all(self, vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
+    def _broker_wide(self, vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
         broker, totals = self._broker, object_totals(vhosts)
         for name in ("connections", "channels", "consumers", "queues"):
             yield Sample(name, totals[name], {})
@@ -310,12 +310,12 @@ class Metrics:
 
     def _of_objects(self, groups: Iterable[Group]) -> Iterator[Sample]:
         for objects, metrics, labels in groups:
-            rows = of_each(self._guard, objects, partial(row_of, metrics))
+            rows = map_under_lock(self._guard, objects, partial(row_of, metrics))
             for place, row in zip(map(labels, objects), rows, strict=True):
                 yield from (Sample(name, it, place) for name, it in row.items() if it is not None)
 
     def _deliveries(self, queues: list[BaseQueue], *prefixes: str) -> Iterator[Sample]:
-        rows = of_each(self._guard, queues, lambda queue: queue_counts((queue,)))
+        rows = map_under_lock(self._guard, queues, lambda queue: queue_counts((queue,)))
         for labels, counts in zip(map(_queue_labels, queues), rows, strict=True):
             for prefix, (name, count) in product(prefixes, DELIVERED.items()):
                 yield Sample(prefix + name, counts[count], labels)

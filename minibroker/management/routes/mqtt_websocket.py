@@ -16,8 +16,8 @@ from ...server.mqtt import MQTTConnection
 from ...server.protocol import log_event
 from ...server.sasl import Peer
 from ...server.settings import ServerSettings
-from ..login import is_from_here
-from ..refusals import bad_request
+from ..errors import bad_request
+from ..login import is_local_request
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
@@ -44,16 +44,16 @@ class MQTTWebSocket:
         self._loop = asyncio.get_running_loop()
         client, own = socket.client, socket.scope.get("server")
         self._peer = Peer(
-            is_from_here(socket),
+            is_local_request(socket),
             address=None if client is None else (client.host, client.port),
             own_address=None if own is None or own[1] is None else (own[0], own[1]),
         )
         self._name = "unix" if client is None else f"{client.host}:{client.port}"
-        self._due = asyncio.Event()
+        self._write_pending = asyncio.Event()
         """Set when there may be data to write."""
         self._readable = asyncio.Event()
         """Set when the connection is ready for more input."""
-        self._over = asyncio.Event()
+        self._aborted = asyncio.Event()
         """Set when the broker stops waiting for the client."""
         self._settings = ServerSettings()
         self._connection = MQTTConnection(broker, self._settings, self._peer, self)
@@ -61,7 +61,8 @@ class MQTTWebSocket:
     async def serve(self) -> None:
         """Serve the connection until either side closes it."""
         tasks = [
-            asyncio.create_task(each) for each in (self._read(), self._write(), self._over.wait())
+            asyncio.create_task(each)
+            for each in (self._read(), self._write(), self._aborted.wait())
         ]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -80,7 +81,7 @@ class MQTTWebSocket:
                 return
             self._receive(message.get("bytes"))
             self._readable.clear()
-            self._due.set()
+            self._write_pending.set()
             await self._readable.wait()
 
     def _receive(self, data: bytes | None) -> None:
@@ -99,8 +100,8 @@ class MQTTWebSocket:
     async def _write(self) -> None:
         ending = False
         while not ending:
-            await self._due.wait()
-            self._due.clear()
+            await self._write_pending.wait()
+            self._write_pending.clear()
             # Read this before taking the data, so that no output can follow the close.
             ending = self._connection.ending
             data = self._take()
@@ -128,19 +129,19 @@ class MQTTWebSocket:
 
     # -- Callbacks from the connection
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """Schedule a write, because the connection has output or has ended. Thread-safe."""
         with suppress(RuntimeError):  # the event loop is closed, and so is the socket
-            self._loop.call_soon_threadsafe(self._look)
+            self._loop.call_soon_threadsafe(self._on_wakeup)
 
-    def _look(self) -> None:
-        self._due.set()
+    def _on_wakeup(self) -> None:
+        self._write_pending.set()
         self._connection.notice()  # needed even while the client is not reading
         if self._connection.aborted:
-            self._over.set()
+            self._aborted.set()
         elif self._connection.ending:
-            self._loop.call_later(self._settings.close_timeout, self._over.set)
+            self._loop.call_later(self._settings.close_timeout, self._aborted.set)
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Log a connection event."""
         log_event(self._name, event, fields)

@@ -108,7 +108,7 @@ def _nodes(request: ApiRequest) -> object:
 
 
 def _node(request: ApiRequest) -> object:
-    memory = _memory(request) if request.asks_for("memory") else {}
+    memory = _memory(request) if request.query_flag("memory") else {}
     return detailed(request, node_row(request.node) | memory)
 
 
@@ -138,13 +138,13 @@ def login_attempts(broker: Broker) -> list[Row]:
     ]
 
 
-def _forget_attempts(request: ApiRequest) -> None:
+def _reset_attempts(request: ApiRequest) -> None:
     request.broker.users.attempts.clear()
 
 
 ATTEMPTS: dict[str, Handler] = {
     "GET": lambda it: login_attempts(it.broker),
-    "DELETE": _forget_attempts,
+    "DELETE": _reset_attempts,
 }
 RESOURCES = (
     Resource("/nodes", {"GET": _nodes}, "monitoring"),

@@ -98,7 +98,7 @@ def _check_login(request: ApiRequest) -> object:
     """Check the credentials in a login form. No session is created: every request carries them."""
     form = parse_qs(request.content.decode(errors="replace"), keep_blank_values=True)
     name, password = (form.get(field, [""])[0] for field in ("username", "password"))
-    log_in(request.broker, name, password.encode(), request.from_here)
+    log_in(request.broker, name, password.encode(), request.is_local)
     return "ok"
 
 
@@ -133,10 +133,10 @@ def _reset(request: ApiRequest) -> None:
 
 
 RESOURCES = (
-    Resource("/login", {"POST": _check_login}, needs=None),
+    Resource("/login", {"POST": _check_login}, required_tag=None),
     Resource("/overview", {"GET": _overview}),
     Resource("/whoami", {"GET": _whoami}),
-    Resource("/version", {"GET": _version}, needs=None),
+    Resource("/version", {"GET": _version}, required_tag=None),
     Resource("/config/effective", {"GET": _effective_config}, "administrator"),
     Resource("/reset", {"DELETE": _reset}, "administrator"),
     Resource("/reset/{node}", {"DELETE": _reset}, "administrator"),

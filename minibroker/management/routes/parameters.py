@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from ..errors import bad_request, or_not_found
 from ..lists import detailed, listed
-from ..refusals import bad_request, or_not_found
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import VHOST_LIMITS, Row, parameter_rows
 
@@ -34,7 +34,7 @@ def _put_parameter(request: ApiRequest) -> object:
     if component != "vhost-limits":
         # If a shovel parameter were silently stored, the user would assume that the shovel works.
         raise bad_request(f"Validation failed\n\ncomponent {component} not found\n")
-    was_there, limits = _find_parameter(request) is not None, request.body.table("value")
+    existed, limits = _find_parameter(request) is not None, request.body.table("value")
     request.body.ensure_keys("value")
     if unknown := limits.keys() - VHOST_LIMITS.keys():
         raise bad_request(f"unknown virtual host limit {min(unknown)!r}")
@@ -45,7 +45,7 @@ def _put_parameter(request: ApiRequest) -> object:
         exchanges=vhost.limits.exchanges,
         connections=limits.get("max-connections"),
     )
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete_parameter(request: ApiRequest) -> None:
@@ -81,9 +81,9 @@ def _global_parameter(request: ApiRequest) -> object:
 def _put_global(request: ApiRequest) -> object:
     request.body.ensure_keys("value")
     name = request.names["name"]
-    was_there = name in _globals(request)
+    existed = name in _globals(request)
     request.broker.set_parameter("", name, request.body.fields["value"], vhost=None)
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete_global(request: ApiRequest) -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
+from ..errors import bad_request, not_found, or_not_found
 from ..from_json import wrong_type
 from ..lists import detailed, listed
 from ..login import Tag
-from ..refusals import bad_request, not_found, or_not_found
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import Row, policy_rows
 
@@ -26,7 +26,7 @@ def _policy(operator: bool, request: ApiRequest) -> object:
 
 
 def _put(operator: bool, request: ApiRequest) -> object:
-    was_there, body = _find(operator, request) is not None, request.body
+    existed, body = _find(operator, request) is not None, request.body
     body.ensure_keys("pattern", "definition")
     if not body.table("definition"):
         raise bad_request("Validation failed\n\nno policy provided\n")
@@ -41,7 +41,7 @@ def _put(operator: bool, request: ApiRequest) -> object:
         apply_to=body.text("apply-to", "all"),
         operator=operator,
     )
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete(operator: bool, request: ApiRequest) -> None:

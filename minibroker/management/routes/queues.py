@@ -11,12 +11,12 @@ from ...model.alarm import ENTRY_BYTES
 from ...model.counts import queue_counts
 from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
-from ..body_sizes import body_sizes, held
+from ..body_sizes import body_sizes, unacked_by_queue
 from ..lists import detailed, paged
 from ..node import Node
 from ..rates import unacked
 from ..request import ApiRequest, Resource, put_response
-from ..to_json import LEFT_OUT, Fields, as_json, row_of
+from ..to_json import OMITTED, Fields, as_json, row_of
 from .connections import connection_details, consumer_fields
 
 WITHOUT_STATS = (
@@ -31,10 +31,10 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
     request only.
     """
     # Several consecutive fields need the sizes of the same queue.
-    sizes = lru_cache(maxsize=1)(partial(body_sizes, cache(held)))
+    sizes = lru_cache(maxsize=1)(partial(body_sizes, cache(unacked_by_queue)))
 
     def of_replicas(value: object) -> Callable[[BaseQueue], object]:
-        return lambda queue: LEFT_OUT if queue.kind == "classic" else value
+        return lambda queue: OMITTED if queue.kind == "classic" else value
 
     return {
         "name": lambda queue: queue.name,
@@ -57,7 +57,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         "members": of_replicas([node.name]),
         "online": of_replicas([node.name]),
         "delivery_limit": lambda queue: (
-            queue.settings.delivery_limit if queue.kind == "quorum" else LEFT_OUT
+            queue.settings.delivery_limit if queue.kind == "quorum" else OMITTED
         ),
         "consumers": lambda queue: len(queue.consumers),
         "consumer_capacity": _capacity,
@@ -127,8 +127,8 @@ def _capacity(queue: BaseQueue) -> float:
     return float(bool(queue.waiting))
 
 
-def _tag_of(queue: BaseQueue, is_meant: Callable[[Consumer], object]) -> str | None:
-    return next((each.tag for each in queue.consumers.all if is_meant(each)), None)
+def _tag_of(queue: BaseQueue, matches: Callable[[Consumer], object]) -> str | None:
+    return next((each.tag for each in queue.consumers.all if matches(each)), None)
 
 
 def _head_timestamp(queue: BaseQueue) -> object:
@@ -157,8 +157,8 @@ def _queues(request: ApiRequest) -> object:
         with vhost.guard:  # sorting names is four times as fast as sorting queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
     fields = queue_fields(request.node)
-    if request.asks_for("disable_stats"):
-        totals = TOTALS if request.asks_for("enable_queue_totals") else ()
+    if request.query_flag("disable_stats"):
+        totals = TOTALS if request.query_flag("enable_queue_totals") else ()
         fields = {name: fields[name] for name in (*WITHOUT_STATS, *totals)}
     return paged(request, found, fields)
 
@@ -166,7 +166,7 @@ def _queues(request: ApiRequest) -> object:
 def _queue(request: ApiRequest) -> object:
     consumers = consumer_fields(request.node)
     more: Fields[BaseQueue] = {
-        "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else LEFT_OUT,
+        "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else OMITTED,
         "consumer_details": lambda it: [row_of(consumers, each) for each in it.consumers.all],
         "incoming": lambda _: [],
         "deliveries": lambda _: [],
@@ -177,20 +177,20 @@ def _queue(request: ApiRequest) -> object:
 def _put(request: ApiRequest) -> object:
     with request.channel() as channel:
         name, body = request.names["queue"], request.body
-        was_there = name in channel.vhost.queues
+        existed = name in channel.vhost.queues
         channel.declare_queue(
             name,
             durable=body.flag("durable"),
             auto_delete=body.flag("auto_delete"),
             arguments=body.amqp_table("arguments"),
         )
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete(request: ApiRequest) -> None:
     name = request.queue().name
     with request.channel() as channel:
-        channel.delete_queue(name, request.asks_for("if-unused"), request.asks_for("if-empty"))
+        channel.delete_queue(name, request.query_flag("if-unused"), request.query_flag("if-empty"))
 
 
 def _purge(request: ApiRequest) -> None:

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from ...model.access import Permissions
 from ...model.passwords import SALT_SIZE, hash_password
 from ...model.users import User
+from ..errors import bad_request, not_found
 from ..from_json import JsonObject
 from ..lists import detailed, listed, paged
-from ..refusals import bad_request, not_found
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VERBS, Row, permission_rows, topic_permission_rows, user_row
 
@@ -55,17 +55,17 @@ def _put(request: ApiRequest) -> object:
         raise bad_request("both_password_and_password_hash_are_provided")
     password, hashed = body.text("password", ""), body.text("password_hash", "")
     limits, permissions = body.inner("limits"), body.inner("permissions")
-    said = {_limit_name(each): limits.number(each) for each in limits.fields}
+    new_limits = {_limit_name(each): limits.number(each) for each in limits.fields}
     granted = {
         each: _patterns(request, each, permissions.inner(each)) for each in permissions.fields
     }
     broker.materialize_guest()
-    was_there = name in broker.users.by_name
-    _keep(
+    existed = name in broker.users.by_name
+    _save_user(
         broker,
         name,
         body.fields["tags"],
-        said,
+        new_limits,
         password=password or None,
         password_hash=hashed or None,
     )
@@ -73,7 +73,7 @@ def _put(request: ApiRequest) -> object:
         _grant(broker, name, vhost, patterns)
     if not password and not hashed:
         broker.change_password(name, None)
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete(request: ApiRequest) -> None:
@@ -109,7 +109,7 @@ def _put_limit(request: ApiRequest) -> None:
 def _set_limit(request: ApiRequest, value: int | None = None) -> None:
     (user,), name = _users_of(request), _limit_name(request.names["limit"])
     request.broker.materialize_guest()
-    _keep(request.broker, user.name, user.tags, {name: value})
+    _save_user(request.broker, user.name, user.tags, {name: value})
 
 
 def _limit_name(name: str) -> str:
@@ -118,16 +118,16 @@ def _limit_name(name: str) -> str:
     return name
 
 
-def _keep(
+def _save_user(
     broker: Broker,
     name: str,
     tags: Iterable[str],
-    said: dict[str, int | None],
+    new_limits: dict[str, int | None],
     **secret: str | None,
 ) -> None:
     """Create or update a user. Limits that are not in `new_limits` keep their values."""
     before = broker.user_limits(name) if name in broker.users.by_name else {}
-    limits = before | said
+    limits = before | new_limits
     connections, channels = limits.get("max-connections"), limits.get("max-channels")
     broker.add_user(name, tags, connections, channels=channels, **secret)
 
@@ -165,17 +165,17 @@ def _permission(request: ApiRequest) -> object:
 def _put_permission(request: ApiRequest) -> object:
     vhost = request.names["vhost"]
     patterns, user = _patterns(request, vhost, request.body), _user_to_change(request)
-    was_there = vhost in user.permissions
+    existed = vhost in user.permissions
     _grant(request.broker, user.name, vhost, patterns)
-    return put_response(was_there)
+    return put_response(existed)
 
 
-def _patterns(request: ApiRequest, vhost: str, said: JsonObject) -> dict[str, str]:
+def _patterns(request: ApiRequest, vhost: str, body: JsonObject) -> dict[str, str]:
     """Validate and return the configure, write and read patterns in a request."""
-    said.ensure_keys(*VERBS)
+    body.ensure_keys(*VERBS)
     if vhost not in request.broker.vhosts:
         raise bad_request("vhost_or_user_not_found")
-    patterns = {verb: said.text(verb) for verb in VERBS}
+    patterns = {verb: body.text(verb) for verb in VERBS}
     Permissions(**patterns)  # raises on an invalid regular expression
     return patterns
 
@@ -205,9 +205,9 @@ def _put_topic(request: ApiRequest) -> object:
     request.body.ensure_keys("exchange", "write", "read")
     user, vhost = _user_to_change(request), request.names["vhost"]
     exchange, write, read = (request.body.text(name) for name in ("exchange", "write", "read"))
-    was_there = any(each.exchange == exchange for each in user.topics.get(vhost, ()))
+    existed = any(each.exchange == exchange for each in user.topics.get(vhost, ()))
     request.broker.set_topic_permissions(user.name, vhost, exchange, write=write, read=read)
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete_topics(request: ApiRequest) -> None:

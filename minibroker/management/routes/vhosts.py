@@ -11,10 +11,10 @@ from ...model.counts import vhost_counts
 from ...model.parameters import PROTECTED
 from ...model.vhost import VHost
 from ...server.sasl import Peer
+from ..errors import ApiError, bad_request
 from ..lists import detailed, paged
 from ..node import Node
 from ..rates import message_totals
-from ..refusals import Refused, bad_request
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VHOST_LIMITS, Fields, vhost_limits, vhost_metadata
 
@@ -63,7 +63,7 @@ def _put(request: ApiRequest) -> object:
     name, body, broker = request.names["vhost"], request.body, request.broker
     if body.flag("tracing"):
         raise bad_request("tracing is not supported; use `minibroker record` to capture traffic")
-    was_there = name in broker.vhosts
+    existed = name in broker.vhosts
     broker.add_vhost(name)
     try:
         kind = body.text("default_queue_type", None)
@@ -75,19 +75,19 @@ def _put(request: ApiRequest) -> object:
             default_queue_type=None if kind in {"", "undefined"} else kind,
         )
     except (TypeError, ValueError):
-        if not was_there:
+        if not existed:
             broker.delete_vhost(name)
         raise
-    if not was_there and request.login.name in broker.users.by_name:
+    if not existed and request.login.name in broker.users.by_name:
         broker.set_permissions(request.login.name, name)  # as RabbitMQ does
-    return put_response(was_there)
+    return put_response(existed)
 
 
 def _delete(request: ApiRequest) -> None:
     try:
         request.broker.delete_vhost(request.vhost().name)
     except PreconditionFailed as error:
-        raise Refused(412, "precondition_failed", str(error)) from None
+        raise ApiError(412, "precondition_failed", str(error)) from None
 
 
 def _protect(request: ApiRequest, protected: bool = True) -> None:

@@ -11,9 +11,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from .login import ensure_own_page, is_from_here
-from .refusals import Refused
-from .routes.page_files import page_routes
+from .errors import ApiError
+from .login import ensure_allowed_origin, is_local_request
+from .routes.ui_files import ui_routes
 
 Send: TypeAlias = Callable[[str, str, bytes, Mapping[str, str]], tuple[int, str, bytes]]
 """Sends a request (method, path, body, headers) and returns its status, content type and body."""
@@ -32,8 +32,8 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
             path += f"?{query}"
         headers = {"Content-Type": request.headers.get("content-type", "application/json")}
         try:
-            ensure_own_page(request.headers, ())
-            if not is_from_here(request):
+            ensure_allowed_origin(request.headers, ())
+            if not is_local_request(request):
                 return _failed(
                     403, "this web UI is accessible only from the machine that it runs on"
                 )
@@ -41,7 +41,7 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
             status, kind, body = await run_in_threadpool(
                 send, request.method, path, content, headers
             )
-        except Refused as refused:
+        except ApiError as refused:
             return _failed(refused.status, refused.reason)
         except unreachable as error:
             return _failed(502, str(error))
@@ -50,7 +50,7 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
     # The web UI falls back to polling.
     no_stream = Route("/api/live", lambda _: Response(status_code=404))
     api = Route("/api/{path:path}", pass_on, methods=["GET", "POST", "PUT", "DELETE"])
-    return Starlette(routes=[*page_routes(lambda: True), no_stream, api])
+    return Starlette(routes=[*ui_routes(lambda: True), no_stream, api])
 
 
 def _failed(status: int, reason: str) -> Response:

@@ -13,7 +13,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from ...version import __version__
-from ..login import is_from_here
+from ..login import is_local_request
 from ..request import Resource
 
 if TYPE_CHECKING:
@@ -37,15 +37,15 @@ HEADERS = {
 }
 
 
-def page_routes(is_open: Callable[[], bool], is_tested: bool = False) -> list[Route]:
+def ui_routes(allows_auto_login: Callable[[], bool], is_test_broker: bool = False) -> list[Route]:
     """Return the routes that serve the web UI.
 
     `allows_auto_login` returns whether a browser on this machine may skip the login form.
     """
 
     def about(request: Request) -> Response:
-        needs_no_login = is_from_here(request) and is_open()
-        answer = {"version": __version__, "open": needs_no_login, "test": is_tested}
+        needs_no_login = is_local_request(request) and allows_auto_login()
+        answer = {"version": __version__, "open": needs_no_login, "test": is_test_broker}
         return JSONResponse(answer, headers=HEADERS)
 
     routes = [Route("/page/about.json", about)]
@@ -57,18 +57,18 @@ def page_routes(is_open: Callable[[], bool], is_tested: bool = False) -> list[Ro
 
 
 def _file(path: str, content: bytes, kind: str) -> Route:
-    mark = f'"{hashlib.sha256(content).hexdigest()[:20]}"'
-    headers = {**HEADERS, "etag": mark}
+    etag = f'"{hashlib.sha256(content).hexdigest()[:20]}"'
+    headers = {**HEADERS, "etag": etag}
 
     def answer(request: Request) -> Response:
-        if request.headers.get("if-none-match") == mark:
+        if request.headers.get("if-none-match") == etag:
             return Response(status_code=304, headers=headers)
         return Response(content, headers=headers, media_type=kind)
 
     return Route(path, answer)
 
 
-def is_open(broker: Broker) -> bool:
+def allows_auto_login(broker: Broker) -> bool:
     """Return whether `guest` has the default password and all listeners are local-only."""
     with broker.model.guard:
         return broker.users.verify("guest", b"guest") and all(
@@ -91,7 +91,7 @@ def reference(resources: Iterable[Resource]) -> Route:
     """Return the route that lists all API paths. It requires no login."""
     rows = [
         f"<tr><td><code>{escape(each.path)}</code><td>{', '.join(each.methods)}"
-        f"<td>{each.needs or 'no login'}"
+        f"<td>{each.required_tag or 'no login'}"
         for each in resources
     ]
     content = REFERENCE.format(rows="\n".join(rows))

@@ -12,7 +12,7 @@ from ..errors import AMQPError, ConnectionException
 T = TypeVar("T")
 
 
-class Refused(Exception):
+class ApiError(Exception):
     """An error response: an HTTP status, an error name and a reason."""
 
     def __init__(self, status: int, error: str, reason: str) -> None:
@@ -22,14 +22,14 @@ class Refused(Exception):
         self.reason = reason
 
 
-def bad_request(reason: str) -> Refused:
+def bad_request(reason: str) -> ApiError:
     """Return the 400 error for an invalid request."""
-    return Refused(400, "bad_request", reason)
+    return ApiError(400, "bad_request", reason)
 
 
-def not_found() -> Refused:
+def not_found() -> ApiError:
     """Return the 404 error for a missing object."""
-    return Refused(404, "Object Not Found", "Not Found")
+    return ApiError(404, "Object Not Found", "Not Found")
 
 
 def or_not_found(found: T | None) -> T:
@@ -39,15 +39,15 @@ def or_not_found(found: T | None) -> T:
     return found
 
 
-def not_authorised(reason: str) -> Refused:
+def not_authorised(reason: str) -> ApiError:
     """Return the error for a forbidden operation. As in RabbitMQ, its status is 401, not 403."""
-    return Refused(401, "not_authorised", reason)
+    return ApiError(401, "not_authorised", reason)
 
 
-def refusal_of(error: AMQPError) -> Refused:
+def api_error_of(error: AMQPError) -> ApiError:
     """Convert an AMQP channel or connection error to the equivalent HTTP error."""
     if error.reply_code == 404:
-        return Refused(404, "not_found", str(error))
+        return ApiError(404, "not_found", str(error))
     if error.reply_code == 403:
         return not_authorised(str(error))
     if isinstance(error, ConnectionException):
