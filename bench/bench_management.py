@@ -96,7 +96,7 @@ def flow(broker: Broker, number: int) -> Callable[[], None]:
     def run() -> None:
         for _ in range(number):
             channel.publish("", "q", b"x")
-            taking.ack(consumer.outbox.popleft().tag)  # type: ignore[union-attr]  # a delivery
+            taking.ack(consumer.delivery_queue.popleft().tag)  # type: ignore[union-attr]  # a delivery
 
     return run
 

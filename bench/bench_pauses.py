@@ -181,7 +181,7 @@ def requeuing_with_two_consumers(broker: Broker, number: int) -> Work:
     channel = filled(broker, number)
     channel.consume("q")
     channel.consume("q")
-    channel.connection.outbox.clear()  # as if the client had received all deliveries
+    channel.connection.delivery_queue.clear()  # as if the client had received all deliveries
     return lambda: channel.nack(0, multiple=True)
 
 

@@ -29,15 +29,15 @@ from ..model.access import Access, Permissions, TopicPermissions
 from ..model.arguments import QueueKind
 from ..model.broker_model import BrokerModel
 from ..model.connection import Connection
-from ..model.declare import check_name, check_text
-from ..model.guard import ParentsGuard
+from ..model.declare import check_name, encode_utf8
 from ..model.limits import check_limit
+from ..model.locks import InheritedLock
 from ..model.parameters import METADATA, PROTECTED, QUEUE_EXPIRY, USER_LIMITS
 from ..model.passwords import SALT_SIZE, hash_password, is_hash
 from ..model.policy import ApplyTo, Policy
 from ..model.profile import DEFAULT, Profile, get_profile
 from ..model.timers import Timer, Timers
-from ..model.users import GUEST, NOBODY, User
+from ..model.users import DUMMY_HASH, GUEST, User
 from ..model.vhost import VHost
 from ..storage.commit import Durability, DurabilityOptions
 from ..storage.journal import facts, kinds
@@ -182,13 +182,15 @@ class Broker:
             self._lock,
             self.profile,
             timers=timers,
-            wall=getattr(self.clock, "wall", None),  # A manual clock has no separate wall time.
-            most=batch_size,
+            wall_clock=getattr(
+                self.clock, "wall", None
+            ),  # A manual clock has no separate wall time.
+            work_batch_size=batch_size,
             memory_limit=memory_limit,
-            waiting=threading.Condition(self._lock),
+            unblocked=threading.Condition(self._lock),
             blocked_timeout=blocked_timeout,
-            wait_for_guard=yield_and_acquire,
-            failed=failed,
+            wait_for_lock=yield_and_acquire,
+            on_error=failed,
         )
 
     def _prepare(self) -> None:
@@ -244,7 +246,7 @@ class Broker:
         return self.model.admit(vhost, user, client_id)
 
     def _register(self, connection: Connection) -> None:
-        connection.impersonates = self.users.impersonates(connection.user)
+        connection.may_impersonate = self.users.may_impersonate(connection.user)
         connection.vhost.connections.add(connection)
 
     def connections(self, vhost: str | None = None) -> list[Connection]:
@@ -476,7 +478,7 @@ class Broker:
         """
         changes: dict[str, Any] = {}
         if description is not None:
-            check_text("the vhost description", description)
+            encode_utf8("the vhost description", description)
             changes["description"] = description
         if protected is not None:
             changes[PROTECTED] = protected
@@ -634,7 +636,7 @@ class Broker:
         with self._lock:
             if self.users.by_name:
                 return
-            self.add_user(GUEST, _default_guest(()).tags, password_hash=NOBODY)
+            self.add_user(GUEST, _default_guest(()).tags, password_hash=DUMMY_HASH)
             for vhost in self.vhosts:
                 self.set_permissions(GUEST, vhost)
 
@@ -649,7 +651,7 @@ class Broker:
         """
         with self._lock:
             limits = dict(self.model.parameters.get((None, USER_LIMITS, name), {}))
-            connections = self.users.connections(name)
+            connections = self.users.max_connections(name)
             return limits if connections is None else {"max-connections": connections, **limits}
 
     def change_password(self, name: str, password: str | None) -> None:
@@ -723,7 +725,7 @@ class Broker:
             ValueError: A pattern is not a valid regular expression.
         """
         for verb, pattern in (("configure", configure), ("write", write), ("read", read)):
-            check_text(f"the {verb} permission", pattern)
+            encode_utf8(f"the {verb} permission", pattern)
         permissions = Permissions(configure, write, read)
         allowed = [_copy_topic_permissions(each) for each in topics]
         record = facts.permissions_set(user, vhost, permissions, allowed)
@@ -755,7 +757,7 @@ class Broker:
             ValueError: A pattern is not a valid regular expression.
         """
         for label, text in (("the exchange name", exchange), ("write", write), ("read", read)):
-            check_text(label, text)
+            encode_utf8(label, text)
         topic = TopicPermissions(exchange, write, read)
         with self._lock:
             others = self._other_topics(user, vhost, exchange)
@@ -839,8 +841,8 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: The pattern, the definition or `apply_to` is invalid.
         """
-        check_text("the policy name", name)
-        check_text(f"policy {name!r}: the pattern", pattern)
+        encode_utf8("the policy name", name)
+        encode_utf8(f"policy {name!r}: the pattern", pattern)
         if not isinstance(priority, int):
             raise TypeError(f"policy {name!r}: the priority must be an integer, not {priority!r}")
         if not isinstance(definition, Mapping):
@@ -905,8 +907,8 @@ class Broker:
             TypeError: The value has a type that cannot be stored.
             ValueError: The value cannot be stored, such as an integer of more than 64 bits.
         """
-        check_text("the parameter component", component)
-        check_text("the parameter name", name)
+        encode_utf8("the parameter component", component)
+        encode_utf8("the parameter name", name)
         with self._lock:
             self._ensure_open()
             if vhost is not None:
@@ -950,8 +952,8 @@ class Broker:
         not affected.
         """
         with self._lock:
-            gate = self.model.gate
-            return gate.detail if gate.words else None
+            gate = self.model.flow_control
+            return gate.detail if gate.blocked_reason else None
 
     @property
     def memory_used(self) -> int | None:
@@ -993,7 +995,7 @@ class Broker:
             self._durability.committer.keep_up()
 
     def _timer_failed(self, timer: Timer, error: Exception) -> None:
-        self.model.failed(f"timer {timer.purpose} (will be retried)", error)
+        self.model.on_error(f"timer {timer.description} (will be retried)", error)
 
     # -- Storage
 
@@ -1060,7 +1062,7 @@ class Broker:
         Raises:
             LogError: Some changes could not be written to disk. The broker is closed anyway.
         """
-        if self.model.elsewhere:
+        if self.model.inherited_by_fork:
             self.closed = True
             return
         self.model.stop_deliveries(self.model.connections())
@@ -1072,7 +1074,7 @@ class Broker:
             for connection in self.model.stop_deliveries(self.model.connections()):
                 self._call_and_log(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
-            self.model.gate.interrupt()  # A move may be blocked there, without a connection.
+            self.model.flow_control.interrupt()  # A move may be blocked there, without a connection.
         self._run_close_callbacks()  # Run callbacks that another thread has added in the meantime.
         self._stop_clock()
         if self._durability is not None:
@@ -1096,12 +1098,12 @@ class Broker:
         serve = "broker.listen()"
         if self.directory is not None:
             serve += f" or `minibroker serve --data {self.directory}`"
-        guard = ParentsGuard(
+        guard = InheritedLock(
             f"the broker {self.location} belongs to the parent process {parent} and cannot be "
             "used after a fork: open it after forking, or serve it from one process with "
             f"{serve} and connect to it with an amqp:// or minibroker:// URL"
         )
-        self.model.leave_to_parent(guard)
+        self.model.disable_after_fork(guard)
         self._lock = cast("threading.RLock", guard)
         if self._ticker is not None:
             self._ticker.forked()
@@ -1114,7 +1116,7 @@ class Broker:
         try:
             call()
         except Exception as error:  # noqa: BLE001 -- logged below
-            self.model.failed(operation, error)
+            self.model.on_error(operation, error)
 
     def _ensure_open(self) -> None:
         with self._lock:
@@ -1167,7 +1169,7 @@ def _parse_tags(tags: Iterable[str]) -> tuple[str, ...]:
         tags = filter(None, map(str.strip, tags.split(",")))
     found = tuple(tags)
     for tag in found:
-        check_text("a tag", tag)
+        encode_utf8("a tag", tag)
     return found
 
 
@@ -1179,7 +1181,7 @@ def _default_guest(vhosts: Iterable[str]) -> User:
     """Return the default `guest` user, which has full permissions while no user has been added."""
     everything = Permissions(".*", ".*", ".*")
     tags = frozenset({"administrator"})
-    return User(GUEST, tags, dict.fromkeys(vhosts, everything), password=NOBODY)
+    return User(GUEST, tags, dict.fromkeys(vhosts, everything), password=DUMMY_HASH)
 
 
 def _copy_topic_permissions(topic: TopicPermissions) -> TopicPermissions:

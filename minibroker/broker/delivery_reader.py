@@ -67,7 +67,7 @@ class DeliveryReader:
         Raises:
             TimeoutError: No item arrived within `timeout` seconds.
         """
-        if not self._connection.outbox:
+        if not self._connection.delivery_queue:
             try:
                 self._connection.wait(timeout)
             except MiniBrokerError as error:
@@ -119,7 +119,7 @@ class DeliveryReader:
 
     def _take_next(self) -> Entry | Event | None:
         try:
-            item = self._connection.outbox.popleft()
+            item = self._connection.delivery_queue.popleft()
         except IndexError:  # A thread that is waiting for a confirm has taken it.
             return None
         if not isinstance(item, (Confirmed, Returned)):
@@ -130,14 +130,14 @@ class DeliveryReader:
     def _handle_events(self) -> None:
         events = self._events
         try:
-            with self._connection.vhost.guard:
+            with self._connection.vhost.lock:
                 events += self._take_events()
             while events:
                 self._handle_event(events.popleft())
         finally:
             while events:  # A handler raised, so put the remaining events back.
                 self._scanned_to = None
-                self._connection.outbox.appendleft(events.pop())
+                self._connection.delivery_queue.appendleft(events.pop())
 
     def _take_events(self) -> list[Event]:
         """Remove and return the queued events. Requires the broker lock.
@@ -145,7 +145,7 @@ class DeliveryReader:
         Items are popped from the tail, so that a thread that drains the head without the lock still
         sees them in order.
         """
-        outbox = self._connection.outbox
+        outbox = self._connection.delivery_queue
         new: list[Entry | Event] = []
         with suppress(IndexError):
             while outbox and not self._is_scanned(outbox[-1]):
@@ -164,7 +164,7 @@ class DeliveryReader:
 
     def _has_event(self) -> bool:
         try:
-            for item in reversed(self._connection.outbox):
+            for item in reversed(self._connection.delivery_queue):
                 if not isinstance(item, (Entry, Cancelled)):
                     return True
                 if self._is_scanned(item):

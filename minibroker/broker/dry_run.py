@@ -16,7 +16,7 @@ def copy_definitions(source: BrokerModel, to: BrokerModel) -> None:
     Limits and declaration rules are not checked, because the objects already exist in `source`. The
     lock of `source` is held only while its objects are listed.
     """
-    with source.guard:
+    with source.lock:
         to.limits = replace(source.limits)
         to.default_queue_type = source.default_queue_type
         to.parameters.update(source.parameters)
@@ -35,7 +35,7 @@ class _Declarations:
         self.policies = vhost.policies.copy()
         self.exchanges = [each for each in vhost.exchanges.values() if each.name]
         self.queues = [
-            (each.declaration, each.declared, each.owner) for each in vhost.queues.values()
+            (each.declaration, each.declared_settings, each.owner) for each in vhost.queues.values()
         ]
         self.bindings = [binding for each in self.exchanges for binding in each.bindings]
 

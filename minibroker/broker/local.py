@@ -70,12 +70,12 @@ class LocalConnection(Connection):
             ConnectionForced: The connection is closed.
         """
         try:
-            return self.outbox.popleft()
+            return self.delivery_queue.popleft()
         except IndexError:
             self._commit_pending_confirms()
-        with self.vhost.guard:
+        with self.vhost.lock:
             self._wait(timeout)
-            return self.outbox.popleft()
+            return self.delivery_queue.popleft()
 
     def wait(self, timeout: float | None = None) -> None:
         """Block until a delivery or event is available, without removing it.
@@ -85,7 +85,7 @@ class LocalConnection(Connection):
             ConnectionForced: The connection is closed.
         """
         self._commit_pending_confirms()
-        if not self.outbox:
+        if not self.delivery_queue:
             self._wait(timeout)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
@@ -98,7 +98,7 @@ class LocalConnection(Connection):
         self._commit_pending_confirms()
         if condition():
             return
-        with self.vhost.guard:
+        with self.vhost.lock:
             if not self._sleep(condition, seconds) and self.closed:
                 raise ConnectionForced("the connection is closed")
 
@@ -108,9 +108,9 @@ class LocalConnection(Connection):
 
         The callback runs with the broker lock held.
         """
-        with self.vhost.guard:
+        with self.vhost.lock:
             self._wake_callbacks.append(callback)
-            self.wakes = True
+            self.needs_wakeup = True
 
     def _wake_owner(self) -> None:
         if self._waiting:
@@ -127,8 +127,8 @@ class LocalConnection(Connection):
             journal.committer.assist()
 
     def _wait(self, timeout: float | None) -> None:
-        with self.vhost.guard:
-            if self._sleep(self.outbox.__len__, inf if timeout is None else timeout):
+        with self.vhost.lock:
+            if self._sleep(self.delivery_queue.__len__, inf if timeout is None else timeout):
                 return
             if self.closed:
                 raise ConnectionForced("the connection is closed")
@@ -141,7 +141,7 @@ class LocalConnection(Connection):
         Requires the broker lock.
         """
         self._waiting += 1
-        self.wakes = True
+        self.needs_wakeup = True
         try:
             while not self._arrived.wait_for(
                 lambda: condition() or self.closed, min(remaining, MAX_WAIT_SLICE)
@@ -151,7 +151,7 @@ class LocalConnection(Connection):
                     return False
         finally:
             self._waiting -= 1
-            self.wakes = bool(self._waiting or self._wake_callbacks)
+            self.needs_wakeup = bool(self._waiting or self._wake_callbacks)
         return not self.closed or bool(condition())
 
     def close(self, error: AMQPError | None = None) -> None:
@@ -164,14 +164,14 @@ class LocalConnection(Connection):
             error: The reason to report to the client, if the broker is forcing the close.
         """
         super().close(error)
-        if self.vhost.unsettled:
-            self.finish(self.vhost.unsettled.go_on)
+        if self.vhost.settlement_backlog:
+            self.run_to_completion(self.vhost.settlement_backlog.step)
         with self._arrived:
             self._arrived.notify_all()
 
-    def finish(self, go_on: Callable[[], bool]) -> None:
+    def run_to_completion(self, step: Callable[[], bool]) -> None:
         """Call a step function until it returns False, releasing the broker lock periodically."""
-        run_in_slices(self.vhost.guard, go_on)
+        run_in_slices(self.vhost.lock, step)
 
     def __enter__(self) -> Self:
         return self

@@ -201,7 +201,7 @@ class BrokerProcess:
     async def _serve(self, broker: Broker) -> None:
         """Open the listeners, announce readiness and wait for a stop signal."""
         loop, kit = asyncio.get_running_loop(), self._kit
-        tell_failures(loop, broker.model.failed)
+        tell_failures(loop, broker.model.on_error)
         server = Server(broker, server_settings_of(self._values), own_loop=True)
         await self._listeners.open(server)
         for number in STOP_SIGNALS:

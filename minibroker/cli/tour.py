@@ -69,7 +69,7 @@ def _format_value(value: object) -> str:
 
 def _received(connection: LocalConnection) -> list[Entry]:
     """Drain a connection's delivery queue and return the delivered entries."""
-    items = [connection.drain(timeout=0) for _ in range(len(connection.outbox))]
+    items = [connection.drain(timeout=0) for _ in range(len(connection.delivery_queue))]
     return [item for item in items if isinstance(item, Entry)]
 
 
@@ -238,7 +238,7 @@ def _publishers(tour: Tour) -> None:
         channel.publish("", "nowhere", b"4", mandatory=True)
         tour.narrate("then published a mandatory message to a queue that does not exist")
         received: list[str] = []
-        while connection.outbox:
+        while connection.delivery_queue:
             event = connection.drain(timeout=0)
             if isinstance(event, Confirmed):
                 received.append(f"{event.tag} {'confirmed' if event.ok else 'nacked'}")

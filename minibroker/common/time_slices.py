@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from .real_time import monotonic
 
 if TYPE_CHECKING:
-    from ..model.guard import Guard
+    from ..model.locks import BrokerLock
 
 SLICE_SECONDS = 0.002
 """The approximate time, in seconds, for which one slice holds the lock."""
@@ -22,7 +22,7 @@ YIELD_ATTEMPTS = 4
 """The number of times `yield_and_acquire` yields to other threads before it blocks on the lock."""
 
 
-def yield_and_acquire(guard: Guard) -> None:
+def yield_and_acquire(guard: BrokerLock) -> None:
     """Acquire a contended lock, first yielding a few times so that its holder can finish.
 
     A thread that blocks on the lock acquires it without holding the GIL, and so stalls the thread
@@ -37,7 +37,7 @@ def yield_and_acquire(guard: Guard) -> None:
 
 
 def run_in_slices(
-    guard: Guard, step: Callable[[], bool], between: Callable[[], None] = lambda: None
+    guard: BrokerLock, step: Callable[[], bool], between: Callable[[], None] = lambda: None
 ) -> None:
     """Call `step` with the lock held until it returns False, releasing the lock periodically.
 

@@ -136,9 +136,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             return
         answer: list[bool] = []
         connection.check_process()
-        with self.inner.guard:  # no other thread may handle the confirm before it is registered
+        with self.inner.lock:  # no other thread may handle the confirm before it is registered
             inner, outstanding = self.inner, self._outstanding
-            if not inner.confirms:
+            if not inner.confirm_mode:
                 self.confirm_select()
             timeout = confirm_timeout or timeout
             tag = self.call(spec.BasicPublish, inner.publish, *message, timeout, immediate)
@@ -184,7 +184,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             raise conversions.as_amqp_error(event.error) from event.error
 
     def _confirmed(self, event: Confirmed) -> None:
-        with self.inner.guard:  # a publisher holds this lock until it has registered its tag
+        with self.inner.lock:  # a publisher holds this lock until it has registered its tag
             outstanding = self._outstanding
             for tag in list(outstanding):
                 if tag == event.tag or (event.multiple and tag < event.tag):
@@ -225,7 +225,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def _reopen(self) -> None:
         """Replace the broker channel with a new one, as py-amqp does after a channel error."""
-        with self.inner.guard:
+        with self.inner.lock:
             if not self.inner.connection.closed:
                 self.inner = self.inner.connection.channel(self.channel_id)
                 self._outstanding = {}  # the new channel numbers its publishes from 1
@@ -265,7 +265,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         """Start a consumer and return its tag. `drain_events` passes each message to `callback`."""
         if nowait and not consumer_tag:
             raise ValueError("a consumer tag is required with nowait=True")
-        with self.inner.guard:  # no delivery may be handled before the callback is registered
+        with self.inner.lock:  # no delivery may be handled before the callback is registered
             tag = self.call(
                 spec.BasicConsume,
                 self.inner.consume,
@@ -289,13 +289,13 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         if connection is None:
             return
         self.call(spec.BasicCancel, self.inner.cancel, consumer_tag)
-        with self.inner.guard:
-            prefetched = deque(connection.inner.take_back(self.inner, consumer_tag))
+        with self.inner.lock:
+            prefetched = deque(connection.inner.take_pending(self.inner, consumer_tag))
         try:
             while prefetched:
                 self._delivered(prefetched.popleft())
         finally:  # if the callback raises, `drain_events` delivers the remaining messages
-            connection.inner.outbox.extendleft(reversed(prefetched))
+            connection.inner.delivery_queue.extendleft(reversed(prefetched))
         self._remove_consumer(consumer_tag)
 
     def _remove_consumer(self, tag: str) -> Callable[[str], object] | None:

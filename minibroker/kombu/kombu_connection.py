@@ -80,7 +80,7 @@ class Connection:
     def close_error(self) -> Any:
         """Return the error to raise for a wait that was interrupted by the connection closing."""
         self._close_reported = True
-        return as_amqp_error(self.inner.ended_by())
+        return as_amqp_error(self.inner.close_reason())
 
     def fail(self) -> None:
         """Close the connection for a connection-level error that the caller is about to raise."""
@@ -128,11 +128,11 @@ class Connection:
 
     def pop_channel_error(self, channel: Inner) -> AMQPError | None:
         """Remove and return the error that closed a channel, if its event is still queued."""
-        with self.inner.vhost.guard:
-            for item in list(self.inner.outbox):
+        with self.inner.vhost.lock:
+            for item in list(self.inner.delivery_queue):
                 if isinstance(item, ChannelClosed) and item.channel is channel:
                     with suppress(ValueError):  # a draining thread took it first
-                        self.inner.outbox.remove(item)
+                        self.inner.delivery_queue.remove(item)
                         return item.error
         return None
 
@@ -159,17 +159,17 @@ class Connection:
 
     def watch(self, loop: Any, callback: Callable[..., object], *args: Any) -> None:
         """Register with a Kombu hub, which then calls `callback` whenever events may be pending."""
-        with self.inner.vhost.guard:
+        with self.inner.vhost.lock:
             if self._pipe is None:
                 self._pipe = WakeupPipe()
             pipe = self._pipe
-            if self.inner.outbox or self.inner.closed:
+            if self.inner.delivery_queue or self.inner.closed:
                 pipe.write()
         loop.add_reader(pipe.fileno(), callback, *args)
 
     def unwatch(self, loop: Any = None) -> None:
         """Unregister from a Kombu hub, if one is given, and close the wakeup pipe."""
-        with self.inner.vhost.guard:
+        with self.inner.vhost.lock:
             pipe, self._pipe = self._pipe, None
         if pipe is not None:
             if loop is not None:
@@ -178,8 +178,8 @@ class Connection:
 
     def _clear_wakeup(self) -> None:
         """Clear the wakeup pipe once nothing is pending; the hub handles one event per wakeup."""
-        with self.inner.vhost.guard:
-            if self._pipe is not None and not self.inner.outbox and not self.inner.closed:
+        with self.inner.vhost.lock:
+            if self._pipe is not None and not self.inner.delivery_queue and not self.inner.closed:
                 self._pipe.clear()
 
     # -- Closing

@@ -35,7 +35,7 @@ class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hi
     def get_bindings(self) -> list[dict[str, Any]]:
         """Return all bindings except the default exchange's, ordered by exchange name."""
         vhost = self.transport.client.connection.inner.vhost
-        with vhost.guard:
+        with vhost.lock:
             return [
                 {
                     "source": binding.source.name,

@@ -80,7 +80,7 @@ def serve(
         found = make(node, origins, control, lambda: hosted.closing)
         return mount_under(prefix, found) if prefix else found
 
-    failed, look = broker.model.failed, node.history.sample
+    failed, look = broker.model.on_error, node.history.sample
     hosted = HostedApp(application, failed, host, port, beat=look, broker=broker)
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
     return hosted
@@ -110,4 +110,4 @@ def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) ->
 
         return app(broker)
 
-    return HostedApp(make, broker.model.failed, host, port, "http/prometheus", broker=broker)
+    return HostedApp(make, broker.model.on_error, host, port, "http/prometheus", broker=broker)

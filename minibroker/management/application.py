@@ -179,7 +179,9 @@ class Endpoint:
         except ApiError as refused:
             response = _error_response(refused)
         except Exception as error:  # noqa: BLE001 -- reported below
-            self.node.broker.model.failed(f"handling {request.method} {self.resource.path}", error)
+            self.node.broker.model.on_error(
+                f"handling {request.method} {self.resource.path}", error
+            )
             reason = "internal error; see the broker's log"
             response = _error_response(ApiError(500, "internal_error", reason))
         if request.method == "HEAD":

@@ -11,7 +11,7 @@ from ..model.channel import Channel
 from ..model.message import Message
 from ..model.queues import BaseQueue, Queue, Stream
 from ..model.queues.paged import Page, PagedFifo
-from ..model.queues.ready import Levels
+from ..model.queues.ready import PriorityLevels
 
 UnackedByQueue = dict[BaseQueue, list[Message]]
 
@@ -46,14 +46,16 @@ def body_sizes(unacked_of: Callable[[Channel], UnackedByQueue], queue: BaseQueue
         return BodySizes(queue.size, 0, queue.size, queue.message_count, 0)
     assert isinstance(queue, Queue)
     in_memory = (piece for _, _, piece in queue.ready.pieces() if not isinstance(piece, Page))
-    ready, persistent_ready = _estimate(map(queue.original, in_memory), queue.message_count)
+    ready, persistent_ready = _estimate(map(queue.original_message, in_memory), queue.message_count)
     channels = dict.fromkeys(consumer.channel for consumer in queue.consumers.all if queue.unacked)
     with_consumers = (message for each in channels for message in unacked_of(each)[queue])
     unacked, persistent_unacked = _estimate(with_consumers, queue.unacked)
     count = persistent_ready + persistent_unacked
     persistent = (ready + unacked) * count // max(queue.message_count + queue.unacked, 1)
-    fifos = queue.ready.levels.values() if isinstance(queue.ready, Levels) else [queue.ready]
-    paged_out = sum(fifo.paged for fifo in fifos if isinstance(fifo, PagedFifo))
+    fifos = (
+        queue.ready.levels.values() if isinstance(queue.ready, PriorityLevels) else [queue.ready]
+    )
+    paged_out = sum(fifo.middle_count for fifo in fifos if isinstance(fifo, PagedFifo))
     return BodySizes(ready, unacked, persistent, count, paged_out)
 
 
@@ -74,5 +76,5 @@ def unacked_by_queue(channel: Channel) -> UnackedByQueue:
         channel.unacked.values(), SAMPLE_SIZE if len(channel.consumers) == 1 else None
     ):
         if len(found[entry.queue]) < SAMPLE_SIZE:
-            found[entry.queue].append(entry.queue.original(entry))
+            found[entry.queue].append(entry.queue.original_message(entry))
     return found

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from ..common.time_slices import run_in_slices
-from ..model.guard import Guard
+from ..model.locks import BrokerLock
 from .errors import ApiError, bad_request
 from .request import ApiRequest
 from .to_json import OMITTED, Fields, Row, row_of
@@ -107,7 +107,7 @@ def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -
     step = -1 if request.query_flag("sort_reverse") else 1
     if not first:
         return found[::step]
-    values: list[Any] = map_under_lock(request.broker.model.guard, found, _field(fields, first))
+    values: list[Any] = map_under_lock(request.broker.model.lock, found, _field(fields, first))
     if inner or set(map(type, values)) != {int}:  # plain integers need no sort key
         values = [_rank(value, inner) for value in values]
     order = sorted(range(len(found)), key=values.__getitem__)
@@ -127,11 +127,11 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
     columns = _columns(request.query.get("columns", ""))
     if fields is not None:
         wanted = {name: fields[name] for name in columns or fields if name in fields}
-        found = map_under_lock(request.broker.model.guard, found, partial(row_of, wanted))
+        found = map_under_lock(request.broker.model.lock, found, partial(row_of, wanted))
     return [_select_columns(row, columns) for row in found] if columns else list(found)
 
 
-def map_under_lock(guard: Guard, found: Sequence[T], function: Callable[[T], R]) -> list[R]:
+def map_under_lock(guard: BrokerLock, found: Sequence[T], function: Callable[[T], R]) -> list[R]:
     """Apply a function to each object under the broker's lock, yielding it between batches."""
     results: list[R] = []
 

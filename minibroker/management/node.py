@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 from uuid import NAMESPACE_DNS, uuid5
 
-from ..model.counts import Counts
+from ..model.statistics import Counts
 from .rates import History, Rates
 from .to_json import OMITTED, Fields, Row
 

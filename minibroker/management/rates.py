@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ..model.counts import add_up, vhost_counts
 from ..model.queues import BaseQueue
+from ..model.statistics import sum_counts, vhost_counts
 from ..model.vhost import VHost
 
 if TYPE_CHECKING:
@@ -115,10 +115,10 @@ class History:
     def sample(self) -> None:
         """Record a sample, unless the previous one is too recent."""
         now = _now()
-        with self._broker.model.guard:
+        with self._broker.model.lock:
             if not self._samples or now - self._samples[-1][0] >= INTERVAL * 0.9:
                 vhosts = self._broker.vhosts.values()
-                counts = add_up(map(vhost_counts, vhosts))
+                counts = sum_counts(map(vhost_counts, vhosts))
                 self._samples.append((now, {**counts, **message_totals(vhosts)}))
 
     def clear(self) -> None:

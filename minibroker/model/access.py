@@ -12,21 +12,21 @@ from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
 from ..errors import AccessRefused
-from .profile import Profile, get_profile, noted
+from .profile import Profile, get_profile, with_profile_hint
 
 Verb: TypeAlias = Literal["configure", "write", "read"]
-Kind: TypeAlias = Literal["queue", "exchange"]
+ResourceKind: TypeAlias = Literal["queue", "exchange"]
 
-MEMO_SIZE = 4096
+CACHE_SIZE = 4096
 """Maximum number of successful checks that an `Access` caches. A full cache is cleared."""
 
 
-def _compiled(what: str, pattern: str) -> re.Pattern[str]:
+def _compile_pattern(label: str, pattern: str) -> re.Pattern[str]:
     try:
         return re.compile(pattern or "^$")  # an empty pattern matches no non-empty name
     except re.error as error:
         raise ValueError(
-            f"{what} permission {pattern!r} is not a valid regular expression: {error}"
+            f"{label} permission {pattern!r} is not a valid regular expression: {error}"
         ) from None
 
 
@@ -56,9 +56,9 @@ class Permissions:
 
     def __post_init__(self) -> None:
         self._patterns = {
-            "configure": _compiled("configure", self.configure),
-            "write": _compiled("write", self.write),
-            "read": _compiled("read", self.read),
+            "configure": _compile_pattern("configure", self.configure),
+            "write": _compile_pattern("write", self.write),
+            "read": _compile_pattern("read", self.read),
         }
 
     def allows(self, verb: Verb, name: str) -> bool:
@@ -98,7 +98,7 @@ class TopicPermissions:
 
     def __post_init__(self) -> None:
         for verb, pattern in (("write", self.write), ("read", self.read)):
-            _compiled(f"topic {verb}", _expanded(pattern, {}))
+            _compile_pattern(f"topic {verb}", _expand_variables(pattern, {}))
 
     def allows(self, verb: Verb, routing_key: str, variables: dict[str, str]) -> bool:
         """Check a routing key against the write or read pattern.
@@ -112,11 +112,11 @@ class TopicPermissions:
             `True` if the expanded pattern matches the key.
         """
         pattern = self.write if verb == "write" else self.read
-        expanded = _expanded(pattern, variables)
-        return _compiled(f"topic {verb}", expanded).search(routing_key) is not None
+        expanded = _expand_variables(pattern, variables)
+        return _compile_pattern(f"topic {verb}", expanded).search(routing_key) is not None
 
 
-def _expanded(pattern: str, variables: dict[str, str]) -> str:
+def _expand_variables(pattern: str, variables: dict[str, str]) -> str:
     for name in ("username", "vhost", "client_id"):
         pattern = pattern.replace(f"{{{name}}}", re.escape(variables.get(name, f"{{{name}}}")))
     return pattern
@@ -151,16 +151,16 @@ class Access:
             self._variables["client_id"] = client_id
         self._allowed: set[tuple[str, ...]] = set()
 
-    def check(self, verb: Verb, kind: Kind, name: str) -> None:
+    def check(self, verb: Verb, kind: ResourceKind, name: str) -> None:
         """Raise `AccessRefused` unless the user has the permission `verb` on a queue or exchange.
 
         `configure` covers declaring and deleting. `write` covers publishing and binding as a
         destination. `read` covers consuming, `basic.get`, purging and binding as a source.
         """
         if not self.allows(verb, name):
-            raise self._refused(verb, f"{kind} '{name or 'amq.default'}'")
+            raise self._access_refused(verb, f"{kind} '{name or 'amq.default'}'")
 
-    def check_passive(self, kind: Kind, name: str) -> None:
+    def check_passive(self, kind: ResourceKind, name: str) -> None:
         """Raise `AccessRefused` if the user may not declare a queue or exchange passively.
 
         Newer profiles require any one of the three permissions (semantics.md 120).
@@ -168,8 +168,8 @@ class Access:
         if not self._profile.passive_declare_needs_permission:
             return
         if not any(self.allows(verb, name) for verb in ("configure", "write", "read")):
-            error = self._refused("configure", f"{kind} '{name or 'amq.default'}'")
-            raise noted(error, lambda other: not other.passive_declare_needs_permission)
+            error = self._access_refused("configure", f"{kind} '{name or 'amq.default'}'")
+            raise with_profile_hint(error, lambda other: not other.passive_declare_needs_permission)
 
     def check_topic(self, verb: Verb, exchange: str, routing_key: str) -> None:
         """Raise `AccessRefused` unless the topic permissions allow a routing key.
@@ -181,8 +181,8 @@ class Access:
         if topic is None or ("topic", verb, exchange, routing_key) in self._allowed:
             return
         if not topic.allows(verb, routing_key, self._variables):
-            raise self._refused(verb, f"topic '{routing_key}' in exchange '{exchange}'")
-        self._remember("topic", verb, exchange, routing_key)
+            raise self._access_refused(verb, f"topic '{routing_key}' in exchange '{exchange}'")
+        self._cache_allowed("topic", verb, exchange, routing_key)
 
     def allows(self, verb: Verb, name: str) -> bool:
         """Return whether the user has the permission `verb` on a queue or exchange."""
@@ -191,18 +191,18 @@ class Access:
         # Only the default exchange has an empty name (semantics.md 118).
         if self.permissions is None or not self.permissions.allows(verb, name or "amq.default"):
             return False
-        self._remember(verb, name)
+        self._cache_allowed(verb, name)
         return True
 
-    def _remember(self, *what: str) -> None:
-        if len(self._allowed) >= MEMO_SIZE:
+    def _cache_allowed(self, *key: str) -> None:
+        if len(self._allowed) >= CACHE_SIZE:
             self._allowed.clear()
-        self._allowed.add(what)
+        self._allowed.add(key)
 
-    def _refused(self, verb: Verb, what: str) -> AccessRefused:
-        begin = f"{verb} access" if self._profile.access_texts_with_verb else "access"
+    def _access_refused(self, verb: Verb, resource: str) -> AccessRefused:
+        prefix = f"{verb} access" if self._profile.access_texts_with_verb else "access"
         return AccessRefused(
-            f"{begin} to {what} in vhost '{self.vhost}' refused for user '{self.user}'"
+            f"{prefix} to {resource} in vhost '{self.vhost}' refused for user '{self.user}'"
         )
 
 

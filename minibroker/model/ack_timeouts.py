@@ -14,11 +14,11 @@ from collections.abc import Callable
 from .queues import BaseQueue, Consumer, Entry
 from .timers import Timer, Timers
 
-CHECKS = 30
+CHECKS_PER_TIMEOUT = 30
 """Number of checks per timeout period. A timeout may therefore fire up to 1/30 late."""
 
 
-def timeout_of(queue: BaseQueue, consumer: Consumer | None) -> int | None:
+def ack_timeout_for(queue: BaseQueue, consumer: Consumer | None) -> int | None:
     """Return how long a delivery may stay unacked, in milliseconds, or None for no limit."""
     profile = queue.vhost.profile
     if profile.consumer_timeout_cancels and queue.kind != "quorum":
@@ -27,30 +27,32 @@ def timeout_of(queue: BaseQueue, consumer: Consumer | None) -> int | None:
         return None  # channels enforce the timeout, and an AMQP 1.0 session is not a channel
     if consumer is not None and consumer.settings.timeout is not None:
         return consumer.settings.timeout
-    own = queue.settings.consumer_timeout
-    return profile.consumer_timeout if own is None else own
+    queue_timeout = queue.settings.consumer_timeout
+    return profile.consumer_timeout if queue_timeout is None else queue_timeout
 
 
 class AckTimeouts:
     """One channel's (time, last delivery tag) samples and the timer that checks them."""
 
     def __init__(self) -> None:
-        self.notes: deque[tuple[int, int]] = deque()
-        self.step = 0
+        self.samples: deque[tuple[int, int]] = deque()
+        self.interval = 0
         self.timer: Timer | None = None
-        self.expected: int | None = None
+        self.shortest_expected: int | None = None
         """The shortest timeout of upcoming deliveries, which may be below that of tracked ones."""
-        self._due = 0
+        self._next_check = 0
 
     @property
     def running(self) -> bool:
         """Whether periodic checks are active."""
-        return bool(self.notes)
+        return bool(self.samples)
 
     def expect(self, timeout: int | None) -> None:
         """Record that a future delivery may have this timeout."""
-        if timeout is not None and (self.expected is None or timeout < self.expected):
-            self.expected = timeout
+        if timeout is not None and (
+            self.shortest_expected is None or timeout < self.shortest_expected
+        ):
+            self.shortest_expected = timeout
 
     def watch(
         self, timers: Timers, now: int, last_tag: int, timeout: int, check: Callable[[int], None]
@@ -58,55 +60,55 @@ class AckTimeouts:
         """Start periodic calls of `check` for a new delivery, or shorten their interval."""
         if self.timer is None:
             self.timer = timers.new(check)
-        step = max(timeout // CHECKS, 1)
+        interval = max(timeout // CHECKS_PER_TIMEOUT, 1)
         if not self.running:
-            self.notes.append((now, last_tag))
-        elif step >= self.step:
+            self.samples.append((now, last_tag))
+        elif interval >= self.interval:
             return
-        self.step = step
-        self._look_at(now + step)
+        self.interval = interval
+        self._schedule_check(now + interval)
 
-    def overdue(
-        self, now: int, unacked: dict[int, Entry], timeout_of: Callable[[Entry], int | None]
+    def find_overdue(
+        self, now: int, unacked: dict[int, Entry], get_timeout: Callable[[Entry], int | None]
     ) -> tuple[Entry, int] | None:
         """Return the first delivery that exceeded its timeout, with that timeout, or None."""
-        notes = iter(self.notes)
-        note = next(notes, None)
+        samples = iter(self.samples)
+        sample = next(samples, None)
         for tag, entry in unacked.items():
-            while note is not None and note[1] < tag:
-                note = next(notes, None)
-            if note is None:
+            while sample is not None and sample[1] < tag:
+                sample = next(samples, None)
+            if sample is None:
                 return None
-            timeout = timeout_of(entry)
-            if timeout is not None and now - note[0] >= timeout:
+            timeout = get_timeout(entry)
+            if timeout is not None and now - sample[0] >= timeout:
                 return entry, timeout
         return None
 
-    def note(self, now: int, last_tag: int, first_unacked: int) -> None:
+    def add_sample(self, now: int, last_tag: int, first_unacked: int) -> None:
         """Sample the time and last tag, drop obsolete samples and schedule the next check."""
-        while self.notes and self.notes[0][1] < first_unacked:
-            self.notes.popleft()
-        if not self.notes or self.notes[-1][1] < last_tag:
-            self.notes.append((now, last_tag))
-        self._look_at(now + self.step)
+        while self.samples and self.samples[0][1] < first_unacked:
+            self.samples.popleft()
+        if not self.samples or self.samples[-1][1] < last_tag:
+            self.samples.append((now, last_tag))
+        self._schedule_check(now + self.interval)
 
-    def _look_at(self, due: int) -> None:
+    def _schedule_check(self, due: int) -> None:
         assert self.timer is not None
-        self._due = due
+        self._next_check = due
         self.timer.set(due)
 
-    def pass_over(self, now: int) -> None:
+    def discount_suspension(self, now: int) -> None:
         """Exclude the current check's delay from delivery ages if it exceeds one interval.
 
         Such a delay means that the machine was suspended or the process was stopped, and the
         consumers with it.
         """
-        late = now - self._due
-        if late > self.step:
-            self.notes = deque((time + late, tag) for time, tag in self.notes)
+        late = now - self._next_check
+        if late > self.interval:
+            self.samples = deque((time + late, tag) for time, tag in self.samples)
 
     def stop(self) -> None:
         """Stop the periodic checks, because no delivery is unacked or the channel is closed."""
-        self.notes.clear()
+        self.samples.clear()
         if self.timer is not None:
             self.timer.clear()

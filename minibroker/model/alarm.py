@@ -19,7 +19,7 @@ ENTRY_BYTES = 400
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Alarm:
+class MemoryAlarm:
     """A queue listener that tracks the bytes held by all queues of a broker.
 
     A body counts once, however many queues hold the message. The alarm is raised above `limit` and
@@ -28,45 +28,45 @@ class Alarm:
     """
 
     limit: int
-    changed: Callable[[bool], None]
+    on_change: Callable[[bool], None]
     used: int = 0
-    on: bool = False
-    places: dict[Message, int] = field(default_factory=dict)
+    active: bool = False
+    refcounts: dict[Message, int] = field(default_factory=dict)
     """The number of queues that hold each message, keyed by identity."""
 
     def __post_init__(self) -> None:
         if self.limit < 0:
             raise ValueError(f"memory_limit must not be negative: {self.limit}")
 
-    def entered(self, entry: Entry) -> None:
+    def on_enqueue(self, entry: Entry) -> None:
         """Count a new entry, and raise the alarm if the limit is now exceeded."""
         message = entry.message
-        places = self.places.get(message, 0)
-        self.places[message] = places + 1
-        self.used += ENTRY_BYTES + (0 if places else len(message.body))
-        if not self.on and self.used > self.limit:
-            self.on = True
-            self.changed(True)
+        refcount = self.refcounts.get(message, 0)
+        self.refcounts[message] = refcount + 1
+        self.used += ENTRY_BYTES + (0 if refcount else len(message.body))
+        if not self.active and self.used > self.limit:
+            self.active = True
+            self.on_change(True)
 
-    def handed(self, entry: Entry) -> None:
+    def on_deliver(self, entry: Entry) -> None:
         """Do nothing: an unacked entry still uses memory."""
 
-    def left(self, entry: Entry) -> None:
+    def on_remove(self, entry: Entry) -> None:
         """Stop counting an entry, and clear the alarm if usage is within the limit again."""
-        message = entry.queue.original(entry)
-        places = self.places[message] - 1
-        if places:
-            self.places[message] = places
+        message = entry.queue.original_message(entry)
+        refcount = self.refcounts[message] - 1
+        if refcount:
+            self.refcounts[message] = refcount
         else:
-            del self.places[message]
-        self.used -= ENTRY_BYTES + (0 if places else len(message.body))
-        if self.on and self.used <= self.limit:
-            self.on = False
-            self.changed(False)
+            del self.refcounts[message]
+        self.used -= ENTRY_BYTES + (0 if refcount else len(message.body))
+        if self.active and self.used <= self.limit:
+            self.active = False
+            self.on_change(False)
 
     def _check(self) -> None:
-        bodies = sum(len(message.body) for message in self.places)
-        assert self.used == bodies + ENTRY_BYTES * sum(self.places.values()), (
+        bodies = sum(len(message.body) for message in self.refcounts)
+        assert self.used == bodies + ENTRY_BYTES * sum(self.refcounts.values()), (
             "memory usage is miscounted"
         )
-        assert self.on == (self.used > self.limit), "alarm state does not match usage"
+        assert self.active == (self.used > self.limit), "alarm state does not match usage"

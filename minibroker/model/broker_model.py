@@ -16,17 +16,17 @@ from typing import TYPE_CHECKING
 from ..errors import AMQPError, ConnectionForced, NotAllowed
 from ..events import Blocked, Unblocked
 from .access import Access
-from .alarm import Alarm
-from .commits import Commits
+from .alarm import MemoryAlarm
+from .commits import AtomicJobs
 from .connection import Connection
-from .counts import SIZES, Churn
-from .gate import MEMORY, QUIET, Gate
-from .guard import Guard, NoGuard, ParentsGuard
+from .flow_control import MEMORY, QUIET_PERIOD, FlowControl
 from .limits import Limits, check_connection_limits
+from .locks import BrokerLock, InheritedLock, NullLock
 from .parameters import Parameters
 from .profile import DEFAULT, Profile, get_profile
-from .queues import Watcher
+from .queues import Observer
 from .queues.stream import PublishBatch
+from .statistics import SIZE_BUCKETS, Churn
 from .timers import Timers
 from .users import Users
 from .vhost import VHost
@@ -61,29 +61,29 @@ class BrokerModel:
     def __init__(  # noqa: PLR0913 -- every dependency of the model is injected
         self,
         now: Callable[[], int],
-        unique: Callable[[], str],
-        guard: Guard | None = None,
+        unique_name: Callable[[], str],
+        lock: BrokerLock | None = None,
         profile: str | Profile = DEFAULT,
         *,
         timers: Timers | None = None,
-        wall: Callable[[], int] | None = None,
-        most: int = sys.maxsize,
+        wall_clock: Callable[[], int] | None = None,
+        work_batch_size: int = sys.maxsize,
         memory_limit: int | None = None,
-        waiting: Condition | None = None,
+        unblocked: Condition | None = None,
         blocked_timeout: float | None = None,
-        wait_for_guard: Callable[[Guard], object] = lambda guard: guard.acquire(),
-        failed: Callable[[str, BaseException], None] = lambda _what, _error: None,
+        wait_for_lock: Callable[[BrokerLock], object] = lambda guard: guard.acquire(),
+        on_error: Callable[[str, BaseException], None] = lambda _what, _error: None,
     ) -> None:
         self.now = now
-        self.unique = unique
-        self.guard = NoGuard() if guard is None else guard
+        self.unique_name = unique_name
+        self.lock = NullLock() if lock is None else lock
         self.profile = get_profile(profile)
         self.timers = Timers() if timers is None else timers
-        self.wall = wall
-        self.most = most
-        self.wait_for_guard = wait_for_guard
-        self.failed = failed
-        self.elsewhere = False
+        self.wall_clock = wall_clock
+        self.work_batch_size = work_batch_size
+        self.wait_for_lock = wait_for_lock
+        self.on_error = on_error
+        self.inherited_by_fork = False
         """Whether this is a forked child's copy of the parent's broker. Closing is then a no-op."""
 
         self.vhosts: dict[str, VHost] = {}
@@ -95,27 +95,33 @@ class BrokerModel:
         self.parameters: Parameters = {}
         self.journal: Journal | None = None
         """The journal that persists durable state, once a data directory is open."""
-        self.watcher: Watcher | None = None
+        self.observer: Observer | None = None
         """The observer that is notified of every step of every message, if any."""
-        self.commits = Commits(self.timers, now)
+        self.atomic_jobs = AtomicJobs(self.timers, now)
         self.publish_batch = PublishBatch()
 
-        self.gate = Gate(self._tell_connections, failed, waiting, blocked_timeout, self._make_room)
-        self.alarm = None if memory_limit is None else Alarm(memory_limit, self._memory_changed)
-        self._told: str | None = None
+        self.flow_control = FlowControl(
+            self._announce_blocked, on_error, unblocked, blocked_timeout, self._make_room
+        )
+        self.alarm = (
+            None if memory_limit is None else MemoryAlarm(memory_limit, self._on_memory_alarm)
+        )
+        self._announced_reason: str | None = None
         """The blocked reason last sent to connections. None means unblocked."""
-        self._quiet = 0
+        self._quiet_until = 0
         """The time before which no further `connection.blocked` is sent."""
-        self._tell_later = self.timers.new(lambda _: self._tell_connections(self.gate.words))
+        self._announce_timer = self.timers.new(
+            lambda _: self._announce_blocked(self.flow_control.blocked_reason)
+        )
 
-        self.numbers = count(1)
+        self.connection_numbers = count(1)
         """The source of connection numbers."""
         self.churn = Churn()
         self.deaths: Counter[tuple[str, str, str | None]] = Counter()
         """Dropped and dead-lettered messages, counted by queue type, reason and dead-letter
         strategy. The strategy is None for a queue without a dead-letter exchange.
         """
-        self.sizes = [0] * (len(SIZES) + 2)
+        self.size_histogram = [0] * (len(SIZE_BUCKETS) + 2)
         """Histogram of the body sizes received over TCP; see `count_size`."""
 
     # -- Virtual hosts
@@ -132,9 +138,9 @@ class BrokerModel:
         vhost = self.vhosts[name] = VHost(name, self)
         return vhost
 
-    def remove_vhost(self, vhost: VHost, gone: ConnectionForced) -> None:
+    def remove_vhost(self, vhost: VHost, error: ConnectionForced) -> None:
         """Delete a virtual host and its contents, and close its connections with `error`."""
-        self.close_connections(vhost.connections, gone)
+        self.close_connections(vhost.connections, error)
         for queue in list(vhost.queues.values()):
             vhost.remove_queue(queue)
         for exchange in list(vhost.exchanges.values()):
@@ -158,7 +164,7 @@ class BrokerModel:
         if vhost is None:
             raise NotAllowed(f"vhost {name} not found")
         access = self.users.access(user, name, self.profile, client_id)
-        check_connection_limits(vhost, user, self.users.connections(user))
+        check_connection_limits(vhost, user, self.users.max_connections(user))
         return vhost, access
 
     def connections(self) -> Iterator[Connection]:
@@ -173,7 +179,7 @@ class BrokerModel:
         queue would count every such delivery, and auto-ack consumers would lose the messages.
         Acquires the lock.
         """
-        with self.guard:
+        with self.lock:
             ending = list(connections)
             for connection in ending:
                 connection.stop_deliveries()
@@ -184,52 +190,52 @@ class BrokerModel:
         for connection in self.stop_deliveries(connections):
             connection.close(error)
 
-    def leave_to_parent(self, guard: ParentsGuard) -> None:
+    def disable_after_fork(self, lock: InheritedLock) -> None:
         """Disable the model in a forked child, so that every call raises `BrokerElsewhere`.
 
         Pending deliveries are discarded, because the parent process delivers them.
         """
-        self.elsewhere = True
-        self.guard = guard
+        self.inherited_by_fork = True
+        self.lock = lock
         for vhost in self.vhosts.values():
-            vhost.guard = guard
+            vhost.lock = lock
         for connection in self.connections():
-            connection.leave_to_parent(guard)
+            connection.disable_after_fork(lock)
 
     # -- Flow control
 
-    def _memory_changed(self, on: bool) -> None:
+    def _on_memory_alarm(self, active: bool) -> None:
         alarm = self.alarm
         assert alarm is not None
-        if on:
-            self.gate.shut(
+        if active:
+            self.flow_control.block(
                 MEMORY, lambda: f"the queues hold {alarm.used} bytes, the limit is {alarm.limit}"
             )
             if self.journal is not None:
                 self.journal.committer.has_work()  # a commit may free memory
         else:
-            self.gate.open(MEMORY)
+            self.flow_control.unblock(MEMORY)
 
     def _make_room(self) -> None:
         if self.journal is not None:
             self.journal.committer.make_room()
 
-    def _tell_connections(self, words: str | None) -> None:
+    def _announce_blocked(self, reason: str | None) -> None:
         """Send `Blocked(reason)` to all connections, or `Unblocked` if `reason` is None.
 
         Notifications are rate-limited to RabbitMQ's frequency; see `QUIET_PERIOD`.
         """
-        self._tell_later.clear()
-        if words == self._told:
+        self._announce_timer.clear()
+        if reason == self._announced_reason:
             return
-        if words is None:
-            self._quiet = self.now() + QUIET
-        elif self.now() < self._quiet:
-            self._tell_later.set(self._quiet)
+        if reason is None:
+            self._quiet_until = self.now() + QUIET_PERIOD
+        elif self.now() < self._quiet_until:
+            self._announce_timer.set(self._quiet_until)
             return
-        self._told = words
+        self._announced_reason = reason
         for connection in self.connections():
-            connection.send(Unblocked() if words is None else Blocked(words))
+            connection.send(Unblocked() if reason is None else Blocked(reason))
 
     def _check(self) -> None:
         for vhost in self.vhosts.values():

@@ -23,33 +23,33 @@ from ..wire.amqp import encode_properties, encode_table, encoded_once
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
-from .access import Kind
-from .ack_timeouts import AckTimeouts, timeout_of
+from .access import ResourceKind
+from .ack_timeouts import AckTimeouts, ack_timeout_for
 from .arguments import QueueDeclaration, parse_consumer, parse_name_prefix
 from .commits import Commit
-from .counts import answers
-from .declare import check_name, plain_name
+from .declare import check_name, normalize_name
 from .direct_reply import ReplyQueue, counts_as_routed
 from .exchanges import ExchangeDeclaration
+from .global_prefetch import GlobalPrefetch
 from .limits import check_size
-from .message import Message, inspected
-from .profile import noted
+from .message import Message, build_message
+from .profile import with_profile_hint
 from .queues import BaseQueue, Consumer, Entry
 from .queues.entry import new
 from .queues.quorum import count_consumers
-from .queues.refusals import check_consumer, check_get, check_reject
+from .queues.restrictions import check_consumer, check_get, check_reject
 from .routing import HELD
-from .settlement import Settlement, groups
-from .shared_limit import SharedLimit
+from .settlement import Settlement, group_by_consumer
+from .statistics import publish_outcomes
 from .transaction import Destinations, Transaction
 
 if TYPE_CHECKING:
     from .connection import Connection
 
-GENERATED = "amq.gen-"
+SERVER_NAMED_PREFIX = "amq.gen-"
 """The prefix of server-named queues."""
 
-_place = attrgetter("place")
+_channel_turn = attrgetter("channel_turn")
 _queue = attrgetter("queue")
 
 
@@ -96,57 +96,57 @@ class Channel:
 
     # An instance dict with more than 30 keys would slow publish, deliver and ack by 9 %.
     __slots__ = (
-        "_beginning",
-        "_passed",
+        "_first_tag_at_rebuild",
+        "_skipped_slots",
         "acquire",
         "closed",
-        "confirms",
+        "confirm_mode",
         "connection",
         "consumers",
         "dropped",
         "exchanges",
-        "gate",
+        "fast_path",
+        "flow_control",
+        "get_no_ack",
         "gets",
-        "gets_unacked",
-        "guard",
+        "global_prefetch",
         "had_consumers",
+        "has_published",
         "journal",
         "last_queue",
         "last_tag",
+        "lock",
         "max_message_size",
         "number",
-        "plain",
         "prefetch",
         "published",
-        "publishes",
         "release",
-        "reply",
+        "reply_queue",
         "returned",
-        "shared",
         "source",
         "timeouts",
+        "tracks_deliveries",
         "transaction",
         "unacked",
         "vhost",
-        "watches",
     )
 
     def __init__(self, connection: Connection, number: int) -> None:
         self.connection = connection
         self.number = number
         self.vhost = vhost = connection.vhost
-        self.guard = vhost.guard
+        self.lock = vhost.lock
         # The hot path calls acquire and release directly: `with` costs 75 ns more (CPython 3.11).
-        self.acquire = vhost.guard.acquire
-        self.release = vhost.guard.release
+        self.acquire = vhost.lock.acquire
+        self.release = vhost.lock.release
         self.exchanges = vhost.exchanges
-        self.gate = vhost.gate
+        self.flow_control = vhost.flow_control
         self.journal = vhost.journal
         self.max_message_size = vhost.profile.max_message_size
         self.closed = False
-        self.confirms = False
+        self.confirm_mode = False
         """Whether the channel is in confirm mode."""
-        self.publishes = False
+        self.has_published = False
         """Whether the channel has published. The first publish takes the slow path
         and sets this.
         """
@@ -166,32 +166,32 @@ class Channel:
         """The queue that `get` last read from, cached for the next call."""
         self.gets = 0
         """The number of `get` deliveries. `get_no_ack` counts the auto-ack ones among them."""
-        self.gets_unacked = 0
+        self.get_no_ack = 0
         self.had_consumers = False, False
         """Whether the channel ever had a manual-ack consumer, and an auto-ack consumer."""
         self.unacked: dict[int, Entry] = {}
         """Unacked entries by delivery tag, in ascending order."""
-        self._beginning = 0
+        self._first_tag_at_rebuild = 0
         """The lowest tag in `unacked` when the dict was last rebuilt."""
-        self._passed = 0
+        self._skipped_slots = 0
         """Empty dict slots skipped by searches since then; see `_compact_unacked`."""
         self.consumers: dict[str, Consumer] = {}
         self.prefetch = 0
         """The prefetch count for new consumers. 0 means unlimited."""
-        self.shared = SharedLimit()
-        self.reply: ReplyQueue | None = None
+        self.global_prefetch = GlobalPrefetch()
+        self.reply_queue: ReplyQueue | None = None
         """The channel's direct reply-to address, if it has one."""
         self.timeouts = AckTimeouts()
-        self.watches = True
+        self.tracks_deliveries = True
         """Whether queues must call `track_delivery` for each manual-ack delivery."""
-        self.plain = True
+        self.fast_path = True
         """Whether `publish` may use the fast path. One flag replaces several separate checks."""
-        self.choose_path()
+        self.update_fast_path()
 
-    def choose_path(self) -> None:
+    def update_fast_path(self) -> None:
         """Recompute `fast_path` after a change to the state that it depends on."""
         usual = self.transaction is None and not self.connection.access.restricted
-        self.plain = usual and self.publishes and not self.closed
+        self.fast_path = usual and self.has_published and not self.closed
 
     @property
     def is_in_memory(self) -> bool:
@@ -234,7 +234,7 @@ class Channel:
                 invalid.
             AccessRefused: The name is reserved, or the user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             self.vhost.declarations.declare_exchange(
                 ExchangeDeclaration(name, type, durable, auto_delete, internal, arguments or {}),
@@ -253,7 +253,7 @@ class Channel:
             PreconditionFailed: `if_unused` is set and the exchange has bindings.
             AccessRefused: The exchange is predeclared, or the user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             self.vhost.declarations.delete_exchange(name, self.connection, if_unused)
 
@@ -287,9 +287,9 @@ class Channel:
             ResourceLocked: The queue is exclusive to another connection.
             AccessRefused: The name is reserved, or the user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
-            name = plain_name("queue name", name)
+            name = normalize_name("queue name", name)
             server_named = not name and not passive
             declaration = QueueDeclaration(
                 name,
@@ -302,17 +302,17 @@ class Channel:
             )
             if server_named:
                 prefix = parse_name_prefix(declaration, self.vhost.profile)
-                declaration.name = (prefix or GENERATED) + self.vhost.broker.unique()
+                declaration.name = (prefix or SERVER_NAMED_PREFIX) + self.vhost.broker.unique_name()
             queue = self.vhost.declarations.declare_queue(declaration, self.connection, passive)
             self.last_queue = declaration.name
             if queue is None:
                 return DeclareOk(declaration.name, 0, 1)
             consumers = len(queue.consumers)
             if queue.kind == "quorum":
-                consumers = count_consumers(queue, self.vhost.handed_out())
+                consumers = count_consumers(queue, self.vhost.unacked_entries())
             return DeclareOk(queue.name, queue.message_count, consumers)
 
-    def queue_name(self, name: str) -> str:
+    def resolve_queue_name(self, name: str) -> str:
         """Return `name`, or the queue last declared on this channel if `name` is empty."""
         if name:
             return name
@@ -337,10 +337,10 @@ class Channel:
             ResourceLocked: The queue is exclusive to another connection.
             AccessRefused: The user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             return self.vhost.declarations.delete_queue(
-                self.queue_name(name), self.connection, if_unused, if_empty
+                self.resolve_queue_name(name), self.connection, if_unused, if_empty
             )
 
     def purge_queue(self, name: str) -> int:
@@ -358,9 +358,11 @@ class Channel:
             ResourceLocked: The queue is exclusive to another connection.
             AccessRefused: The user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
-            return self.vhost.declarations.purge_queue(self.queue_name(name), self.connection)
+            return self.vhost.declarations.purge_queue(
+                self.resolve_queue_name(name), self.connection
+            )
 
     def bind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Table | None = None
@@ -380,9 +382,9 @@ class Channel:
             ResourceLocked: The queue is exclusive to another connection.
             AccessRefused: The exchange is the default exchange, or the user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
-            name = self.queue_name(queue)
+            name = self.resolve_queue_name(queue)
             key = routing_key if queue or routing_key else name
             self._bind("queue", name, exchange, key, arguments or {})
 
@@ -402,9 +404,9 @@ class Channel:
             ResourceLocked: The binding exists and the queue is exclusive to another connection.
             AccessRefused: The exchange is the default exchange, or the user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
-            name = self.queue_name(queue)
+            name = self.resolve_queue_name(queue)
             key = routing_key if queue or routing_key else name
             self.vhost.declarations.unbind(
                 "queue", name, exchange, key, arguments or {}, self.connection
@@ -426,13 +428,17 @@ class Channel:
             PreconditionFailed: The key or the arguments are invalid for the source's type.
             AccessRefused: One exchange is the default exchange, or the user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             self._bind("exchange", destination, source, routing_key, arguments or {})
 
-    def _bind(self, what: Kind, destination: str, source: str, key: str, arguments: Table) -> None:
+    def _bind(
+        self, kind: ResourceKind, destination: str, source: str, key: str, arguments: Table
+    ) -> None:
         vhost = self.vhost
-        new = vhost.declarations.binding(what, destination, source, key, arguments, self.connection)
+        new = vhost.declarations.validate_binding(
+            kind, destination, source, key, arguments, self.connection
+        )
         vhost.bind(new.source, new.destination, key, new.arguments)
 
     def unbind_exchange(
@@ -449,7 +455,7 @@ class Channel:
         Raises:
             AccessRefused: One exchange is the default exchange, or the user lacks permission.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             self.vhost.declarations.unbind(
                 "exchange", destination, source, routing_key, arguments or {}, self.connection
@@ -465,12 +471,12 @@ class Channel:
         Raises:
             PreconditionFailed: The channel is transactional.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             if self.transaction is not None:
                 raise PreconditionFailed("cannot switch from tx to confirm mode")
-            self.confirms = True
-            self.choose_path()
+            self.confirm_mode = True
+            self.update_fast_path()
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish
         self,
@@ -510,21 +516,21 @@ class Channel:
             TypeError: The body is not bytes.
         """
         if not self.acquire(False):
-            self.vhost.broker.wait_for_guard(self.guard)
+            self.vhost.broker.wait_for_lock(self.lock)
         try:
             if self.closed:
                 self.ensure_open()
             if properties.headers or not properties.checked:
-                properties = _owned(self, properties)
+                properties = _private_properties(self, properties)
             if (
-                not self.plain
-                or self.gate.on
+                not self.fast_path
+                or self.flow_control.blocked
                 or properties.inspect
                 or immediate
                 or type(body) is not bytes
                 or len(body) > self.max_message_size
             ):
-                return self._publish_by_rules(
+                return self._publish_slow_path(
                     exchange, routing_key, body, properties, mandatory, timeout, immediate
                 )
             message = new(Message)
@@ -535,16 +541,16 @@ class Channel:
             message.position = 0
             try:
                 to = self.exchanges[exchange]
-                queues = to.memo[routing_key]
+                queues = to.route_cache[routing_key]
                 to.published += 1
             except KeyError:
                 queues = self._route(message)
-            if self.confirms:
+            if self.confirm_mode:
                 return self._publish_confirmed(message, queues, mandatory)
             if len(queues) == 1:
                 queues[0].push(message)
             else:
-                self._put_into_all(message, queues, mandatory)
+                self._enqueue_or_return(message, queues, mandatory)
             return 0
         finally:
             self.release()
@@ -557,21 +563,21 @@ class Channel:
         if len(queues) == 1:
             accepted = queues[0].push(message)
         else:
-            accepted = self._put_into_all(message, queues, mandatory)
+            accepted = self._enqueue_or_return(message, queues, mandatory)
         journal = self.journal
-        if journal is not None and accepted and (message.position or _is_kept(queues)):
+        if journal is not None and accepted and (message.position or _any_stores_transient(queues)):
             first = not journal.confirms
             journal.confirms[self] = tag
             if first:
                 journal.committer.has_work()
         else:
             connection = self.connection  # `Connection.send`, inlined to save a call per message
-            connection.outbox.append(Confirmed(self, tag, False, accepted))
-            if connection.wakes:
+            connection.delivery_queue.append(Confirmed(self, tag, False, accepted))
+            if connection.needs_wakeup:
                 connection.wake()
         return tag
 
-    def _publish_by_rules(  # noqa: PLR0913 -- the parameters of publish
+    def _publish_slow_path(  # noqa: PLR0913 -- the parameters of publish
         self,
         exchange: str,
         routing_key: str,
@@ -582,17 +588,17 @@ class Channel:
         immediate: bool,
     ) -> int:
         self.ensure_open()
-        if self.gate.on:
-            self.gate.wait(timeout, lambda: self.closed)
+        if self.flow_control.blocked:
+            self.flow_control.wait(timeout, lambda: self.closed)
             self.ensure_open()  # waiting releases the lock
         if not isinstance(body, bytes | bytearray | memoryview):
             raise TypeError(f"body must be bytes, not {type(body).__name__}")
         if immediate:
             raise NotImplementedByBroker("immediate=true")
-        message = checked_message(self, exchange, routing_key, properties, bytes(body))
-        if not self.publishes:
-            self.publishes = True
-            self.choose_path()
+        message = validate_publish(self, exchange, routing_key, properties, bytes(body))
+        if not self.has_published:
+            self.has_published = True
+            self.update_fast_path()
         self.exchanges[exchange].published += 1
         if self.journal is not None:
             encoded_once(message.properties)
@@ -600,16 +606,16 @@ class Channel:
             self.transaction.publish(message, mandatory)
             return 0
         queues = self.vhost.router.route(self.exchanges[exchange], message)
-        return self.put(message, queues, mandatory)
+        return self.enqueue(message, queues, mandatory)
 
-    def put(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
+    def enqueue(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
         """Enqueue a validated, routed message. Returns the sequence number, like `publish`."""
-        if self.confirms:
+        if self.confirm_mode:
             return self._publish_confirmed(message, queues, mandatory)
-        self._put_into_all(message, queues, mandatory)
+        self._enqueue_or_return(message, queues, mandatory)
         return 0
 
-    def _put_into_all(
+    def _enqueue_or_return(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> bool:
         """Push a message to all queues, or return or drop it if it is unroutable.
@@ -618,7 +624,7 @@ class Channel:
         """
         exchange = self.exchanges.get(message.exchange)  # may be deleted before a commit
         if exchange is not None:
-            exchange.spread += len(queues) - 1
+            exchange.extra_copies += len(queues) - 1
         if not queues and queues is not HELD:
             if mandatory and not counts_as_routed(message, self.vhost):
                 self.returned += 1
@@ -637,7 +643,7 @@ class Channel:
         exchange.published += 1
         return self.vhost.router.route(exchange, message)
 
-    def answer(self, tag: int, ok: bool) -> None:
+    def on_written(self, tag: int, ok: bool) -> None:
         """Confirm all messages up to `tag` after a disk write, or nack them if the write failed."""
         if not self.closed:
             self.connection.send(Confirmed(self, tag, True, ok))
@@ -652,13 +658,13 @@ class Channel:
         Raises:
             PreconditionFailed: The channel is in confirm mode.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
-            if self.confirms:
+            if self.confirm_mode:
                 raise PreconditionFailed("cannot switch from confirm to tx mode")
             if self.transaction is None:
                 self.transaction = Transaction(self.vhost)
-            self.choose_path()
+            self.update_fast_path()
 
     def tx_commit(self) -> None:
         """Commit the current transaction and start a new one (`tx.commit`).
@@ -676,26 +682,26 @@ class Channel:
                 written later.
         """
         commit = self.begin_commit()
-        commits = self.vhost.broker.commits
-        self.connection.finish(lambda: not commit.done and commits.go_on())
-        with self.guard:
+        commits = self.vhost.broker.atomic_jobs
+        self.connection.run_to_completion(lambda: not commit.done and commits.step())
+        with self.lock:
             while not commit.done:  # this connection cannot wait, so finish under the lock
-                commits.go_on()
+                commits.step()
         if self.journal is not None:
             self.journal.committer.wait()
         if commit.error is not None:
             raise commit.error
 
-    def begin_commit(self, answers: bool = False) -> Commit:
+    def begin_commit(self, send_event: bool = False) -> Commit:
         """Start committing the current transaction without waiting for the result.
 
         With `send_event`, a `Committed` event reports the result. Raises `PreconditionFailed` if
         the channel is not transactional.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
-            commit = Commit(self, self.begin_transaction(), answers)
-            self.vhost.broker.commits.add(commit)
+            commit = Commit(self, self.begin_transaction(), send_event)
+            self.vhost.broker.atomic_jobs.add(commit)
             return commit
 
     def tx_rollback(self) -> None:
@@ -706,10 +712,10 @@ class Channel:
         Raises:
             PreconditionFailed: The channel is not transactional.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             settled = self.begin_transaction().settled
-            self._take_back(settled)
+            self._restore_unacked(settled)
             for settlement in settled:
                 for entry in settlement.entries:
                     self._watch_timeouts(entry)
@@ -730,14 +736,16 @@ class Channel:
     ) -> bool:
         """Publish a batch of a transaction's messages. Returns False if a queue rejected one."""
         accepted = True
-        for message, way in published:
-            queues = transaction.queues_of(message, way)
-            for holder in transaction.holders_of(message, way) if way.holders else ():
+        for message, destinations in published:
+            queues = transaction.queues_of(message, destinations)
+            for holder in (
+                transaction.holders_of(message, destinations) if destinations.holders else ()
+            ):
                 holder.hold(message)
-            accepted = self._put_into_all(message, queues, way.mandatory) and accepted
+            accepted = self._enqueue_or_return(message, queues, destinations.mandatory) and accepted
         return accepted
 
-    def _take_back(self, settlements: list[Settlement]) -> None:
+    def _restore_unacked(self, settlements: list[Settlement]) -> None:
         for settlement in settlements:
             for entry in settlement.entries:
                 self.unacked[entry.tag] = entry
@@ -784,17 +792,17 @@ class Channel:
                 count is set.
             NotImplementedByBroker: The queue type does not support auto-ack or a global prefetch.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             if tag and tag in self.consumers:
                 raise NotAllowed(f"attempt to reuse consumer tag '{tag}'")
             try:
                 encode_table(arguments or {})
             except (TypeError, ValueError) as error:
-                _cannot_be_carried(self, error)
+                _raise_or_warn_unencodable(self, error)
             reply = self._new_reply_queue(no_ack) if queue == PSEUDO_QUEUE else None
-            source, vhost = reply or self._readable(queue), self.vhost
-            tag = tag or f"amq.ctag-{vhost.broker.unique()}"
+            source, vhost = reply or self._readable_queue(queue), self.vhost
+            tag = tag or f"amq.ctag-{vhost.broker.unique_name()}"
             given = None if reply else arguments  # RabbitMQ ignores a reply consumer's arguments
             settings = parse_consumer(given, source.name, vhost.name, source.kind, vhost.profile)
             consumer = Consumer(
@@ -811,34 +819,34 @@ class Channel:
             )
             check_consumer(consumer)
             if reply is not None:
-                self.reply = vhost.replies[reply.name] = reply
+                self.reply_queue = vhost.replies[reply.name] = reply
             self._subscribe(consumer)
         if source.message_count and consumer in source.waiting:
-            self.connection.finish(source.go_on)
+            self.connection.run_to_completion(source.run_deferred)
         return tag
 
     def _new_reply_queue(self, no_ack: bool) -> ReplyQueue:
         if not no_ack:
             raise PreconditionFailed("reply consumer cannot acknowledge")
-        if self.reply is not None:
+        if self.reply_queue is not None:
             raise PreconditionFailed("reply consumer already set")
-        return ReplyQueue(self.vhost.broker.unique(), self.vhost)
+        return ReplyQueue(self.vhost.broker.unique_name(), self.vhost)
 
     def _subscribe(self, consumer: Consumer) -> None:
         self.consumers[consumer.tag] = consumer
-        acking, others = self.had_consumers
-        self.had_consumers = acking or not consumer.no_ack, others or consumer.no_ack
-        self.shared.place_last(consumer)
-        self.watches = True
-        self.timeouts.expect(timeout_of(consumer.queue, consumer))
+        manual_ack, auto_ack = self.had_consumers
+        self.had_consumers = manual_ack or not consumer.no_ack, auto_ack or consumer.no_ack
+        self.global_prefetch.move_to_back(consumer)
+        self.tracks_deliveries = True
+        self.timeouts.expect(ack_timeout_for(consumer.queue, consumer))
         try:
             consumer.queue.subscribe(consumer)
         except InternalError:
             del self.consumers[consumer.tag]  # the stream could not be read from disk
             raise
 
-    def _readable(self, name: str) -> BaseQueue:
-        name = self.queue_name(name)
+    def _readable_queue(self, name: str) -> BaseQueue:
+        name = self.resolve_queue_name(name)
         self.connection.access.check("read", "queue", name)
         return self.vhost.declarations.queue(name, self.connection)
 
@@ -848,13 +856,13 @@ class Channel:
         Args:
             tag: The consumer tag. An unknown tag is ignored.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             consumer = self.consumers.pop(tag, None)
             if consumer is None:
                 return
             consumer.queue.unsubscribe(consumer)
-            if self.reply is consumer.queue:
+            if self.reply_queue is consumer.queue:
                 self.drop_reply_queue()
 
     def get(self, queue: str, no_ack: bool = False) -> GetOk | None:
@@ -876,72 +884,72 @@ class Channel:
             NotImplementedByBroker: The queue is a stream.
         """
         if not self.acquire(False):
-            self.vhost.broker.wait_for_guard(self.guard)
+            self.vhost.broker.wait_for_lock(self.lock)
         try:
             source = self.source
             if source is None or source.name != queue or source.deleted:
                 source = self._choose_source(queue)
             if source.settings.expires is not None:
                 source.touch()
-            if not source.expiring or not source.is_late:
+            if not source.expiring or not source.head_may_be_expired:
                 return self._take(source, no_ack)
         finally:
             self.release()
-        self.connection.finish(source.expire_head)
-        with self.guard:
+        self.connection.run_to_completion(source.expire_head)
+        with self.lock:
             self.ensure_open()
             return self._take(source, no_ack)
 
     def _choose_source(self, name: str) -> BaseQueue:
         self.ensure_open()
-        source = self._readable(name)
+        source = self._readable_queue(name)
         check_get(source)
         self.source = source
-        self.watches = True  # this queue may have a shorter ack timeout
+        self.tracks_deliveries = True  # this queue may have a shorter ack timeout
         return source
 
     def _take(self, source: BaseQueue, no_ack: bool) -> GetOk | None:
         entry = source.get()
         if entry is None:
-            source.gets_in_vain += 1
+            source.get_empty += 1
             return None
         source.gets += 1
         self.gets += 1
         self.last_tag = entry.tag = tag = self.last_tag + 1
         entry.consumer = None
         if no_ack:
-            source.gets_unacked += 1
-            self.gets_unacked += 1
+            source.get_no_ack += 1
+            self.get_no_ack += 1
             source.settle(entry)
         else:
-            if source.ledger is not None:
-                source.ledger.handed(entry)
+            if source.listener is not None:
+                source.listener.on_deliver(entry)
             self.unacked[tag] = entry
-            source.handed += 1
-            if self.watches:
-                self.delivered(entry)
-        behind = source.count_behind(entry)
+            source.delivered_manual_ack += 1
+            if self.tracks_deliveries:
+                self.track_delivery(entry)
+        remaining = source.count_after_get(entry)
         if source.expiring:
             source.expire_head()
             # With manual ack, a quorum queue reports the count from before it expired its head.
             if no_ack or source.kind == "classic":
-                behind = source.count_behind(entry)
-        return GetOk(entry, behind)
+                remaining = source.count_after_get(entry)
+        return GetOk(entry, remaining)
 
     def drop_reply_queue(self) -> None:
         """Delete the channel's direct reply-to address, if it has one."""
-        if self.reply is not None:
-            self.vhost.replies.pop(self.reply.name, None)
-            self.reply.delete()
-            self.reply = None
+        if self.reply_queue is not None:
+            self.vhost.replies.pop(self.reply_queue.name, None)
+            self.reply_queue.delete()
+            self.reply_queue = None
 
     def access_changed(self) -> None:
         """Apply changed permissions, cancelling consumers that have lost read access."""
         self.source = None
-        self.choose_path()
+        self.update_fast_path()
         for consumer in list(self.consumers.values()):
             queue = consumer.queue
-            if queue.keeps and not self.connection.access.allows("read", queue.name):
+            if queue.stores_messages and not self.connection.access.allows("read", queue.name):
                 del self.consumers[consumer.tag]
                 queue.unsubscribe(consumer)
                 self.connection.send(Cancelled(self, consumer.tag))
@@ -961,33 +969,33 @@ class Channel:
                 with `multiple`.
         """
         if multiple:
-            with self.guard:
+            with self.lock:
                 self._settle(tag, True, "ack")
-            self.finish()
+            self.wait_for_settlements()
             return
         if not self.acquire(False):
-            self.vhost.broker.wait_for_guard(self.guard)
+            self.vhost.broker.wait_for_lock(self.lock)
         try:
             if self.transaction is not None:
                 self._settle(tag, False, "ack")
                 return
             entry = self.unacked.pop(tag, None)
             if entry is None:
-                raise self._unknown(tag)
+                raise self._unknown_tag_error(tag)
             queue = entry.queue
             queue.acked += 1
-            if queue.ledger is not None:
-                queue.ledger.left(entry)
+            if queue.listener is not None:
+                queue.listener.on_remove(entry)
             consumer = entry.consumer
             if consumer is None:
                 return
             consumer.credit += 1
-            if self.shared.most is not None:
-                self._acked(consumer)
+            if self.global_prefetch.limit is not None:
+                self._ack_under_global_prefetch(consumer)
             elif consumer.paused and (
                 not self.connection.congested or consumer is queue.consumers.yielding
             ):
-                consumer.queue.pump(consumer)
+                consumer.queue.dispatch(consumer)
         finally:
             self.release()
 
@@ -1003,9 +1011,9 @@ class Channel:
             PreconditionFailed: `tag` is not an unacked delivery on this channel.
             NotImplementedByBroker: A delivery is from a stream and the profile is RabbitMQ 3.10.
         """
-        with self.guard:
+        with self.lock:
             self._settle(tag, multiple, "nack", requeue)
-        self.finish()
+        self.wait_for_settlements()
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """Reject one delivery (`basic.reject`).
@@ -1018,7 +1026,7 @@ class Channel:
             PreconditionFailed: `tag` is not an unacked delivery on this channel.
             NotImplementedByBroker: The delivery is from a stream and the profile is RabbitMQ 3.10.
         """
-        with self.guard:
+        with self.lock:
             self._settle(tag, False, "reject", requeue)
 
     def recover(self, requeue: bool = True) -> None:
@@ -1030,15 +1038,15 @@ class Channel:
         Raises:
             NotImplementedByBroker: `requeue` is false and the profile does not allow that.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             if not requeue and not self.vhost.profile.recover_without_requeue:
                 raise NotImplementedByBroker("requeue=false")
             entries = list(self.unacked.values())
             self.unacked.clear()
-            self.connection.withdraw(self)
+            self.connection.discard_pending(self)
             self.settle(Settlement(entries, "recover", requeue=True))
-        self.finish()
+        self.wait_for_settlements()
 
     def accept(self, tags: Iterable[int]) -> None:
         """Acknowledge deliveries to credit-based consumers, bypassing any transaction.
@@ -1050,7 +1058,7 @@ class Channel:
         """
         credit.settle(self, tags, "ack")
 
-    def put_back(self, tags: Iterable[int]) -> None:
+    def requeue_unseen(self, tags: Iterable[int]) -> None:
         """Requeue deliveries that never reached the application, bypassing any transaction.
 
         Tags that are not unacked are ignored.
@@ -1059,14 +1067,14 @@ class Channel:
 
     def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
         self.ensure_open()
-        tags = self._meant(tag, multiple)
+        tags = self._resolve_tags(tag, multiple)
         unacked = self.unacked
-        all_of_them = len(tags) == len(unacked)
-        entries = list(unacked.values()) if all_of_them else [unacked[each] for each in tags]
+        settles_all = len(tags) == len(unacked)
+        entries = list(unacked.values()) if settles_all else [unacked[each] for each in tags]
         if cause != "ack":
             for queue in {*map(_queue, entries)}:
                 check_reject(queue)
-        if all_of_them:
+        if settles_all:
             unacked.clear()
         else:
             for each in tags:
@@ -1077,53 +1085,57 @@ class Channel:
         else:
             self.settle(settlement)
 
-    def _meant(self, tag: int, multiple: bool) -> list[int]:
+    def _resolve_tags(self, tag: int, multiple: bool) -> list[int]:
         """Return the unacked delivery tags that `tag` and `multiple` select."""
         if not multiple:
             if tag not in self.unacked:
-                raise self._unknown(tag)
+                raise self._unknown_tag_error(tag)
             return [tag]
         if not tag:
             return list(self.unacked)
         if tag not in self.unacked:  # an error even if lower tags are unacked
-            raise self._unknown(tag)
-        meant = list(takewhile(lambda outstanding: outstanding <= tag, self.unacked))
-        self._close_up(meant[0])
-        return meant
+            raise self._unknown_tag_error(tag)
+        tags = list(takewhile(lambda outstanding: outstanding <= tag, self.unacked))
+        self._compact_unacked(tags[0])
+        return tags
 
-    def _unknown(self, tag: int) -> Exception:
+    def _unknown_tag_error(self, tag: int) -> Exception:
         self.ensure_open()
         return PreconditionFailed(f"unknown delivery tag {tag}")
 
-    def _close_up(self, first: int) -> None:
+    def _compact_unacked(self, first: int) -> None:
         """Rebuild the `unacked` dict once searches skip too many empty slots before tag `first`.
 
         A dict keeps the slots of removed keys. If 100,000 deliveries are acked one at a time with
         `multiple`, each search would otherwise skip over all earlier ones.
         """
-        self._passed += max(first - self._beginning, 0)
-        if self._passed > 1000 + 32 * len(self.unacked):
+        self._skipped_slots += max(first - self._first_tag_at_rebuild, 0)
+        if self._skipped_slots > 1000 + 32 * len(self.unacked):
             self.unacked = dict(self.unacked.items())  # dict(unacked) may copy the empty slots
-            self._beginning, self._passed = first, 0
+            self._first_tag_at_rebuild, self._skipped_slots = first, 0
 
     def settle(self, settlement: Settlement) -> None:
         """Apply a settlement, and resume the consumers that regain credit.
 
         A large settlement goes to the `SettlementBacklog`, which applies it in batches.
         """
-        if self.shared.most is not None:
-            self.shared.settled(sum(entry.consumer is not None for entry in settlement.entries))
-        much = settlement.much or len(settlement.entries) > self.vhost.most
-        if much and settlement.entries:
-            self.vhost.unsettled.add(self, settlement)
+        if self.global_prefetch.limit is not None:
+            self.global_prefetch.on_settle(
+                sum(entry.consumer is not None for entry in settlement.entries)
+            )
+        is_large = settlement.in_batches or len(settlement.entries) > self.vhost.work_batch_size
+        if is_large and settlement.entries:
+            self.vhost.settlement_backlog.add(self, settlement)
             return
-        self.carry_out(settlement)
-        if self.shared.most is not None:  # otherwise only the settling consumers regained credit
+        self.apply_settlement(settlement)
+        if (
+            self.global_prefetch.limit is not None
+        ):  # otherwise only the settling consumers regained credit
             self.resume()
 
-    def carry_out(self, settlement: Settlement) -> None:
+    def apply_settlement(self, settlement: Settlement) -> None:
         """Apply a settlement, or one batch of it, to the queues."""
-        for entries in groups(settlement):
+        for entries in group_by_consumer(settlement):
             self._settle_group(entries, settlement)
 
     def _settle_group(self, entries: list[Entry], settlement: Settlement) -> None:
@@ -1131,48 +1143,48 @@ class Channel:
         if settlement.cause == "ack":
             queue.acked += len(entries)
         else:
-            queue.came_back += len(entries)
-        able: Consumer | None = None
+            queue.settled_without_ack += len(entries)
+        resumable: Consumer | None = None
         if consumer is not None:
             # Some entries may belong to a cancelled consumer that had the same tag.
-            own = sum(entry.consumer is consumer for entry in entries)
-            able = consumer if self._has_settled(consumer, own) else None
+            own_count = sum(entry.consumer is consumer for entry in entries)
+            resumable = consumer if self._restore_credit(consumer, own_count) else None
         if settlement.requeue and not queue.deleted:
             queue.requeued += len(entries)
-            if able is not None:
-                queue.consumers.admit((able,))
+            if resumable is not None:
+                queue.consumers.resume((resumable,))
             queue.requeue(entries, settlement.cause)
             return
-        if able is not None and queue.consumers.has_kept_place(able):
-            queue.consumers.admit((able,))
-            able = None
+        if resumable is not None and queue.consumers.has_kept_turn(resumable):
+            queue.consumers.resume((resumable,))
+            resumable = None
         for entry in entries:
             if settlement.cause == "ack" or queue.deleted:
                 queue.settle(entry)
             else:
                 queue.drop(entry, "rejected")
-        if able is not None:
-            queue.pump(able)
+        if resumable is not None:
+            queue.dispatch(resumable)
 
-    def _has_settled(self, consumer: Consumer, count: int) -> bool:
+    def _restore_credit(self, consumer: Consumer, count: int) -> bool:
         """Account for `count` settled deliveries. Returns whether to resume the consumer."""
         if consumer.credited:
-            consumer.full -= count
+            consumer.max_credit -= count
         else:
             consumer.credit += count
-            if self.may_go_on(consumer):
+            if self.can_resume(consumer):
                 return True
         return consumer is consumer.queue.consumers.yielding
 
-    def finish(self) -> None:
+    def wait_for_settlements(self) -> None:
         """Work off the settlement backlog, if this connection's thread may wait.
 
         Do not call this with the lock held: that would stall all other clients.
         """
-        if self.vhost.unsettled:
-            self.connection.finish(self.vhost.unsettled.go_on)
+        if self.vhost.settlement_backlog:
+            self.connection.run_to_completion(self.vhost.settlement_backlog.step)
 
-    def handed_out(self) -> Iterator[Entry]:
+    def unacked_entries(self) -> Iterator[Entry]:
         """Iterate over unacked entries, including those settled in the open transaction."""
         settled = () if self.transaction is None else self.transaction.settled
         return chain(self.unacked.values(), *[each.entries for each in settled])
@@ -1194,69 +1206,71 @@ class Channel:
             NotImplementedByBroker: `prefetch_size` is not 0.
             ValueError: `prefetch_count` is out of range.
         """
-        with self.guard:
+        with self.lock:
             self.ensure_open()
             if prefetch_size:
                 raise NotImplementedByBroker(f"prefetch_size!=0 ({prefetch_size})")
             if not 0 <= prefetch_count <= 0xFFFF:
                 raise ValueError(f"prefetch_count must be 0 to 65535, not {prefetch_count}")
             if global_ and self.vhost.profile.global_qos:
-                self._share(prefetch_count or None)
+                self._set_global_prefetch(prefetch_count or None)
             else:
                 self.prefetch = prefetch_count
-                if self.shared.most is not None:
-                    self._share(None)
+                if self.global_prefetch.limit is not None:
+                    self._set_global_prefetch(None)
 
-    def _share(self, limit: int | None) -> None:
-        self.shared.set(limit, len(self.unacked))
-        self.watches = True
-        for queue in {consumer.queue for consumer in self.consumers.values() if consumer.shares}:
-            queue.limit_changed()
+    def _set_global_prefetch(self, limit: int | None) -> None:
+        self.global_prefetch.set(limit, len(self.unacked))
+        self.tracks_deliveries = True
+        for queue in {
+            consumer.queue for consumer in self.consumers.values() if consumer.uses_global_prefetch
+        }:
+            queue.on_global_prefetch_change()
         for consumer in self.consumers.values():
-            if not self.may_take(consumer):
+            if not self.can_deliver_to(consumer):
                 consumer.queue.consumers.pause(consumer)
         self.resume()
 
-    def may_take(self, consumer: Consumer) -> bool:
+    def can_deliver_to(self, consumer: Consumer) -> bool:
         """Return whether a consumer of this channel can receive a delivery now."""
         if self.closed or self.connection.closed:
             return False
-        if self.connection.congested and consumer.queue.keeps:
+        if self.connection.congested and consumer.queue.stores_messages:
             return False
-        if consumer in self.shared.crowd and self.shared.is_reached:
+        if consumer in self.global_prefetch.individually_paused and self.global_prefetch.is_reached:
             return False
         return consumer.credit > 0
 
-    def may_go_on(self, consumer: Consumer) -> bool:
+    def can_resume(self, consumer: Consumer) -> bool:
         """Return whether a paused or stopped consumer can receive deliveries again."""
         if consumer in consumer.queue.consumers.stopped:
-            return not self.shared.is_reached
-        return consumer.paused and self.may_take(consumer)
+            return not self.global_prefetch.is_reached
+        return consumer.paused and self.can_deliver_to(consumer)
 
-    def delivered(self, entry: Entry) -> None:
+    def track_delivery(self, entry: Entry) -> None:
         """Record a delivery for the global prefetch limit and the ack timeouts.
 
         Called only while `tracks_deliveries` is set.
         """
         consumer = entry.consumer
-        limited = self.shared.most is not None
-        if limited and consumer is not None and consumer.shares:
+        limited = self.global_prefetch.limit is not None
+        if limited and consumer is not None and consumer.uses_global_prefetch:
             # Move the consumer to the end so its queue resumes last: queues share the limit in
             # turn.
             self.consumers[consumer.tag] = self.consumers.pop(consumer.tag)
-            self.shared.delivered(consumer)
+            self.global_prefetch.on_deliver(consumer)
         self._watch_timeouts(entry)
-        self.watches = limited
+        self.tracks_deliveries = limited
 
-    def _acked(self, consumer: Consumer) -> None:
+    def _ack_under_global_prefetch(self, consumer: Consumer) -> None:
         """Account for one ack under a global prefetch limit, and resume consumers."""
-        self.shared.settled(1)
+        self.global_prefetch.on_settle(1)
         if consumer is consumer.queue.consumers.yielding:
-            consumer.queue.pump(consumer)
-        among = {consumer: None, **self.shared.crowd}
-        self.resume(sorted(among, key=_place) if len(among) > 1 else among)
+            consumer.queue.dispatch(consumer)
+        candidates = {consumer: None, **self.global_prefetch.individually_paused}
+        self.resume(sorted(candidates, key=_channel_turn) if len(candidates) > 1 else candidates)
 
-    def resume(self, among: Iterable[Consumer] | None = None) -> None:
+    def resume(self, candidates: Iterable[Consumer] | None = None) -> None:
         """Resume the paused consumers that have credit again.
 
         All consumers of a queue are resumed before the queue dispatches; otherwise the first one
@@ -1264,26 +1278,26 @@ class Channel:
         `channel_turn`. None means all consumers of the channel.
         """
         paused: dict[BaseQueue, list[Consumer]] = {}
-        for consumer in self.consumers.values() if among is None else among:
-            if consumer.paused and self.may_take(consumer):
+        for consumer in self.consumers.values() if candidates is None else candidates:
+            if consumer.paused and self.can_deliver_to(consumer):
                 paused.setdefault(consumer.queue, []).append(consumer)
         for queue, consumers in paused.items():
-            self.shared.feed(consumers[0].place)
-            queue.consumers.admit([each for each in consumers if self.may_take(each)])
-            queue.pump()
-        self.shared.feed()
+            self.global_prefetch.dispatch_starved(consumers[0].channel_turn)
+            queue.consumers.resume([each for each in consumers if self.can_deliver_to(each)])
+            queue.dispatch()
+        self.global_prefetch.dispatch_starved()
 
     # -- Ack timeouts
 
     def _watch_timeouts(self, entry: Entry) -> None:
         """Make sure that periodic ack-timeout checks cover a delivered entry."""
         timeouts, vhost = self.timeouts, self.vhost
-        timeouts.expect(timeout_of(entry.queue, entry.consumer))
+        timeouts.expect(ack_timeout_for(entry.queue, entry.consumer))
         if self.source is not None:
-            timeouts.expect(timeout_of(self.source, None))
+            timeouts.expect(ack_timeout_for(self.source, None))
         for other in () if timeouts.running else self.consumers.values():
-            timeouts.expect(timeout_of(other.queue, other))
-        shortest, timeouts.expected = timeouts.expected, None
+            timeouts.expect(ack_timeout_for(other.queue, other))
+        shortest, timeouts.shortest_expected = timeouts.shortest_expected, None
         if shortest is not None:
             timeouts.watch(vhost.timers, vhost.now(), self.last_tag, shortest, self._check_timeouts)
 
@@ -1291,21 +1305,21 @@ class Channel:
         first = next(iter(self.unacked), None)
         if first is None:
             self.timeouts.stop()
-            self.watches = True
+            self.tracks_deliveries = True
             return
-        self.timeouts.pass_over(now)
-        overdue = self.timeouts.overdue(
-            now, self.unacked, lambda entry: timeout_of(entry.queue, entry.consumer)
+        self.timeouts.discount_suspension(now)
+        overdue = self.timeouts.find_overdue(
+            now, self.unacked, lambda entry: ack_timeout_for(entry.queue, entry.consumer)
         )
         if overdue is None:
-            self.timeouts.note(now, self.last_tag, first)
+            self.timeouts.add_sample(now, self.last_tag, first)
             return
         entry, timeout = overdue
         if self.vhost.profile.consumer_timeout_cancels and entry.consumer is not None:
             self._cancel_overdue(entry.consumer)
-            self.timeouts.note(now, self.last_tag, first)
+            self.timeouts.add_sample(now, self.last_tag, first)
             return
-        self.end(
+        self.close_with_error(
             PreconditionFailed(
                 f"delivery acknowledgement on channel {self.number} timed out. "
                 f"Timeout value used: {timeout} ms. This timeout value can be configured, see "
@@ -1316,7 +1330,7 @@ class Channel:
     def _cancel_overdue(self, consumer: Consumer) -> None:
         tags = [tag for tag, entry in self.unacked.items() if entry.consumer is consumer]
         entries = [self.unacked.pop(tag) for tag in tags]
-        self.connection.withdraw(self, consumer)
+        self.connection.discard_pending(self, consumer)
         self.consumers.pop(consumer.tag, None)
         consumer.queue.unsubscribe(consumer)
         self.connection.send(Cancelled(self, consumer.tag))
@@ -1324,7 +1338,7 @@ class Channel:
 
     # -- Closing
 
-    def end(self, error: AMQPError) -> None:
+    def close_with_error(self, error: AMQPError) -> None:
         """Close the channel from the broker's side and report `error` to the client."""
         self.close()
         self.connection.send(ChannelClosed(self, error))
@@ -1334,67 +1348,67 @@ class Channel:
 
         Unacked messages are requeued. Closing a closed channel does nothing.
         """
-        if self.vhost.broker.elsewhere:
+        if self.vhost.broker.inherited_by_fork:
             self.closed = True
             return
-        with self.guard:
+        with self.lock:
             if not self.closed:
-                left = self.leave()
-                self.connection.withdraw(self)
-                self.give_back(left)
+                queues = self.begin_close()
+                self.connection.discard_pending(self)
+                self.finish_close(queues)
                 self.connection.channels.remove(self)
-        self.finish()
+        self.wait_for_settlements()
 
-    def leave(self) -> list[BaseQueue]:
+    def begin_close(self) -> list[BaseQueue]:
         """Run the first phase of closing: mark the channel closed and detach its consumers.
 
         Returns the queues that the channel consumed from, where other consumers may now be served.
         """
         self.closed = True
         self.source = None
-        self.choose_path()
+        self.update_fast_path()
         self.timeouts.stop()
-        self.vhost.gone.update(answers(self))
+        self.vhost.deleted_counts.update(publish_outcomes(self))
         self.vhost.broker.churn.channel_closed += 1
-        left: list[BaseQueue] = []
+        queues: list[BaseQueue] = []
         for consumer in list(self.consumers.values()):
             del self.consumers[consumer.tag]
-            consumer.queue.lose(consumer)
-            left.append(consumer.queue)
+            consumer.queue.detach_consumer(consumer)
+            queues.append(consumer.queue)
         self.drop_reply_queue()
-        if self.gate.on:
-            self.gate.interrupt()  # a thread may be blocked publishing on this channel
-        return left
+        if self.flow_control.blocked:
+            self.flow_control.interrupt()  # a thread may be blocked publishing on this channel
+        return queues
 
-    def give_back(self, left: list[BaseQueue], much: bool = False) -> None:
+    def finish_close(self, queues: list[BaseQueue], in_batches: bool = False) -> None:
         """Run the second phase of closing: requeue unacked messages for the remaining consumers.
 
         `queues` is the result of `begin_close`. For `in_batches`, see `Settlement`.
         """
         if self.transaction is not None:
-            self._take_back(self.transaction.settled)
+            self._restore_unacked(self.transaction.settled)
             self.transaction = None
         entries = list(self.unacked.values())
         self.unacked.clear()
-        self.settle(Settlement(entries, "lost", requeue=True, much=much))
-        for queue in left:
+        self.settle(Settlement(entries, "lost", requeue=True, in_batches=in_batches))
+        for queue in queues:
             if not queue.deleted:
-                queue.pump()
+                queue.dispatch()
 
     def _check(self) -> None:
         assert list(self.unacked) == sorted(self.unacked), "tags out of order"
-        assert self.plain <= (not self.closed), "a closed channel on the fast path"
+        assert self.fast_path <= (not self.closed), "a closed channel on the fast path"
 
 
-def _is_kept(queues: tuple[BaseQueue, ...]) -> bool:
+def _any_stores_transient(queues: tuple[BaseQueue, ...]) -> bool:
     """Return whether any of the queues also writes transient messages to disk."""
-    return any(queue.place is not None and queue.place.keeps_all for queue in queues)
+    return any(queue.store is not None and queue.store.keeps_all for queue in queues)
 
 
 # -- Publish validation, in the order of RabbitMQ's `rabbit_channel`
 
 
-def _owned(channel: Channel, properties: Properties) -> Properties:
+def _private_properties(channel: Channel, properties: Properties) -> Properties:
     """Validate properties, and return a version that the publisher can no longer modify.
 
     The headers are copied if the publisher may still hold a reference to them.
@@ -1404,9 +1418,9 @@ def _owned(channel: Channel, properties: Properties) -> Properties:
         if is_logged:
             encoded_once(properties)
         if properties.reused and headers:
-            own = properties.with_headers(copy_table(headers))
-            own.encoded, own.packed = properties.encoded, properties.packed
-            return own
+            copy = properties.with_headers(copy_table(headers))
+            copy.encoded, copy.packed = properties.encoded, properties.packed
+            return copy
         properties.checked = False  # consumers can now modify the headers
         return properties
     if not is_logged and properties.is_plain():
@@ -1419,7 +1433,7 @@ def _owned(channel: Channel, properties: Properties) -> Properties:
     except (TypeError, ValueError) as error:
         if not isinstance(headers or {}, Mapping):
             raise
-        _cannot_be_carried(channel, error)
+        _raise_or_warn_unencodable(channel, error)
         return properties.with_headers(headers and dict(headers))
     if headers:
         properties = properties.with_headers(copy_table(headers))
@@ -1430,7 +1444,7 @@ def _owned(channel: Channel, properties: Properties) -> Properties:
     return properties
 
 
-def _cannot_be_carried(channel: Channel, error: Exception) -> None:
+def _raise_or_warn_unencodable(channel: Channel, error: Exception) -> None:
     """Raise an encoding error, or only warn if the value never reaches a socket or the disk."""
     if not channel.is_in_memory:
         raise error
@@ -1440,7 +1454,7 @@ def _cannot_be_carried(channel: Channel, error: Exception) -> None:
     )
 
 
-def checked_message(
+def validate_publish(
     channel: Channel, exchange: str, routing_key: str, properties: Properties, body: bytes
 ) -> Message:
     """Validate a publish and return its message. Raises `AMQPError` if it is not allowed."""
@@ -1452,18 +1466,18 @@ def checked_message(
     if profile.sender_checked_first:
         _check_topic(channel, exchange, routing_key)
     if properties.reply_to == PSEUDO_QUEUE:
-        if channel.reply is None:
+        if channel.reply_queue is None:
             raise PreconditionFailed("fast reply consumer does not exist")
-        properties = properties.replace(reply_to=channel.reply.name)
+        properties = properties.replace(reply_to=channel.reply_queue.name)
     if profile.sender_checked_first:
         _check_user(channel, properties)
-    message = inspected(exchange, routing_key, properties, body)
+    message = build_message(exchange, routing_key, properties, body)
     if not profile.sender_checked_first:
-        _check_topic(channel, exchange, routing_key, message.copies)
+        _check_topic(channel, exchange, routing_key, message.extra_keys)
         _check_user(channel, properties)
     mode = properties.delivery_mode
     if mode not in USUAL_MODES and not profile.delivery_mode_above_2:
-        raise noted(
+        raise with_profile_hint(
             PreconditionFailed(f"invalid message: {{delivery_mode_unknown,{mode}}}"),
             lambda other: other.delivery_mode_above_2,
         )
@@ -1479,7 +1493,7 @@ def _check_topic(channel: Channel, exchange: str, key: str, copies: tuple[str, .
 
 def _check_user(channel: Channel, properties: Properties) -> None:
     connection, user = channel.connection, properties.user_id
-    if user not in {None, connection.user} and not connection.impersonates:
+    if user not in {None, connection.user} and not connection.may_impersonate:
         raise PreconditionFailed(
             f"user_id property set to '{user}' but authenticated user was '{connection.user}'"
         )

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from .settlement import Settlement
     from .transaction import Transaction
 
-RECORD = 100
+RECORD_OVERHEAD = 100
 """Approximate size of a message's journal record without the body, in bytes."""
 
 
@@ -33,34 +33,34 @@ class Committed:
     """The error, or None if the commit succeeded."""
 
 
-class Work:
+class AtomicJob:
     """A job that runs in steps, and whose changes are persisted all together or not at all."""
 
-    def __init__(self, pieces: Iterator[object]) -> None:
+    def __init__(self, steps: Iterator[object]) -> None:
         """Create a job that advances the iterator `steps` once per step."""
         self.done = False
         self.error: Exception | None = None
         """The exception that ended the job early, if any."""
-        self._pieces = pieces
+        self._steps = steps
 
-    def go_on(self) -> bool:
+    def step(self) -> bool:
         """Run the next step. Returns whether more steps may follow."""
         try:
-            return next(self._pieces, self) is not self
+            return next(self._steps, self) is not self
         except Exception as error:  # noqa: BLE001 -- reported to the job's owner
             self.error = error
             return False
 
-    def end(self) -> None:
+    def complete(self) -> None:
         """Mark the job as finished, whether it succeeded or failed."""
         self.done = True
 
-    def handed_out(self) -> Iterator[Entry]:
+    def unacked_entries(self) -> Iterator[Entry]:
         """Iterate over the deliveries that the job has yet to settle."""
         return iter(())
 
 
-class Commits:
+class AtomicJobs:
     """A broker's transaction commits and imports in progress. Not thread-safe.
 
     The journal must not write a batch while a job is pending, so it first calls `step` until all
@@ -68,101 +68,103 @@ class Commits:
     """
 
     def __init__(self, timers: Timers, now: Callable[[], int]) -> None:
-        self.begun: deque[Work] = deque()
+        self.pending: deque[AtomicJob] = deque()
         self._now = now
         self._timer = timers.new(self._run)
 
-    def add(self, work: Work) -> None:
+    def add(self, job: AtomicJob) -> None:
         """Queue a job, and run its first step now unless another job is pending."""
-        self.begun.append(work)
-        if len(self.begun) > 1 or self.go_on():
+        self.pending.append(job)
+        if len(self.pending) > 1 or self.step():
             self._timer.set(self._now())
 
     def _run(self, now: int) -> None:
-        if self.go_on():
+        if self.step():
             self._timer.set(now)
 
-    def go_on(self) -> bool:
+    def step(self) -> bool:
         """Run the next step of the oldest job. Returns whether any job is still pending."""
-        if self.begun and not self.begun[0].go_on():
-            self.begun.popleft().end()
-        return bool(self.begun)
+        if self.pending and not self.pending[0].step():
+            self.pending.popleft().complete()
+        return bool(self.pending)
 
 
-class Commit(Work):
+class Commit(AtomicJob):
     """The commit of one transaction: publishes its messages, then applies its settlements."""
 
-    def __init__(self, channel: Channel, transaction: Transaction, answers: bool) -> None:
+    def __init__(self, channel: Channel, transaction: Transaction, send_event: bool) -> None:
         """Create a commit. With `send_event`, the client receives `Committed` when it is done."""
-        super().__init__(self._carry_out())
+        super().__init__(self._run_steps())
         self.channel = channel
         self._transaction = transaction
         self._settled: deque[Settlement] = deque(transaction.settled)
-        self._at = 0
+        self._published_count = 0
         """The number of messages published so far."""
-        self._answers = answers
+        self._send_event = send_event
 
-    def _carry_out(self) -> Iterator[None]:
-        while self._publish() or self._settle():
+    def _run_steps(self) -> Iterator[None]:
+        while self._publish_batch() or self._settle_batch():
             yield
 
-    def _publish(self) -> bool:
-        published, most = self._transaction.published, self.channel.vhost.most
-        if self._at == len(published):
+    def _publish_batch(self) -> bool:
+        published, batch_size = self._transaction.published, self.channel.vhost.work_batch_size
+        if self._published_count == len(published):
             return False
-        part = published[self._at : self._at + most]
-        self._at += len(part)
-        self._make_room([message for message, _ in part])
+        batch = published[self._published_count : self._published_count + batch_size]
+        self._published_count += len(batch)
+        self._raise_journal_allowance([message for message, _ in batch])
         with self.channel.vhost.broker.publish_batch:
-            if not self.channel.publish_all(self._transaction, part):
+            if not self.channel.publish_all(self._transaction, batch):
                 self.error = PreconditionFailed("partial tx completion")
-        return self._at < len(published)
+        return self._published_count < len(published)
 
-    def _settle(self) -> bool:
+    def _settle_batch(self) -> bool:
         if not self._transaction.settled:
             return False
-        unsettled, left = self.channel.vhost.unsettled, self.channel.vhost.most
-        while self._settled and left > 0 and not unsettled:
+        backlog, budget = self.channel.vhost.settlement_backlog, self.channel.vhost.work_batch_size
+        while self._settled and budget > 0 and not backlog:
             settlement = self._settled.popleft()
-            left -= len(settlement.entries)
-            self._make_room([entry.message for entry in settlement.entries])
+            budget -= len(settlement.entries)
+            self._raise_journal_allowance([entry.message for entry in settlement.entries])
             self.channel.settle(settlement)
-        return unsettled.go_on() or bool(self._settled)
+        return backlog.step() or bool(self._settled)
 
-    def _make_room(self, messages: list[Message]) -> None:
+    def _raise_journal_allowance(self, messages: list[Message]) -> None:
         """Raise the journal's write allowance, so that a large commit blocks no other publisher."""
         if self.channel.journal is not None:
-            self.channel.journal.room += sum([len(each.body) + RECORD for each in messages])
+            self.channel.journal.room += sum(
+                [len(each.body) + RECORD_OVERHEAD for each in messages]
+            )
 
-    def handed_out(self) -> Iterator[Entry]:
+    def unacked_entries(self) -> Iterator[Entry]:
         """Iterate over the deliveries that the commit has yet to settle."""
         for settlement in self._settled:
             yield from settlement.entries
 
-    def end(self) -> None:
+    def complete(self) -> None:
         """Mark the commit as done, and arrange for any `Committed` event to follow the
         disk write.
         """
         self.done = True
-        if not self._answers:
+        if not self._send_event:
             return
         journal = self.channel.journal
         if journal is None or not journal.has_work:
-            self.answer(0, ok=True)
+            self.on_written(0, ok=True)
         elif journal.committer.failed:
-            self.answer(0, ok=False)
+            self.on_written(0, ok=False)
         else:
             journal.confirms[self] = 0
             journal.committer.has_work()
 
-    def answer(self, _: int, ok: bool) -> None:
+    def on_written(self, _: int, ok: bool) -> None:
         """Send the `Committed` event after the disk write.
 
         If the write failed (`ok` is false), the transaction may or may not be persisted later.
         """
         error = self.error if ok else InternalError("the transaction could not be written to disk")
         if error is not None and not isinstance(error, AMQPError):
-            self.channel.vhost.broker.failed("committing a transaction", error)
+            self.channel.vhost.broker.on_error("committing a transaction", error)
             error = InternalError("internal broker error; see the broker's log for details")
         if not self.channel.closed:
             event: Any = Committed(self.channel, error)  # only requested with `send_event`

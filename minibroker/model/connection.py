@@ -16,8 +16,8 @@ from ..errors import AMQPError, ConnectionForced
 from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from .access import UNRESTRICTED, Access
 from .channel import Channel
-from .guard import Guard
 from .limits import check_channel_limits
+from .locks import BrokerLock
 from .queues import BaseQueue, Consumer, Entry
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class Connection:
         vhost: VHost,
         user: str = "guest",
         access: Access = UNRESTRICTED,
-        served: ServerConnection | None = None,
+        server_connection: ServerConnection | None = None,
     ) -> None:
         self.vhost = vhost
         self.user = user
@@ -50,61 +50,61 @@ class Connection:
         self.name = ""
         """The connection's name in logs and reports."""
         vhost.broker.churn.connection_created += 1
-        self.number = next(vhost.broker.numbers)
+        self.number = next(vhost.broker.connection_numbers)
         self.address = f"in process {self.number}"
         """The name shown in the management interfaces: for TCP, both socket addresses."""
-        self.since = vhost.now()
+        self.opened_at = vhost.now()
         """When the connection was opened, in milliseconds since the epoch."""
         self.listed = True
         """Whether the management interfaces list the connection. Their own connections
         are hidden.
         """
-        self.served = served
+        self.server_connection = server_connection
         """The server's state for this client, or None for an in-process connection."""
-        self.impersonates = False
+        self.may_impersonate = False
         """Whether the user may publish with another user's `user_id`."""
-        self.outbox: deque[Entry | Event] = deque()
+        self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
-        self.wakes = served is not None
+        self.needs_wakeup = server_connection is not None
         """Whether to wake the owner when an item is added to the delivery queue."""
         self.channels: list[Channel] = []
-        self.opened = 0
+        self.channels_opened = 0
         """The total number of channels opened so far."""
-        self.exclusive: dict[str, BaseQueue] = {}
+        self.exclusive_queues: dict[str, BaseQueue] = {}
         """The exclusive queues, which are deleted when the connection closes."""
         self.closed = False
         self.error: AMQPError | None = None
         """The reason, if the broker closed the connection."""
-        self.room: int | None = None
+        self.send_budget: int | None = None
         """Bytes that may still be added to the delivery queue before consumers are paused. None
         means unlimited. The owner renews the budget with `refill_send_budget`.
         """
         self.congested = False
         """Whether consumers are paused because the send budget is used up."""
-        self._ending = False
+        self._closing = False
 
-    def congest(self) -> None:
+    def pause_consumers(self) -> None:
         """Pause the connection's consumers because its delivery queue is full."""
         self.congested = True
         for channel in self.channels:
             for consumer in channel.consumers.values():
-                if consumer.queue.keeps:
+                if consumer.queue.stores_messages:
                     consumer.queue.consumers.pause(consumer)
 
-    def relieve(self, room: int) -> None:
+    def refill_send_budget(self, send_budget: int) -> None:
         """Set a new send budget in bytes and resume consumers, after the queue was drained."""
-        self.room = room
-        if self.congested and not self._ending:
+        self.send_budget = send_budget
+        if self.congested and not self._closing:
             self.congested = False
             for channel in list(self.channels):
                 channel.resume()
 
     def stop_deliveries(self) -> None:
         """Pause the consumers permanently; see `BrokerModel.stop_deliveries`. Requires the lock."""
-        self._ending = True
-        self.congest()
+        self._closing = True
+        self.pause_consumers()
 
-    def ended_by(self) -> AMQPError:
+    def close_reason(self) -> AMQPError:
         """Return the error with which the broker closed the connection."""
         return self.error or ConnectionForced("the connection was closed by the broker")
 
@@ -121,20 +121,20 @@ class Connection:
             ConnectionForced: The connection is closed.
             NotAllowed: The user's channel limit is reached.
         """
-        with self.vhost.guard:
+        with self.vhost.lock:
             if self.closed:
                 raise ConnectionForced("the connection is closed")
             check_channel_limits(self.vhost.broker, self.user)
-            self.opened += 1
-            channel = self.channel_type(self, self.opened if number is None else number)
+            self.channels_opened += 1
+            channel = self.channel_type(self, self.channels_opened if number is None else number)
             self.channels.append(channel)
             self.vhost.broker.churn.channel_created += 1
             return channel
 
     def send(self, event: Event) -> None:
         """Append an event to the delivery queue."""
-        self.outbox.append(event)
-        if self.wakes:
+        self.delivery_queue.append(event)
+        if self.needs_wakeup:
             self.wake()
 
     def wake(self) -> None:
@@ -142,30 +142,30 @@ class Connection:
         try:
             self._wake_owner()
         except Exception as error:  # noqa: BLE001 -- reported below
-            self.vhost.broker.failed(f"waking the client of {self.name or 'a connection'}", error)
+            self.vhost.broker.on_error(f"waking the client of {self.name or 'a connection'}", error)
 
     def _wake_owner(self) -> None:
         """Wake the server once. It sets `needs_wakeup` again after draining the delivery queue."""
-        self.wakes = False
-        if self.served is not None:
-            self.served.outlet.woken()
+        self.needs_wakeup = False
+        if self.server_connection is not None:
+            self.server_connection.outlet.woken()
 
-    def withdraw(self, channel: Channel, only: Consumer | None = None) -> None:
+    def discard_pending(self, channel: Channel, only: Consumer | None = None) -> None:
         """Remove a channel's pending manual-ack deliveries from the delivery queue.
 
         If `only` is given, remove only that consumer's deliveries.
         """
         if channel.had_consumers[0]:  # otherwise there are none, so skip the scan
-            self._take_out(
+            self._remove_pending(
                 lambda each: each.channel is channel and not each.no_ack and only in {None, each}
             )
 
-    def take_back(self, channel: Channel, tag: str) -> list[Entry]:
+    def take_pending(self, channel: Channel, tag: str) -> list[Entry]:
         """Remove a consumer's pending deliveries from the delivery queue and return them in order.
 
         The caller must settle or requeue them.
         """
-        return self._take_out(lambda each: each.channel is channel and each.tag == tag)
+        return self._remove_pending(lambda each: each.channel is channel and each.tag == tag)
 
     def take_all(self) -> list[Entry | Event]:
         """Empty the delivery queue and return its items in order. Requires the lock.
@@ -175,20 +175,20 @@ class Connection:
         """
         items: list[Entry | Event] = []
         with suppress(IndexError):
-            items.extend(iter(self.outbox.pop, None))
+            items.extend(iter(self.delivery_queue.pop, None))
         items.reverse()
         return items
 
-    def _take_out(self, is_meant: Callable[[Consumer], bool]) -> list[Entry]:
+    def _remove_pending(self, predicate: Callable[[Consumer], bool]) -> list[Entry]:
         """Remove and return the pending deliveries of consumers that match `predicate`."""
         items = self.take_all()
         entries = [item for item in items if isinstance(item, Entry)]
         consumers = {*map(_consumer, entries)} - {None}
-        meant = {consumer for consumer in consumers if is_meant(consumer)}
-        taken = [entry for entry in entries if entry.consumer in meant]
+        selected = {consumer for consumer in consumers if predicate(consumer)}
+        taken = [entry for entry in entries if entry.consumer in selected]
         if len(taken) < len(items):
-            gone = {*map(id, taken)}
-            self.outbox.extend([item for item in items if id(item) not in gone])
+            taken_ids = {*map(id, taken)}
+            self.delivery_queue.extend([item for item in items if id(item) not in taken_ids])
         return taken
 
     def close(self, error: AMQPError | None = None) -> None:
@@ -200,44 +200,44 @@ class Connection:
         Args:
             error: The reason to report to the client, if the broker initiates the close.
         """
-        if self.vhost.broker.elsewhere:
+        if self.vhost.broker.inherited_by_fork:
             self.closed = True
             return
-        with self.vhost.guard:
+        with self.vhost.lock:
             if self.closed:
                 return
             self.closed = True
             self.error = error
             channels, self.channels = self.channels, []
-            left = [channel.leave() for channel in channels]
-            much = sum(len(each.unacked) for each in channels) > self.vhost.most
-            for channel, queues in zip(channels, left, strict=True):
-                channel.give_back(queues, much)
-            for queue in list(self.exclusive.values()):
+            consumed_queues = [channel.begin_close() for channel in channels]
+            in_batches = sum(len(each.unacked) for each in channels) > self.vhost.work_batch_size
+            for channel, queues in zip(channels, consumed_queues, strict=True):
+                channel.finish_close(queues, in_batches)
+            for queue in list(self.exclusive_queues.values()):
                 self.vhost.remove_queue(queue)
             self.vhost.connections.discard(self)
             self.vhost.broker.churn.connection_closed += 1
-            if self.wakes:
+            if self.needs_wakeup:
                 self.wake()
-        self._take_out(lambda consumer: not consumer.no_ack)  # slow, so done outside the lock
+        self._remove_pending(lambda consumer: not consumer.no_ack)  # slow, so done outside the lock
 
-    def finish(self, go_on: Callable[[], bool]) -> None:
+    def run_to_completion(self, step: Callable[[], bool]) -> None:
         """Call `step` until it returns False, letting other threads run between the calls.
 
         Only subclasses whose thread may wait implement this. The base class does nothing, and
         timers finish the work.
         """
 
-    def leave_to_parent(self, guard: Guard) -> None:
+    def disable_after_fork(self, lock: BrokerLock) -> None:
         """Disable the connection in a forked child; see `BrokerModel.disable_after_fork`."""
-        deque.clear(self.outbox)
+        deque.clear(self.delivery_queue)
         for channel in self.channels:
-            channel.guard = guard
-            channel.acquire, channel.release = guard.acquire, guard.release
+            channel.lock = lock
+            channel.acquire, channel.release = lock.acquire, lock.release
 
     def _check(self) -> None:
         for channel in self.channels:
             channel._check()
-        for name, queue in self.exclusive.items():
+        for name, queue in self.exclusive_queues.items():
             assert self.vhost.queues.get(name) is queue, f"{name!r} is not a queue any more"
             assert queue.owner is self, f"{name!r} belongs to another connection"

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 def grant(consumer: Consumer, credit: int) -> None:
     """Set the number of further deliveries that a consumer may receive, replacing its credit."""
     channel = consumer.channel
-    with channel.guard:
-        consumer.full += credit - consumer.credit
+    with channel.lock:
+        consumer.max_credit += credit - consumer.credit
         consumer.credit = credit
         if not credit:
             consumer.queue.consumers.pause(consumer)
@@ -40,22 +40,26 @@ def available(consumer: Consumer) -> int:
     return queue.message_count
 
 
-def has_all(consumer: Consumer) -> bool:
+def is_drained(consumer: Consumer) -> bool:
     """Return whether the consumer is inactive or its queue has no messages left for it."""
     return not consumer.active or not available(consumer)
 
 
-def annotate(channel: Channel, tags: Iterable[int], added: Callable[[Message], Message]) -> None:
+def annotate(
+    channel: Channel, tags: Iterable[int], transform: Callable[[Message], Message]
+) -> None:
     """Replace the messages of unacked deliveries with `transform(message)` before settling.
 
     Only quorum queues store the change (RabbitMQ documentation, "Modified Outcome").
     """
-    with channel.guard:
+    with channel.lock:
         for tag in tags:
             entry = channel.unacked.get(tag)
             queue = None if entry is None else entry.queue
             if entry is not None and isinstance(queue, QuorumQueue) and not queue.deleted:
-                channel.unacked[tag] = queue.annotate(entry, added(queue.original(entry)))
+                channel.unacked[tag] = queue.annotate(
+                    entry, transform(queue.original_message(entry))
+                )
 
 
 def settle(channel: Channel, tags: Iterable[int], cause: str, requeue: bool = False) -> None:
@@ -64,9 +68,9 @@ def settle(channel: Channel, tags: Iterable[int], cause: str, requeue: bool = Fa
     For `cause`, see `Settlement`. Depending on the profile, quorum queues count `reject` but not
     `nack` towards the delivery limit.
     """
-    with channel.guard:
+    with channel.lock:
         unacked = channel.unacked
         entries = [unacked.pop(tag) for tag in tags if tag in unacked]
         if entries:
             channel.settle(Settlement(entries, cause, requeue))
-    channel.finish()
+    channel.wait_for_settlements()

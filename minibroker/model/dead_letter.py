@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from ..wire.fields import FieldValue, Table, in_order
 from ..wire.lettered import Long
 from ..wire.properties import Properties
-from .message import Death, MarkedMessage, Message, counted_up
+from .message import Death, ExtendedMessage, Message, increment_int64
 from .queues import BaseQueue
 
 if TYPE_CHECKING:
     from .vhost import VHost
 
-WRITTEN = ("x-death", "x-first-death-", "x-last-death-")
+DEATH_HEADER_PREFIXES = ("x-death", "x-first-death-", "x-last-death-")
 """Name prefixes of the headers that dead-lettering adds."""
 
 
@@ -34,25 +34,25 @@ class DeadLetters:
     def __init__(self, vhost: VHost) -> None:
         self.vhost = vhost
         self.profile = vhost.profile
-        self.line: deque[tuple[BaseQueue, Message, str]] = deque()
+        self.pending: deque[tuple[BaseQueue, Message, str]] = deque()
         self.running = False
-        self._last: tuple[Properties, object, MarkedMessage] | None = None
+        self._letter_cache: tuple[Properties, object, ExtendedMessage] | None = None
         """The original properties, the cache key and the dead letter of the last message that was
         dead-lettered for the first time.
         """
-        self._made_of: object = None
+        self._first_death_key: object = None
         """The cache key of `_first_death`."""
-        self._alone: tuple[Death, ...] = ()
+        self._first_death: tuple[Death, ...] = ()
         """The most recent one-element death history, shared by similar messages."""
-        self._headers_alone: dict[str, FieldValue] | None = None
+        self._first_death_headers: dict[str, FieldValue] | None = None
         """The headers that `_first_death` gives a message that had no headers."""
-        self._way: tuple[tuple[Death, ...], set[str]] = (), set()
+        self._death_queues_cache: tuple[tuple[Death, ...], set[str]] = (), set()
         """The last death history examined, and the set of its queue names."""
 
     def send(self, queue: BaseQueue, message: Message, reason: str) -> None:
         """Dead-letter a message that `queue` dropped for `reason`."""
         self.vhost.deaths[queue.kind, reason, queue.settings.dead_letter_strategy] += 1
-        self.line.append((queue, message, reason))
+        self.pending.append((queue, message, reason))
         if not self.running:
             self._run()
 
@@ -68,15 +68,15 @@ class DeadLetters:
                 accepted = queue.push(message) and accepted
         finally:
             self.running = running
-        if self.line and not running:
+        if self.pending and not running:
             self._run()
         return accepted
 
     def _run(self) -> None:
         self.running = True
         try:
-            while self.line:
-                self._route(*self.line.popleft())
+            while self.pending:
+                self._route(*self.pending.popleft())
         finally:
             self.running = False
 
@@ -84,52 +84,52 @@ class DeadLetters:
         name = queue.settings.dead_letter_exchange
         exchange = None if name is None else self.vhost.exchanges.get(name)
         if name is None or exchange is None:
-            if self.vhost.watcher is not None:
-                self.vhost.watcher.undeliverable(queue, message, name or "")
+            if self.vhost.observer is not None:
+                self.vhost.observer.on_missing_dlx(queue, message, name or "")
             return  # the message is dropped, even if the exchange is declared later
-        letter = self._letter(
+        letter = self._get_letter(
             queue, message, reason, (name, queue.settings.dead_letter_routing_key)
         )
         deaths = letter.deaths
-        keys = (letter.routing_key, *letter.copies)
+        keys = (letter.routing_key, *letter.extra_keys)
         targets = self.vhost.router.walk(exchange, letter, keys)
-        if self.vhost.watcher is not None:
-            self.vhost.watcher.dead_lettered(queue, message, letter, targets)
+        if self.vhost.observer is not None:
+            self.vhost.observer.on_dead_letter(queue, message, letter, targets)
         for target in targets:
-            if target.name not in self._queues_of(deaths) or not is_cycle(target.name, deaths):
+            if target.name not in self._death_queues(deaths) or not is_cycle(target.name, deaths):
                 target.push(letter)
 
-    def _letter(
-        self, queue: BaseQueue, message: Message, reason: str, to: tuple[str, str | None]
-    ) -> MarkedMessage:
+    def _get_letter(
+        self, queue: BaseQueue, message: Message, reason: str, destination: tuple[str, str | None]
+    ) -> ExtendedMessage:
         """Return the dead-letter copy of a message for an (exchange, optional routing key) pair."""
         if message.deaths:
-            return self._new_letter(queue, message, reason, to)
+            return self._new_letter(queue, message, reason, destination)
         # Thousands of messages that differ only in their bodies can expire together. Their dead
         # letters share one properties object, which is then built and encoded only once. The header
         # shows the time in whole seconds.
-        origin = message.exchange, message.routing_key, message.copies
-        made_of = origin, queue.name, reason, to, self.vhost.wall() // 1000
-        last = self._last
-        if last is not None and last[0] is message.properties and last[1] == made_of:
-            like = last[2]
-            place = like.exchange, like.routing_key, like.properties, message.body
-            return MarkedMessage(*place, copies=like.copies, deaths=like.deaths)
-        letter = self._new_letter(queue, message, reason, to)
-        self._last = message.properties, made_of, letter
+        origin = message.exchange, message.routing_key, message.extra_keys
+        cache_key = origin, queue.name, reason, destination, self.vhost.wall_clock() // 1000
+        last = self._letter_cache
+        if last is not None and last[0] is message.properties and last[1] == cache_key:
+            cached = last[2]
+            fields = cached.exchange, cached.routing_key, cached.properties, message.body
+            return ExtendedMessage(*fields, extra_keys=cached.extra_keys, deaths=cached.deaths)
+        letter = self._new_letter(queue, message, reason, destination)
+        self._letter_cache = message.properties, cache_key, letter
         return letter
 
     def _new_letter(
-        self, queue: BaseQueue, message: Message, reason: str, to: tuple[str, str | None]
-    ) -> MarkedMessage:
+        self, queue: BaseQueue, message: Message, reason: str, destination: tuple[str, str | None]
+    ) -> ExtendedMessage:
         if self.profile.x_death_as_table:
-            headers = in_order(self._headers_by_table(message, queue.name, reason))
+            headers = in_order(self._legacy_death_headers(message, queue.name, reason))
             deaths = _read_deaths(headers["x-death"])
         else:
-            deaths = self._record(message, queue.name, reason)
-            headers = self._headers(message, deaths)
-        exchange, key = to
-        copies = message.copies
+            deaths = self._add_death(message, queue.name, reason)
+            headers = self._get_headers(message, deaths)
+        exchange, key = destination
+        copies = message.extra_keys
         if key is None:
             key = message.routing_key
         else:
@@ -137,55 +137,63 @@ class DeadLetters:
             if "CC" in headers and not self.profile.keeps_cc_with_dlrk:
                 headers = {name: value for name, value in headers.items() if name != "CC"}
         properties = message.properties.replace(headers=headers, expiration=None)
-        return MarkedMessage(exchange, key, properties, message.body, copies=copies, deaths=deaths)
+        return ExtendedMessage(
+            exchange, key, properties, message.body, extra_keys=copies, deaths=deaths
+        )
 
-    def _record(self, message: Message, queue: str, reason: str) -> tuple[Death, ...]:
+    def _add_death(self, message: Message, queue: str, reason: str) -> tuple[Death, ...]:
         """Return the message's death history with this death first."""
         before = message.deaths
         if not before and self.profile.continues_client_x_death:
             before = _read_deaths(message.headers.get("x-death"))
-        for death in before if queue in self._queues_of(before) else ():
+        for death in before if queue in self._death_queues(before) else ():
             if (death.queue, death.reason) == (queue, reason):
                 rest = tuple(other for other in before if other is not death)
-                return (death.again(), *rest)
-        keys, now = _routing_keys(message), self.vhost.wall() // 1000 * 1000
+                return (death.incremented(), *rest)
+        keys, now = _visible_routing_keys(message), self.vhost.wall_clock() // 1000 * 1000
         expiration = message.properties.expiration
-        made_of = queue, reason, message.exchange, keys, now, expiration
-        if before or made_of != self._made_of:
+        cache_key = queue, reason, message.exchange, keys, now, expiration
+        if before or cache_key != self._first_death_key:
             death = Death(queue, reason, message.exchange, keys, now, expiration)
             if before:
-                queues = self._queues_of(before)
+                queues = self._death_queues(before)
                 queues.add(queue)
-                self._way = (death, *before), queues
-                return self._way[0]
-            self._made_of, self._alone, self._headers_alone = made_of, (death,), None
-        return self._alone
+                self._death_queues_cache = (death, *before), queues
+                return self._death_queues_cache[0]
+            self._first_death_key, self._first_death, self._first_death_headers = (
+                cache_key,
+                (death,),
+                None,
+            )
+        return self._first_death
 
-    def _queues_of(self, deaths: tuple[Death, ...]) -> set[str]:
+    def _death_queues(self, deaths: tuple[Death, ...]) -> set[str]:
         """Return the queue names in a death history, cached to keep long queue chains fast."""
-        if self._way[0] is not deaths:
-            self._way = deaths, {death.queue for death in deaths}
-        return self._way[1]
+        if self._death_queues_cache[0] is not deaths:
+            self._death_queues_cache = deaths, {death.queue for death in deaths}
+        return self._death_queues_cache[1]
 
-    def _headers_by_table(self, message: Message, queue: str, reason: str) -> dict[str, FieldValue]:
+    def _legacy_death_headers(
+        self, message: Message, queue: str, reason: str
+    ) -> dict[str, FieldValue]:
         """Return the message's headers with one more death, using only its `x-death` header.
 
         Source: `update_x_death_header` in RabbitMQ 3.10's `rabbit_dead_letter`.
         """
-        keys, now = _routing_keys(message), self.vhost.wall() // 1000 * 1000
+        keys, now = _visible_routing_keys(message), self.vhost.wall_clock() // 1000 * 1000
         death = Death(queue, reason, message.exchange, keys, now, message.properties.expiration)
         headers = dict(message.headers)
         if "x-death" not in headers:
-            _write_death(headers, "first", death, death.exchange)
-        headers["x-death"] = _with_row(headers.get("x-death"), death_table(death))
+            _set_death_headers(headers, "first", death, death.exchange)
+        headers["x-death"] = _add_death_row(headers.get("x-death"), death_table(death))
         return headers
 
-    def _headers(self, message: Message, deaths: tuple[Death, ...]) -> dict[str, FieldValue]:
+    def _get_headers(self, message: Message, deaths: tuple[Death, ...]) -> dict[str, FieldValue]:
         """Return the message's headers, updated to show this death history."""
-        if not message.headers and deaths is self._alone:
-            if self._headers_alone is None:
-                self._headers_alone = self._new_headers(message, deaths)
-            return self._headers_alone
+        if not message.headers and deaths is self._first_death:
+            if self._first_death_headers is None:
+                self._first_death_headers = self._new_headers(message, deaths)
+            return self._first_death_headers
         return self._new_headers(message, deaths)
 
     def _new_headers(self, message: Message, deaths: tuple[Death, ...]) -> dict[str, FieldValue]:
@@ -193,9 +201,9 @@ class DeadLetters:
         last = deaths[0]
         continued = self.profile.continues_client_x_death and _read_deaths(headers.get("x-death"))
         if not message.deaths and not continued:
-            _write_death(headers, "first", last, last.exchange)
+            _set_death_headers(headers, "first", last, last.exchange)
         if self.profile.last_death_headers:
-            _write_death(headers, "last", last, message.exchange)
+            _set_death_headers(headers, "last", last, message.exchange)
         headers["x-death"] = [death.row or death_table(death) for death in deaths]
         return in_order(headers)
 
@@ -235,9 +243,11 @@ def origin_of(message: Message) -> Origin | None:
     return Origin(death.queue, death.exchange, death.routing_keys)
 
 
-def without_deaths(headers: Table) -> dict[str, FieldValue]:
+def strip_death_headers(headers: Table) -> dict[str, FieldValue]:
     """Return a copy of the headers without the ones that dead-lettering adds."""
-    return {name: value for name, value in headers.items() if not name.startswith(WRITTEN)}
+    return {
+        name: value for name, value in headers.items() if not name.startswith(DEATH_HEADER_PREFIXES)
+    }
 
 
 def death_table(death: Death) -> Table:
@@ -257,7 +267,7 @@ def death_table(death: Death) -> Table:
     return row
 
 
-def _with_row(header: FieldValue, row: Table) -> list[FieldValue]:
+def _add_death_row(header: FieldValue, row: Table) -> list[FieldValue]:
     """Add a row to an `x-death` header, or increment the row with the same queue and reason.
 
     If there are several existing rows, their order is reversed and duplicates are merged.
@@ -267,16 +277,16 @@ def _with_row(header: FieldValue, row: Table) -> list[FieldValue]:
     rows: list[Table] = []
     rows += (each for each in header if isinstance(each, dict))
     if len(rows) > 1:
-        alike: dict[tuple[Hashable, Hashable], list[Table]] = {}
+        groups: dict[tuple[Hashable, Hashable], list[Table]] = {}
         for each in rows:
-            alike.setdefault(_row_key(each), []).append(each)
+            groups.setdefault(_row_key(each), []).append(each)
         rows.clear()
-        rows += ({"count": Long(len(group)), **group[0]} for group in alike.values())
+        rows += ({"count": Long(len(group)), **group[0]} for group in groups.values())
         rows.reverse()
     key = _row_key(row)
     for each in rows:
         if _row_key(each) == key:
-            row = {**each, "count": Long(counted_up(_count(each, 0)))}
+            row = {**each, "count": Long(increment_int64(_row_count(each, 0)))}
     return [in_order(row), *(each for each in rows if _row_key(each) != key)]
 
 
@@ -289,19 +299,21 @@ def _hashable(value: FieldValue) -> Hashable:
     return value if isinstance(value, str) else (type(value).__name__, repr(value))
 
 
-def _write_death(headers: dict[str, FieldValue], which: str, death: Death, exchange: str) -> None:
+def _set_death_headers(
+    headers: dict[str, FieldValue], which: str, death: Death, exchange: str
+) -> None:
     headers[f"x-{which}-death-reason"] = death.reason
     headers[f"x-{which}-death-queue"] = death.queue
     headers[f"x-{which}-death-exchange"] = exchange
 
 
-def _routing_keys(message: Message) -> tuple[str, ...]:
+def _visible_routing_keys(message: Message) -> tuple[str, ...]:
     """Return the message's routing key and CC keys, omitting keys that only BCC contained."""
-    shown = message.headers.get("CC") if message.copies else None
-    if not isinstance(shown, list | tuple):
+    cc = message.headers.get("CC") if message.extra_keys else None
+    if not isinstance(cc, list | tuple):
         return (message.routing_key,)
-    keys = {key for key in shown if isinstance(key, str)}
-    return message.routing_key, *(key for key in message.copies if key in keys)
+    keys = {key for key in cc if isinstance(key, str)}
+    return message.routing_key, *(key for key in message.extra_keys if key in keys)
 
 
 def _read_deaths(header: FieldValue) -> tuple[Death, ...]:
@@ -326,10 +338,10 @@ def _read_death(row: FieldValue) -> Death | None:
         tuple(str(key) for key in keys) if isinstance(keys, list) else (),
         int(time.timestamp() * 1000) if isinstance(time, datetime) and time.tzinfo else None,
         expiration if isinstance(expiration, str) else None,
-        _count(row, 1),
+        _row_count(row, 1),
     )
 
 
-def _count(row: Table, default: int) -> int:
+def _row_count(row: Table, default: int) -> int:
     count = row.get("count")
     return count if isinstance(count, int) and not isinstance(count, bool) else default

@@ -14,7 +14,7 @@ from ..errors import AccessRefused, NotFound, PreconditionFailed, ResourceLocked
 from ..wire.amqp import encode_table
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PSEUDO_QUEUE
-from .access import Kind
+from .access import ResourceKind
 from .arguments import (
     QueueDeclaration,
     check_equivalent_exchange,
@@ -23,48 +23,48 @@ from .arguments import (
 )
 from .direct_reply import is_reply_address
 from .exchanges import Binding, Exchange, ExchangeDeclaration, check_type
-from .exchanges.direct import refused_on_the_default
-from .exchanges.exchange import alternate_in
+from .exchanges.direct import default_exchange_error
+from .exchanges.exchange import parse_alternate_exchange
 from .limits import check_exchange_limits, check_queue_limits
-from .profile import noted
+from .profile import with_profile_hint
 from .queues import BaseQueue
-from .queues.refusals import check_delete, check_purge
+from .queues.restrictions import check_delete, check_purge
 
 if TYPE_CHECKING:
     from .connection import Connection
     from .vhost import VHost
 
-LONGEST_NAME = 255
+MAX_NAME_BYTES = 255
 """Maximum length of a short string, in UTF-8 bytes (AMQP 0-9-1 section 4.2.5.3)."""
-RESERVED = "amq."
+RESERVED_PREFIX = "amq."
 
 
-def check_text(what: str, text: str) -> bytes:
+def encode_utf8(label: str, text: str) -> bytes:
     """Encode a string as UTF-8, or raise a `TypeError` or `ValueError` that mentions `label`."""
     if not isinstance(text, str):
-        raise TypeError(f"{what} must be a str, not {text!r}")
+        raise TypeError(f"{label} must be a str, not {text!r}")
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise ValueError(f"{what} {text!r} cannot be encoded as UTF-8") from None
+        raise ValueError(f"{label} {text!r} cannot be encoded as UTF-8") from None
 
 
-def check_name(what: str, name: str) -> str:
+def check_name(label: str, name: str) -> str:
     """Check that a name or routing key is a valid AMQP short string, and return it.
 
     Raises a `TypeError`, `ValueError` or `PreconditionFailed` that mentions `label`.
     """
-    if len(check_text(what, name)) > LONGEST_NAME:
-        raise PreconditionFailed(f"{what} '{name}' is longer than {LONGEST_NAME} bytes")
+    if len(encode_utf8(label, name)) > MAX_NAME_BYTES:
+        raise PreconditionFailed(f"{label} '{name}' is longer than {MAX_NAME_BYTES} bytes")
     return name
 
 
-def plain_name(what: str, name: str) -> str:
+def normalize_name(label: str, name: str) -> str:
     """Validate a name with `check_name` and strip its CR and LF characters.
 
     RabbitMQ strips them from names in declarations, bindings and deletions (semantics.md 24).
     """
-    return check_name(what, name).replace("\r", "").replace("\n", "")
+    return check_name(label, name).replace("\r", "").replace("\n", "")
 
 
 class Declarations:
@@ -75,7 +75,7 @@ class Declarations:
 
     # -- Lookups
 
-    def _where(self) -> str:
+    def _in_vhost(self) -> str:
         return f"in vhost '{self.vhost.name}'"
 
     def exchange(self, name: str) -> Exchange:
@@ -83,12 +83,12 @@ class Declarations:
         try:
             return self.vhost.exchanges[name]
         except KeyError:
-            raise NotFound(f"no exchange '{name}' {self._where()}") from None
+            raise NotFound(f"no exchange '{name}' {self._in_vhost()}") from None
 
     def check_publishable(self, name: str) -> None:
         """Raise `NotFound` if the exchange does not exist, or `AccessRefused` if it is internal."""
         if self.exchange(name).internal:
-            raise AccessRefused(f"cannot publish to internal exchange '{name}' {self._where()}")
+            raise AccessRefused(f"cannot publish to internal exchange '{name}' {self._in_vhost()}")
 
     def queue(self, name: str, connection: Connection) -> BaseQueue:
         """Return the named queue for use by a connection.
@@ -98,7 +98,7 @@ class Declarations:
         """
         queue = self.any_queue(name)
         if queue.owner is not None and queue.owner is not connection:
-            raise self._locked(name)
+            raise self._locked_error(name)
         return queue
 
     def any_queue(self, name: str) -> BaseQueue:
@@ -106,11 +106,11 @@ class Declarations:
         try:
             return self.vhost.queues[name]
         except KeyError:
-            raise NotFound(f"no queue '{name}' {self._where()}") from None
+            raise NotFound(f"no queue '{name}' {self._in_vhost()}") from None
 
-    def _locked(self, name: str) -> ResourceLocked:
+    def _locked_error(self, name: str) -> ResourceLocked:
         return ResourceLocked(
-            f"cannot obtain exclusive access to locked queue '{name}' {self._where()}. It could be "
+            f"cannot obtain exclusive access to locked queue '{name}' {self._in_vhost()}. It could be "
             "originally declared on another connection or the exclusive property value does not "
             "match that of the original declaration."
         )
@@ -121,9 +121,9 @@ class Declarations:
         self, declaration: ExchangeDeclaration, connection: Connection, passive: bool
     ) -> None:
         """Create an exchange, or verify that an equivalent one exists (`exchange.declare`)."""
-        name = declaration.name = plain_name("exchange name", declaration.name)
+        name = declaration.name = normalize_name("exchange name", declaration.name)
         if not name:
-            raise refused_on_the_default()
+            raise default_exchange_error()
         if passive:
             connection.access.check_passive("exchange", name)
             self.exchange(name)
@@ -134,9 +134,9 @@ class Declarations:
         if current is not None:
             check_equivalent_exchange(current, declaration, self.vhost.name)
             return
-        _not_reserved("exchange", name)
+        _check_not_reserved("exchange", name)
         encode_table(declaration.arguments)
-        alternate = alternate_in(declaration.arguments, name, self.vhost.name)
+        alternate = parse_alternate_exchange(declaration.arguments, name, self.vhost.name)
         if alternate is not None:
             connection.access.check("read", "exchange", name)
             connection.access.check("write", "exchange", alternate)
@@ -146,17 +146,19 @@ class Declarations:
 
     def delete_exchange(self, name: str, connection: Connection, if_unused: bool) -> None:
         """Delete an exchange if it exists (`exchange.delete`)."""
-        name = plain_name("exchange name", name)
+        name = normalize_name("exchange name", name)
         if not name:
-            raise refused_on_the_default()
-        if name.startswith(RESERVED):
-            raise AccessRefused(f"deletion of system exchange '{name}' {self._where()} not allowed")
+            raise default_exchange_error()
+        if name.startswith(RESERVED_PREFIX):
+            raise AccessRefused(
+                f"deletion of system exchange '{name}' {self._in_vhost()} not allowed"
+            )
         connection.access.check("configure", "exchange", name)
         exchange = self.vhost.exchanges.get(name)
         if exchange is None:
             return
         if if_unused and exchange.is_bound:
-            raise PreconditionFailed(f"exchange '{name}' {self._where()} in use")
+            raise PreconditionFailed(f"exchange '{name}' {self._in_vhost()} in use")
         self.vhost.remove_exchange(exchange)
 
     # -- Queues
@@ -172,25 +174,25 @@ class Declarations:
         if passive or is_reply_address(name):
             connection.access.check_passive("queue", name)
             if not is_reply_address(name):
-                return _used(self.queue(name, connection))
+                return _touch_on_declare(self.queue(name, connection))
             if name == PSEUDO_QUEUE or name in self.vhost.replies:
                 return None
-            raise NotFound(f"no queue '{name}' {self._where()}")
+            raise NotFound(f"no queue '{name}' {self._in_vhost()}")
         if not declaration.exclusive:
-            self._give_type(declaration)
+            self._apply_default_queue_type(declaration)
         if not declaration.server_named:
-            _not_reserved("queue", name)  # even if the queue exists, as in RabbitMQ
+            _check_not_reserved("queue", name)  # even if the queue exists, as in RabbitMQ
         connection.access.check("configure", "queue", name)
         current = self.vhost.queues.get(name)
         self.vhost.broker.churn.queue_declared += 1
         if current is None:
-            return self._make_queue(declaration, connection)
+            return self._create_queue(declaration, connection)
         if current.owner is not (connection if declaration.exclusive else None):
-            raise self._locked(name)
+            raise self._locked_error(name)
         check_equivalent_queue(current.declaration, declaration, self.vhost.profile)
-        return _used(current)
+        return _touch_on_declare(current)
 
-    def _give_type(self, declaration: QueueDeclaration) -> None:
+    def _apply_default_queue_type(self, declaration: QueueDeclaration) -> None:
         """Give a declaration without `x-queue-type` the vhost's default type, if compatible."""
         default = self.vhost.default_queue_type
         if default is None or "x-queue-type" in declaration.arguments:
@@ -198,7 +200,7 @@ class Declarations:
         if default == "classic" or (declaration.durable and not declaration.auto_delete):
             declaration.arguments = {**declaration.arguments, "x-queue-type": default}
 
-    def _make_queue(self, declaration: QueueDeclaration, connection: Connection) -> BaseQueue:
+    def _create_queue(self, declaration: QueueDeclaration, connection: Connection) -> BaseQueue:
         name = declaration.name
         encode_table(declaration.arguments)
         settings = parse_queue(declaration, self.vhost.profile)
@@ -206,14 +208,14 @@ class Declarations:
             connection.access.check("read", "queue", name)
             connection.access.check("write", "exchange", settings.dead_letter_exchange)
         check_queue_limits(self.vhost, name)
-        kept = replace(declaration, arguments=copy_table(declaration.arguments))
-        return self.vhost.add_queue(kept, settings, connection if declaration.exclusive else None)
+        stored = replace(declaration, arguments=copy_table(declaration.arguments))
+        return self.vhost.add_queue(stored, settings, connection if declaration.exclusive else None)
 
     def delete_queue(
         self, name: str, connection: Connection, if_unused: bool, if_empty: bool
     ) -> int:
         """Delete a queue if it exists, and return its ready message count (`queue.delete`)."""
-        name = plain_name("queue name", name)
+        name = normalize_name("queue name", name)
         connection.access.check("configure", "queue", name)
         if name not in self.vhost.queues:
             return 0
@@ -223,9 +225,9 @@ class Declarations:
             self.vhost.remove_queue(queue)
             return 0
         if if_unused and queue.consumers.all:
-            raise PreconditionFailed(f"queue '{name}' {self._where()} in use")
+            raise PreconditionFailed(f"queue '{name}' {self._in_vhost()} in use")
         if if_empty and queue.message_count:
-            raise PreconditionFailed(f"queue '{name}' {self._where()} not empty")
+            raise PreconditionFailed(f"queue '{name}' {self._in_vhost()} not empty")
         count = queue.message_count
         self.vhost.remove_queue(queue)
         return count
@@ -239,9 +241,9 @@ class Declarations:
 
     # -- Bindings
 
-    def binding(
+    def validate_binding(
         self,
-        what: Kind,
+        kind: ResourceKind,
         destination: str,
         source: str,
         routing_key: str,
@@ -250,24 +252,26 @@ class Declarations:
     ) -> Binding:
         """Validate a binding and return it without adding it; `VHost.bind` does that."""
         refused = self.vhost.profile.direct_reply_bindings_refused
-        if what == "queue" and refused and is_reply_address(destination):
-            raise noted(
+        if kind == "queue" and refused and is_reply_address(destination):
+            raise with_profile_hint(
                 AccessRefused(f"cannot bind direct reply-to queue '{destination}'"),
                 lambda other: not other.direct_reply_bindings_refused,
             )
-        destination, source = self._ends(what, destination, source, routing_key, connection)
+        destination, source = self._check_endpoints(
+            kind, destination, source, routing_key, connection
+        )
         origin = self.exchange(source)
-        end = self.exchange(destination) if what == "exchange" else self.any_queue(destination)
+        end = self.exchange(destination) if kind == "exchange" else self.any_queue(destination)
         encode_table(arguments)
         binding = Binding(origin, end, routing_key, copy_table(arguments))
         origin.validate(binding)
-        if what == "queue":
+        if kind == "queue":
             self.queue(destination, connection)  # ownership is checked last, as in RabbitMQ
         return binding
 
     def unbind(
         self,
-        what: Kind,
+        kind: ResourceKind,
         destination: str,
         source: str,
         routing_key: str,
@@ -275,28 +279,35 @@ class Declarations:
         connection: Connection,
     ) -> None:
         """Remove a binding if it exists (`queue.unbind`, `exchange.unbind`)."""
-        destination, source = self._ends(what, destination, source, routing_key, connection)
+        destination, source = self._check_endpoints(
+            kind, destination, source, routing_key, connection
+        )
         origin = self.vhost.exchanges.get(source)
-        ends = self.vhost.exchanges if what == "exchange" else self.vhost.queues
+        ends = self.vhost.exchanges if kind == "exchange" else self.vhost.queues
         end = ends.get(destination)
         if origin is None or end is None or not origin.find(end, routing_key, arguments):
             return  # before the ownership check, as in RabbitMQ
-        if what == "queue":
+        if kind == "queue":
             self.queue(destination, connection)
         self.vhost.unbind(origin, end, routing_key, arguments)
 
-    def _ends(
-        self, what: Kind, destination: str, source: str, routing_key: str, connection: Connection
+    def _check_endpoints(
+        self,
+        kind: ResourceKind,
+        destination: str,
+        source: str,
+        routing_key: str,
+        connection: Connection,
     ) -> tuple[str, str]:
         """Check names and permissions for a binding; return the normalized destination
         and source.
         """
-        destination = plain_name(f"{what} name", destination)
-        source = plain_name("exchange name", source)
-        if not source or (not destination and what == "exchange"):
-            raise refused_on_the_default()
+        destination = normalize_name(f"{kind} name", destination)
+        source = normalize_name("exchange name", source)
+        if not source or (not destination and kind == "exchange"):
+            raise default_exchange_error()
         check_name("routing key", routing_key)
-        connection.access.check("write", what, destination)
+        connection.access.check("write", kind, destination)
         connection.access.check("read", "exchange", source)
         exchange = self.vhost.exchanges.get(source)
         if exchange is not None and exchange.type == "topic":
@@ -304,7 +315,7 @@ class Declarations:
         return destination, source
 
 
-def _used(queue: BaseQueue) -> BaseQueue:
+def _touch_on_declare(queue: BaseQueue) -> BaseQueue:
     """Restart a redeclared queue's `x-expires` timer, except for quorum queues;
     return the queue.
     """
@@ -313,6 +324,6 @@ def _used(queue: BaseQueue) -> BaseQueue:
     return queue
 
 
-def _not_reserved(what: str, name: str) -> None:
-    if name.startswith(RESERVED):
-        raise AccessRefused(f"{what} name '{name}' contains reserved prefix 'amq.*'")
+def _check_not_reserved(kind: str, name: str) -> None:
+    if name.startswith(RESERVED_PREFIX):
+        raise AccessRefused(f"{kind} name '{name}' contains reserved prefix 'amq.*'")

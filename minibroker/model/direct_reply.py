@@ -34,18 +34,18 @@ class ReplyQueue(BaseQueue):
     __slots__ = ()
 
     kind: ClassVar[QueueKind] = "classic"
-    keeps: ClassVar[bool] = False
+    stores_messages: ClassVar[bool] = False
 
     def __init__(self, token: str, vhost: VHost) -> None:
         name = f"{PSEUDO_QUEUE}.{token}"
         super().__init__(QueueDeclaration(name, exclusive=True), QueueSettings(), vhost)
-        self.ledger = None  # replies are never stored, so they are not tracked
+        self.listener = None  # replies are never stored, so they are not tracked
 
     def push(self, message: Message) -> bool:
         """Deliver a reply immediately, or drop it if the consumer is gone."""
         if self.waiting:
             channel = self.waiting[0].channel
-            self.deal(Entry(self, message, 0))
+            self.deliver(Entry(self, message, 0))
             if self.vhost.profile.replies_leave_at_once:
                 channel.last_tag -= 1  # a reply carries the next tag without using it up
         return True

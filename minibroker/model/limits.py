@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 
 from ..errors import NotAllowed, PreconditionFailed
 from .parameters import USER_LIMITS
-from .profile import noted
+from .profile import with_profile_hint
 
 if TYPE_CHECKING:
     from .broker_model import BrokerModel
     from .vhost import VHost
 
-LARGEST = (1 << 63) - 1
+MAX_INT64 = (1 << 63) - 1
 
 
 class TooManyQueues(PreconditionFailed):
@@ -42,14 +42,14 @@ class Limits:
     connections: int | None = None
 
 
-def check_limit(what: str, limit: object) -> None:
+def check_limit(label: str, limit: object) -> None:
     """Raise `TypeError` unless a limit is an integer or None, or `ValueError` beyond 64 bits."""
     if limit is None:
         return
     if not isinstance(limit, int) or isinstance(limit, bool):
-        raise TypeError(f"the limit of {what} must be an integer or None, not {limit!r}")
-    if not -LARGEST <= limit <= LARGEST:
-        raise ValueError(f"the limit of {what} does not fit in 64 bits: {limit!r:.60}")
+        raise TypeError(f"the limit of {label} must be an integer or None, not {limit!r}")
+    if not -MAX_INT64 <= limit <= MAX_INT64:
+        raise ValueError(f"the limit of {label} does not fit in 64 bits: {limit!r:.60}")
 
 
 def check_queue_limits(vhost: VHost, name: str) -> None:
@@ -58,7 +58,7 @@ def check_queue_limits(vhost: VHost, name: str) -> None:
         (vhost.limits.queues, (vhost,), f"vhost '{vhost.name}'"),
         (vhost.broker.limits.queues, vhost.broker.vhosts.values(), "cluster"),
     ):
-        if _reached(limit, (len(each.queues) for each in vhosts)):
+        if _is_reached(limit, (len(each.queues) for each in vhosts)):
             raise TooManyQueues(
                 f"cannot declare queue '{name}': queue limit in {where} ({limit}) is reached"
             )
@@ -70,50 +70,54 @@ def check_exchange_limits(vhost: VHost, name: str) -> None:
         (vhost.limits.exchanges, (vhost,)),
         (vhost.broker.limits.exchanges, vhost.broker.vhosts.values()),
     ):
-        if _reached(limit, (len(each.exchanges) for each in vhosts)):
+        if _is_reached(limit, (len(each.exchanges) for each in vhosts)):
             raise PreconditionFailed(
                 f"cannot declare exchange '{name}' in vhost '{vhost.name}': "
                 f"exchange limit of {limit} is reached"
             )
 
 
-def check_connection_limits(vhost: VHost, user: str, own: int | None) -> None:
+def check_connection_limits(vhost: VHost, user: str, user_limit: int | None) -> None:
     """Raise `TooManyConnections` if another connection would exceed a limit."""
     broker = vhost.broker
     limit = broker.limits.connections
-    if _reached(limit, (len(each.connections) for each in broker.vhosts.values())):
+    if _is_reached(limit, (len(each.connections) for each in broker.vhosts.values())):
         raise TooManyConnections(f"connection refused: node connection limit ({limit}) is reached")
     limit = vhost.limits.connections
-    if _reached(limit, (len(vhost.connections),)):
+    if _is_reached(limit, (len(vhost.connections),)):
         raise TooManyConnections(
             f"access to vhost '{vhost.name}' refused for user '{user}': "
             f"connection limit ({limit}) is reached"
         )
-    if _reached(own, (each.user == user for each in broker.connections())):
+    if _is_reached(user_limit, (each.user == user for each in broker.connections())):
         raise TooManyConnections(
-            f"connection refused for user '{user}': user connection limit ({own}) is reached"
+            f"connection refused for user '{user}': user connection limit ({user_limit}) is reached"
         )
 
 
 def check_channel_limits(broker: BrokerModel, user: str) -> None:
     """Raise `NotAllowed` if another channel would exceed the user's limit."""
     limit = broker.parameters.get((None, USER_LIMITS, user), {}).get("max-channels")
-    if _reached(limit, (len(each.channels) for each in broker.connections() if each.user == user)):
+    if _is_reached(
+        limit, (len(each.channels) for each in broker.connections() if each.user == user)
+    ):
         raise NotAllowed(
             f"number of channels opened for user '{user}' has reached the maximum allowed user "
             f"limit of ({limit})"
         )
 
 
-def check_size(size: int, most: int) -> None:
+def check_size(size: int, max_size: int) -> None:
     """Raise `PreconditionFailed` if a body of `size` bytes exceeds the maximum message size."""
-    if size > most:
-        raise noted(
-            PreconditionFailed(f"message size {size} is larger than configured max size {most}"),
+    if size > max_size:
+        raise with_profile_hint(
+            PreconditionFailed(
+                f"message size {size} is larger than configured max size {max_size}"
+            ),
             lambda other: size <= other.max_message_size,
         )
 
 
-def _reached(limit: int | None, counts: Iterable[int]) -> bool:
+def _is_reached(limit: int | None, counts: Iterable[int]) -> bool:
     """Return whether the counts add up to the limit. Without a limit they are not evaluated."""
     return limit is not None and 0 <= limit <= sum(counts)

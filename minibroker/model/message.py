@@ -13,9 +13,9 @@ from ..errors import PreconditionFailed
 from ..wire.fields import Table, in_order, type_name
 from ..wire.properties import PERSISTENT, Properties
 from .arguments import MAX_EXPIRY
-from .arguments.texts import erlang_string
+from .arguments.formatting import erlang_string
 
-_HALF = 1 << 63
+_INT64_SIGN_BIT = 1 << 63
 _NUMBER = re.compile(r"([+-]?)0*([0-9]+)(.*)", re.DOTALL)
 _NO_KEYS: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
 
@@ -30,9 +30,9 @@ class Message:
         body: The message body.
     """
 
-    __slots__ = ("body", "exchange", "position", "properties", "routing_key", "share")
+    __slots__ = ("body", "exchange", "position", "properties", "routing_key", "stored_size")
 
-    share: int
+    stored_size: int
     """The log bytes attributed to each of the message's entries. Set along with `position`."""
 
     ttl: int | None = None
@@ -41,7 +41,7 @@ class Message:
     """The dead-letter history, most recent first."""
     spilled: bool = False
     """Whether the message is on disk only to save memory, and will not survive a restart."""
-    copies: tuple[str, ...] = ()
+    extra_keys: tuple[str, ...] = ()
     """Additional routing keys from the CC and BCC headers. Only CC stays in the headers."""
 
     def __init__(
@@ -87,14 +87,14 @@ class Message:
         )
 
 
-class MarkedMessage(Message):
+class ExtendedMessage(Message):
     """A message with a TTL, additional routing keys or a dead-letter history.
 
     Plain messages use the class-level defaults of `Message` instead, which saves 72 bytes and 100
     ns each.
     """
 
-    __slots__ = ("copies", "deaths", "ttl")
+    __slots__ = ("deaths", "extra_keys", "ttl")
 
     def __init__(  # noqa: PLR0913 -- the message fields and three extensions
         self,
@@ -103,12 +103,12 @@ class MarkedMessage(Message):
         properties: Properties,
         body: bytes,
         ttl: int | None = None,
-        copies: tuple[str, ...] = (),
+        extra_keys: tuple[str, ...] = (),
         deaths: tuple[Death, ...] = (),
     ) -> None:
         super().__init__(exchange, routing_key, properties, body)
         self.ttl = ttl
-        self.copies = copies
+        self.extra_keys = extra_keys
         self.deaths = deaths
 
 
@@ -120,7 +120,7 @@ class SpilledMessage(Message):
     spilled: bool = True
 
 
-class SpilledMarkedMessage(MarkedMessage):
+class SpilledExtendedMessage(ExtendedMessage):
     """A transient `ExtendedMessage` that was spilled to disk to save memory."""
 
     __slots__ = ()
@@ -128,23 +128,23 @@ class SpilledMarkedMessage(MarkedMessage):
     spilled: bool = True
 
 
-def spilled(message: Message) -> SpilledMessage | SpilledMarkedMessage:
+def spilled_copy(message: Message) -> SpilledMessage | SpilledExtendedMessage:
     """Return a copy of a message that the log stores only until the process exits."""
-    same = message.exchange, message.routing_key, message.properties, message.body
-    if isinstance(message, MarkedMessage):
-        return SpilledMarkedMessage(*same, message.ttl, message.copies, message.deaths)
-    return SpilledMessage(*same)
+    fields = message.exchange, message.routing_key, message.properties, message.body
+    if isinstance(message, ExtendedMessage):
+        return SpilledExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
+    return SpilledMessage(*fields)
 
 
-def copied(message: Message, properties: Properties | None = None) -> Message:
+def copy_message(message: Message, properties: Properties | None = None) -> Message:
     """Copy a message with its TTL, extra keys and deaths, optionally replacing its properties.
 
     The copy has no log position yet, so it can be stored separately from the original.
     """
-    same = message.exchange, message.routing_key, properties or message.properties, message.body
-    if isinstance(message, MarkedMessage):
-        return MarkedMessage(*same, message.ttl, message.copies, message.deaths)
-    return Message(*same)
+    fields = message.exchange, message.routing_key, properties or message.properties, message.body
+    if isinstance(message, ExtendedMessage):
+        return ExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
+    return Message(*fields)
 
 
 @dataclass(slots=True, eq=False)
@@ -165,17 +165,17 @@ class Death:
     row: Table | None = None
     """The cached header row, once it has been built."""
 
-    def again(self) -> Death:
+    def incremented(self) -> Death:
         """Return a copy with `count` incremented. Other messages may share the original."""
-        return replace(self, count=counted_up(self.count), row=None)
+        return replace(self, count=increment_int64(self.count), row=None)
 
 
-def counted_up(count: int) -> int:
+def increment_int64(count: int) -> int:
     """Add 1, wrapping around at the signed 64-bit limit as RabbitMQ's death count does."""
-    return (count + 1 + _HALF) % (2 * _HALF) - _HALF
+    return (count + 1 + _INT64_SIGN_BIT) % (2 * _INT64_SIGN_BIT) - _INT64_SIGN_BIT
 
 
-def inspected(exchange: str, routing_key: str, properties: Properties, body: bytes) -> Message:
+def build_message(exchange: str, routing_key: str, properties: Properties, body: bytes) -> Message:
     """Build a message, parsing its `expiration` property and its CC and BCC headers.
 
     BCC is removed from the headers. Raises `PreconditionFailed` if one of the three is invalid.
@@ -184,12 +184,12 @@ def inspected(exchange: str, routing_key: str, properties: Properties, body: byt
         return Message(exchange, routing_key, properties, body)
     ttl = None if properties.expiration is None else parse_expiration(properties.expiration)
     headers = properties.headers or {}
-    cc, bcc = sender_selected(headers)
+    cc, bcc = parse_cc_bcc(headers)
     if "BCC" in headers:
         properties = properties.with_headers({n: v for n, v in headers.items() if n != "BCC"})
     if ttl is None and not cc and not bcc:
         return Message(exchange, routing_key, properties, body)
-    return MarkedMessage(exchange, routing_key, properties, body, ttl, (*cc, *bcc))
+    return ExtendedMessage(exchange, routing_key, properties, body, ttl, (*cc, *bcc))
 
 
 def parse_expiration(text: str) -> int:
@@ -213,7 +213,7 @@ def parse_expiration(text: str) -> int:
     raise PreconditionFailed(f"invalid expiration '{text}': {reason}")
 
 
-def sender_selected(headers: Table | None) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def parse_cc_bcc(headers: Table | None) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the routing keys in the CC and BCC headers, skipping non-strings (semantics.md 51).
 
     Raises `PreconditionFailed` if either header is not an array.

@@ -19,13 +19,13 @@ def call(channel: Channel, method: spec.MethodRecord) -> spec.MethodRecord | Non
 
     An `AMQPError` propagates and leaves the channel open.
     """
-    do, answer = METHODS[type(method)]
-    done = do(channel, method)
-    if answer is None or getattr(method, "nowait", False):
+    handler, reply_type = METHODS[type(method)]
+    result = handler(channel, method)
+    if reply_type is None or getattr(method, "nowait", False):
         return None
-    if done is None:
-        return answer()
-    return answer(*done) if isinstance(done, tuple) else answer(done)
+    if result is None:
+        return reply_type()
+    return reply_type(*result) if isinstance(result, tuple) else reply_type(result)
 
 
 def _flow(_: Channel, method: spec.ChannelFlow) -> bool:

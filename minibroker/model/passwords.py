@@ -27,28 +27,28 @@ def hash_password(password: str, salt: bytes) -> str:
         raise ValueError("a password must not be empty: no client could log in with it")
     if len(salt) != SALT_SIZE:
         raise ValueError(f"a salt must be {SALT_SIZE} bytes long, not {len(salt)}")
-    return base64.b64encode(_salted(password.encode(), salt, "sha256")).decode()
+    return base64.b64encode(_salted_hash(password.encode(), salt, "sha256")).decode()
 
 
-def matches(password: bytes, kept: str) -> bool:
+def verify_password(password: bytes, password_hash: str) -> bool:
     """Return whether a password matches a hash, using a constant-time comparison."""
-    salted = base64.b64decode(kept)
-    found = _salted(password, salted[:SALT_SIZE], algorithm_of(kept))
+    salted = base64.b64decode(password_hash)
+    found = _salted_hash(password, salted[:SALT_SIZE], algorithm_of(password_hash))
     return hmac.compare_digest(found, salted)
 
 
-def algorithm_of(kept: str) -> str:
+def algorithm_of(password_hash: str) -> str:
     """Return the algorithm of a password hash: "sha256", "sha512" or "md5"."""
-    return HASHES[len(base64.b64decode(kept)) - SALT_SIZE]
+    return HASHES[len(base64.b64decode(password_hash)) - SALT_SIZE]
 
 
-def is_hash(kept: str) -> bool:
+def is_hash(password_hash: str) -> bool:
     """Return whether a string is a password hash in one of RabbitMQ's formats."""
     try:
-        return len(base64.b64decode(kept, validate=True)) - SALT_SIZE in HASHES
+        return len(base64.b64decode(password_hash, validate=True)) - SALT_SIZE in HASHES
     except ValueError:
         return False
 
 
-def _salted(password: bytes, salt: bytes, algorithm: str) -> bytes:
+def _salted_hash(password: bytes, salt: bytes, algorithm: str) -> bytes:
     return salt + hashlib.new(algorithm, salt + password, usedforsecurity=False).digest()

@@ -13,10 +13,10 @@ from typing import Literal, TypeAlias, get_args
 
 from ..wire.fields import FieldValue
 from .arguments import QueueKind, QueueSettings, parse_age
-from .arguments.queue_settings import is_known, quorum_overflow
+from .arguments.queue_settings import is_known_argument, quorum_overflow
 from .arguments.settings import KINDS
-from .arguments.table import QUEUE_ARGUMENTS, InPolicies
-from .profile import Profile, get_profile, taken_by
+from .arguments.table import QUEUE_ARGUMENTS, PolicyPrecedence
+from .profile import Profile, get_profile, profile_hint
 
 ApplyTo: TypeAlias = Literal[
     "all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"
@@ -38,17 +38,21 @@ KEYS_WITHOUT_EFFECT = frozenset(
         "ha-sync-batch-size",
         "ha-sync-mode",
         "target-group-size",
-        *(name[2:] for name, each in QUEUE_ARGUMENTS.items() if each.in_policies == "ignored"),
+        *(
+            name[2:]
+            for name, each in QUEUE_ARGUMENTS.items()
+            if each.policy_precedence == "ignored"
+        ),
     }
 )
 """Keys that RabbitMQ accepts and that have no effect on a single node."""
 _SETTINGS = {
     name[2:]: each
     for name, each in QUEUE_ARGUMENTS.items()
-    if each.in_policies in {"argument wins", "policy wins", "lower wins"}
+    if each.policy_precedence in {"argument wins", "policy wins", "lower wins"}
 }
 """Policy keys that correspond to queue arguments. Exchanges have only `alternate-exchange`."""
-_KINDS: dict[str, tuple[QueueKind, ...]] = {
+_KINDS_BY_KEY: dict[str, tuple[QueueKind, ...]] = {
     "consumer-disconnected-timeout": KINDS,
     "consumer-timeout": KINDS,
     "queue-version": KINDS,
@@ -125,7 +129,7 @@ class Policy:
         for key, value in self.definition.items():
             argument = QUEUE_ARGUMENTS.get(f"x-{key}")
             for_operators = (
-                key != "alternate-exchange" if argument is None else argument.for_operators
+                key != "alternate-exchange" if argument is None else argument.in_operator_policies
             )
             if operator and not for_operators:
                 raise ValueError(
@@ -136,11 +140,11 @@ class Policy:
 
     def _check_known(self, profile: Profile) -> None:
         arguments = [f"x-{key}" for key in self.definition if f"x-{key}" in QUEUE_ARGUMENTS]
-        unknown = next((name for name in arguments if not is_known(name, profile)), "")
+        unknown = next((name for name in arguments if not is_known_argument(name, profile)), "")
         if unknown:
-            others = taken_by(lambda other: is_known(unknown, other))
+            hint = profile_hint(lambda other: is_known_argument(unknown, other))
             raise ValueError(
-                f"policy {self.name!r}: {profile.name} has no setting {unknown[2:]!r}; {others}"
+                f"policy {self.name!r}: {profile.name} has no setting {unknown[2:]!r}; {hint}"
             )
 
     def applies_to_queue(self, name: str, kind: QueueKind, profile: Profile) -> bool:
@@ -149,12 +153,12 @@ class Policy:
         If the queue type does not support even one of its keys, the policy does not match, and
         another policy may apply instead.
         """
-        is_known_to_it = kind != "classic" or profile.classic_leader_locator
+        has_leader_locator = kind != "classic" or profile.classic_leader_locator
         return (
             self.apply_to in _QUEUE_TARGETS[kind]
             and self.matches(name) is not None
-            and all(kind in _kinds_with(key) for key in self.definition)
-            and (is_known_to_it or "queue-leader-locator" not in self.definition)
+            and all(kind in _kinds_supporting(key) for key in self.definition)
+            and (has_leader_locator or "queue-leader-locator" not in self.definition)
         )
 
     def applies_to_exchange(self, name: str) -> bool:
@@ -200,15 +204,19 @@ class PolicySet:
         Ties go to the first policy by name. RabbitMQ leaves them unspecified.
         """
         policies, profile = self._by_name[operator].values(), self._profile
-        return _highest(each for each in policies if each.applies_to_queue(name, kind, profile))
+        return _highest_priority(
+            each for each in policies if each.applies_to_queue(name, kind, profile)
+        )
 
     def definition(self, name: str, kind: QueueKind) -> dict[str, FieldValue]:
         """Return the merged definition of a queue's policy and operator policy."""
-        return _merged(self.match_queue(name, kind), self.match_queue(name, kind, operator=True))
+        return _merge_definitions(
+            self.match_queue(name, kind), self.match_queue(name, kind, operator=True)
+        )
 
     def match_exchange(self, name: str) -> Policy | None:
         """Return the matching policy with the highest priority for an exchange, or None."""
-        return _highest(
+        return _highest_priority(
             each for each in self._by_name[False].values() if each.applies_to_exchange(name)
         )
 
@@ -217,8 +225,11 @@ class PolicySet:
         if not len(self):
             return settings
         kind = settings.kind
-        own, operators = self.match_queue(name, kind), self.match_queue(name, kind, operator=True)
-        return effective(settings, own, operators)
+        policy, operator_policy = (
+            self.match_queue(name, kind),
+            self.match_queue(name, kind, operator=True),
+        )
+        return effective_settings(settings, policy, operator_policy)
 
     def alternate_exchange(self, name: str, argument: str | None) -> str | None:
         """Return an exchange's alternate exchange: the argument if set, otherwise its policy's."""
@@ -228,26 +239,28 @@ class PolicySet:
         return alternate if isinstance(alternate, str) else None
 
 
-def _highest(policies: Iterable[Policy]) -> Policy | None:
+def _highest_priority(policies: Iterable[Policy]) -> Policy | None:
     return min(policies, key=lambda policy: (-policy.priority, policy.name), default=None)
 
 
-def _kinds_with(key: str) -> tuple[QueueKind, ...]:
-    if key in _KINDS:
-        return _KINDS[key]
+def _kinds_supporting(key: str) -> tuple[QueueKind, ...]:
+    if key in _KINDS_BY_KEY:
+        return _KINDS_BY_KEY[key]
     argument = QUEUE_ARGUMENTS.get(f"x-{key}")
     return KINDS if argument is None else argument.kinds
 
 
-def _merged(policy: Policy | None, operator_policy: Policy | None) -> dict[str, FieldValue]:
+def _merge_definitions(
+    policy: Policy | None, operator_policy: Policy | None
+) -> dict[str, FieldValue]:
     """Merge two definitions. For a shared key, the lower number or the operator's string wins."""
     merged = {} if policy is None else dict(policy.definition)
     for key, value in ({} if operator_policy is None else operator_policy.definition).items():
-        merged[key] = _lower(merged[key], value) if key in merged else value
+        merged[key] = _lower_limit(merged[key], value) if key in merged else value
     return merged
 
 
-def _lower(a: FieldValue, b: FieldValue) -> FieldValue:
+def _lower_limit(a: FieldValue, b: FieldValue) -> FieldValue:
     """Return the lower of two limits, or `b` if it is a string.
 
     A negative limit means unlimited (RabbitMQ's `resolve_delivery_limit`).
@@ -258,14 +271,14 @@ def _lower(a: FieldValue, b: FieldValue) -> FieldValue:
     return min(limits, default=-1)
 
 
-def _who_wins(key: str, kind: QueueKind) -> InPolicies:
+def _precedence(key: str, kind: QueueKind) -> PolicyPrecedence:
     """Return the rule that applies when both an argument and a policy set a key."""
     if kind == "stream" or (kind, key) == ("quorum", "overflow"):
         return "policy wins"
-    return _SETTINGS[key].in_policies
+    return _SETTINGS[key].policy_precedence
 
 
-def effective(
+def effective_settings(
     settings: QueueSettings, policy: Policy | None, operator_policy: Policy | None = None
 ) -> QueueSettings:
     """Merge a queue's arguments, policy and operator policy (semantics.md 111).
@@ -276,17 +289,17 @@ def effective(
     a new object otherwise.
     """
     changes: dict[str, FieldValue] = {}
-    for key, value in _merged(policy, operator_policy).items():
-        if key not in _SETTINGS or settings.kind not in _kinds_with(key):
+    for key, value in _merge_definitions(policy, operator_policy).items():
+        if key not in _SETTINGS or settings.kind not in _kinds_supporting(key):
             continue
         name = key.replace("-", "_")
-        wanted = parse_age(str(value)) if name == "max_age" else value
-        who_wins = _who_wins(key, settings.kind)
-        if name not in settings.given or who_wins == "policy wins":
-            changes[name] = wanted
-        elif who_wins == "lower wins":
+        policy_value = parse_age(str(value)) if name == "max_age" else value
+        precedence = _precedence(key, settings.kind)
+        if name not in settings.explicit_fields or precedence == "policy wins":
+            changes[name] = policy_value
+        elif precedence == "lower wins":
             argument = getattr(settings, name)
-            changes[name] = _lower(-1 if argument is None else argument, wanted)
+            changes[name] = _lower_limit(-1 if argument is None else argument, policy_value)
     if not changes:
         return settings
     limit = changes.get("delivery_limit")

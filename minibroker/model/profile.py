@@ -13,7 +13,7 @@ from typing import Literal, TypeVar
 
 from ..errors import AMQPError, CommandInvalid, PreconditionFailed
 
-Refusal = TypeVar("Refusal", bound=AMQPError)
+ErrorT = TypeVar("ErrorT", bound=AMQPError)
 
 MIB = 1 << 20
 
@@ -300,28 +300,28 @@ def get_profile(name: str | Profile = DEFAULT) -> Profile:
         raise ValueError(f"unknown profile {name!r}; choose one of {known}") from None
 
 
-def taken_by(takes: Callable[[Profile], object]) -> str:
+def profile_hint(accepts: Callable[[Profile], object]) -> str:
     """Return a hint naming the newest profile that accepts an operation, or an empty string.
 
     `accepts` must return a false value or raise `AMQPError` for a profile that rejects it.
     """
     for profile in reversed(PROFILES.values()):
         try:
-            taken = takes(profile)
+            accepted = accepts(profile)
         except AMQPError:
             continue
-        if taken:
+        if accepted:
             return f"the profile {profile.name} accepts it"
     return ""
 
 
-def noted(error: Refusal, takes: Callable[[Profile], object]) -> Refusal:
+def with_profile_hint(error: ErrorT, accepts: Callable[[Profile], object]) -> ErrorT:
     """Add a note to `error` that names a profile that would accept the operation, and return it.
 
     The note appears only in logs and tracebacks; clients receive RabbitMQ's text. See
     `profile_hint`.
     """
-    note = taken_by(takes)
+    note = profile_hint(accepts)
     if note:
         error.add_note(note)
     return error

@@ -14,7 +14,7 @@ from .exchanges.exchange import Exchange
 from .message import Message
 from .queues import BaseQueue
 
-MEMO_KEYS: Final = 4096
+ROUTE_CACHE_SIZE: Final = 4096
 """Maximum number of routing keys cached per exchange. A full cache is cleared."""
 
 
@@ -42,9 +42,9 @@ class Route(NamedTuple):
     """The target queues, without duplicates."""
     holders: tuple[Exchange, ...]
     """The exchanges that would delay the message."""
-    by_key: bool
+    cacheable: bool
     """Whether the route depends only on the routing key."""
-    turning: tuple[Exchange, ...]
+    round_robin: tuple[Exchange, ...]
     """The exchanges whose round-robin position advances if the route is taken."""
     replies: tuple[BaseQueue, ...] = ()
     """Direct reply-to addresses that receive the message immediately and do not count as queues."""
@@ -59,12 +59,12 @@ class Router:
     before any queue does.
     """
 
-    __slots__ = ("_exchanges", "_memoised", "_replies_at_once")
+    __slots__ = ("_cached_exchanges", "_exchanges", "_immediate_replies")
 
-    def __init__(self, exchanges: Mapping[str, Exchange], replies_at_once: bool = False) -> None:
+    def __init__(self, exchanges: Mapping[str, Exchange], immediate_replies: bool = False) -> None:
         self._exchanges = exchanges
-        self._replies_at_once = replies_at_once
-        self._memoised: list[Exchange] = []
+        self._immediate_replies = immediate_replies
+        self._cached_exchanges: list[Exchange] = []
 
     def route(self, exchange: Exchange, message: Message) -> tuple[BaseQueue, ...]:
         """Route a message and return its queues without duplicates; empty means unroutable.
@@ -74,65 +74,65 @@ class Router:
         route.
         """
         key = message.routing_key
-        if message.copies:
-            return self.walk(exchange, message, (key, *message.copies))
-        queues = exchange.memo.get(key)
+        if message.extra_keys:
+            return self.walk(exchange, message, (key, *message.extra_keys))
+        queues = exchange.route_cache.get(key)
         if queues is not None:
             return queues
         route = self._walk(exchange, message, (key,))
-        if route.by_key:
-            self._remember(exchange, key, route.queues)
-        return _taken(route, message)
+        if route.cacheable:
+            self._cache_route(exchange, key, route.queues)
+        return _take_route(route, message)
 
     def walk(
         self, exchange: Exchange, message: Message, keys: tuple[str, ...]
     ) -> tuple[BaseQueue, ...]:
         """Route a message by the given keys instead of its own, bypassing the cache."""
-        return _taken(self._walk(exchange, message, keys), message)
+        return _take_route(self._walk(exchange, message, keys), message)
 
     def plan(self, exchange: Exchange, message: Message) -> Route:
         """Return the route that a message would take, without side effects."""
-        return self._walk(exchange, message, (message.routing_key, *message.copies))
+        return self._walk(exchange, message, (message.routing_key, *message.extra_keys))
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Clear all route caches. O(routes cached since the last call)."""
-        for exchange in self._memoised:
-            exchange.memo.clear()
-        self._memoised.clear()
+        for exchange in self._cached_exchanges:
+            exchange.route_cache.clear()
+        self._cached_exchanges.clear()
 
-    def _remember(self, exchange: Exchange, key: str, queues: tuple[BaseQueue, ...]) -> None:
-        memo = exchange.memo
-        if not memo:
-            self._memoised.append(exchange)
-        elif len(memo) >= MEMO_KEYS:
-            memo.clear()
-        memo[key] = queues
+    def _cache_route(self, exchange: Exchange, key: str, queues: tuple[BaseQueue, ...]) -> None:
+        cache = exchange.route_cache
+        if not cache:
+            self._cached_exchanges.append(exchange)
+        elif len(cache) >= ROUTE_CACHE_SIZE:
+            cache.clear()
+        cache[key] = queues
 
     def _walk(self, exchange: Exchange, message: Message, keys: tuple[str, ...]) -> Route:
         queues: dict[BaseQueue, None] = {}
         holders: list[Exchange] = []
         visited = {exchange: None}
         waiting = [exchange]
-        by_key = True
-        turning: tuple[Exchange, ...] = ()
+        cacheable = True
+        round_robin: tuple[Exchange, ...] = ()
         for current in waiting:  # breadth first: the list grows during iteration
-            by_key = by_key and current.routes_by_key
-            if current.holds(message):
+            cacheable = cacheable and current.routes_by_key
+            if current.would_hold(message):
                 holders.append(current)
                 continue
-            if current.takes_turns:
-                turning += (current,)
+            if current.is_round_robin:
+                round_robin += (current,)
             for destination in current.match(message, keys) or self._alternate(current):
                 if not isinstance(destination, Exchange):
                     queues[destination] = None
                 elif destination not in visited:
                     visited[destination] = None
                     waiting.append(destination)
-        if self._replies_at_once and not all(queue.keeps for queue in queues):
-            kept = tuple(queue for queue in queues if queue.keeps)
-            replies = tuple(queue for queue in queues if not queue.keeps)
-            return Route(kept, tuple(holders), by_key, turning, replies)
-        return Route(tuple(queues), tuple(holders), by_key, turning)
+        if self._immediate_replies and not all(queue.stores_messages for queue in queues):
+            storing = tuple(queue for queue in queues if queue.stores_messages)
+            replies = tuple(queue for queue in queues if not queue.stores_messages)
+            return Route(storing, tuple(holders), cacheable, round_robin, replies)
+        return Route(tuple(queues), tuple(holders), cacheable, round_robin)
 
     def _alternate(self, exchange: Exchange) -> tuple[Exchange, ...]:
         if not exchange.alternate:
@@ -142,21 +142,21 @@ class Router:
 
     def _check(self) -> None:
         """Assert the invariants. Used by tests."""
-        memoised = [exchange for exchange in self._memoised if exchange.memo]
-        assert len(memoised) == len(set(memoised)) == len(self._memoised)
+        cached = [exchange for exchange in self._cached_exchanges if exchange.route_cache]
+        assert len(cached) == len(set(cached)) == len(self._cached_exchanges)
         for exchange in self._exchanges.values():
-            assert len(exchange.memo) <= MEMO_KEYS or not exchange.routes_by_key
-            assert not exchange.memo or exchange in memoised or not exchange.routes_by_key
+            assert len(exchange.route_cache) <= ROUTE_CACHE_SIZE or not exchange.routes_by_key
+            assert not exchange.route_cache or exchange in cached or not exchange.routes_by_key
 
 
-def _taken(route: Route, message: Message) -> tuple[BaseQueue, ...]:
+def _take_route(route: Route, message: Message) -> tuple[BaseQueue, ...]:
     """Apply a route's side effects and return its queues, or `HELD`.
 
     The side effects are advancing round-robin exchanges, sending direct replies and holding delayed
     messages.
     """
-    for exchange in route.turning:
-        exchange.next_turn()
+    for exchange in route.round_robin:
+        exchange.advance_round_robin()
     for reply in route.replies:
         reply.push(message)
     for holder in route.holders:

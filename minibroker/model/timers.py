@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 from sortedcontainers import SortedList
 
-RETRY = 1000
+RETRY_DELAY = 1000
 """Milliseconds after which a callback that raised an exception is retried."""
 
 
@@ -48,7 +48,7 @@ class Timer:
             self.when = None
 
     @property
-    def purpose(self) -> str:
+    def description(self) -> str:
         """The name of the callback and the object that it is bound to, for error messages."""
         owner = getattr(self._callback, "__self__", None)
         name = getattr(self._callback, "__qualname__", repr(self._callback))
@@ -123,7 +123,7 @@ class Timers:
             timer._callback(now)
         except BaseException as error:
             if timer.when is None:
-                timer.set(now + RETRY)
+                timer.set(now + RETRY_DELAY)
             if self._on_error is None or not isinstance(error, Exception):
                 raise
             self._on_error(timer, error)

@@ -35,7 +35,7 @@ class Transaction:
         self.vhost = vhost
         self.published: list[tuple[Message, Destinations]] = []
         self.settled: list[Settlement] = []
-        self._ways: dict[Destinations, Destinations] = {}
+        self._interned_destinations: dict[Destinations, Destinations] = {}
         """Equal `Destinations` values, stored once and shared between messages."""
 
     def publish(self, message: Message, mandatory: bool) -> None:
@@ -44,8 +44,8 @@ class Transaction:
         Some profiles deliver direct replies immediately instead.
         """
         route = self.vhost.router.plan(self.vhost.exchanges[message.exchange], message)
-        for exchange in route.turning:
-            exchange.next_turn()
+        for exchange in route.round_robin:
+            exchange.advance_round_robin()
         replies = set()
         for reply in route.replies:
             reply.push(message)
@@ -53,21 +53,23 @@ class Transaction:
         if message.exchange:
             names = tuple(queue.name for queue in route.queues)
         else:  # default exchange: the keys are queue names, even if no such queue exists yet
-            keys = dict.fromkeys((message.routing_key, *message.copies))
+            keys = dict.fromkeys((message.routing_key, *message.extra_keys))
             names = tuple(key for key in keys if key not in replies)
-        way = Destinations(names, tuple(each.name for each in route.holders), mandatory)
-        self.published.append((message, self._ways.setdefault(way, way)))
+        destinations = Destinations(names, tuple(each.name for each in route.holders), mandatory)
+        self.published.append(
+            (message, self._interned_destinations.setdefault(destinations, destinations))
+        )
 
-    def queues_of(self, message: Message, way: Destinations) -> tuple[BaseQueue, ...]:
+    def queues_of(self, message: Message, destinations: Destinations) -> tuple[BaseQueue, ...]:
         """Look up a message's destination queues by name. Returns `HELD` if it is only delayed."""
-        default = self.vhost.default
-        if len(way.queues) == 1 and way.queues[0] in default.memo:
-            return default.memo[way.queues[0]]
-        found = cast("tuple[BaseQueue, ...]", tuple(default.match(message, way.queues)))
-        return found or (HELD if self.holders_of(message, way) else ())
+        default = self.vhost.default_exchange
+        if len(destinations.queues) == 1 and destinations.queues[0] in default.route_cache:
+            return default.route_cache[destinations.queues[0]]
+        found = cast("tuple[BaseQueue, ...]", tuple(default.match(message, destinations.queues)))
+        return found or (HELD if self.holders_of(message, destinations) else ())
 
-    def holders_of(self, message: Message, way: Destinations) -> list[Exchange]:
+    def holders_of(self, message: Message, destinations: Destinations) -> list[Exchange]:
         """Return the destination exchanges that still exist and would delay the message."""
         exchanges = self.vhost.exchanges
-        there = [exchanges[name] for name in way.holders if name in exchanges]
-        return [exchange for exchange in there if exchange.holds(message)]
+        existing = [exchanges[name] for name in destinations.holders if name in exchanges]
+        return [exchange for exchange in existing if exchange.would_hold(message)]

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field, replace
 
 from ..errors import NotAllowed
 from .access import UNRESTRICTED, Access, Permissions, TopicPermissions
-from .passwords import SALT_SIZE, hash_password, matches
+from .passwords import SALT_SIZE, hash_password, verify_password
 from .profile import Profile
 
 IMPERSONATOR = "impersonator"
 """The tag that allows a user to publish with another user's `user_id`."""
 GUEST = "guest"
 """The default user name and password, valid while the broker has no users."""
-NOBODY = hash_password(GUEST, bytes(SALT_SIZE))
+DUMMY_HASH = hash_password(GUEST, bytes(SALT_SIZE))
 """The hash checked for an unknown user, so that the login takes as long as for a known one."""
 
 
@@ -30,7 +30,7 @@ class User:
     tags: frozenset[str] = frozenset()
     permissions: dict[str, Permissions] = field(default_factory=dict)
     topics: dict[str, list[TopicPermissions]] = field(default_factory=dict)
-    connections: int | None = None
+    max_connections: int | None = None
     """The maximum number of concurrent connections, or None for no limit."""
     password: str | None = None
     """The password hash, or None if the user cannot log in with a password."""
@@ -59,7 +59,7 @@ class Users:
         """Add a user, or update an existing user's tags and connection limit."""
         user = self.by_name.setdefault(name, User(name))
         user.tags = frozenset(tags)
-        user.connections = connections
+        user.max_connections = connections
 
     def get(self, name: str) -> User:
         """Return the named user, or raise `KeyError`."""
@@ -73,7 +73,7 @@ class Users:
         self.get(name)
         del self.by_name[name]
 
-    def knows(self, name: str) -> bool:
+    def exists(self, name: str) -> bool:
         """Return whether a user exists, counting the implicit `guest` of a broker without users."""
         return name in self.by_name or (not self.by_name and name == GUEST)
 
@@ -82,26 +82,28 @@ class Users:
         if not self.by_name:
             return name == GUEST and password == GUEST.encode()
         user = self.by_name.get(name)
-        kept = None if user is None else user.password
-        return matches(password, kept or NOBODY) and kept is not None
+        password_hash = None if user is None else user.password
+        return verify_password(password, password_hash or DUMMY_HASH) and password_hash is not None
 
     @property
-    def guest_is_locked(self) -> bool:
+    def guest_password_changed(self) -> bool:
         """Whether a `guest` user exists whose password is not `guest`. Counts as no
         login attempt.
         """
         user = self.by_name.get(GUEST)
-        return user is not None and not (user.password and matches(GUEST.encode(), user.password))
+        return user is not None and not (
+            user.password and verify_password(GUEST.encode(), user.password)
+        )
 
-    def impersonates(self, name: str) -> bool:
+    def may_impersonate(self, name: str) -> bool:
         """Return whether a user may publish with another user's `user_id`."""
         user = self.by_name.get(name)
         return user is not None and IMPERSONATOR in user.tags
 
-    def connections(self, name: str) -> int | None:
+    def max_connections(self, name: str) -> int | None:
         """Return a user's connection limit, or None if there is none."""
         user = self.by_name.get(name)
-        return None if user is None else user.connections
+        return None if user is None else user.max_connections
 
     def access(
         self, name: str, vhost: str, profile: Profile, client_id: str | None = None

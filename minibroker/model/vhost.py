@@ -15,21 +15,21 @@ from ..events import Cancelled
 from ..wire.fields import Table
 from .arguments import QueueDeclaration, QueueSettings
 from .connection import Connection
-from .counts import queue_counts
 from .dead_letter import DeadLetters
 from .declare import Declarations
 from .direct_reply import ReplyQueue
 from .exchanges import Binding, DefaultExchange, Destination, Exchange, ExchangeDeclaration, create
-from .exchanges.exchange import alternate_in
-from .exchanges.sources import Sources
+from .exchanges.exchange import parse_alternate_exchange
+from .exchanges.sources import SourceIndex
 from .limits import Limits
 from .message import Message
 from .parameters import METADATA, QUEUE_EXPIRY
 from .policy import Policy, PolicySet
 from .queues import KINDS, BaseQueue, Entry
-from .queues.ledgers import both
+from .queues.listeners import combine_listeners
 from .routing import Router
 from .settlement import SettlementBacklog
+from .statistics import queue_counts
 
 if TYPE_CHECKING:
     from ..server.mqtt.clients import VHostClients
@@ -48,7 +48,7 @@ PREDECLARED = {
 """The exchanges that every virtual host has. `amq.rabbitmq.trace` is internal."""
 
 
-class Follower(Protocol):
+class QueueDeletionListener(Protocol):
     """An object other than a consumer that must be notified when a queue is deleted."""
 
     def queue_deleted(self) -> None:
@@ -61,17 +61,17 @@ class VHost:
     def __init__(self, name: str, broker: BrokerModel) -> None:
         self.name = name
         self.broker = broker
-        self.guard = broker.guard
+        self.lock = broker.lock
         self.profile = broker.profile
         self.timers = broker.timers
         self.now = broker.now
-        self.wall = broker.now if broker.wall is None else broker.wall
+        self.wall_clock = broker.now if broker.wall_clock is None else broker.wall_clock
         """Returns the wall-clock time, in milliseconds since the epoch."""
-        self.most = broker.most
+        self.work_batch_size = broker.work_batch_size
         """The number of entries processed at a time before other clients are served."""
-        self.gate = broker.gate
-        self.watcher = broker.watcher
-        self.ledger = both(broker.alarm, broker.watcher)
+        self.flow_control = broker.flow_control
+        self.observer = broker.observer
+        self.listener = combine_listeners(broker.alarm, broker.observer)
         """The listener that tracks the entries of all queues."""
         self.journal: Journal | None = None  # set last: predeclared exchanges are not journaled
         self.limits = Limits()
@@ -81,20 +81,20 @@ class VHost:
         self.replies: dict[str, ReplyQueue] = {}
         """The active direct reply-to addresses."""
         self.connections: set[Connection] = set()
-        self._followers: dict[str, WeakSet[Follower]] = {}
+        self._deletion_listeners: dict[str, WeakSet[QueueDeletionListener]] = {}
         """Deletion listeners by queue name."""
         self.mqtt: VHostClients | None = None
         """State shared by the virtual host's MQTT clients, created for the first one."""
-        self.gone: Counter[str] = Counter()
+        self.deleted_counts: Counter[str] = Counter()
         """The accumulated statistics of deleted queues and exchanges and of closed channels."""
         self.deaths = broker.deaths
-        self.unsettled = SettlementBacklog(self)
+        self.settlement_backlog = SettlementBacklog(self)
         self.router = Router(self.exchanges, broker.profile.replies_leave_at_once)
         self.dead_letters = DeadLetters(self)
         self.declarations = Declarations(self)
-        self._sources = Sources(self.exchanges)
-        self.default = DefaultExchange(self)
-        self.exchanges[""] = self.default
+        self._sources = SourceIndex(self.exchanges)
+        self.default_exchange = DefaultExchange(self)
+        self.exchanges[""] = self.default_exchange
         for exchange, kind in PREDECLARED.items():
             internal = exchange == "amq.rabbitmq.trace"
             self.add_exchange(ExchangeDeclaration(exchange, kind, durable=True, internal=internal))
@@ -111,14 +111,14 @@ class VHost:
         """The default queue type of the virtual host, or else of the broker, or None."""
         return self.metadata.get("default_queue_type") or self.broker.default_queue_type
 
-    def handed_out(self) -> Iterator[Entry]:
+    def unacked_entries(self) -> Iterator[Entry]:
         """Iterate over all unacked entries, including settled ones that are not yet applied."""
         for connection in self.connections:
             for channel in connection.channels:
-                yield from channel.handed_out()
-        yield from self.unsettled.entries()
-        for commit in self.broker.commits.begun:
-            yield from (entry for entry in commit.handed_out() if entry.queue.vhost is self)
+                yield from channel.unacked_entries()
+        yield from self.settlement_backlog.entries()
+        for commit in self.broker.atomic_jobs.pending:
+            yield from (entry for entry in commit.unacked_entries() if entry.queue.vhost is self)
 
     # -- Exchanges and bindings
 
@@ -127,13 +127,13 @@ class VHost:
         exchange = create(declaration, self)
         self._set_alternate(exchange)
         self.exchanges[exchange.name] = exchange
-        self.router.forget()
+        self.router.clear_cache()
         if self.journal is not None and exchange.durable:
             self.journal.exchange_added(self.name, exchange)
         return exchange
 
     def _set_alternate(self, exchange: Exchange) -> None:
-        argument = alternate_in(exchange.arguments, exchange.name, self.name)
+        argument = parse_alternate_exchange(exchange.arguments, exchange.name, self.name)
         exchange.alternate = self.policies.alternate_exchange(exchange.name, argument)
 
     def remove_exchange(self, exchange: Exchange) -> None:
@@ -143,7 +143,7 @@ class VHost:
 
     def _drop_exchange(self, exchange: Exchange) -> None:
         self._sources.remove(exchange)
-        self.gone["publish"] += exchange.published
+        self.deleted_counts["publish"] += exchange.published
         del self.exchanges[exchange.name]
         exchange.delete()
         if self.journal is not None and exchange.durable:
@@ -155,16 +155,16 @@ class VHost:
         """Add a binding. Does nothing if it already exists."""
         binding = Binding(source, destination, routing_key, arguments)
         if source.bind(binding):
-            self._sources.bound(source, destination)
-            self.router.forget()
-            if self.journal is not None and binding.lasting:
+            self._sources.on_bind(source, destination)
+            self.router.clear_cache()
+            if self.journal is not None and binding.survives_restart:
                 self.journal.bound(self.name, binding)
 
-    def bind_later(self, source: Exchange, bindings: Iterable[Binding]) -> None:
+    def bind_lazily(self, source: Exchange, bindings: Iterable[Binding]) -> None:
         """Add bindings on first use (`Exchange.bind_lazily`), without journaling them."""
-        source.bind_later(bindings)
-        self._sources.forget()
-        self.router.forget()
+        source.bind_lazily(bindings)
+        self._sources.invalidate()
+        self.router.clear_cache()
 
     def unbind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table
@@ -172,21 +172,21 @@ class VHost:
         """Remove a binding, and delete an auto-delete exchange if it was the last one."""
         binding = source.find(destination, routing_key, arguments)
         if binding is not None and source.unbind(destination, routing_key, arguments):
-            self._sources.unbound(source, destination)
-            self.router.forget()
-            if self.journal is not None and binding.lasting:
+            self._sources.on_unbind(source, destination)
+            self.router.clear_cache()
+            if self.journal is not None and binding.survives_restart:
                 self.journal.unbound(self.name, binding)
-            if _ends_unbound(source):
+            if _should_auto_delete(source):
                 self.remove_exchange(source)
 
     def _unbind_everywhere(self, destination: Destination) -> None:
-        gone = [destination]
-        for each in gone:  # the list grows during iteration, which avoids recursion
+        deleted = [destination]
+        for each in deleted:  # the list grows during iteration, which avoids recursion
             for source in self._sources.pop(each):
-                if source.unbind_all(each) and _ends_unbound(source):
+                if source.unbind_all(each) and _should_auto_delete(source):
                     self._drop_exchange(source)
-                    gone.append(source)
-        self.router.forget()
+                    deleted.append(source)
+        self.router.clear_cache()
 
     # -- Queues
 
@@ -197,12 +197,12 @@ class VHost:
         owner: Connection | None = None,
     ) -> BaseQueue:
         """Create and journal a queue. `settings` come from its arguments, without policies."""
-        place = None
-        if self.journal is not None and declaration.lasting:
-            place = self.journal.new_place(declaration)
-        queue = self.install_queue(declaration, settings, owner, place)
+        store = None
+        if self.journal is not None and declaration.survives_restart:
+            store = self.journal.new_place(declaration)
+        queue = self.install_queue(declaration, settings, owner, store)
         self.broker.churn.queue_created += 1
-        if self.journal is not None and place is not None:
+        if self.journal is not None and store is not None:
             self.journal.queue_added(queue)
         return queue
 
@@ -211,54 +211,54 @@ class VHost:
         declaration: QueueDeclaration,
         settings: QueueSettings,
         owner: Connection | None,
-        place: QueuePlace[Any] | None,
+        store: QueuePlace[Any] | None,
     ) -> BaseQueue:
         """Create and register a queue without journaling it, applying the matching policies."""
         expires = self.broker.parameters.get((self.name, QUEUE_EXPIRY, declaration.name))
         if expires is not None:
             settings = replace(settings, expires=expires)
         merged = self.policies.queue_settings(declaration.name, settings)
-        queue = KINDS[settings.kind](declaration, merged, self, owner, place)
-        queue.declared = settings
-        self.enter_queue(queue)
+        queue = KINDS[settings.kind](declaration, merged, self, owner, store)
+        queue.declared_settings = settings
+        self.register_queue(queue)
         if owner is not None:
-            owner.exclusive[queue.name] = queue
+            owner.exclusive_queues[queue.name] = queue
         return queue
 
-    def enter_queue(self, queue: BaseQueue) -> None:
+    def register_queue(self, queue: BaseQueue) -> None:
         """Make a queue reachable by name and through the default exchange."""
         self.queues[queue.name] = queue
-        self.default.memo[queue.name] = (queue,)
+        self.default_exchange.route_cache[queue.name] = (queue,)
 
     def remove_queue(self, queue: BaseQueue) -> None:
         """Delete a queue with its entries and bindings, and cancel its consumers."""
         del self.queues[queue.name]
-        del self.default.memo[queue.name]
+        del self.default_exchange.route_cache[queue.name]
         if queue.owner is not None:
-            queue.owner.exclusive.pop(queue.name, None)
+            queue.owner.exclusive_queues.pop(queue.name, None)
         self._unbind_everywhere(queue)
-        self.gone.update(queue_counts((queue,)))
+        self.deleted_counts.update(queue_counts((queue,)))
         self.broker.churn.queue_deleted += 1
         consumers = queue.delete()
-        if self.journal is not None and queue.place is not None:
+        if self.journal is not None and queue.store is not None:
             self.journal.queue_removed(queue)
         if (self.name, QUEUE_EXPIRY, queue.name) in self.broker.parameters:
-            self._keep_expiry(queue, None)
+            self._store_expiry(queue, None)
         for consumer in consumers:
             channel = consumer.channel
             del channel.consumers[consumer.tag]
             channel.connection.send(Cancelled(channel, consumer.tag))
-        for follower in self._followers.pop(queue.name, ()):
-            follower.queue_deleted()
+        for listener in self._deletion_listeners.pop(queue.name, ()):
+            listener.queue_deleted()
 
     def set_expiry(self, queue: BaseQueue, milliseconds: int) -> None:
         """Override the `x-expires` value that a queue was declared with."""
-        if queue.declared.expires != milliseconds:
-            self._keep_expiry(queue, milliseconds)
-            queue.declared = replace(queue.declared, expires=milliseconds)
-            queue.reconfigure(self.policies.queue_settings(queue.name, queue.declared))
+        if queue.declared_settings.expires != milliseconds:
+            self._store_expiry(queue, milliseconds)
+            queue.declared_settings = replace(queue.declared_settings, expires=milliseconds)
+            queue.reconfigure(self.policies.queue_settings(queue.name, queue.declared_settings))
 
-    def _keep_expiry(self, queue: BaseQueue, milliseconds: int | None) -> None:
+    def _store_expiry(self, queue: BaseQueue, milliseconds: int | None) -> None:
         key = self.name, QUEUE_EXPIRY, queue.name
         if milliseconds is None:
             del self.broker.parameters[key]
@@ -267,9 +267,9 @@ class VHost:
         if self.journal is not None:
             self.journal.parameter_set(*key, milliseconds)
 
-    def follow(self, queue: BaseQueue, follower: Follower) -> None:
+    def add_deletion_listener(self, queue: BaseQueue, listener: QueueDeletionListener) -> None:
         """Notify `listener` when a queue is deleted. The listener is held by weak reference."""
-        self._followers.setdefault(queue.name, WeakSet()).add(follower)
+        self._deletion_listeners.setdefault(queue.name, WeakSet()).add(listener)
 
     # -- Policies
 
@@ -280,21 +280,21 @@ class VHost:
         """
         for queue in list(self.queues.values()):
             if not queue.deleted and any(each.matches(queue.name) for each in changed):
-                queue.reconfigure(self.policies.queue_settings(queue.name, queue.declared))
+                queue.reconfigure(self.policies.queue_settings(queue.name, queue.declared_settings))
             yield True
         for exchange in list(self.exchanges.values()):
             if any(each.matches(exchange.name) for each in changed):
                 self._set_alternate(exchange)
             yield True
-        self.router.forget()
+        self.router.clear_cache()
 
     # -- Delayed messages
 
-    def release(self, exchange: Exchange, held: Message, message: Message) -> None:
+    def release_delayed(self, exchange: Exchange, held: Message, message: Message) -> None:
         """Route `message`, the released copy of the delayed message `held`."""
-        queues = self.router.walk(exchange, message, (message.routing_key, *message.copies))
-        if self.watcher is not None:
-            self.watcher.released(self.name, exchange, held, message, queues)
+        queues = self.router.walk(exchange, message, (message.routing_key, *message.extra_keys))
+        if self.observer is not None:
+            self.observer.on_delay_release(self.name, exchange, held, message, queues)
         self.dead_letters.deliver(message, queues)
 
     def _check(self) -> None:
@@ -302,8 +302,10 @@ class VHost:
         for name, exchange in self.exchanges.items():
             assert exchange.name == name
             exchange._check()
-        assert {name: (queue,) for name, queue in self.queues.items()} == self.default.memo
-        held = Counter(entry.queue for entry in self.handed_out())
+        assert {
+            name: (queue,) for name, queue in self.queues.items()
+        } == self.default_exchange.route_cache
+        held = Counter(entry.queue for entry in self.unacked_entries())
         for queue in self.queues.values():
             queue._check()
             assert not queue.deleted
@@ -315,5 +317,5 @@ class VHost:
         self._sources._check()
 
 
-def _ends_unbound(exchange: Exchange) -> bool:
+def _should_auto_delete(exchange: Exchange) -> bool:
     return exchange.auto_delete and not exchange.is_bound

@@ -215,9 +215,9 @@ class MethodConnection(ServerConnection):
 
     def drain(self) -> None:
         """Encode the deliveries and events in the model's delivery queue as frames, in order."""
-        if self.model is None or not self.model.outbox:
+        if self.model is None or not self.model.delivery_queue:
             return
-        outbox, out, deliver = self.model.outbox, self.out, self.deliveries.deliver
+        outbox, out, deliver = self.model.delivery_queue, self.out, self.deliveries.deliver
         channels = self.channels
         confirmed: dict[ServerChannel, None] = {}
         while outbox:
@@ -343,7 +343,7 @@ class ServerChannel:
         model = self.model
         while first <= last:
             # beyond one batch, queues are updated later
-            number = min(last - first + 1, model.vhost.most)
+            number = min(last - first + 1, model.vhost.work_batch_size)
             end = first + number - 1
             # Unacked tags are in ascending order. If the lowest `number` of them are exactly this
             # range, one `multiple` ack settles them at a third of the cost.
@@ -408,7 +408,7 @@ def _close(channel: ServerChannel, _: spec.ChannelClose) -> MethodRecord:
 
 
 def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
-    channel.model.begin_commit(answers=True)
+    channel.model.begin_commit(send_event=True)
     channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
 
 

@@ -243,7 +243,7 @@ class HostedServer:
 
     def _run(self, broker: Broker, address: Address, settings: ServerSettings | None) -> None:
         try:
-            run_to_end(self._loop, self._main(broker, address, settings), broker.model.failed)
+            run_to_end(self._loop, self._main(broker, address, settings), broker.model.on_error)
         finally:
             broker.remove_close_callback(self.close)
             if not self._started.done():

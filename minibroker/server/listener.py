@@ -183,7 +183,7 @@ class Server:
         timeout = self.settings.handshake_timeout if tls is not None else None
         server: Acceptor | asyncio.Server
         try:
-            failed = self.broker.model.failed
+            failed = self.broker.model.on_error
             server = Acceptor(made, connect, self._shortage, tls, timeout, failed)
         except NotImplementedError:  # pragma: no cover -- Windows
             server = await self.loop.create_server(
@@ -237,7 +237,7 @@ class Server:
             try:
                 model.journal.committer.hasten()
             except Exception as error:  # noqa: BLE001 -- logged; serving continues
-                model.failed("requesting a commit of the append-only log", error)
+                model.on_error("requesting a commit of the append-only log", error)
         for connection in dirty:
             connection.marked = False
         for connection in dirty:
@@ -245,7 +245,7 @@ class Server:
                 connection.flush()
             except Exception as error:  # noqa: BLE001 -- logged below
                 what = f"internal error: writing to {connection.name}"
-                model.failed(what, error)
+                model.on_error(what, error)
                 connection.transport.abort()
         if self._pacer is not None:
             self._pacer.end_turn()
@@ -292,7 +292,7 @@ class Server:
             try:
                 each.protocol.fail(error)
             except Exception as wrong:  # noqa: BLE001 -- logged; the other clients are still closed
-                self.broker.model.failed(f"closing the connection of {each.name}", wrong)
+                self.broker.model.on_error(f"closing the connection of {each.name}", wrong)
                 each.transport.abort()
             self.mark(each)
 
@@ -410,7 +410,7 @@ class _Socket(asyncio.BufferedProtocol):
             take(taken)
         except Exception as error:  # noqa: BLE001 -- logged below
             what = f"internal error: serving {self.name}"
-            self.server.broker.model.failed(what, error)
+            self.server.broker.model.on_error(what, error)
             self.protocol.fail(
                 InternalError("internal broker error; see the broker's log for details")
             )
@@ -447,7 +447,7 @@ class _Socket(asyncio.BufferedProtocol):
                 self._read_rest()
             self.protocol.lost()
         except Exception as error:  # noqa: BLE001 -- logged below
-            self.server.broker.model.failed(f"cleaning up the connection of {self.name}", error)
+            self.server.broker.model.on_error(f"cleaning up the connection of {self.name}", error)
         finally:
             self.server.gone(self)
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from ..errors import AMQPError
 from ..model.connection import Connection
-from ..model.gate import QUIET
+from ..model.flow_control import QUIET_PERIOD
 from ..model.users import GUEST
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
@@ -105,7 +105,7 @@ class ServerConnection(ABC):
         self.peer = peer
         self.outlet = outlet
         shared = broker.model
-        self.guard, self.gate, self.now = shared.guard, shared.gate, shared.now
+        self.guard, self.gate, self.now = shared.lock, shared.flow_control, shared.now
         self.publish_batch = shared.publish_batch
         self.state: State = GREETING
         self.user = ""
@@ -207,7 +207,7 @@ class ServerConnection(ABC):
                     self._answered = False
                     return
                 data, self._begun = b"".join(self._begun), []
-            outbox = () if self.model is None else self.model.outbox
+            outbox = () if self.model is None else self.model.delivery_queue
             before, self.publishes = len(self.out) + len(outbox), 0
             self.consume(data)
             self._answered = len(self.out) + len(outbox) != before
@@ -239,7 +239,7 @@ class ServerConnection(ABC):
         password disables anonymous logins.
         """
         name = self.settings.anonymous_user
-        if name == GUEST and self.broker.users.guest_is_locked:
+        if name == GUEST and self.broker.users.guest_password_changed:
             return ""
         return name if self.broker.profile.anonymous_login else ""
 
@@ -255,7 +255,7 @@ class ServerConnection(ABC):
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Open the model connection to a virtual host. Raises `NotAllowed`."""
         self.model = model = self.broker.attach(vhost, self.user, client_id, self)
-        model.room = self.room()
+        model.send_budget = self.room()
         said = self.client_properties
         library = f"{said.get('product', 'unknown')} {said.get('version', '')}".rstrip()
         model.name = f"{model.name} ({said.get('connection_name') or library})".lstrip()
@@ -279,10 +279,10 @@ class ServerConnection(ABC):
             model = self.model
             if model is not None and self.state is OPEN:
                 self.drain()
-                model.wakes = True
+                model.needs_wakeup = True
                 room = self.room()
                 if room > 0:
-                    model.relieve(room)
+                    model.refill_send_budget(room)
             out, self.out = self.out, []
             if self.full:
                 self.outlet.woken()  # reading can resume
@@ -307,7 +307,7 @@ class ServerConnection(ABC):
         self._gated = at_gate
         self.heartbeats.excused = True
         if at_gate:
-            self.gate.when_open(self.outlet.woken)
+            self.gate.call_when_unblocked(self.outlet.woken)
             self.tell_blocked()
 
     def tell_blocked(self) -> None:
@@ -316,7 +316,7 @@ class ServerConnection(ABC):
         During the quiet period after an unblock, the notification is deferred, and is sent only if
         the client is still blocked by then.
         """
-        words = self.gate.words
+        words = self.gate.blocked_reason
         if not self._gated or words is None or self.told_blocked:
             return
         if self.now() < self._quiet:
@@ -335,11 +335,11 @@ class ServerConnection(ABC):
         if data is None:
             return
         self.heartbeats.excused = False
-        self.gate.forget(self.outlet.woken)
+        self.gate.remove_callback(self.outlet.woken)
         self._later.clear()
         if self.told_blocked and self.state is OPEN:
             self.say_unblocked()
-            self._quiet = self.now() + QUIET
+            self._quiet = self.now() + QUIET_PERIOD
         self.told_blocked = False
         self.consume(data)
 
@@ -364,9 +364,9 @@ class ServerConnection(ABC):
         """Check whether the broker has closed this connection or lifted flow control, and react."""
         with self.guard:
             if self.state is OPEN and self.model is not None and self.model.closed:
-                self.fail(self.model.ended_by())
-            if self._gated and self.gate.holds:
-                self.gate.when_open(self.outlet.woken)  # it may have been lifted briefly
+                self.fail(self.model.close_reason())
+            if self._gated and self.gate.should_wait:
+                self.gate.call_when_unblocked(self.outlet.woken)  # it may have been lifted briefly
             elif self._gated:
                 self.go_on()
 
@@ -392,7 +392,7 @@ class ServerConnection(ABC):
         """Encode the remaining deliveries and events, then close the model connection."""
         if self.model is not None:
             self.drain()
-            self.model.wakes = False
+            self.model.needs_wakeup = False
             self.model.close()
 
     def hang_up(self, reason: str) -> None:
@@ -431,7 +431,7 @@ class ServerConnection(ABC):
         if reason and self.state is not CLOSED:
             self.outlet.told("closed", reason=reason, user=self.user)
         self.state = CLOSED
-        self.gate.forget(self.outlet.woken)
+        self.gate.remove_callback(self.outlet.woken)
         self._deadline.clear()
         self.heartbeats.stop()
         self.held, self._gated = None, False

@@ -90,11 +90,11 @@ def _verified_user(
 ) -> str:
     if mechanism == "ANONYMOUS" and anonymous:
         name = anonymous
-        if not users.knows(name):
+        if not users.exists(name):
             raise LoginRefused(mechanism, name, "the user for anonymous logins does not exist")
     elif mechanism == "EXTERNAL" and peer.certificate:
         name = _common_name(peer.certificate) or ""
-        if not name or not users.knows(name):
+        if not name or not users.exists(name):
             raise LoginRefused(
                 mechanism, name, "the certificate's common name does not match any user"
             )
@@ -113,7 +113,7 @@ def _verified_user(
 
 
 def _why_not(users: Users, name: str) -> str:
-    if not users.knows(name):
+    if not users.exists(name):
         return "no such user"
     if name in users.by_name and users.by_name[name].password is None:
         return (

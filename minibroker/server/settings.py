@@ -12,7 +12,7 @@ from typing import Any
 
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
-from ..model.declare import LONGEST_NAME
+from ..model.declare import MAX_NAME_BYTES
 from ..model.profile import DEFAULT, PROFILES, Profile, get_profile
 from ..model.users import GUEST
 
@@ -171,8 +171,8 @@ def _path(text: str) -> str:
 
 def parse_name(text: str) -> str:
     """Validate the name of a user or virtual host. Raises `ValueError` if its length is invalid."""
-    if not 0 < len(text.encode()) <= LONGEST_NAME:
-        raise ValueError(f"expected a name of 1 to {LONGEST_NAME} bytes")
+    if not 0 < len(text.encode()) <= MAX_NAME_BYTES:
+        raise ValueError(f"expected a name of 1 to {MAX_NAME_BYTES} bytes")
     return text
 
 

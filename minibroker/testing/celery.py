@@ -261,10 +261,10 @@ def _wait_for_tasks(
 
 
 def _unacked(broker: TestBroker, waiting: WaitingTasks) -> list[str]:
-    with broker.model.guard:
+    with broker.model.lock:
         return [
             f"task {entry.message.headers['task']!r} is unacked"
             for vhost in broker.vhosts.values()
-            for entry in vhost.handed_out()
+            for entry in vhost.unacked_entries()
             if "task" in entry.message.headers and not waiting.has(entry)
         ]

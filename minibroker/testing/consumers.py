@@ -54,18 +54,18 @@ class OwnClients:
 
     def connections(self) -> dict[Hashable, bool]:
         """Return the open connections, each mapped to whether it has a consumer."""
-        with self._model.guard:
+        with self._model.lock:
             return {each: any(one.consumers for one in each.channels) for each in self._open()}
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
         """Return the names in `queues` that have no consumer."""
-        with self._model.guard:
+        with self._model.lock:
             there = self._model.vhosts[self._vhost].queues
             return [name for name in queues if name not in there or not there[name].consumers]
 
     def end(self, connections: Collection[Hashable]) -> None:
         """Close the given connections with 320 CONNECTION_FORCED."""
-        with self._model.guard:
+        with self._model.lock:
             ending = [each for each in self._open() if each in connections]
             gone = ConnectionForced("the test stopped its consumer")
             self._model.close_connections(ending, gone)

@@ -147,7 +147,7 @@ class TestBroker(Broker, VHostInspector):
 
     def _prepare(self) -> None:
         self.recorder = Recorder(self.clock.now, self._lock)
-        self.model.watcher = RecordingWatcher(self.recorder)
+        self.model.observer = RecordingWatcher(self.recorder)
         self.life = threading.RLock()
         """Held while the broker is being killed or restarted."""
         self.kept_ports: list[socket.socket] = []
@@ -188,7 +188,7 @@ class TestBroker(Broker, VHostInspector):
 
     def _register(self, connection: Connection) -> None:
         connection.name = f"connection {next(self._numbers)}"
-        connection.outbox = FaultyOutbox(self.faults, connection)
+        connection.delivery_queue = FaultyOutbox(self.faults, connection)
         connection.channel_type = FaultyChannel
         self.recorder.errors.connected(connection)
         self.faults.opened(connection)
@@ -311,7 +311,7 @@ class TestBroker(Broker, VHostInspector):
             self.add_vhost(vhost)
             for user in self.users.by_name.keys() & {GUEST, parts.user or GUEST}:
                 self.set_permissions(user, vhost)
-        if parts.user is not None and not self.users.knows(parts.user):
+        if parts.user is not None and not self.users.exists(parts.user):
             self._let_in(parts.user, parts.password or "", vhost)
         here = read_url(self.server.url).port
         assert here is not None

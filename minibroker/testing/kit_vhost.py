@@ -53,7 +53,7 @@ class VHostInspector(Assertions):
         socket when the test makes its assertion.
         """
         self._broker.settler.catch_up()
-        with self._broker.model.guard:
+        with self._broker.model.lock:
             yield self._broker.vhosts[self._vhost_name]
 
     def _all_published(self) -> list[PublishedMessage]:
@@ -95,7 +95,7 @@ class VHostInspector(Assertions):
         __tracebackhide__ = True
         with self._current() as vhost:
             found = self._looked_at(vhost, queue)
-            return [self._queued(each) for each in vhost.handed_out() if each.queue is found]
+            return [self._queued(each) for each in vhost.unacked_entries() if each.queue is found]
 
     def _looked_at(self, vhost: VHost, name: str) -> BaseQueue:
         """Return a queue and mark it as inspected, which exempts it from the
@@ -222,7 +222,7 @@ class VHostInspector(Assertions):
         self.settle(timeout)
         self._purge()  # consumers may have published while they finished
         broker.faults.forget(self._vhost_name)
-        with broker.model.guard:
+        with broker.model.lock:
             broker.recorder.forget(self._vhost_name)
         broker.report_unused(unused)
 
@@ -313,7 +313,7 @@ class VHostInspector(Assertions):
         """
         asked = {"message_id": message_id, **properties}
         found = self._published_as(description(ANYTHING, ANYTHING, ANYTHING, None, asked))
-        with self._broker.model.guard:
+        with self._broker.model.lock:
             return journeys(self._broker.recorder, self._vhost_name, found, asked)
 
 
@@ -361,7 +361,7 @@ class TestVHost(VHostInspector):
         self.faults.clear(self.name)
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)
-            with self.broker.model.guard:
+            with self.broker.model.lock:
                 self.broker.recorder.forget(self.name)
 
     def __enter__(self) -> Self:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from ..clock import Clock, ManualClock
 from ..model.exchanges import DelayedExchange
 from ..model.explaining.hints import suggestion
-from ..model.naming import exchange_name
+from ..model.naming import describe_exchange
 from ..model.queues import BaseQueue, Queue
 from ..model.vhost import VHost
 from .matching import ANYTHING
@@ -48,7 +48,7 @@ class Journey:
         lines: list[str] = []
         for trail in self.trails:
             message = trail.message
-            where = exchange_name(message.exchange)
+            where = describe_exchange(message.exchange)
             named = message.properties.message_id
             name = "message" if named is None else f"message {named!r}"
             lines.append(f"{name} to {where}, routing key {message.routing_key!r}")
@@ -131,8 +131,8 @@ def _state(queue: BaseQueue) -> str:
 
 
 def _deadline(queue: BaseQueue) -> int | None:
-    if isinstance(queue, Queue) and queue.deadline is not None:
-        return queue.deadline.when
+    if isinstance(queue, Queue) and queue.head_timer is not None:
+        return queue.head_timer.when
     return None
 
 

@@ -9,7 +9,7 @@ from minibroker.model.exchanges import DelayedExchange
 from minibroker.model.queues import Queue, QuorumQueue, Stream
 from minibroker.model.queues.paged import Page
 from minibroker.model.queues.quorum import QuorumEntry
-from minibroker.model.queues.ready import Levels
+from minibroker.model.queues.ready import PriorityLevels
 from minibroker.wire.properties import FIELDS
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def _users(broker: Broker) -> dict[str, Any]:
     return {
         user.name: (
             user.tags,
-            user.connections,
+            user.max_connections,
             {
                 vhost: (each.configure, each.write, each.read)
                 for vhost, each in user.permissions.items()
@@ -68,7 +68,7 @@ def _exchanges(vhost: VHost) -> Iterator[tuple[str, Any]]:
                 repr(sorted(each.arguments.items(), key=str)),
             )
             for each in exchange.bindings
-            if name and each.lasting
+            if name and each.survives_restart
         ]
         held = []
         if isinstance(exchange, DelayedExchange):
@@ -91,7 +91,7 @@ def _exchanges(vhost: VHost) -> Iterator[tuple[str, Any]]:
 
 def _queues(vhost: VHost) -> Iterator[tuple[str, Any]]:
     for name, queue in vhost.queues.items():
-        if not queue.lasting:
+        if not queue.survives_restart:
             continue
         declaration = queue.declaration
         yield (
@@ -117,8 +117,8 @@ def _contents(queue: BaseQueue) -> dict[str, Any]:
     if not isinstance(queue, QuorumQueue):
         return {"entries": [_entry(each) for each in queue.ready if each.message.persistent]}
     ready = queue.ready
-    if isinstance(ready, Levels) and ready.returned is not None:
-        back = list(ready.returned)
+    if isinstance(ready, PriorityLevels) and ready.requeued is not None:
+        back = list(ready.requeued)
         rest = list(ready)[len(back) :]
     else:
         back = [each for each in ready if each.redelivered]
@@ -133,7 +133,7 @@ def _contents(queue: BaseQueue) -> dict[str, Any]:
 
 def _entry(entry: Entry) -> tuple[Any, ...]:
     acquired = entry.acquired if isinstance(entry, QuorumEntry) else 0
-    message = message_values(entry.queue.original(entry))
+    message = message_values(entry.queue.original_message(entry))
     return (message, entry.expires, entry.redelivered, entry.deliveries, acquired)
 
 
@@ -144,7 +144,7 @@ def message_values(message: Message) -> tuple[Any, ...]:
         (each.queue, each.reason, each.exchange, each.routing_keys, _seconds(each), each.count)
         for each in message.deaths
     )
-    copies = message.copies, message.ttl, deaths
+    copies = message.extra_keys, message.ttl, deaths
     return message.body, message.exchange, message.routing_key, properties, copies
 
 
@@ -175,14 +175,14 @@ def _positions(broker: Broker) -> Iterator[int]:
                 held = [message.position for _, _, message in exchange.all_held()]
                 yield from filter(None, held)
         for queue in vhost.queues.values():
-            if queue.place is not None:
+            if queue.store is not None:
                 yield from filter(None, _positions_of(queue))
         for connection in vhost.connections:
             for channel in connection.channels:
                 settled = channel.transaction.settled if channel.transaction is not None else []
                 entries = [*channel.unacked.values()]
                 entries += [entry for settlement in settled for entry in settlement.entries]
-                positions = [entry.queue.original(entry).position for entry in entries]
+                positions = [entry.queue.original_message(entry).position for entry in entries]
                 yield from filter(None, positions)
 
 
@@ -201,6 +201,6 @@ def _positions_of(queue: BaseQueue) -> Iterator[int]:
         if isinstance(piece, Page):
             yield from piece.positions
         else:
-            yield queue.original(piece).position
+            yield queue.original_message(piece).position
     if isinstance(queue, QuorumQueue):
-        yield from (queue.original(entry).position for entry in queue.delayed)
+        yield from (queue.original_message(entry).position for entry in queue.delayed)

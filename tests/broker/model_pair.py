@@ -162,7 +162,7 @@ class Pair:
         """They show the same to everybody. A little time goes by."""
         self.broker._check()
         for real, model in self.connections:
-            outbox = [told(real.drain(0)) for _ in range(len(real.outbox))]
+            outbox = [told(real.drain(0)) for _ in range(len(real.delivery_queue))]
             assert outbox == model.outbox
             model.outbox.clear()
         host = self.broker.vhosts["/"]

@@ -14,7 +14,7 @@ import pytest
 
 from minibroker.errors import PublisherBlocked
 from minibroker.events import Blocked, Unblocked
-from minibroker.model.gate import BEHIND, DISK, MEMORY, Gate
+from minibroker.model.flow_control import DISK, LOG_BEHIND, MEMORY, FlowControl
 from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def test_connections_in_every_vhost_are_notified_once(
     channel.publish("", "q", bytes(2000))
     channel.purge_queue("q")
     for connection in (here, there):
-        assert list(connection.outbox) == [Blocked("low on memory"), Unblocked()]
+        assert list(connection.delivery_queue) == [Blocked("low on memory"), Unblocked()]
 
 
 def test_settling_messages_frees_their_memory(make_broker: Callable[..., Broker]) -> None:
@@ -79,7 +79,7 @@ def test_settling_messages_frees_their_memory(make_broker: Callable[..., Broker]
     channel.declare_queue("q")
     channel.publish("", "q", bytes(2000))
     channel.consume("q")
-    deliveries = [item for item in connection.outbox if isinstance(item, Entry)]
+    deliveries = [item for item in connection.delivery_queue if isinstance(item, Entry)]
     with pytest.raises(PublisherBlocked):
         channel.publish("", "q", b"")
     channel.ack(deliveries[0].tag)
@@ -103,18 +103,18 @@ def test_no_new_blocked_notification_within_rabbitmqs_monitor_interval(
 ) -> None:
     broker = make_broker()
     connection = broker.connect()
-    gate = broker.model.gate
-    with broker.model.guard:
+    gate = broker.model.flow_control
+    with broker.model.lock:
         for _ in range(1000):
-            gate.shut(MEMORY, lambda: "")
-            gate.open(MEMORY)
-        gate.shut(MEMORY, lambda: "")
+            gate.block(MEMORY, lambda: "")
+            gate.unblock(MEMORY)
+        gate.block(MEMORY, lambda: "")
     told = [Blocked("low on memory"), Unblocked()]
-    assert list(connection.outbox) == told
+    assert list(connection.delivery_queue) == told
     clock.advance(2.4)
-    assert list(connection.outbox) == told
+    assert list(connection.delivery_queue) == told
     clock.advance(0.1)
-    assert list(connection.outbox) == [*told, Blocked("low on memory")]
+    assert list(connection.delivery_queue) == [*told, Blocked("low on memory")]
 
 
 def test_publisher_may_clear_the_block_itself_before_waiting() -> None:
@@ -123,36 +123,36 @@ def test_publisher_may_clear_the_block_itself_before_waiting() -> None:
 
     def assist() -> None:
         assisted.append("once")
-        gate.open(BEHIND)
+        gate.unblock(LOG_BEHIND)
 
-    gate = Gate(waiting=threading.Condition(lock), make_room=assist)
-    gate.shut(BEHIND, lambda: "much is waiting")
+    gate = FlowControl(unblocked=threading.Condition(lock), make_room=assist)
+    gate.block(LOG_BEHIND, lambda: "much is waiting")
     with lock:
         gate.wait(None, lambda: False)
-    assert (assisted, gate.on) == (["once"], False)
+    assert (assisted, gate.blocked) == (["once"], False)
 
 
 @pytest.mark.parametrize("timeout", [float("inf"), sys.maxsize])
 def test_timeout_longer_than_a_lock_supports_waits_indefinitely(timeout: float) -> None:
     waiting = threading.Condition()
-    gate = Gate(waiting=waiting)
-    gate.shut(MEMORY, lambda: "it is full")
+    gate = FlowControl(unblocked=waiting)
+    gate.block(MEMORY, lambda: "it is full")
 
     def make_room() -> None:
         with waiting:  # only once the other one waits
-            gate.open(MEMORY)
+            gate.unblock(MEMORY)
 
     with ThreadPoolExecutor() as threads, waiting:
         threads.submit(make_room)
         gate.wait(timeout, lambda: False)
-    assert not gate.on
+    assert not gate.blocked
 
 
 def test_error_message_lists_all_blocking_reasons() -> None:
     lock = threading.RLock()
-    gate = Gate(waiting=threading.Condition(lock), timeout=60)
-    gate.shut(BEHIND, lambda: "5 bytes wait")
-    gate.shut(DISK, lambda: "it is full")
+    gate = FlowControl(unblocked=threading.Condition(lock), timeout=60)
+    gate.block(LOG_BEHIND, lambda: "5 bytes wait")
+    gate.block(DISK, lambda: "it is full")
     with (
         lock,
         pytest.raises(PublisherBlocked, match="^low on disk: 5 bytes wait; it is full; publishing"),
@@ -162,8 +162,8 @@ def test_error_message_lists_all_blocking_reasons() -> None:
 
 def test_blocked_publisher_wakes_when_unblocked_or_its_channel_closes() -> None:
     lock = threading.RLock()
-    gate = Gate(waiting=threading.Condition(lock))
-    gate.shut(DISK, lambda: "it is full")
+    gate = FlowControl(unblocked=threading.Condition(lock))
+    gate.block(DISK, lambda: "it is full")
     ended = [False]
     done: list[int] = []
 
@@ -181,6 +181,6 @@ def test_blocked_publisher_wakes_when_unblocked_or_its_channel_closes() -> None:
     threads[0].join(60)
     assert done == [1]
     with lock:
-        gate.open(DISK)
+        gate.unblock(DISK)
     threads[1].join(60)
     assert done == [1, 2]

@@ -112,11 +112,13 @@ def test_each_further_queue_of_a_fanout_takes_three_more_calls(
         channel.declare_queue(f"q{number}")
         channel.bind_queue(f"q{number}", "amq.fanout")
         channel.consume(f"q{number}")
-    take = connection.outbox.popleft  # without a call each, as the client's transport does it
+    take = (
+        connection.delivery_queue.popleft
+    )  # without a call each, as the client's transport does it
 
     def run() -> None:
         channel.publish("amq.fanout", "", b"x")
-        while connection.outbox:
+        while connection.delivery_queue:
             entry = take()
             assert isinstance(entry, Entry)
             channel.ack(entry.tag)

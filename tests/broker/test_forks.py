@@ -111,7 +111,7 @@ def test_a_child_never_waits_for_a_lock_that_a_thread_of_its_parent_holds(broker
     closed.close()
 
     def hold() -> None:
-        with channel.guard:
+        with channel.lock:
             held.set()
             end.wait(1)
 

@@ -135,7 +135,7 @@ def test_short_lived_objects_leak_no_memory(make_broker, tmp_path, cycle, on_a_l
 
     def once(name):
         cycle(broker, channel, name)
-        channel.connection.outbox.clear()
+        channel.connection.delivery_queue.clear()
         broker.sync()
 
     assert left_behind(broker, once) == {}

@@ -127,9 +127,9 @@ def test_failing_wake_callback_does_not_affect_the_publisher(told: Told) -> None
         consumer.add_wake_callback(fail)
         for _ in range(3):
             channel.publish("", "q", b"m")
-        broker.model.gate.shut("memory", lambda: "")
-        assert len(consumer.outbox) == 4
-        assert len(connection.outbox) == 1
+        broker.model.flow_control.block("memory", lambda: "")
+        assert len(consumer.delivery_queue) == 4
+        assert len(connection.delivery_queue) == 1
         consumer.close()
     [line] = told.lines
     assert line == "waking the client of a connection failed: RuntimeError: the loop is closed"
@@ -146,7 +146,7 @@ def test_broker_closes_despite_failures_during_close(
     broker.connect().channel()
     for callback in (lambda: called.append(1), fail, lambda: called.append(2)):
         broker.on_close(callback)
-    monkeypatch.setattr(Channel, "leave", fail)
+    monkeypatch.setattr(Channel, "begin_close", fail)
     broker.close()
     assert broker.closed
     assert called == [2, 1]

@@ -30,7 +30,7 @@ LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 def in_pieces(broker: Broker, most: int = FEW) -> Broker:
     """The same broker, whose queues look at so many entries in one go."""
     vhost = broker.vhosts["/"]
-    vhost.most = most
+    vhost.work_batch_size = most
     return broker
 
 
@@ -118,7 +118,7 @@ def test_crash_between_slices_loses_and_duplicates_nothing(
         channel.get("q")
     channel.nack(0, multiple=True, requeue=requeue)
     for _ in range(after):
-        world.broker.vhosts["/"].unsettled.go_on()
+        world.broker.vhosts["/"].settlement_backlog.step()
     world.checkpoint()
     world.crash()
     found = sorted(map(int, world.drained("q") + world.drained("dead")))
@@ -159,7 +159,7 @@ def test_large_nack_across_consumers_is_processed_in_consumer_tag_order(
     channel.consume("q", tag="b")
     channel.consume("q", tag="a")
     vhost = broker.vhosts["/"]
-    vhost.unsettled.most = FEW
+    vhost.settlement_backlog.most = FEW
     channel.nack(0, multiple=True, requeue=False)
     clock.advance(0)
     assert drained(channel, "dead") == [*range(10, 20), *range(10)]
@@ -200,23 +200,23 @@ def test_clients_are_served_while_a_transaction_is_committed(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = transaction(served(in_pieces(broker)))
-    channel.begin_commit(answers=True)
+    channel.begin_commit(send_event=True)
     assert counts(broker) == {"dead": FEW, "q": 0}
     broker._check()
     assert broker.connect().channel().get("dead", no_ack=True) is not None
-    assert not channel.connection.outbox
+    assert not channel.connection.delivery_queue
     clock.advance(0)
     assert counts(broker) == {"dead": 39, "q": 0}
-    assert [event.error for event in channel.connection.outbox] == [None]
+    assert [event.error for event in channel.connection.delivery_queue] == [None]
 
 
 @pytest.mark.parametrize("after", range(0, 15, 2))
 def test_transaction_is_logged_atomically(world: Restarts, after: int) -> None:
     channel = transaction(served(in_pieces(world.broker)))
     world.broker.sync()
-    channel.begin_commit(answers=True)
+    channel.begin_commit(send_event=True)
     for _ in range(after):
-        world.broker.model.commits.go_on()
+        world.broker.model.atomic_jobs.step()
     if after % 4:
         other = world.channel()
         other.declare_queue("other", durable=True)
@@ -228,12 +228,12 @@ def test_transaction_is_logged_atomically(world: Restarts, after: int) -> None:
 
 def test_network_tx_commit_is_answered_after_it_is_logged(world: Restarts) -> None:
     channel = transaction(served(in_pieces(world.broker)))
-    channel.begin_commit(answers=True)
-    while world.broker.model.commits.go_on():
+    channel.begin_commit(send_event=True)
+    while world.broker.model.atomic_jobs.step():
         pass
-    assert not channel.connection.outbox
+    assert not channel.connection.delivery_queue
     world.broker.sync()
-    assert [event.error for event in channel.connection.outbox] == [None]
+    assert [event.error for event in channel.connection.delivery_queue] == [None]
 
 
 def test_transaction_completes_even_if_a_queue_rejects_part_of_it(
@@ -281,7 +281,9 @@ def test_large_transaction_has_the_same_result_as_separate_publishes(
             channel.tx_commit()
         clock.advance(0)
         broker._check()
-        taken = [(entry.queue.name, entry.message.body) for entry in consuming.connection.outbox]
+        taken = [
+            (entry.queue.name, entry.message.body) for entry in consuming.connection.delivery_queue
+        ]
         reader = broker.connect().channel()
         left = [drained(reader, name) for name in "abcde"]
         found.append(([[body for name, body in taken if name == each] for each in "abcde"], left))
@@ -302,7 +304,7 @@ def test_a_consumer_of_several_queues_gets_a_transaction_in_the_order_of_its_mes
     for name in names:
         channel.publish("", name, b"")
     channel.tx_commit()
-    assert [entry.queue.name for entry in connection.outbox] == names
+    assert [entry.queue.name for entry in connection.delivery_queue] == names
 
 
 def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
@@ -313,7 +315,7 @@ def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
     clock.advance("2s")
     channel.publish("", "q", b"20", PERSISTENT)
     channel.consume("q", no_ack=True)
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     assert not outbox
     channel.publish("", "q", b"21", PERSISTENT)
     assert not outbox  # what is new does not overtake what is there
@@ -348,7 +350,9 @@ def test_a_new_limit_drops_the_oldest_in_order(broker: Broker, clock: ManualCloc
 def test_in_process_consumer_has_the_whole_backlog_on_return(broker: Broker) -> None:
     channel = filled(in_pieces(broker).connect().channel(), 20)
     channel.consume("q", no_ack=True)
-    assert [int(entry.message.body) for entry in channel.connection.outbox] == list(range(20))
+    assert [int(entry.message.body) for entry in channel.connection.delivery_queue] == list(
+        range(20)
+    )
 
 
 def _declare(channel: Channel, random: Random) -> None:
@@ -402,7 +406,7 @@ def test_delayed_messages_with_the_same_due_time_arrive_in_order(
     broker: Broker, clock: ManualClock
 ) -> None:
     vhost = in_pieces(broker).vhosts["/"]
-    vhost.most = FEW
+    vhost.work_batch_size = FEW
     channel = filled(broker.connect().channel(), 0)
     channel.declare_exchange("x", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.bind_queue("q", "x", "")

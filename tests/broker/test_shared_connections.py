@@ -82,8 +82,8 @@ def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
     connection, unanswered
 ):
     publishing, channel = unanswered()
-    with channel.guard:  # so that this thread is first
-        channel.end(PreconditionFailed("too late"))
+    with channel.lock:  # so that this thread is first
+        channel.close_with_error(PreconditionFailed("too late"))
         with pytest.raises(Exception, match="too late"):
             connection.drain_events(timeout=0)
     with pytest.raises(Exception, match="closed"):
@@ -92,9 +92,9 @@ def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
 
 def test_multiple_ack_does_not_override_an_earlier_nack(connection, unanswered):
     (first, channel), (second, _) = unanswered(), unanswered()
-    with channel.guard:
-        channel.answer(1, ok=False)
-        channel.answer(2, ok=True)
+    with channel.lock:
+        channel.on_written(1, ok=False)
+        channel.on_written(2, ok=True)
         with suppress(TimeoutError):
             while True:
                 connection.drain_events(timeout=0)

@@ -152,7 +152,7 @@ def test_a_drain_that_waits_is_woken_by_a_delivery(
     channel.declare_queue("jobs")
     channel.consume("jobs", no_ack=True)
     waiting = threads.submit(body_of, connection)
-    until(lambda: connection.wakes)
+    until(lambda: connection.needs_wakeup)
     channel.publish("", "jobs", b"x")
     assert waiting.result(PATIENCE) == b"x"
 
@@ -164,7 +164,7 @@ def test_threads_draining_one_connection_receive_distinct_items(
     channel = connection.channel()
     channel.declare_queue("jobs")
     waiting = [threads.submit(body_of, connection) for _ in range(4)]
-    until(lambda: connection.wakes)
+    until(lambda: connection.needs_wakeup)
     for number in range(4):
         channel.publish("", "jobs", b"%d" % number)
     channel.consume("jobs", no_ack=True)
@@ -177,7 +177,7 @@ def test_a_drain_that_waits_ends_when_its_connection_is_closed(
 ) -> None:
     connection = broker.connect()
     waiting = [threads.submit(connection.drain) for _ in range(2)]
-    until(lambda: connection.wakes)
+    until(lambda: connection.needs_wakeup)
     (connection if closes == "connection" else broker).close()
     for each in waiting:
         with pytest.raises(ConnectionForced, match="the connection is closed"):
@@ -219,7 +219,7 @@ def test_closing_a_channel_disturbs_no_thread_that_drains_the_connection(
 
 def publishers_waiting(broker: Broker) -> bool:
     """Whether a thread waits for memory."""
-    return bool(broker.model.gate._waiting._waiters)  # type: ignore[attr-defined]  # of the Condition
+    return bool(broker.model.flow_control._unblocked._waiters)  # type: ignore[attr-defined]  # of the Condition
 
 
 @pytest.fixture
@@ -247,8 +247,8 @@ def test_a_publisher_that_waits_for_memory_is_woken_by_an_ack(
     assert not waiting.done()
     consumer.ack(tag)
     assert waiting.result(PATIENCE) == 0
-    assert isinstance(consumer.connection.outbox.popleft(), Unblocked)
-    assert consumer.connection.outbox.popleft().message.body == b"next"  # type: ignore[union-attr]  # an entry
+    assert isinstance(consumer.connection.delivery_queue.popleft(), Unblocked)
+    assert consumer.connection.delivery_queue.popleft().message.body == b"next"  # type: ignore[union-attr]  # an entry
 
 
 def test_publisher_blocked_by_memory_raises_after_its_timeout(

@@ -35,7 +35,7 @@ IN_POLICIES = {
     "policy wins": "the policy wins",
     "lower wins": "the lower value wins",
 }
-"""The text for each `Argument.in_policies` value: which setting wins if both are present."""
+"""The text for each `Argument.policy_precedence` value: which setting wins if both are present."""
 BRIDGES = {"source": "from", "target": "to"}
 """The link settings that have a different name in a configuration file."""
 TRANSPORTS = """
@@ -200,12 +200,12 @@ def _argument(argument: Argument) -> tuple[str, ...]:
     """Return an argument's name, queue types, valid values and description."""
     kinds = "all" if argument.kinds == KINDS else ", ".join(argument.kinds)
     values = cell(getattr(argument.check, "__doc__", None) or "").rstrip(".")
-    return f"`{argument.name}`", kinds, values, cell(argument.does)
+    return f"`{argument.name}`", kinds, values, cell(argument.description)
 
 
 def _with_policy(argument: Argument) -> tuple[str, ...]:
-    counts = IN_POLICIES[argument.in_policies]
-    return *_argument(argument), f"*{counts}*" if argument.for_operators else counts
+    counts = IN_POLICIES[argument.policy_precedence]
+    return *_argument(argument), f"*{counts}*" if argument.in_operator_policies else counts
 
 
 def _names(names: Iterable[str]) -> str:
@@ -226,20 +226,20 @@ INTERNAL = {
     "minibroker.broker.broker.Broker": "attach directory remove_close_callback forked materialize_guest listeners "
     "model new_socket next_deadline refresh_access dry_run_copy run_due started_at location",
     "minibroker.broker.contents.Contents": "peek_held",
-    "minibroker.broker.local.LocalConnection": "address channel_type congest congested ended_by "
-    "error exclusive finish impersonates is_local broker_ref leave_to_parent listed opened relieve "
-    "room send served since stop_deliveries take_all take_back wait wait_until wake wakes add_wake_callback "
-    "withdraw",
+    "minibroker.broker.local.LocalConnection": "address channel_type pause_consumers congested close_reason "
+    "error exclusive_queues run_to_completion may_impersonate is_local broker_ref disable_after_fork listed channels_opened refill_send_budget "
+    "send_budget send server_connection opened_at stop_deliveries take_all take_pending wait wait_until wake needs_wakeup add_wake_callback "
+    "discard_pending",
     "minibroker.clock.ManualClock": "advancing_thread attach before_advance run_due_now detach drive time_listeners "
     "settle_hooks",
     "minibroker.kombu.transport.Transport": "*",
     "minibroker.management.hosted_app.HostedApp": "closing forked",
-    "minibroker.model.channel.Channel": "access_changed answer begin_commit begin_transaction "
-    "carry_out choose_path confirms delivered drop_reply_queue dropped end ensure_open finish "
-    "gets give_back had_consumers handed_out is_in_memory last_queue last_tag leave may_go_on "
-    "may_take plain prefetch publish_all published publishes put put_back queue_name reply resume "
-    "returned settle transaction unacked watches",
-    "minibroker.model.message.Message": "copies deaths position share spilled ttl",
+    "minibroker.model.channel.Channel": "access_changed on_written begin_commit begin_transaction "
+    "apply_settlement update_fast_path confirm_mode track_delivery drop_reply_queue dropped close_with_error ensure_open wait_for_settlements "
+    "gets finish_close had_consumers unacked_entries is_in_memory last_queue last_tag begin_close can_resume "
+    "can_deliver_to fast_path prefetch publish_all published has_published enqueue requeue_unseen resolve_queue_name reply_queue resume "
+    "returned settle transaction unacked tracks_deliveries",
+    "minibroker.model.message.Message": "extra_keys deaths position stored_size spilled ttl",
     "minibroker.model.queues.entry.Entry": "deliveries expires seq",
     "minibroker.server.hosting.HostedServer": "ask management tell",
     "minibroker.server.listener.Server": "buffer close_soon forked gone hang_up listen_again mark "

@@ -41,7 +41,7 @@ def test_a_configured_user_gets_its_tags_and_permissions(broker: Broker) -> None
         "permissions": {"mine": {"read": "^jobs"}},
     }
     apply_accounts(broker, accounts_of({"users": [table]}))
-    assert broker.users.impersonates("bob")
+    assert broker.users.may_impersonate("bob")
     assert patterns(broker, "bob") == {"mine": ("", "", "^jobs")}
 
 

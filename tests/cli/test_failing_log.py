@@ -21,7 +21,7 @@ from minibroker.storage.journal import Journal
 take = Journal.take
 def broken(journal):
     queues = [q for vhost in journal.clock.model.vhosts.values() for q in vhost.queues.values()]
-    if any(queue.entered > 3 for queue in queues):
+    if any(queue.enqueued > 3 for queue in queues):
         raise ZeroDivisionError("on purpose")
     return take(journal)
 Journal.take = broken

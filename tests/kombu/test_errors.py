@@ -77,8 +77,8 @@ def test_channel_closed_by_the_broker_raises_once(connection: Any, channel: Any)
         partial(connection.drain_events, timeout=0),
         partial(channel.queue_declare, "q"),
     ):
-        with channel.inner.guard:
-            channel.inner.end(PreconditionFailed("for a reason"))
+        with channel.inner.lock:
+            channel.inner.close_with_error(PreconditionFailed("for a reason"))
         with pytest.raises(exceptions.PreconditionFailed, match="for a reason"):
             use_it()
         assert channel.queue_declare("q").queue == "q"
@@ -87,8 +87,8 @@ def test_channel_closed_by_the_broker_raises_once(connection: Any, channel: Any)
 def test_channel_error_is_raised_even_after_the_connection_closed(
     connection: Any, channel: Any
 ) -> None:
-    with channel.inner.guard:
-        channel.inner.end(PreconditionFailed("for a reason"))
+    with channel.inner.lock:
+        channel.inner.close_with_error(PreconditionFailed("for a reason"))
     channel.inner.connection.close()
     with pytest.raises(exceptions.PreconditionFailed, match="for a reason"):
         connection.drain_events(timeout=0)

@@ -36,7 +36,7 @@ def test_child_can_drop_inherited_connections_while_the_lock_is_held() -> None:
     held, end = threading.Event(), threading.Event()
 
     def hold() -> None:
-        with connection.connection.inner.vhost.guard:
+        with connection.connection.inner.vhost.lock:
             held.set()
             end.wait(20)
 

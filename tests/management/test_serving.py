@@ -108,7 +108,7 @@ def test_the_api_closes_after_a_test_has_frozen_the_time(monkeypatch):
 
 def test_it_can_be_mounted_in_another_application(broker):
     program = Starlette(routes=[Mount("/mq", app(broker))])
-    with HostedApp(lambda: program, broker.model.failed, "127.0.0.1") as hosted:
+    with HostedApp(lambda: program, broker.model.on_error, "127.0.0.1") as hosted:
         ask = ApiClient(f"{hosted.url}/mq")
         assert ask("PUT", "/queues/%2F/a%2Fb", {}).status == 201
         assert ask.get("/queues/%2F/a%2Fb")["name"] == "a/b"

@@ -205,6 +205,6 @@ def test_unacked_stream_messages_are_not_counted_twice(ask, broker):
 def test_a_queue_is_shown_with_its_current_expiry(ask, broker):
     ask("PUT", "/queues/%2F/q", {"arguments": {"x-expires": 5000}})
     vhost = broker.vhosts["/"]
-    with vhost.guard:
+    with vhost.lock:
         vhost.set_expiry(vhost.queues["q"], 7000)
     assert ask.get("/queues/%2F/q")["arguments"] == {"x-expires": 7000}

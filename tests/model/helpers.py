@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 
 def told(connection: LocalConnection) -> list[object]:
     """All that lies in the outbox, which is empty then."""
-    items: list[object] = list(connection.outbox)
-    connection.outbox.clear()
+    items: list[object] = list(connection.delivery_queue)
+    connection.delivery_queue.clear()
     return items
 
 

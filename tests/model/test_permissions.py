@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import PROFILES, Broker, Properties, TopicPermissions
 from minibroker.errors import AccessRefused
-from minibroker.model.access import MEMO_SIZE, UNRESTRICTED, Access, Permissions
+from minibroker.model.access import CACHE_SIZE, UNRESTRICTED, Access, Permissions
 from minibroker.model.profile import get_profile
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ def test_topic_patterns_expand_user_virtual_host_and_client_id_literally() -> No
 
 def test_the_cache_of_successful_checks_is_bounded() -> None:
     access = Access("ann", "/", NEW, Permissions(".*", ".*", ".*"))
-    for number in range(MEMO_SIZE + 10):
+    for number in range(CACHE_SIZE + 10):
         access.check("write", "exchange", f"x{number}")
     for _ in range(2):
         access.check("write", "exchange", "x0")

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from minibroker import Broker, ManualClock
 from minibroker.model.arguments import KINDS, QueueDeclaration, QueueSettings, parse_queue
-from minibroker.model.policy import Policy, PolicySet, effective
+from minibroker.model.policy import Policy, PolicySet, effective_settings
 from minibroker.model.profile import get_profile
 
 from .helpers import ready, rejected
@@ -69,7 +69,7 @@ def test_a_policy_needs_a_regular_expression_and_a_known_target() -> None:
 
 def test_cluster_settings_are_accepted_and_have_no_effect() -> None:
     plain = settings()
-    assert effective(plain, policy(ha_mode="all", queue_mode="lazy")) is plain
+    assert effective_settings(plain, policy(ha_mode="all", queue_mode="lazy")) is plain
 
 
 @pytest.mark.semantics(121)
@@ -151,7 +151,7 @@ def test_without_policies_a_queue_has_the_settings_of_its_arguments() -> None:
     assert policies.queue_settings("q", plain) is plain
     policies.set(Policy("other", "^x", {"message-ttl": 1}))
     assert policies.queue_settings("q", plain) is plain
-    assert effective(plain, None) is plain
+    assert effective_settings(plain, None) is plain
 
 
 @pytest.mark.semantics(111)
@@ -165,7 +165,7 @@ def test_the_lower_limit_of_argument_and_policy_wins(
     name: str, argument: int | None, of_policy: int | None, counts: int
 ) -> None:
     mine = settings() if argument is None else settings(**{name: argument})
-    merged = effective(mine, None if of_policy is None else policy(**{name: of_policy}))
+    merged = effective_settings(mine, None if of_policy is None else policy(**{name: of_policy}))
     assert getattr(merged, name) == counts
 
 
@@ -180,15 +180,17 @@ def test_the_lower_limit_of_argument_and_policy_wins(
 def test_the_argument_wins_for_other_settings(
     name: str, argument: FieldValue, of_policy: FieldValue
 ) -> None:
-    assert getattr(effective(settings(**{name: argument}), policy(**{name: of_policy})), name) == (
-        argument
-    )
-    assert getattr(effective(settings(), policy(**{name: of_policy})), name) == of_policy
+    assert getattr(
+        effective_settings(settings(**{name: argument}), policy(**{name: of_policy})), name
+    ) == (argument)
+    assert getattr(effective_settings(settings(), policy(**{name: of_policy})), name) == of_policy
 
 
 @pytest.mark.semantics(111)
 def test_a_dead_letter_routing_key_of_a_policy_joins_the_exchange_of_an_argument() -> None:
-    merged = effective(settings(dead_letter_exchange="dlx"), policy(dead_letter_routing_key="k"))
+    merged = effective_settings(
+        settings(dead_letter_exchange="dlx"), policy(dead_letter_routing_key="k")
+    )
     assert (merged.dead_letter_exchange, merged.dead_letter_routing_key) == ("dlx", "k")
 
 
@@ -209,16 +211,16 @@ def test_a_delivery_limit_of_a_policy_replaces_the_default_and_lowers_the_argume
     argument: int | None, of_policy: int, limit: int | None
 ) -> None:
     arguments = {} if argument is None else {"delivery_limit": argument}
-    merged = effective(settings("quorum", **arguments), policy(delivery_limit=of_policy))
+    merged = effective_settings(settings("quorum", **arguments), policy(delivery_limit=of_policy))
     assert merged.delivery_limit == limit
 
 
 def test_a_policy_sets_nothing_that_the_queue_type_does_not_support() -> None:
     mixed = policy(delivery_limit=1, max_age="1h", message_ttl=5, alternate_exchange="ae")
-    assert effective(settings(), mixed) == QueueSettings(message_ttl=5)
-    stream = effective(settings("stream"), mixed)
+    assert effective_settings(settings(), mixed) == QueueSettings(message_ttl=5)
+    stream = effective_settings(settings("stream"), mixed)
     assert (stream.max_age, stream.message_ttl) == (3_600_000, None)
-    assert effective(settings("quorum"), mixed).delivery_limit == 1
+    assert effective_settings(settings("quorum"), mixed).delivery_limit == 1
 
 
 @pytest.mark.semantics(111)
@@ -234,13 +236,19 @@ def test_a_policy_sets_nothing_that_the_queue_type_does_not_support() -> None:
 def test_the_policy_wins_for_stream_settings_and_quorum_overflow(
     kind: QueueKind, name: str, argument: FieldValue, of_policy: FieldValue
 ) -> None:
-    merged = effective(settings(kind, **{name: argument}), policy(**{name: of_policy}))
+    merged = effective_settings(settings(kind, **{name: argument}), policy(**{name: of_policy}))
     assert getattr(merged, name) == of_policy
 
 
 def test_a_streams_max_age_comes_from_its_policy() -> None:
-    assert effective(settings("stream", max_age="1h"), policy(max_age="1D")).max_age == 86_400_000
-    assert effective(settings("stream", max_age="1D"), policy(max_age="1h")).max_age == 3_600_000
+    assert (
+        effective_settings(settings("stream", max_age="1h"), policy(max_age="1D")).max_age
+        == 86_400_000
+    )
+    assert (
+        effective_settings(settings("stream", max_age="1D"), policy(max_age="1h")).max_age
+        == 3_600_000
+    )
 
 
 @pytest.mark.parametrize(
@@ -312,13 +320,13 @@ def test_the_only_cluster_setting_of_operator_policies_is_the_group_size() -> No
 @pytest.mark.semantics(121)
 def test_an_operator_policy_decides_on_the_overflow() -> None:
     mine, theirs = policy(overflow="drop-head"), policy(overflow="reject-publish")
-    assert effective(settings(), mine, theirs).overflow == "reject-publish"
+    assert effective_settings(settings(), mine, theirs).overflow == "reject-publish"
 
 
 def test_a_quorum_queue_drops_from_the_head_whatever_its_policy_says() -> None:
-    merged = effective(settings("quorum"), policy(overflow="reject-publish-dlx"))
+    merged = effective_settings(settings("quorum"), policy(overflow="reject-publish-dlx"))
     assert merged.overflow == "drop-head"
-    assert effective(settings(), policy(overflow="reject-publish-dlx")).overflow == (
+    assert effective_settings(settings(), policy(overflow="reject-publish-dlx")).overflow == (
         "reject-publish-dlx"
     )
 
@@ -335,14 +343,14 @@ def test_an_operator_policy_is_merged_on_top_with_the_lower_number() -> None:
 
 
 def test_an_operator_policy_limits_a_queue_without_a_policy() -> None:
-    assert effective(settings(), None, policy(max_length=5)).max_length == 5
+    assert effective_settings(settings(), None, policy(max_length=5)).max_length == 5
 
 
 def test_merging_leaves_the_settings_of_the_arguments_as_they_were() -> None:
     mine = settings(message_ttl=8)
-    merged = effective(mine, policy(message_ttl=5))
+    merged = effective_settings(mine, policy(message_ttl=5))
     assert (mine.message_ttl, merged.message_ttl) == (8, 5)
-    assert merged.given == mine.given
+    assert merged.explicit_fields == mine.explicit_fields
 
 
 def test_the_alternate_exchange_argument_wins_over_the_policy() -> None:
@@ -360,7 +368,7 @@ def test_the_lowest_of_three_limits_wins(
     argument: int | None, of_policy: int | None, of_operator: int | None
 ) -> None:
     mine = settings() if argument is None else settings(max_length=argument)
-    merged = effective(
+    merged = effective_settings(
         mine,
         None if of_policy is None else policy(max_length=of_policy),
         None if of_operator is None else policy(max_length=of_operator),

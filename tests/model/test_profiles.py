@@ -8,7 +8,7 @@ from dataclasses import fields, replace
 import pytest
 
 from minibroker.errors import CommandInvalid, PreconditionFailed
-from minibroker.model.profile import DEFAULT, PROFILES, Profile, get_profile, noted
+from minibroker.model.profile import DEFAULT, PROFILES, Profile, get_profile, with_profile_hint
 
 ORDER = ("rabbitmq-3.10", "rabbitmq-3.13", "rabbitmq-4.2", "rabbitmq-4.3")
 
@@ -126,7 +126,7 @@ def test_the_versions_differ_as_the_semantics_page_says(
 def test_an_error_notes_the_newest_profile_that_would_accept_it(
     takes: Callable[[Profile], object], note: list[str]
 ) -> None:
-    error = noted(PreconditionFailed("no"), takes)
+    error = with_profile_hint(PreconditionFailed("no"), takes)
     assert getattr(error, "__notes__", []) == note
     assert error.reply_text == "PRECONDITION_FAILED - no"
     assert error.log_text == "; ".join([error.reply_text, *note])

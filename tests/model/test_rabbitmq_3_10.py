@@ -26,8 +26,8 @@ def broker(make_broker: Callable[..., Broker]) -> Broker:
 
 def bodies(connection: LocalConnection) -> str:
     """The bodies of the deliveries in the outbox, taken out."""
-    items = list(connection.outbox)
-    connection.outbox.clear()
+    items = list(connection.delivery_queue)
+    connection.delivery_queue.clear()
     return "".join(item.message.body.decode() for item in items if isinstance(item, Entry))
 
 
@@ -91,13 +91,13 @@ def test_a_reply_is_delivered_immediately_and_also_returned_if_mandatory(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.consume(REPLY_TO, no_ack=True)
-    assert channel.reply is not None
+    assert channel.reply_queue is not None
     other = broker.connect()
     responder = other.channel()
-    responder.publish("", channel.reply.name, b"a", mandatory=True)
-    assert isinstance(other.outbox.pop(), Returned)
+    responder.publish("", channel.reply_queue.name, b"a", mandatory=True)
+    assert isinstance(other.delivery_queue.pop(), Returned)
     responder.tx_select()
-    responder.publish("", channel.reply.name, b"b")
+    responder.publish("", channel.reply_queue.name, b"b")
     assert bodies(connection) == "ab"
     responder.tx_commit()
     assert bodies(connection) == ""
@@ -180,7 +180,7 @@ def test_quorum_queues_count_holders_of_unacked_messages_as_consumers(
 @pytest.mark.semantics(115)
 def test_the_arguments_of_a_direct_reply_consumer_are_ignored(channel: Channel) -> None:
     channel.consume(REPLY_TO, no_ack=True, arguments={"x-priority": "1"})
-    assert channel.reply is not None
+    assert channel.reply_queue is not None
 
 
 @pytest.mark.semantics(101)
@@ -203,6 +203,6 @@ def test_in_a_quorum_queue_the_oldest_consumer_takes_over(
         channel.consume("q", tag=tag, arguments={"x-priority": priority})
     channel.cancel("A")
     publish(channel, "m")
-    (delivered,) = [item for item in connection.outbox if isinstance(item, Entry)]
+    (delivered,) = [item for item in connection.delivery_queue if isinstance(item, Entry)]
     assert delivered.consumer is not None
     assert delivered.consumer.tag == "B"

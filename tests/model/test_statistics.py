@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from minibroker import Broker, ManualClock, Properties
-from minibroker.model.counts import channel_counts, exchange_counts, queue_counts, vhost_counts
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
-from minibroker.model.queues.ledgers import both
+from minibroker.model.queues.listeners import combine_listeners
+from minibroker.model.statistics import channel_counts, exchange_counts, queue_counts, vhost_counts
 from minibroker.wire.properties import PLAIN
 
 
@@ -81,7 +81,7 @@ def test_a_stream_counts_the_deliveries_to_each_consumer(broker, channel):
         reader.qos(5)
         reader.consume("q", arguments={"x-stream-offset": "first"})
     assert counts(broker) == {"deliver": 4, "deliver_get": 4}
-    assert broker.vhosts["/"].queues["q"].entered == 2
+    assert broker.vhosts["/"].queues["q"].enqueued == 2
 
 
 def test_an_exchange_counts_messages_in_and_out(broker, channel):
@@ -177,19 +177,19 @@ class Told:
 
 def test_combining_fewer_than_two_listeners_needs_no_wrapper() -> None:
     ledger = Told("a", [])
-    assert both(ledger, None) is ledger
-    assert both(None, ledger) is ledger
-    assert both(None, None) is None
+    assert combine_listeners(ledger, None) is ledger
+    assert combine_listeners(None, ledger) is ledger
+    assert combine_listeners(None, None) is None
 
 
 def test_both_listeners_are_notified_and_the_second_goes_first_on_enqueue() -> None:
     heard: list[tuple[str, str]] = []
-    ledger = both(Told("counts", heard), Told("keeps", heard))
+    ledger = combine_listeners(Told("counts", heard), Told("keeps", heard))
     assert ledger is not None
     entry = Entry(None, Message("", "", PLAIN, b""), 1)  # type: ignore[arg-type]  # nobody looks
-    ledger.entered(entry)
-    ledger.handed(entry)
-    ledger.left(entry)
+    ledger.on_enqueue(entry)
+    ledger.on_deliver(entry)
+    ledger.on_remove(entry)
     assert heard[:2] == [("keeps", "entered"), ("counts", "entered")]
     assert sorted(heard[2:]) == [
         ("counts", "handed"),

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.model.timers import RETRY, Timer, Timers
+from minibroker.model.timers import RETRY_DELAY, Timer, Timers
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -143,9 +143,9 @@ def test_a_callback_that_raises_holds_up_no_other_and_is_called_again(broker) ->
     timers._check()
     assert ran == [20]
     with pytest.raises(LookupError, match="1020"):
-        broker.run_due(20 + RETRY)
-    broker.run_due(20 + 2 * RETRY)
-    assert ran == [20, 20 + RETRY, 20 + 2 * RETRY]
+        broker.run_due(20 + RETRY_DELAY)
+    broker.run_due(20 + 2 * RETRY_DELAY)
+    assert ran == [20, 20 + RETRY_DELAY, 20 + 2 * RETRY_DELAY]
 
 
 def test_a_callback_that_raises_keeps_the_deadline_that_it_has_set() -> None:
@@ -167,7 +167,7 @@ def test_on_error_receives_the_exception_instead_of_the_caller() -> None:
     timers = Timers(on_error=lambda timer, error: told.append((timer, error)))
     timer = timers.new(failing(1, []))
     timer.set(10)
-    assert timers.run_due(10) == 10 + RETRY
+    assert timers.run_due(10) == 10 + RETRY_DELAY
     [(named_timer, error)] = told
     assert named_timer is timer
     assert isinstance(error, LookupError)
@@ -183,7 +183,7 @@ def test_an_interrupt_goes_to_the_caller_and_the_callback_is_called_again() -> N
     timer.set(10)
     with pytest.raises(KeyboardInterrupt):
         timers.run_due(10)
-    assert timer.when == 10 + RETRY
+    assert timer.when == 10 + RETRY_DELAY
 
 
 def test_on_earlier_is_called_only_for_a_new_earliest_deadline() -> None:
@@ -210,8 +210,8 @@ def test_a_timer_shows_its_deadline_and_its_callback() -> None:
     timer = Timers().new(print)
     timer.set(7)
     assert repr(timer).startswith("<Timer at 7 for ")
-    assert timer.purpose == "print of <module 'builtins' (built-in)>"
-    assert Timers().new([].append).purpose == "list.append of []"
+    assert timer.description == "print of <module 'builtins' (built-in)>"
+    assert Timers().new([].append).description == "list.append of []"
 
 
 def test_ten_thousand_timers_are_set_cleared_and_run() -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from minibroker.errors import AccessRefused, NotAllowed
 from minibroker.model.access import UNRESTRICTED, Permissions, TopicPermissions
-from minibroker.model.passwords import hash_password, is_hash, matches
+from minibroker.model.passwords import hash_password, is_hash, verify_password
 from minibroker.model.profile import get_profile
 from minibroker.model.users import Users
 
@@ -57,9 +57,9 @@ def test_only_an_impersonator_may_publish_as_another_user() -> None:
     users = Users()
     users.add("ann")
     users.add("proxy", ["impersonator", "monitoring"])
-    assert users.impersonates("proxy")
-    assert not users.impersonates("ann")
-    assert not users.impersonates("nobody")
+    assert users.may_impersonate("proxy")
+    assert not users.may_impersonate("ann")
+    assert not users.may_impersonate("nobody")
 
 
 def test_adding_a_user_again_changes_its_tags_and_keeps_its_permissions() -> None:
@@ -69,7 +69,7 @@ def test_adding_a_user_again_changes_its_tags_and_keeps_its_permissions() -> Non
     ann.permissions["/"] = Permissions(".*", ".*", ".*")
     users.add("ann")
     assert users.get("ann") is ann
-    assert (ann.tags, ann.connections) == (frozenset(), None)
+    assert (ann.tags, ann.max_connections) == (frozenset(), None)
     assert list(ann.permissions) == ["/"]
 
 
@@ -83,15 +83,15 @@ def test_without_users_only_guest_can_log_in() -> None:
     assert users.verify("guest", b"guest")
     assert not users.verify("guest", b"other")
     assert not users.verify("ann", b"guest")
-    assert users.knows("guest")
-    assert not users.knows("ann")
+    assert users.exists("guest")
+    assert not users.exists("ann")
 
 
 def test_once_there_are_users_only_their_passwords_count() -> None:
     users = Users()
     users.add("ann")
     assert not users.verify("guest", b"guest")
-    assert not users.knows("guest")
+    assert not users.exists("guest")
     assert not users.verify("ann", b"")
     users.get("ann").password = hash_password("secret", bytes(4))
     assert users.verify("ann", b"secret")
@@ -134,8 +134,8 @@ def test_a_password_is_hashed_as_in_rabbitmq() -> None:
 def test_only_the_password_itself_matches(password: str, salt: bytes, other: bytes) -> None:
     kept = hash_password(password, salt)
     assert is_hash(kept)
-    assert matches(password.encode(), kept)
-    assert matches(other, kept) == (other == password.encode())
+    assert verify_password(password.encode(), kept)
+    assert verify_password(other, kept) == (other == password.encode())
 
 
 @pytest.mark.parametrize("algorithm", ["sha256", "sha512", "md5"])
@@ -143,8 +143,8 @@ def test_a_password_that_rabbitmq_hashed_by_any_algorithm_matches(algorithm: str
     salt = b"salt"
     kept = base64.b64encode(salt + hashlib.new(algorithm, salt + b"secret").digest()).decode()
     assert is_hash(kept)
-    assert matches(b"secret", kept)
-    assert not matches(b"Secret", kept)
+    assert verify_password(b"secret", kept)
+    assert not verify_password(b"Secret", kept)
 
 
 def test_an_empty_password_and_a_wrong_salt_size_are_rejected() -> None:

@@ -10,7 +10,7 @@ from minibroker import Broker, Properties
 from minibroker.errors import ConnectionForced, NotAllowed
 from minibroker.model.broker_model import BrokerModel
 from minibroker.model.connection import Connection
-from minibroker.model.guard import NoGuard
+from minibroker.model.locks import NullLock
 from minibroker.model.vhost import VHost
 
 
@@ -31,7 +31,7 @@ def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:
 
 
 def test_the_null_lock_never_blocks() -> None:
-    guard = NoGuard()
+    guard = NullLock()
     assert guard.acquire()
     guard.release()
     with guard as entered:

@@ -42,7 +42,7 @@ def settle_some(broker: Broker, reader: LocalConnection, number: int) -> None:
     """Ack most of what was delivered, give some back, and say what is on the disk."""
     settled: list[str] = []
     for place in range(35):
-        if not reader.outbox:
+        if not reader.delivery_queue:
             break
         entry = reader.drain(0)
         assert isinstance(entry, Entry)

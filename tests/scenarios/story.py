@@ -102,7 +102,7 @@ def contents(broker: Broker, name: str) -> list[int] | None:
     if queue.kind == "stream":
         channel.qos(1000)
         channel.consume(name, arguments={"x-stream-offset": "first"})
-        while connection.outbox:
+        while connection.delivery_queue:
             entry = connection.drain(0)
             assert isinstance(entry, Entry)
             numbers.append(number_of(entry))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.model.gate import BEHIND
+from minibroker.model.flow_control import LOG_BEHIND
 from minibroker.server import ServerSettings
 from minibroker.server.listener import WRITE_BUFFER
 from minibroker.server.protocol import WINDOW
@@ -62,7 +62,7 @@ def waiting(server: Server) -> int:
         protocol = each.protocol
         total += each.transport.get_write_buffer_size() + sum(map(len, protocol.out))
         if protocol.model is not None:
-            items: list[Any] = list(protocol.model.outbox)
+            items: list[Any] = list(protocol.model.delivery_queue)
             total += sum(len(item.message.body) for item in items if hasattr(item, "message"))
     return total
 
@@ -106,13 +106,13 @@ def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
         while not inside(server, lambda _: served._slow):
             pass
         if waited:
-            with model.guard:
-                model.gate.shut(BEHIND, str)
+            with model.lock:
+                model.flow_control.block(LOG_BEHIND, str)
             slow.send(message)
             while inside(server, lambda _: served.protocol.reading):
                 pass
-            with model.guard:
-                model.gate.open(BEHIND)
+            with model.lock:
+                model.flow_control.unblock(LOG_BEHIND)
         slow.send(message * 1000)  # more than the kernel takes: it returns if the server reads
 
 

@@ -41,7 +41,7 @@ def values_of(message: Message) -> tuple[Any, ...]:
     """What of a message a restart keeps; when it died may be later, if nobody had written it."""
     properties = [TIME.sub("", repr(getattr(message.properties, name))) for name in FIELDS]
     deaths = [(each.queue, each.reason, each.exchange, each.count) for each in message.deaths]
-    return message.exchange, message.routing_key, message.copies, properties, deaths
+    return message.exchange, message.routing_key, message.extra_keys, properties, deaths
 
 
 class ContentsReader:
@@ -61,8 +61,8 @@ class ContentsReader:
         """Everything there is; under the broker's lock."""
         vhost = self.broker.vhosts["/"]
         held: dict[BaseQueue, list[int]] = {}
-        for entry in vhost.handed_out():
-            if entry.queue.keeps:
+        for entry in vhost.unacked_entries():
+            if entry.queue.stores_messages:
                 held.setdefault(entry.queue, []).append(number_of(entry))
         self._numbers = {queue: self._numbers.get(queue, {}) for queue in vhost.queues.values()}
         there = {
@@ -91,7 +91,7 @@ class ContentsReader:
             ready.append(number)
             if came_back:
                 back.append(number)
-        ruled = queue.vhost.policies.queue_settings(queue.name, queue.declared).max_length
+        ruled = queue.vhost.policies.queue_settings(queue.name, queue.declared_settings).max_length
         limit = queue.settings.max_length
         return Contents(tuple(ready), frozenset(back), tuple(held), limit, ruled)
 
@@ -115,7 +115,7 @@ class ContentsReader:
     def _load(self, queue: BaseQueue, page: Page) -> None:
         self._files.quiet = True
         try:
-            for entry in queue.place.load(page):
+            for entry in queue.store.load(page):
                 self._numbers[queue][entry.seq] = self._seen(entry)
             # The broker has to open the file itself, which may fail.
             self.broker._durability.committer.log._readers.close()
@@ -125,7 +125,7 @@ class ContentsReader:
     def _seen(self, entry: Entry) -> int:
         """The message of an entry, which is what it was when it was seen first."""
         number = number_of(entry)
-        now = values_of(entry.queue.original(entry))
+        now = values_of(entry.queue.original_message(entry))
         before = self._values.setdefault((entry.queue.name, number), now)
         assert now == before, f"{entry.queue!r}: {number} was {before}, and is {now}"
         return number

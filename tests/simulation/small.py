@@ -17,15 +17,15 @@ __all__ = ["small_pages"]
 
 SIZES = (
     (broker, "WORK_BATCH_SIZE", 3),
-    (paged, "HELD", 6),
-    (offsets, "HELD", 6),
-    (places, "HELD", 6),
+    (paged, "IN_MEMORY_ENTRIES", 6),
+    (offsets, "IN_MEMORY_ENTRIES", 6),
+    (places, "IN_MEMORY_ENTRIES", 6),
     (places, "OFTEN", 3),
-    (paged, "PAGE", 3),
-    (paged, "AT_ONCE", 2),
-    (offsets, "PAGE", 3),
-    (restore, "PAGE", 3),
-    (offsets, "LOADED", 2),
+    (paged, "PAGE_ENTRIES", 3),
+    (paged, "PAGE_OUT_BATCH", 2),
+    (offsets, "PAGE_ENTRIES", 3),
+    (restore, "PAGE_ENTRIES", 3),
+    (offsets, "CACHED_PAGES", 2),
     (state, "MANY", 10),
     (journal, "MOST_PLACES", 3),
 )

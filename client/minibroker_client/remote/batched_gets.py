@@ -50,7 +50,7 @@ class BatchedGets:
             if not leased:
                 self._empty.add(queue)
             else:  # one size request gives the remaining count for every leased message
-                behind = queue.count_behind(leased[-1])
+                behind = queue.count_after_get(leased[-1])
                 for index, entry in enumerate(reversed(leased)):
                     entry.remaining = behind + index
         self._remaining[queue.name] -= 1

@@ -40,7 +40,7 @@ def _expire_head(queue: RemoteQueue) -> float:
     limit = 1
     while True:
         entries = queue.remote.take(queue, limit)
-        with queue.vhost.guard:
+        with queue.vhost.lock:
             unexpired = [entry for entry in entries if not queue.drop_if_overdue(entry)]
             queue.remote.schedule_requeue(unexpired)
             queue.remote.flush()

@@ -133,7 +133,7 @@ class RemoteChannel(MemoryChannel):
         """Publish a message. In confirm mode it may be batched with the next publishes."""
         remote = self.remote
         try:
-            with remote.vhost.guard:
+            with remote.vhost.lock:
                 self._refresh_if_unroutable(exchange, routing_key, body, properties)
                 first = len(remote.pending_puts)
                 try:
@@ -156,7 +156,7 @@ class RemoteChannel(MemoryChannel):
         if self._polls_topology:
             self.call_model("basic.publish", self.remote.refresh)
         found = self.inner.exchanges.get(exchange)
-        if found is not None and found.memo.get(key):
+        if found is not None and found.route_cache.get(key):
             return
         if not self.remote.routes(Message(exchange, key, properties, body)):
             self.refresh_topology("basic.publish")
@@ -231,7 +231,7 @@ class RemoteChannel(MemoryChannel):
         requeued together.
         """
         remote = self.remote
-        if remote.vhost.broker.elsewhere:
+        if remote.vhost.broker.inherited_by_fork:
             return []
         remote.defer_requeues(True)
         try:

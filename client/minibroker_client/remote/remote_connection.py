@@ -25,7 +25,7 @@ from minibroker.events import Confirmed
 from minibroker.model.broker_model import BrokerModel
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
-from minibroker.model.guard import Guard, ParentsGuard
+from minibroker.model.locks import BrokerLock, InheritedLock
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 
@@ -106,7 +106,7 @@ class RemoteConnection(Connection):
         self.driver = driver
         self._topology_name = implemented_name(driver, "topology")
         lock = threading.RLock()
-        self.lock: Guard = lock
+        self.lock: BrokerLock = lock
         # Not the broker's `SystemClock`, which skips time spent suspended: other clients read these
         # timestamps.
         model = BrokerModel(wall_clock, partial(secrets.token_urlsafe, 16), lock, PROFILE)
@@ -175,11 +175,11 @@ class RemoteConnection(Connection):
             if not self.closed:
                 raise
             # Another thread closed the connection, and libraries then raise arbitrary errors.
-            raise self.ended_by() from error
+            raise self.close_reason() from error
         finally:
             self._leave_call(thread)
 
-    def ended_by(self) -> AMQPError:
+    def close_reason(self) -> AMQPError:
         """Return the error that explains why the connection is closed."""
         return self.error or ConnectionForced("the connection is closed")
 
@@ -460,7 +460,7 @@ class RemoteConnection(Connection):
         self.flush()
         if not condition():  # another thread is dispatching the confirms
             if self.closed:
-                raise self.ended_by()
+                raise self.close_reason()
             time.sleep(min(seconds, MIN_POLL_INTERVAL))
 
     def _fetch_until_event(self, timeout: float | None) -> None:
@@ -470,11 +470,11 @@ class RemoteConnection(Connection):
         while True:
             self.flush()
             if self._phase is Phase.CLOSE_REQUESTED:
-                raise self.ended_by()
-            if self.outbox:
+                raise self.close_reason()
+            if self.delivery_queue:
                 return
             if self.closed:
-                raise self.ended_by()
+                raise self.close_reason()
             if timed_out:
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
             left = longest if end is None else min(end - time.monotonic(), longest)
@@ -541,17 +541,17 @@ class RemoteConnection(Connection):
 
     def _wait_for_credit(self, wait: float) -> None:
         """Wait up to `wait` seconds for another thread to give a consumer credit."""
-        if wait and (self.has_fetch_thread or not self.outbox) and not self.closed:
-            self.wakes = True
+        if wait and (self.has_fetch_thread or not self.delivery_queue) and not self.closed:
+            self.needs_wakeup = True
             self._changed.wait(wait)
-            self.wakes = False
+            self.needs_wakeup = False
 
     def _wake_owner(self) -> None:
         self._changed.notify_all()
 
     def notify_credit(self) -> None:
         """Wake a thread that is waiting for consumer credit."""
-        if self.wakes:
+        if self.needs_wakeup:
             with self.lock:
                 self._changed.notify_all()
 
@@ -637,7 +637,7 @@ class RemoteConnection(Connection):
         expire. If a signal handler calls this while its thread is in `wait` or `call_driver`, the
         connection closes when that call returns.
         """
-        if self.vhost.broker.elsewhere:
+        if self.vhost.broker.inherited_by_fork:
             return
         if error is None and threading.get_ident() in self._busy_threads:
             if self._phase is Phase.OPEN:
@@ -687,10 +687,10 @@ class RemoteConnection(Connection):
             f"the connection belongs to the parent process {parent}: open a new connection in "
             "the forked child"
         )
-        guard = ParentsGuard(text)
+        guard = InheritedLock(text)
         self.lock = guard
         self.vhost.broker.vhosts[self.vhost.name] = self.vhost
-        self.vhost.broker.leave_to_parent(guard)
+        self.vhost.broker.disable_after_fork(guard)
         self.error = ConnectionForced(text)
         self.closed = True
         for channel in self.channels:

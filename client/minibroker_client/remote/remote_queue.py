@@ -12,7 +12,7 @@ from minibroker.model.connection import Connection
 from minibroker.model.message import Message
 from minibroker.model.queues import BaseQueue, Entry
 from minibroker.model.queues.consumers import Consumer, Consumers
-from minibroker.model.queues.entry import MarkedEntry
+from minibroker.model.queues.entry import ExtendedEntry
 from minibroker.wire.lettered import Long
 
 from .driver import Leased, Outgoing
@@ -33,7 +33,7 @@ A backend may have to scan every message to count them.
 """
 
 
-class RemoteEntry(MarkedEntry):
+class RemoteEntry(ExtendedEntry):
     """The queue entry of a leased message."""
 
     __slots__ = ("deadline", "lease", "lost", "remaining")
@@ -68,7 +68,7 @@ class RemoteConsumers(Consumers):
 
     __slots__ = ()
 
-    def _catch_up(self) -> None:
+    def _update_passed_turns(self) -> None:
         pass
 
 
@@ -85,7 +85,7 @@ class RemoteQueue(BaseQueue):
         remote: RemoteConnection,
     ) -> None:
         super().__init__(declaration, settings, remote.vhost, owner)
-        self.remote = self.ledger = remote
+        self.remote = self.listener = remote
         self.levels = level_names(declaration.name, declaration.arguments, remote.driver.features)
         """The backend queue names: one per priority level if priorities are emulated."""
         self.consumers = RemoteConsumers()
@@ -141,11 +141,11 @@ class RemoteQueue(BaseQueue):
         shared: dict[Channel, int] = {}
         for consumer in self.waiting:
             channel = consumer.channel
-            limit = channel.shared.most
-            if limit is None or not consumer.shares:
+            limit = channel.global_prefetch.limit
+            if limit is None or not consumer.uses_global_prefetch:
                 wanted += min(consumer.credit, MAX_PREFETCH_COUNT)
                 continue
-            left = shared.setdefault(channel, limit - channel.shared.held)
+            left = shared.setdefault(channel, limit - channel.global_prefetch.unacked)
             credit = min(consumer.credit, left)
             shared[channel] -= credit
             wanted += credit
@@ -154,7 +154,7 @@ class RemoteQueue(BaseQueue):
     def deliver_leased(self, entries: list[RemoteEntry]) -> None:
         """Deliver leased entries to the consumers, or requeue them if no consumer is left."""
         self.ready += [entry for entry in entries if not self.drop_if_overdue(entry)]
-        self.pump()
+        self.dispatch()
         self.grow_lease_batch([len(entry.message.body) for entry in entries])
         self._release_if_unused()
 
@@ -168,12 +168,12 @@ class RemoteQueue(BaseQueue):
             1, min(2 * self._lease_batch_size, MAX_PREFETCH_COUNT, fitting)
         )
 
-    def pump(self, resumed: Consumer | None = None) -> None:
+    def dispatch(self, resumed: Consumer | None = None) -> None:
         """Deliver leased entries to the waiting consumers, round-robin."""
         if resumed is not None:
-            self.consumers.admit((resumed,))
+            self.consumers.resume((resumed,))
         while self.ready and self.waiting:
-            self.deal(self.ready.popleft())
+            self.deliver(self.ready.popleft())
 
     def get(self) -> RemoteEntry | None:
         """Lease one message for `basic.get`, or return `None` if the queue is empty."""
@@ -192,16 +192,16 @@ class RemoteQueue(BaseQueue):
     def requeue(self, entries: list[Entry], cause: str) -> None:
         """Schedule entries to be requeued in the backend, in order."""
         self.remote.schedule_requeue(entries)
-        self.pump()
+        self.dispatch()
 
-    def original(self, entry: Entry) -> Message:
+    def original_message(self, entry: Entry) -> Message:
         """Return the message as published, without the delivery count header added on delivery."""
         assert isinstance(entry, RemoteEntry)
         return entry.lease.message
 
-    def lose(self, consumer: Consumer) -> None:
+    def detach_consumer(self, consumer: Consumer) -> None:
         """Remove a consumer. After the last one, requeue all undelivered entries."""
-        super().lose(consumer)
+        super().detach_consumer(consumer)
         self._lease_batch_size = 1
         self._release_if_unused()
 
@@ -228,11 +228,11 @@ class RemoteQueue(BaseQueue):
         return sum(self.remote.call_driver(count, level) for level in self.levels)
 
     @property
-    def passed(self) -> int:
+    def delivered_auto_ack(self) -> int:
         """Always 0: computing this count would need a backend call."""
         return 0
 
-    def count_behind(self, entry: Entry) -> int:
+    def count_after_get(self, entry: Entry) -> int:
         """Return the number of ready messages behind an entry fetched by `get`.
 
         Uses the count that the backend returned with the lease, if there is one.

@@ -23,7 +23,7 @@ from minibroker.model.arguments import (
 from minibroker.model.broker_model import BrokerModel
 from minibroker.model.connection import Connection
 from minibroker.model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
-from minibroker.model.exchanges.delayed import X_DELAY, milliseconds_in, released
+from minibroker.model.exchanges.delayed import X_DELAY, parse_delay, with_delay_negated
 from minibroker.model.message import Message
 from minibroker.model.profile import PROFILES
 from minibroker.model.queues import BaseQueue
@@ -65,9 +65,9 @@ class RemoteDelayedExchange(DelayedExchange):
 
     def hold(self, message: Message) -> bool:
         """Route a delayed message to its queues now. Returns `False` if it has no delay."""
-        if not self.holds(message):
+        if not self.would_hold(message):
             return False
-        self.vhost.release(self, message, released(message))
+        self.vhost.release_delayed(self, message, with_delay_negated(message))
         message.position = -1  # its confirm must wait for the routed copies
         return True
 
@@ -298,15 +298,15 @@ class RemoteVHost(VHost):
         declaration: QueueDeclaration,
         settings: QueueSettings,
         owner: Connection | None,
-        place: Any,
+        store: Any,
     ) -> BaseQueue:
         """Create the local object that represents a backend queue."""
         queue = RemoteQueue(declaration, settings, owner, self.connection)
-        self.enter_queue(queue)
+        self.register_queue(queue)
         if settings.message_ttl is not None and settings.dead_letter_exchange is not None:
             self.expiring.add(queue)
         if owner is not None:
-            owner.exclusive[queue.name] = queue
+            owner.exclusive_queues[queue.name] = queue
         return queue
 
     def remove_queue(self, queue: BaseQueue) -> None:
@@ -321,11 +321,11 @@ class RemoteVHost(VHost):
             elif isinstance(self.driver, SupportsForget):
                 self.driver.forget(level)
 
-    def release(self, exchange: Exchange, held: Message, message: Message) -> None:
+    def release_delayed(self, exchange: Exchange, held: Message, message: Message) -> None:
         """Route a delayed exchange's message now, passing its delay on to the queues."""
-        self.delay = milliseconds_in(held.headers[X_DELAY])
+        self.delay = parse_delay(held.headers[X_DELAY])
         try:
-            super().release(exchange, held, message)
+            super().release_delayed(exchange, held, message)
         finally:
             self.delay = 0
 
@@ -334,7 +334,7 @@ class OtherConnection:
     """A placeholder for the other client's connection that owns an exclusive queue."""
 
     def __init__(self) -> None:
-        self.exclusive: dict[str, BaseQueue] = {}
+        self.exclusive_queues: dict[str, BaseQueue] = {}
 
 
 def _creation_order(key: str) -> tuple[int, str]:

@@ -85,7 +85,7 @@ class MemoryConnection:
         self._on_blocked = address.options.get("on_blocked")
         self._on_unblocked = address.options.get("on_unblocked")
         self._channels: dict[Channel, MemoryChannel] = {}
-        self._popleft = inner.outbox.popleft
+        self._popleft = inner.delivery_queue.popleft
         self.reader = DeliveryReader(inner, self._dispatch, partial(self.handle_error, method=""))
         self.confirming = False
         """Whether any channel has been put in confirm mode."""
@@ -155,29 +155,29 @@ class MemoryConnection:
         """
         model = self.inner.vhost.broker
         try:
-            with model.guard:
-                if not model.gate.holds:
+            with model.lock:
+                if not model.flow_control.should_wait:
                     return None
-                model.gate.when_open(callback)
-                return model.gate.detail
+                model.flow_control.call_when_unblocked(callback)
+                return model.flow_control.detail
         except MiniBrokerError as error:
             raise self.handle_error(error, "basic.publish") from error
 
     def refill_send_budget(self, room: int) -> None:
         """Allow `room` more bytes of deliveries, after earlier deliveries were dispatched."""
-        with self.inner.vhost.guard:
-            self.inner.relieve(room)
+        with self.inner.vhost.lock:
+            self.inner.refill_send_budget(room)
 
     @property
     def blocked(self) -> str | None:
         """The reason why the broker is blocking publishers, or `None` if it is not."""
         model = self.inner.vhost.broker
-        with model.guard:
-            return model.gate.detail if model.gate.on else None
+        with model.lock:
+            return model.flow_control.detail if model.flow_control.blocked else None
 
     def dispatch_one(self) -> bool:
         """Dispatch one delivery or event. Returns `False` if none is queued."""
-        if not self.inner.outbox:
+        if not self.inner.delivery_queue:
             return False
         self.drain()
         return True
@@ -321,10 +321,10 @@ class MemoryChannel(ReleasedMethods):
         """Publish a message, and return its sequence number in confirm mode, otherwise 0."""
         inner = self.inner
         try:
-            if not inner.confirms:
+            if not inner.confirm_mode:
                 return self._publish(exchange, routing_key, body, properties, mandatory, timeout)
             if not inner.acquire(False):
-                inner.vhost.broker.wait_for_guard(inner.guard)
+                inner.vhost.broker.wait_for_lock(inner.lock)
             try:  # see `on_confirm`
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
                 self.confirms.published(number)
@@ -338,7 +338,7 @@ class MemoryChannel(ReleasedMethods):
 
     def _take_immediate_confirm(self, number: int) -> None:
         """Take the last publish's confirm if the broker sent it immediately. Needs the lock."""
-        outbox = self.inner.connection.outbox
+        outbox = self.inner.connection.delivery_queue
         try:
             last = outbox[-1] if outbox else None
             if type(last) is not Confirmed or last.tag != number or last.channel is not self.inner:
@@ -351,7 +351,7 @@ class MemoryChannel(ReleasedMethods):
     def on_confirm(self, event: Confirmed) -> None:
         """Record a confirm. Any thread may call this."""
         if event.multiple or event.tag > self.confirms.last:
-            with self.inner.guard:  # a publisher holds it until it has recorded its number
+            with self.inner.lock:  # a publisher holds it until it has recorded its number
                 self.confirms.record_confirm(event.tag, event.multiple, event.ok)
         else:
             self.confirms.record_confirm(event.tag, False, event.ok)
@@ -411,16 +411,16 @@ class MemoryChannel(ReleasedMethods):
 
     def _cancel(self, tag: str) -> list[Entry]:
         inner = self.inner
-        with inner.guard:  # no delivery may arrive between the two steps
+        with inner.lock:  # no delivery may arrive between the two steps
             if not inner.closed:
                 inner.cancel(tag)
-            return inner.connection.take_back(inner, tag)
+            return inner.connection.take_pending(inner, tag)
 
     def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue the given deliveries immediately, even in transaction mode."""
         base = self.tag_offset
         mine = [tag for tag in tags if tag > base]
-        self.call_model("basic.nack", self.inner.put_back, mine)
+        self.call_model("basic.nack", self.inner.requeue_unseen, mine)
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """Fetch one message, or return `None` if the queue is empty."""

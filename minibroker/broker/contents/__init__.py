@@ -14,7 +14,7 @@ from ...errors import NotImplementedByBroker
 from ...model.broker_model import BrokerModel
 from ...model.declare import check_name
 from ...model.exchanges import DelayedExchange
-from ...model.gate import DISK
+from ...model.flow_control import DISK
 from ...model.queues import Stream
 from ...model.vhost import VHost
 from .move import Move, Moved
@@ -81,10 +81,10 @@ class Contents:
         """
         host = self._vhost(vhost)
         _check_page(count, truncate)
-        with host.guard:
+        with host.lock:
             since = parse_mark(after, host.declarations.any_queue(queue))
         reader = PageReader(partial(queue_messages, host, queue, unacked, truncate), since, count)
-        run_in_slices(host.guard, reader.step)
+        run_in_slices(host.lock, reader.step)
         return reader.page
 
     def peek_held(
@@ -103,14 +103,14 @@ class Contents:
         """
         host = self._vhost(vhost)
         _check_page(count, truncate)
-        with host.guard:
+        with host.lock:
             found = host.declarations.exchange(exchange)
         if not isinstance(found, DelayedExchange):
             return Peek()
         reader = PageReader(
             partial(delayed_messages, host, found, truncate), parse_mark(after), count
         )
-        run_in_slices(host.guard, reader.step)
+        run_in_slices(host.lock, reader.step)
         return reader.page
 
     def move(  # noqa: PLR0913 -- selects the messages and their target
@@ -252,7 +252,7 @@ class Contents:
         host = self._vhost(vhost)
         if (to is None) == (exchange is None):
             raise ValueError("specify exactly one target: a queue or an exchange")
-        with host.guard:
+        with host.lock:
             if exchange is not None:
                 host.declarations.exchange(exchange)
                 if routing_key is not None:
@@ -280,7 +280,7 @@ class Contents:
         host = self._vhost(vhost)
         if limit is not None and limit < 1:
             raise ValueError(f"limit must be at least 1, not {limit}")
-        with host.guard:
+        with host.lock:
             queue = host.declarations.any_queue(name)
             if isinstance(queue, Stream) and not keep_source:
                 raise NotImplementedByBroker(
@@ -294,12 +294,14 @@ class Contents:
             return queue.deleted
 
         def step() -> bool:
-            if DISK in (host.gate.words or ""):  # Otherwise all moved messages pile up in memory.
-                host.gate.wait(None, is_over)
+            if DISK in (
+                host.flow_control.blocked_reason or ""
+            ):  # Otherwise all moved messages pile up in memory.
+                host.flow_control.wait(None, is_over)
             self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()
 
-        run_in_slices(host.guard, step, self._between_slices)
+        run_in_slices(host.lock, step, self._between_slices)
         if move.moved.count and host.journal is not None:
             host.journal.committer.wait()
         return move.moved

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from ...model.queues import BaseQueue, Stream
-from ...model.queues.browsing import BEGINNING, Mark, SeenEntry, find, look
+from ...model.queues.browsing import BEGINNING, BrowsedEntry, Cursor, browse, find
 from ...model.vhost import VHost
 from .targets import NOT_SELECTED, MoveTarget
 
@@ -80,24 +80,24 @@ class Move:
     def _limit_reached(self) -> bool:
         return self.limit is not None and self.moved.count >= self.limit
 
-    def _next_batch(self) -> list[SeenEntry]:
+    def _next_batch(self) -> list[BrowsedEntry]:
         """Return the next entries in order. All of them are loaded before the queue is changed."""
         found = list(islice(self._original_entries(), BATCH_SIZE))
         if found:
-            self._since = found[-1].mark.behind
+            self._since = found[-1].cursor.successor
         return found
 
-    def _original_entries(self) -> Iterator[SeenEntry]:
+    def _original_entries(self) -> Iterator[BrowsedEntry]:
         """Yield the entries that were in the queue when the operation began.
 
         Numbers only increase, so newer entries are at the end of each rank and can be skipped.
         """
-        since: Mark | None = self._since
+        since: Cursor | None = self._since
         while since is not None:
             begin, since = since, None
-            for seen in look(self.queue, begin, BATCH_SIZE):
-                if seen.mark.number > self._last:
-                    since = Mark(seen.mark.rank + 1, 0)
+            for seen in browse(self.queue, begin, BATCH_SIZE):
+                if seen.cursor.number > self._last:
+                    since = Cursor(seen.cursor.rank + 1, 0)
                     break
                 yield seen
 
@@ -113,21 +113,21 @@ class Move:
                 self._send(seen)
         return bool(numbers)
 
-    def _send(self, seen: SeenEntry) -> None:
+    def _send(self, seen: BrowsedEntry) -> None:
         queue = self.queue
-        message = queue.original(seen.entry)
+        message = queue.original_message(seen.entry)
         planned = None if self.target is None else self.target(message)
         if isinstance(planned, str):
             if planned != NOT_SELECTED:
                 self._record_skip(planned)
             return
-        entry = seen.entry if self.keep_source else queue.withdraw(seen.entry)
+        entry = seen.entry if self.keep_source else queue.remove_entry(seen.entry)
         if entry is None:
             return  # It was dropped to make room for a message that was moved earlier.
-        watcher = self.vhost.broker.watcher
+        watcher = self.vhost.broker.observer
         if watcher is not None:
             sent, to = (message, ()) if planned is None else (planned.message, planned.queues)
-            watcher.moved(entry, sent, to, self.keep_source)
+            watcher.on_move(entry, sent, to, self.keep_source)
         if planned is not None:
             planned.execute()
         if not self.keep_source:

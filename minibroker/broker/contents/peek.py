@@ -14,7 +14,7 @@ from ...model.dead_letter import Origin, origin_of
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message
 from ...model.queues import BaseQueue, Stream
-from ...model.queues.browsing import BEGINNING, Mark, behind, look
+from ...model.queues.browsing import BEGINNING, Cursor, browse, cursor_after
 from ...model.vhost import VHost
 from ...wire.properties import Properties
 
@@ -71,15 +71,15 @@ class Peek:
     """The value to pass as `after` for the next page, or `None` if this is the last page."""
 
 
-Messages: TypeAlias = Iterator[tuple[Mark, PeekedMessage]]
+Messages: TypeAlias = Iterator[tuple[Cursor, PeekedMessage]]
 
 
 @dataclass(slots=True)
 class PageReader:
     """A builder that fills one page of messages over any number of steps."""
 
-    messages_from: Callable[[Mark], Messages]
-    since: Mark
+    messages_from: Callable[[Cursor], Messages]
+    since: Cursor
     count: int
     page: Peek = field(default_factory=Peek)
     _size: int = 0
@@ -94,21 +94,21 @@ class PageReader:
                 return True
             self.page.messages.append(message)
             self._size += len(message.body)
-            self.since = mark.behind
+            self.since = mark.successor
         return False
 
 
 def queue_messages(
-    vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Mark
+    vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Cursor
 ) -> Messages:
     """Yield a queue's messages starting at `since`, with bodies cut to `truncate` bytes."""
     queue = vhost.queues.get(name)
     if queue is None:  # It was deleted since the last step.
         return
     in_stream, now = isinstance(queue, Stream), vhost.now()
-    for seen in look(queue, since, BATCH_SIZE + 1, vhost.handed_out() if unacked else None):
+    for seen in browse(queue, since, BATCH_SIZE + 1, vhost.unacked_entries() if unacked else None):
         entry = seen.entry
-        message = queue.original(entry)
+        message = queue.original_message(entry)
         consumer = getattr(entry, "consumer", None)
         time = None if entry.expires is None else entry.expires - now
         peeked = PeekedMessage(
@@ -123,11 +123,11 @@ def queue_messages(
             consumer=None if consumer is None else consumer.tag,
             origin=origin_of(message),
         )
-        yield seen.mark, peeked
+        yield seen.cursor, peeked
 
 
 def delayed_messages(
-    vhost: VHost, held: DelayedExchange, truncate: int | None, since: Mark
+    vhost: VHost, held: DelayedExchange, truncate: int | None, since: Cursor
 ) -> Messages:
     """Yield the messages that a delayed exchange holds, starting at `since`, earliest due first."""
     for due, arrival, message in held.held_from(*since):
@@ -138,7 +138,7 @@ def delayed_messages(
             due_in=due - vhost.now(),
             origin=origin_of(message),
         )
-        yield Mark(due, arrival), peeked
+        yield Cursor(due, arrival), peeked
 
 
 def _message_fields(
@@ -149,7 +149,7 @@ def _message_fields(
     return message.exchange, message.routing_key, message.properties, body[:truncate], len(body)
 
 
-def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Mark:
+def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Cursor:
     """Parse a `Peek.next` value or a message number into the start of a page.
 
     Raises:
@@ -164,5 +164,5 @@ def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Mark:
         )
     rank, number = match.groups()
     if rank is not None:
-        return Mark(int(rank), int(number))
-    return BEGINNING if queue is None else behind(queue, int(number))
+        return Cursor(int(rank), int(number))
+    return BEGINNING if queue is None else cursor_after(queue, int(number))

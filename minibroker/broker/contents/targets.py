@@ -10,9 +10,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from ...model.dead_letter import origin_of, without_deaths
+from ...model.dead_letter import origin_of, strip_death_headers
 from ...model.exchanges import Exchange
-from ...model.message import MarkedMessage, Message, copied, counted_up
+from ...model.message import ExtendedMessage, Message, copy_message, increment_int64
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ...wire.fields import in_order
@@ -43,7 +43,7 @@ class PlannedMove:
         queues, message = self.queues, self.message
         # Route again, with side effects: an exchange may rotate its bindings or hold the message.
         if self.exchange is not None:
-            keys = message.routing_key, *message.copies
+            keys = message.routing_key, *message.extra_keys
             queues = self.vhost.router.walk(self.exchange, message, keys)
         self.vhost.dead_letters.deliver(message, queues)
 
@@ -55,7 +55,7 @@ MoveTarget: TypeAlias = Callable[[Message], PlannedMove | SkipReason]
 
 
 def _plan_direct(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove | SkipReason:
-    if queue.refuses(message):
+    if queue.would_reject(message):
         return f"queue '{queue.name}' is full"
     return PlannedMove(vhost, message, (queue,))
 
@@ -66,7 +66,7 @@ def _plan_routed(vhost: VHost, message: Message) -> PlannedMove | SkipReason:
         return f"exchange '{message.exchange}' does not exist"
     route = vhost.router.plan(exchange, message)
     for queue in route.queues:
-        if queue.refuses(message):
+        if queue.would_reject(message):
             return f"queue '{queue.name}' is full"
     if not route.queues and not route.holders:
         name = f"exchange '{exchange.name}'" if exchange.name else "the default exchange"
@@ -81,14 +81,14 @@ def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | SkipRea
     queue = vhost.queues.get(name)
     if queue is None:
         return f"queue '{name}' no longer exists"
-    return _plan_direct(vhost, copied(message), queue)
+    return _plan_direct(vhost, copy_message(message), queue)
 
 
 def to_exchange(
     vhost: VHost, name: str, key: str | None, message: Message
 ) -> PlannedMove | SkipReason:
     """Plan to republish a message to an exchange, with `key` or else with its own routing keys."""
-    keys = (message.routing_key, *message.copies) if key is None else (key,)
+    keys = (message.routing_key, *message.extra_keys) if key is None else (key,)
     return _plan_routed(vhost, _readdress(message, name, keys, message.properties))
 
 
@@ -109,10 +109,10 @@ def to_origin(
         return "the message was never dead-lettered, so its origin is unknown"
     if origin.queue == source:
         return "the message was first dead-lettered from this queue"
-    headers = without_deaths(message.headers)
+    headers = strip_death_headers(message.headers)
     before = headers.get(REQUEUE_COUNT)
     headers[REQUEUED_FROM] = source
-    headers[REQUEUE_COUNT] = Long(counted_up(before) if isinstance(before, int) else 1)
+    headers[REQUEUE_COUNT] = Long(increment_int64(before) if isinstance(before, int) else 1)
     properties = message.properties.replace(headers=in_order(headers))
     keys = origin.routing_keys or (message.routing_key,)
     sent = _readdress(message, origin.exchange, keys, properties, keep_deaths=False)
@@ -136,6 +136,6 @@ def _readdress(
     deaths = message.deaths if keep_deaths else ()
     if message.ttl is None and not deaths and len(keys) == 1:
         return Message(exchange, keys[0], properties, message.body)
-    return MarkedMessage(
-        exchange, keys[0], properties, message.body, message.ttl, copies=keys[1:], deaths=deaths
+    return ExtendedMessage(
+        exchange, keys[0], properties, message.body, message.ttl, extra_keys=keys[1:], deaths=deaths
     )

@@ -48,7 +48,7 @@ def export_definitions(
         "product_name": broker.profile.product,
         "product_version": version,
     }
-    with broker.model.guard:
+    with broker.model.lock:
         if vhost is not None and vhost not in broker.vhosts:
             raise KeyError(f"no vhost {vhost!r}")
         vhosts = list(broker.vhosts.values()) if vhost is None else [broker.vhosts[vhost]]
@@ -121,5 +121,5 @@ def _bindings(vhost: VHost, transient: bool) -> Iterator[Row]:
             continue  # bindings to the default exchange are implicit
         for binding in exchange.bindings:
             to = binding.destination
-            if binding.lasting or (transient and getattr(to, "owner", None) is None):
+            if binding.survives_restart or (transient and getattr(to, "owner", None) is None):
                 yield binding_row(vhost, binding)

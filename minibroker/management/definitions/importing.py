@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ...common.time_slices import run_in_slices
 from ...errors import AMQPError, PreconditionFailed
 from ...model.arguments import QueueDeclaration, check_equivalent_exchange, check_equivalent_queue
-from ...model.commits import Work
+from ...model.commits import AtomicJob
 from ...model.connection import Connection
 from ...model.exchanges import Binding, Destination, Exchange, ExchangeDeclaration
 from ...model.parameters import PROTECTED
@@ -88,13 +88,13 @@ def _apply(
     broker: Broker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
     """Apply validated definitions in steps, sharing the broker's lock. Return the skipped items."""
-    importing, commits = _Importer(broker, vhost, validated=True), broker.model.commits
-    work = Work(importing.steps(definitions))
-    with broker.model.guard:
+    importing, commits = _Importer(broker, vhost, validated=True), broker.model.atomic_jobs
+    work = AtomicJob(importing.steps(definitions))
+    with broker.model.lock:
         if guest_stays:
             broker.materialize_guest()
         commits.add(work)
-    run_in_slices(broker.model.guard, lambda: not work.done and commits.go_on())
+    run_in_slices(broker.model.lock, lambda: not work.done and commits.step())
     if work.error is not None:
         raise work.error
     return importing.left_out
@@ -329,7 +329,7 @@ class _Importer:
         destination_type = item.text("destination_type", "queue")
         if destination_type not in {"queue", "exchange"}:
             raise ValueError("destination_type: expected queue or exchange")
-        binding = vhost.declarations.binding(
+        binding = vhost.declarations.validate_binding(
             destination_type,
             item.text("destination"),
             source,

@@ -9,8 +9,8 @@ from typing import Any
 from ...errors import ConnectionForced
 from ...model.channel import Channel
 from ...model.connection import Connection
-from ...model.counts import channel_counts
 from ...model.queues import Consumer
+from ...model.statistics import channel_counts
 from ...model.vhost import VHost
 from ...server.protocol import ServerConnection
 from ...server.sasl import Peer
@@ -39,7 +39,9 @@ def connection_fields(node: Node) -> Fields[Connection]:
     def served(
         get: Callable[[ServerConnection], object], without: object = OMITTED
     ) -> Callable[[Connection], Any]:
-        return lambda found: without if found.served is None else get(found.served)
+        return lambda found: (
+            without if found.server_connection is None else get(found.server_connection)
+        )
 
     def octets(name: str, get: Callable[[ServerConnection], int]) -> Fields[Connection]:
         return node.with_rates(lambda found: found.address, {name: served(get)})
@@ -53,7 +55,7 @@ def connection_fields(node: Node) -> Fields[Connection]:
         "protocol": served(lambda it: it.protocol, "Direct 0-9-1"),
         "type": served(lambda _: "network", "direct"),
         "state": _state,
-        "connected_at": lambda found: found.since,
+        "connected_at": lambda found: found.opened_at,
         "host": served(lambda it: it.peer.own_address and it.peer.own_address[0]),
         "port": served(lambda it: it.peer.own_address and it.peer.own_address[1]),
         "peer_host": served(lambda it: it.peer.address and it.peer.address[0]),
@@ -79,14 +81,18 @@ def connection_fields(node: Node) -> Fields[Connection]:
         "recv_cnt": served(lambda it: it.peer.reads),
         **octets("send_oct", lambda it: it.peer.sent),
         "send_cnt": served(lambda it: it.peer.writes),
-        "send_pend": lambda found: len(found.outbox),
+        "send_pend": lambda found: len(found.delivery_queue),
     }
 
 
 def _state(connection: Connection) -> str:
-    if not connection.vhost.gate.on:
+    if not connection.vhost.flow_control.blocked:
         return "running"
-    return "blocked" if connection.served is None or not connection.served.reading else "blocking"
+    return (
+        "blocked"
+        if connection.server_connection is None or not connection.server_connection.reading
+        else "blocking"
+    )
 
 
 def _distinguished_name(peer: Peer, field: str) -> str | None:
@@ -106,7 +112,9 @@ def _validity(peer: Peer) -> str | None:
 
 def connection_details(connection: Connection) -> Row:
     """Return the summary of a connection that is embedded in channel and queue rows."""
-    address = None if connection.served is None else connection.served.peer.address
+    address = (
+        None if connection.server_connection is None else connection.server_connection.peer.address
+    )
     host, port = address or ("", 0)
     return {"name": connection.address, "peer_host": host, "peer_port": port}
 
@@ -115,7 +123,7 @@ def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
     """Return each virtual host's connections in opening order, except internal management ones."""
     found: list[Connection] = []
     for vhost in vhosts:
-        with vhost.guard:
+        with vhost.lock:
             found += sorted(vhost.connections, key=attrgetter("number"))
     return [each for each in found if each.listed]
 
@@ -192,10 +200,10 @@ def channel_fields(node: Node) -> Fields[Channel]:
         "connection_details": lambda channel: connection_details(channel.connection),
         "state": lambda channel: _state(channel.connection),
         "consumer_count": lambda channel: len(channel.consumers),
-        "confirm": lambda channel: channel.confirms,
+        "confirm": lambda channel: channel.confirm_mode,
         "transactional": lambda channel: channel.transaction is not None,
         "prefetch_count": lambda channel: channel.prefetch,
-        "global_prefetch_count": lambda channel: channel.shared.most or 0,
+        "global_prefetch_count": lambda channel: channel.global_prefetch.limit or 0,
         "messages_unacknowledged": lambda channel: len(channel.unacked),
         "messages_unconfirmed": _unconfirmed,
         "messages_uncommitted": lambda channel: _uncommitted(channel)[0],

@@ -12,8 +12,8 @@ from urllib.parse import quote, quote_plus
 
 from starlette.responses import Response
 
-from ...model.counts import exchange_counts
 from ...model.exchanges import Binding, Exchange
+from ...model.statistics import exchange_counts
 from ...model.vhost import VHost
 from ...wire.fields import Table
 from ..errors import not_found
@@ -107,7 +107,7 @@ def _binding_row(vhost: VHost, binding: Binding) -> Row:
 def _bindings(request: ApiRequest, find: Callable[[VHost], Iterable[Binding]]) -> object:
     rows: list[Row] = []
     for vhost in request.vhosts():
-        with vhost.guard:
+        with vhost.lock:
             found = list(find(vhost))
         found.sort(key=lambda each: (each.source.name, each.destination.name, each.routing_key))
         rows += [_binding_row(vhost, binding) for binding in found]
@@ -156,7 +156,7 @@ def _between(request: ApiRequest) -> object:
 
 def _find_binding(request: ApiRequest) -> Binding:
     vhost = request.vhost()
-    with vhost.guard:
+    with vhost.lock:
         for each in _with_ends(request, vhost):
             if _properties_key(each.routing_key, each.arguments) == request.names["key"]:
                 return each

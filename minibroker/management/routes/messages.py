@@ -68,7 +68,7 @@ def _publish(request: ApiRequest) -> object:
 def _explain(request: ApiRequest) -> object:
     vhost, key = request.vhost(), request.body.text("routing_key", "")
     properties = _properties(request.body)
-    with vhost.guard:
+    with vhost.lock:
         found = explain(vhost, request.exchange_name(), key, properties=properties)
         return as_json(found.as_dict())
 

@@ -20,8 +20,8 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from ...model.channel import Channel
-from ...model.counts import SIZES, Counts, add_up, queue_counts, vhost_counts
 from ...model.queues import KINDS, BaseQueue
+from ...model.statistics import SIZE_BUCKETS, Counts, queue_counts, sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ..lists import map_under_lock
 from ..node import Node
@@ -194,7 +194,7 @@ class Metrics:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._broker = node.broker
-        self._guard = node.broker.model.guard
+        self._guard = node.broker.model.lock
         self._last: Counter[tuple[str, str]] = Counter()
         """The last value of each counter in `aggregated`, by name and labels."""
         self._offsets: Counter[tuple[str, str]] = Counter()
@@ -207,7 +207,7 @@ class Metrics:
         found = [*_identity(self._node, "aggregated"), *self._of_node()]
         with self._guard:
             vhosts = list(self._broker.vhosts.values())
-            counts = add_up(map(vhost_counts, vhosts))
+            counts = sum_counts(map(vhost_counts, vhosts))
             found += [*self._broker_wide(vhosts, counts), *_totals(vhosts, counts)]
             # With thousands of queues, most are idle and contribute nothing.
             used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
@@ -223,7 +223,7 @@ class Metrics:
         found = [*_identity(self._node, "per-object"), *self._of_node()]
         with self._guard:
             vhosts = list(self._broker.vhosts.values())
-            counts, queues = add_up(map(vhost_counts, vhosts)), _queues(vhosts)
+            counts, queues = sum_counts(map(vhost_counts, vhosts)), _queues(vhosts)
             found += [
                 *self._broker_wide(vhosts, counts),
                 *_published(vhosts, "channel_", "exchange_"),
@@ -290,7 +290,7 @@ class Metrics:
                 yield Sample(f"{name}_total", row[name], {"protocol": row["protocol"]})
         yield from _by_protocol(vhosts, channels_of(broker.connections()), counts)
         yield from _deaths(broker)
-        yield from _sizes(broker.model.sizes)
+        yield from _sizes(broker.model.size_histogram)
 
     def _groups(
         self, vhosts: list[VHost], queues: list[BaseQueue], families: Collection[str] | None = None
@@ -380,7 +380,7 @@ def _queue_info(queue: BaseQueue) -> Sample:
 
 def _routed(vhosts: Iterable[VHost]) -> int:
     exchanges = [each for vhost in vhosts for each in vhost.exchanges.values()]
-    return sum(each.published + each.spread for each in exchanges)
+    return sum(each.published + each.extra_copies for each in exchanges)
 
 
 def _totals(vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
@@ -403,7 +403,7 @@ def _published(vhosts: list[VHost], *prefixes: str) -> Iterator[Sample]:
 
 
 def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -> Iterator[Sample]:
-    yield Sample("global_publishers", sum(each.publishes for each in channels), PROTOCOL)
+    yield Sample("global_publishers", sum(each.has_published for each in channels), PROTOCOL)
     yield Sample("global_messages_routed_total", _routed(vhosts), PROTOCOL)
     for name, count in GLOBAL_PUBLISHED.items():
         yield Sample(f"global_{name}", counts.get(count, 0), PROTOCOL)
@@ -417,7 +417,7 @@ def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -
 def _sizes(sizes: list[int]) -> Iterator[Sample]:
     """Yield the histogram of published message sizes, with cumulative buckets."""
     counts = list(accumulate(sizes[:-1]))  # the last element is the total size in bytes
-    for end, count in zip((*map(str, SIZES), "+Inf"), counts, strict=True):
+    for end, count in zip((*map(str, SIZE_BUCKETS), "+Inf"), counts, strict=True):
         yield Sample(f"{SIZE}_bucket", count, {**PROTOCOL, "le": end})
     yield Sample(f"{SIZE}_sum", sizes[-1], PROTOCOL)
     yield Sample(f"{SIZE}_count", counts[-1], PROTOCOL)

@@ -71,7 +71,7 @@ class MQTTWebSocket:
                 each.cancel()
             for ended in await asyncio.gather(*tasks, return_exceptions=True):
                 if isinstance(ended, Exception):
-                    self._model.failed(f"serving {self._name}", ended)
+                    self._model.on_error(f"serving {self._name}", ended)
             self._connection.lost()
 
     async def _read(self) -> None:
@@ -94,7 +94,7 @@ class MQTTWebSocket:
         try:
             self._connection.receive(data)
         except Exception as error:  # noqa: BLE001 -- reported below
-            self._model.failed(f"serving {self._name}", error)
+            self._model.on_error(f"serving {self._name}", error)
             self._connection.fail(InternalError("internal error; see the broker's log"))
 
     async def _write(self) -> None:

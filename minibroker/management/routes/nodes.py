@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...common.descriptors import max_open_files
 from ...model.exchanges import TYPES
-from ...model.gate import DISK, MEMORY
+from ...model.flow_control import DISK, MEMORY
 from ...version import __version__
 from ..lists import detailed, listed
 from ..node import Node
@@ -43,16 +43,16 @@ MEMORY_PARTS = (
 def node_row(node: Node) -> Row:
     """Return the JSON representation of the node."""
     broker, max_files = node.broker, max_open_files() or 0
-    alarm, alarms = broker.model.alarm, broker.model.gate.words or ""
+    alarm, alarms = broker.model.alarm, broker.model.flow_control.blocked_reason or ""
     numbers = {
         "mem_used": memory_used(),
         "disk_free": shutil.disk_usage(broker.directory or Path.cwd()).free,
         "fd_used": open_files(),
-        "sockets_used": sum(each.served is not None for each in broker.connections()),
+        "sockets_used": sum(each.server_connection is not None for each in broker.connections()),
         "proc_used": threading.active_count(),
         **asdict(broker.model.churn),
     }
-    with broker.model.guard:
+    with broker.model.lock:
         with_rates = node.rates.of("node", numbers)
     return {
         "name": node.name,

@@ -10,7 +10,7 @@ from urllib.parse import parse_qs
 
 from starlette.responses import Response
 
-from ...model.counts import add_up, vhost_counts
+from ...model.statistics import sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
 from ..lists import detailed
@@ -47,8 +47,8 @@ def _overview(request: ApiRequest) -> object:
         "enable_queue_totals": False,
         "statistics_db_event_queue": 0,
     }
-    with request.broker.model.guard:
-        identity, counts = ("overview", len(vhosts)), add_up(map(vhost_counts, vhosts))
+    with request.broker.model.lock:
+        identity, counts = ("overview", len(vhosts)), sum_counts(map(vhost_counts, vhosts))
         row["message_stats"] = node.message_stats(identity, counts, none={})
         row["churn_rates"] = node.rates.of("churn", asdict(request.broker.model.churn))
         row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
@@ -67,7 +67,7 @@ def _overview(request: ApiRequest) -> object:
     ]
     row |= {"node": node.name, "listeners": listeners, "contexts": node.contexts()}
     row = detailed(request, row)
-    with request.broker.model.guard:
+    with request.broker.model.lock:
         node.history.add_samples(row, request.query)
     return row
 
@@ -127,7 +127,7 @@ def _effective_config(request: ApiRequest) -> Response:
 
 def _reset(request: ApiRequest) -> None:
     """Discard the readings from which rates and chart samples are computed."""
-    with request.broker.model.guard:
+    with request.broker.model.lock:
         request.node.rates.clear()
         request.node.history.clear()
 

@@ -8,9 +8,9 @@ from functools import cache, lru_cache, partial
 from operator import attrgetter
 
 from ...model.alarm import ENTRY_BYTES
-from ...model.counts import queue_counts
 from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
+from ...model.statistics import queue_counts
 from ..body_sizes import body_sizes, unacked_by_queue
 from ..lists import detailed, paged
 from ..node import Node
@@ -84,14 +84,16 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         "head_message_timestamp": _head_timestamp,
         "idle_since": lambda queue: _idle_since(node, queue),
         "message_stats": lambda queue: node.message_stats(
-            _identity(queue), {"publish": queue.entered, **queue_counts((queue,))}
+            _identity(queue), {"publish": queue.enqueued, **queue_counts((queue,))}
         ),
     }
 
 
 def _arguments(queue: BaseQueue) -> object:
     kind = {"x-queue-type": queue.kind} if queue.vhost.profile.untyped_is_classic else {}
-    expires = queue.declared.expires  # an MQTT client may have changed it since the declaration
+    expires = (
+        queue.declared_settings.expires
+    )  # an MQTT client may have changed it since the declaration
     expiry = {} if expires is None else {"x-expires": expires}
     return as_json({**queue.declaration.arguments, **kind, **expiry})
 
@@ -112,7 +114,9 @@ def _messages(queue: BaseQueue) -> int:
     # sequence number shows without a function call.
     if not queue.seq:
         return 0
-    return queue.message_count + queue.handed - queue.acked - queue.came_back
+    return (
+        queue.message_count + queue.delivered_manual_ack - queue.acked - queue.settled_without_ack
+    )
 
 
 TOTALS: dict[str, Callable[[BaseQueue], int]] = {
@@ -143,7 +147,14 @@ def _head_timestamp(queue: BaseQueue) -> object:
 
 def _idle_since(node: Node, queue: BaseQueue) -> str:
     """Return the time at which a request first saw the queue's counters at their current values."""
-    events = queue.seq + queue.entered + queue.handed + queue.acked + queue.gets + queue.discarded
+    events = (
+        queue.seq
+        + queue.enqueued
+        + queue.delivered_manual_ack
+        + queue.acked
+        + queue.gets
+        + queue.discarded
+    )
     since = timedelta(milliseconds=node.rates.unchanged_since(_identity(queue), events))
     return (datetime.fromtimestamp(0, UTC) + since).isoformat(timespec="milliseconds")
 
@@ -154,7 +165,7 @@ def _idle_since(node: Node, queue: BaseQueue) -> str:
 def _queues(request: ApiRequest) -> object:
     found: list[BaseQueue] = []
     for vhost in request.vhosts():
-        with vhost.guard:  # sorting names is four times as fast as sorting queues by a key
+        with vhost.lock:  # sorting names is four times as fast as sorting queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
     fields = queue_fields(request.node)
     if request.query_flag("disable_stats"):

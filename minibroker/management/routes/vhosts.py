@@ -7,8 +7,8 @@ from dataclasses import asdict
 from functools import lru_cache, partial
 
 from ...errors import PreconditionFailed
-from ...model.counts import vhost_counts
 from ...model.parameters import PROTECTED
+from ...model.statistics import vhost_counts
 from ...model.vhost import VHost
 from ...server.sasl import Peer
 from ..errors import ApiError, bad_request
@@ -48,7 +48,7 @@ def _fields(node: Node) -> Fields[VHost]:
 
 
 def _peers(vhost: VHost) -> list[Peer]:
-    return [each.served.peer for each in vhost.connections if each.served]
+    return [each.server_connection.peer for each in vhost.connections if each.server_connection]
 
 
 def _vhosts(request: ApiRequest) -> object:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from .checks import MAX_EXPIRY, parse_age
 from .consumer import ConsumerSettings, parse_consumer
 from .equivalence import check_equivalent_exchange, check_equivalent_queue
-from .queue_settings import parse_name_prefix, parse_queue, restored_queue
+from .queue_settings import parse_name_prefix, parse_queue, settings_from_declaration
 from .settings import KINDS, QueueDeclaration, QueueKind, QueueSettings
 
 __all__ = [
@@ -25,5 +25,5 @@ __all__ = [
     "parse_consumer",
     "parse_name_prefix",
     "parse_queue",
-    "restored_queue",
+    "settings_from_declaration",
 ]

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from ...wire.fields import FieldValue, type_class, type_name
-from .texts import erlang_string
+from .formatting import erlang_string
 
 Check: TypeAlias = Callable[[FieldValue], str | None]
 
@@ -45,8 +45,11 @@ def begins_with_number(text: str) -> bool:
     return re.match("[0-9]", text) is not None
 
 
-def integer(
-    values: str, least: int | None = None, most: int | None = None, above: str = ""
+def integer_check(
+    description: str,
+    minimum: int | None = None,
+    maximum: int | None = None,
+    too_large_reason: str = "",
 ) -> Check:
     """Build a validator for integers from `minimum` (0 or 1) to `maximum`.
 
@@ -57,23 +60,25 @@ def integer(
     def check(value: FieldValue) -> str | None:
         if type_class(value) != "int" or not isinstance(value, int):
             return erlang_string(f"expected integer, got {type_name(value)}")
-        if least is not None and value < least:
+        if minimum is not None and value < minimum:
             return "{value_zero,0}" if value == 0 else f"{{value_negative,{value}}}"
-        return f"{{{above},{value}}}" if most is not None and value > most else None
+        return (
+            f"{{{too_large_reason},{value}}}" if maximum is not None and value > maximum else None
+        )
 
-    check.__doc__ = values
+    check.__doc__ = description
     return check
 
 
-check_integer = integer("An integer of any width")
-check_not_negative = integer("An integer, at least 0", 0)
-check_positive = integer("An integer, at least 1", 1)
-check_expiry = integer("Milliseconds, from 0 to ten years", 0, MAX_EXPIRY, "value_too_large")
-check_expires = integer("Milliseconds, from 1 to ten years", 1, MAX_EXPIRY, "value_too_large")
-check_max_priority = integer("An integer from 0 to 255", 0, 255, "max_value_exceeded")
+check_integer = integer_check("An integer of any width")
+check_not_negative = integer_check("An integer, at least 0", 0)
+check_positive = integer_check("An integer, at least 1", 1)
+check_expiry = integer_check("Milliseconds, from 0 to ten years", 0, MAX_EXPIRY, "value_too_large")
+check_expires = integer_check("Milliseconds, from 1 to ten years", 1, MAX_EXPIRY, "value_too_large")
+check_max_priority = integer_check("An integer from 0 to 255", 0, 255, "max_value_exceeded")
 
 
-def check_text(value: FieldValue) -> str | None:
+def check_string(value: FieldValue) -> str | None:
     """A string."""
     return None if isinstance(value, str) else f"{{unacceptable_type,{type_name(value)}}}"
 
@@ -85,7 +90,7 @@ def check_bool(value: FieldValue) -> str | None:
 
 def check_max_age(value: FieldValue) -> str | None:
     """An age, such as "7D"."""
-    error = check_text(value)
+    error = check_string(value)
     if error is None and parse_age(str(value)) is None:
         return "invalid_max_age"
     return error
@@ -99,25 +104,25 @@ def check_queue_version(value: FieldValue) -> str | None:
     return error
 
 
-def refuse_queue_version_1(value: FieldValue) -> str | None:
+def reject_queue_version_1(value: FieldValue) -> str | None:
     """Validate `x-queue-version` for profiles that no longer support version 1."""
     if value == 1 and check_integer(value) is None:
         return erlang_string("unsupported queue version '1'")
     return check_queue_version(value)
 
 
-def refuse_queue_mode(value: FieldValue) -> str | None:
+def reject_queue_mode(value: FieldValue) -> str | None:
     """Reject every `x-queue-mode` value, for profiles that no longer support the argument."""
-    return check_text(value) or erlang_string(f"unsupported queue mode '{value!s}'")
+    return check_string(value) or erlang_string(f"unsupported queue mode '{value!s}'")
 
 
-def one_of(choices: tuple[str, ...], refusal: str) -> Check:
+def one_of(choices: tuple[str, ...], reason_template: str) -> Check:
     """Build a validator for a string in `choices`; `{}` in `reason_template` is the bad value."""
 
     def check(value: FieldValue) -> str | None:
-        error = check_text(value)
+        error = check_string(value)
         if error is None and value not in choices:
-            return refusal.format(value)
+            return reason_template.format(value)
         return error
 
     return check

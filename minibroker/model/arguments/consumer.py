@@ -9,11 +9,11 @@ from typing import TypeAlias, cast
 from ...errors import InternalError, PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
 from ...wire.properties import STREAM_OFFSET
-from ..profile import Profile, noted
+from ..profile import Profile, with_profile_hint
 from .checks import begins_with_number, check_bool, check_integer, check_not_negative, parse_age
+from .formatting import erlang_term, invalid_argument, resource_label
 from .settings import QueueKind
 from .table import consumer_arguments
-from .texts import erlang_term, invalid_argument, resource
 
 StreamOffset: TypeAlias = str | int | datetime | timedelta
 
@@ -37,7 +37,7 @@ class ConsumerSettings:
     match_unfiltered: bool = False
     """Whether a filtering consumer also receives messages that have no filter value."""
 
-    def wants(self, headers: Table) -> bool:
+    def matches_filter(self, headers: Table) -> bool:
         """Return whether a message with these headers passes the consumer's stream filter."""
         value = headers.get("x-stream-filter-value")
         if isinstance(value, str):
@@ -64,36 +64,36 @@ def parse_consumer(
     """
     if not arguments:
         return _NO_ARGUMENTS
-    where = resource("queue", queue, vhost)
-    taken = consumer_arguments(kind, profile)
-    given = {key: value for key, value in arguments.items() if key in taken}
+    queue_label = resource_label("queue", queue, vhost)
+    supported = consumer_arguments(kind, profile)
+    given = {key: value for key, value in arguments.items() if key in supported}
     for key, check in _CHECKS.items():
         if key in given and (reason := check(given[key])):
-            raise invalid_argument(key, where, reason)
+            raise invalid_argument(key, queue_label, reason)
     settings = ConsumerSettings(
         priority=cast("int", given.get("x-priority", 0)),
         timeout=cast("int | None", given.get("x-consumer-timeout")),
     )
     if STREAM_OFFSET in given:
-        settings.stream_offset = _stream_offset(given[STREAM_OFFSET], where)
+        settings.stream_offset = _stream_offset(given[STREAM_OFFSET], queue_label)
     if "x-stream-filter" in given:
-        wanted = given["x-stream-filter"]
-        values = wanted if isinstance(wanted, list) else [wanted]
+        stream_filter = given["x-stream-filter"]
+        values = stream_filter if isinstance(stream_filter, list) else [stream_filter]
         settings.stream_filter = frozenset(each for each in values if isinstance(each, str)) or None
         settings.match_unfiltered = given.get("x-stream-match-unfiltered") is True
-    others = _of_some_kinds(profile) - taken
-    refused = next((key for key in arguments if key in others), "")
-    if refused:
-        raise noted(
+    unsupported = _type_specific_arguments(profile) - supported
+    rejected = next((key for key in arguments if key in unsupported), "")
+    if rejected:
+        raise with_profile_hint(
             PreconditionFailed(
-                f"invalid arg '{refused}' for {where} of queue type rabbit_{kind}_queue"
+                f"invalid arg '{rejected}' for {queue_label} of queue type rabbit_{kind}_queue"
             ),
-            lambda other: refused not in _of_some_kinds(other),
+            lambda other: rejected not in _type_specific_arguments(other),
         )
     return settings
 
 
-def _of_some_kinds(profile: Profile) -> frozenset[str]:
+def _type_specific_arguments(profile: Profile) -> frozenset[str]:
     """Return the consumer arguments that are rejected by queue types that do not support them."""
     known = consumer_arguments(None, profile)
     if profile.stream_filters_refused:
@@ -101,7 +101,7 @@ def _of_some_kinds(profile: Profile) -> frozenset[str]:
     return known - {"x-stream-filter", "x-stream-match-unfiltered"}
 
 
-def _stream_offset(value: FieldValue, where: str) -> StreamOffset:
+def _stream_offset(value: FieldValue, queue_label: str) -> StreamOffset:
     if isinstance(value, datetime) or (isinstance(value, int) and not isinstance(value, bool)):
         return value
     if isinstance(value, str) and value in {"first", "last", "next"}:
@@ -109,10 +109,10 @@ def _stream_offset(value: FieldValue, where: str) -> StreamOffset:
     if not isinstance(value, str) or not begins_with_number(value):
         # RabbitMQ converts the value without validating it, which closes the connection (observed).
         raise InternalError(
-            f"x-stream-offset of {where} is not a valid offset: {erlang_term(value)}"
+            f"x-stream-offset of {queue_label} is not a valid offset: {erlang_term(value)}"
         )
     age = parse_age(value)
     if age is not None:
         return timedelta(milliseconds=age)
     reason = f"{{invalid_stream_offset_arg,{{{type_name(value)},{erlang_term(value)}}}}}"
-    raise invalid_argument(STREAM_OFFSET, where, reason)
+    raise invalid_argument(STREAM_OFFSET, queue_label, reason)

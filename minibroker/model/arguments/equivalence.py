@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from ...errors import PreconditionFailed
 from ...wire.fields import FieldValue, Table, same_value, type_name
 from ..profile import Profile
+from .formatting import erlang_term, resource_label
 from .settings import QueueDeclaration
-from .table import kind_arguments
-from .texts import erlang_term, resource
+from .table import queue_arguments_for
 
 if TYPE_CHECKING:
     from ..exchanges.exchange import Exchange, ExchangeDeclaration
@@ -39,18 +39,21 @@ def check_equivalent_queue(
     Compares `durable`, `auto_delete` and the arguments that the existing queue's type supports
     (semantics.md 29 to 31). The caller checks exclusivity beforehand, as a matter of access.
     """
-    where = str(current)
+    label = str(current)
     as_classic = current.kind == "quorum" and requested.arguments.get("x-queue-type") == "classic"
     if as_classic and profile.quorum_relaxed_redeclare:
         for key in RELAXED_ARGUMENTS:
-            _check_argument(key, where, current.arguments, requested.arguments)
+            _check_argument(key, label, current.arguments, requested.arguments)
         return
-    _check_property("durable", where, current.lasting, requested.lasting)
-    _check_property("auto_delete", where, current.auto_delete, requested.auto_delete)
-    usual: Table = {"x-queue-type": "classic"} if profile.untyped_is_classic else {}
-    there, asked = {**usual, **current.arguments}, {**usual, **requested.arguments}
-    for key in kind_arguments(current.kind, profile):
-        _check_argument(key, where, there, asked)
+    _check_property("durable", label, current.survives_restart, requested.survives_restart)
+    _check_property("auto_delete", label, current.auto_delete, requested.auto_delete)
+    defaults: Table = {"x-queue-type": "classic"} if profile.untyped_is_classic else {}
+    current_arguments, requested_arguments = (
+        {**defaults, **current.arguments},
+        {**defaults, **requested.arguments},
+    )
+    for key in queue_arguments_for(current.kind, profile):
+        _check_argument(key, label, current_arguments, requested_arguments)
 
 
 def check_equivalent_exchange(
@@ -61,49 +64,53 @@ def check_equivalent_exchange(
     Compares `type`, `durable`, `auto_delete`, `internal` and the alternate exchange (semantics.md
     29, 30).
     """
-    where = resource("exchange", current.name, vhost)
-    _check_property("type", where, current.type, requested.type)
-    _check_property("durable", where, current.durable, requested.durable)
-    _check_property("auto_delete", where, current.auto_delete, requested.auto_delete)
-    _check_property("internal", where, current.internal, requested.internal)
-    _check_argument("alternate-exchange", where, current.arguments, requested.arguments)
+    label = resource_label("exchange", current.name, vhost)
+    _check_property("type", label, current.type, requested.type)
+    _check_property("durable", label, current.durable, requested.durable)
+    _check_property("auto_delete", label, current.auto_delete, requested.auto_delete)
+    _check_property("internal", label, current.internal, requested.internal)
+    _check_argument("alternate-exchange", label, current.arguments, requested.arguments)
 
 
-def _check_property(name: str, where: str, current: str | bool, requested: str | bool) -> None:
+def _check_property(name: str, label: str, current: str | bool, requested: str | bool) -> None:
     if current != requested:
-        raise _inequivalent(name, where, _bare(requested), _bare(current))
+        raise _inequivalent_error(name, label, _format_value(requested), _format_value(current))
 
 
-def _check_argument(key: str, where: str, current: Table, requested: Table) -> None:
+def _check_argument(key: str, label: str, current: Table, requested: Table) -> None:
     if key not in current and key not in requested:
         return
     if key in current and key in requested:
         if not same_value(current[key], requested[key]):
-            raise _inequivalent(key, where, _bare(requested[key]), _bare(current[key]))
+            raise _inequivalent_error(
+                key, label, _format_value(requested[key]), _format_value(current[key])
+            )
         return
     if key == "x-queue-type" and current.get(key, requested.get(key)) == "classic":
         return
-    raise _inequivalent(key, where, _typed(requested, key), _typed(current, key))
-
-
-def _inequivalent(key: str, where: str, requested: str, current: str) -> PreconditionFailed:
-    return PreconditionFailed(
-        f"inequivalent arg '{key}' for {where}: received {requested} but current is {current}"
+    raise _inequivalent_error(
+        key, label, _format_with_type(requested, key), _format_with_type(current, key)
     )
 
 
-def _bare(value: FieldValue) -> str:
-    return "none" if value is None else f"'{_printed(value)}'"
+def _inequivalent_error(key: str, label: str, requested: str, current: str) -> PreconditionFailed:
+    return PreconditionFailed(
+        f"inequivalent arg '{key}' for {label}: received {requested} but current is {current}"
+    )
 
 
-def _typed(arguments: Table, key: str) -> str:
+def _format_value(value: FieldValue) -> str:
+    return "none" if value is None else f"'{_value_to_str(value)}'"
+
+
+def _format_with_type(arguments: Table, key: str) -> str:
     if key not in arguments:
         return "none"
     value = arguments[key]
-    return f"the value '{_printed(value)}' of type '{type_name(value)}'"
+    return f"the value '{_value_to_str(value)}' of type '{type_name(value)}'"
 
 
-def _printed(value: FieldValue) -> str:
+def _value_to_str(value: FieldValue) -> str:
     if isinstance(value, str):
         return value
     if isinstance(value, bytes):

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from ...errors import AMQPError, InternalError, PreconditionFailed
 from ...wire.fields import Table, type_name
-from ..profile import Profile, noted
-from .checks import Check, begins_with_number, parse_age, refuse_queue_mode, refuse_queue_version_1
+from ..profile import Profile, with_profile_hint
+from .checks import Check, begins_with_number, parse_age, reject_queue_mode, reject_queue_version_1
+from .formatting import invalid_argument
 from .settings import KINDS, Overflow, QueueDeclaration, QueueKind, QueueSettings
-from .table import QUEUE_ARGUMENTS, kind_arguments
-from .texts import invalid_argument
+from .table import QUEUE_ARGUMENTS, queue_arguments_for
 
 MAX_NAME_PREFIX = 64
 """Maximum length of `x-name-prefix`, in UTF-8 bytes."""
@@ -27,8 +27,8 @@ _STREAM_SIZES: dict[str, tuple[int, int, str]] = {
 }
 
 _WITHOUT_QUEUE_MODES: dict[str, Check] = {
-    "x-queue-mode": refuse_queue_mode,
-    "x-queue-version": refuse_queue_version_1,
+    "x-queue-mode": reject_queue_mode,
+    "x-queue-version": reject_queue_version_1,
 }
 _FIELDS = {
     name: field
@@ -48,13 +48,13 @@ def parse_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSetting
             with 541.
     """
     try:
-        return _parsed(declaration, profile)
+        return _parse_queue(declaration, profile)
     except AMQPError as error:
-        noted(error, lambda other: _parsed(declaration, other))
+        with_profile_hint(error, lambda other: _parse_queue(declaration, other))
         raise
 
 
-def _parsed(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
+def _parse_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
     arguments = declaration.arguments
     if not arguments:
         _check_transient(declaration, profile)
@@ -71,7 +71,7 @@ def _parsed(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
     if kind == "stream":
         _check_stream_sizes(arguments, profile)
     parse_name_prefix(declaration, profile)
-    return restored_queue(declaration, profile)
+    return settings_from_declaration(declaration, profile)
 
 
 def parse_name_prefix(declaration: QueueDeclaration, profile: Profile) -> str | None:
@@ -114,14 +114,14 @@ def _check_value(declaration: QueueDeclaration, key: str, stricter: Check | None
 
 
 def _check_values(declaration: QueueDeclaration, kind: QueueKind, profile: Profile) -> None:
-    taken = kind_arguments(kind, profile)
+    supported = queue_arguments_for(kind, profile)
     stricter = _WITHOUT_QUEUE_MODES if profile.queue_mode_refused else {}
     for key in QUEUE_ARGUMENTS:
-        if key in taken and (key != "x-delivery-limit" or profile.delivery_limit_checked):
+        if key in supported and (key != "x-delivery-limit" or profile.delivery_limit_checked):
             _check_value(declaration, key, stricter.get(key))
-    refused = {name for other in KINDS for name in kind_arguments(other, profile)}
+    known = {name for other in KINDS for name in queue_arguments_for(other, profile)}
     for key in declaration.arguments:
-        if key in refused and key not in taken:
+        if key in known and key not in supported:
             raise PreconditionFailed(
                 f"invalid arg '{key}' for {declaration} of queue type rabbit_{kind}_queue"
             )
@@ -129,18 +129,18 @@ def _check_values(declaration: QueueDeclaration, kind: QueueKind, profile: Profi
 
 def _check_transient(declaration: QueueDeclaration, profile: Profile) -> None:
     if not (profile.transient_nonexclusive_queues or declaration.durable or declaration.exclusive):
-        raise _deprecated("transient_nonexcl_queues")
+        raise _deprecated_feature_error("transient_nonexcl_queues")
 
 
 def _check_master_locator(declaration: QueueDeclaration, profile: Profile) -> None:
-    where = declaration.arguments.get("x-queue-master-locator", "")
+    locator = declaration.arguments.get("x-queue-master-locator", "")
     if profile.master_locator_refused and "x-queue-master-locator" in declaration.arguments:
-        raise _deprecated("queue_master_locator")
-    if profile.master_locator_must_be_text and not isinstance(where, str):
-        raise InternalError(f"x-queue-master-locator of {declaration} is not a string: {where!r}")
+        raise _deprecated_feature_error("queue_master_locator")
+    if profile.master_locator_must_be_text and not isinstance(locator, str):
+        raise InternalError(f"x-queue-master-locator of {declaration} is not a string: {locator!r}")
 
 
-def _deprecated(feature: str) -> InternalError:
+def _deprecated_feature_error(feature: str) -> InternalError:
     return InternalError(
         f"Feature `{feature}` is deprecated.\nBy default, this feature is not permitted anymore."
     )
@@ -152,12 +152,12 @@ def _check_replicated(declaration: QueueDeclaration, kind: QueueKind) -> None:
         raise PreconditionFailed(
             f"Cannot declare a server-named queue for type rabbit_{kind}_queue"
         )
-    for refused, name in (
+    for invalid, name in (
         (declaration.auto_delete, "auto-delete"),
         (declaration.exclusive, "exclusive-owner"),
         (not declaration.durable, "non-durable"),
     ):
-        if refused:
+        if invalid:
             raise PreconditionFailed(f"invalid property '{name}' for {declaration}")
 
 
@@ -165,11 +165,11 @@ def _check_stream_sizes(arguments: Table, profile: Profile) -> None:
     for key, (smallest, largest, text) in _STREAM_SIZES.items():
         size = arguments.get(key, smallest)
         wrong = not isinstance(size, int) or not smallest <= size <= largest
-        if wrong and is_known(key, profile):
+        if wrong and is_known_argument(key, profile):
             raise PreconditionFailed(text)
 
 
-def restored_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
+def settings_from_declaration(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
     """Build settings from a declaration that was validated earlier, possibly before a restart.
 
     Never raises, even if the broker now runs with a different profile.
@@ -177,9 +177,9 @@ def restored_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSett
     given = {
         name: declaration.arguments[key]
         for key, name in _FIELDS.items()
-        if key in declaration.arguments and is_known(key, profile)
+        if key in declaration.arguments and is_known_argument(key, profile)
     }
-    settings = QueueSettings(kind=declaration.kind, given=frozenset(given))
+    settings = QueueSettings(kind=declaration.kind, explicit_fields=frozenset(given))
     for name, value in given.items():
         setattr(settings, name, value)
     if settings.max_age is not None:
@@ -195,11 +195,11 @@ def restored_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSett
     return settings
 
 
-def is_known(key: str, profile: Profile) -> bool:
+def is_known_argument(key: str, profile: Profile) -> bool:
     """Return whether a profile recognizes a queue argument."""
     if key == "x-consumer-timeout":
         return profile.queue_consumer_timeout
-    since = QUEUE_ARGUMENTS[key].since
+    since = QUEUE_ARGUMENTS[key].profile_flag
     return not since or getattr(profile, since) is True
 
 

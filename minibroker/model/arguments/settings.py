@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Literal, TypeAlias, cast
 
 from ...wire.fields import Table
-from .texts import resource
+from .formatting import resource_label
 
 QueueKind: TypeAlias = Literal["classic", "quorum", "stream"]
 Overflow: TypeAlias = Literal["drop-head", "reject-publish", "reject-publish-dlx"]
@@ -45,7 +45,7 @@ class QueueSettings:
     """`all`, `failed` or `returned`; any other string disables delays. Quorum queues only."""
     delayed_retry_min: int | None = None
     delayed_retry_max: int | None = None
-    given: frozenset[str] = frozenset()
+    explicit_fields: frozenset[str] = frozenset()
     """Names of the fields that were set by an argument, which decides precedence over a policy."""
 
 
@@ -71,9 +71,9 @@ class QueueDeclaration:
         return cast("QueueKind", self.arguments.get("x-queue-type", "classic"))
 
     @property
-    def lasting(self) -> bool:
+    def survives_restart(self) -> bool:
         """Whether the queue survives a restart. An exclusive queue does not, even if durable."""
         return self.durable and not self.exclusive
 
     def __str__(self) -> str:
-        return resource("queue", self.name, self.vhost)
+        return resource_label("queue", self.name, self.vhost)

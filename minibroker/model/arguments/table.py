@@ -15,7 +15,7 @@ from . import checks
 from .checks import Check
 from .settings import KINDS, QueueKind
 
-InPolicies: TypeAlias = Literal["", "ignored", "argument wins", "policy wins", "lower wins"]
+PolicyPrecedence: TypeAlias = Literal["", "ignored", "argument wins", "policy wins", "lower wins"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,81 +27,81 @@ class Argument:
     """Queue types that support the argument and compare it on redeclaration. Other
     types reject it.
     """
-    does: str
+    description: str
     check: Check | None = None
     """The validator. None accepts any value."""
-    in_policies: InPolicies = ""
+    policy_precedence: PolicyPrecedence = ""
     """How the policy key (the name without `x-`) combines with the argument. Empty if there is no
     such key, and "ignored" if it has no effect on a single node.
     """
-    for_operators: bool = False
+    in_operator_policies: bool = False
     """Whether operator policies may set the key, too."""
-    since: str = ""
+    profile_flag: str = ""
     """The `Profile` field that enables the argument. Empty if every profile has it."""
-    since_for: Mapping[str, str] = field(default_factory=dict)
+    profile_flag_by_kind: Mapping[str, str] = field(default_factory=dict)
     """Overrides of `profile_flag` for individual queue types."""
 
-    def belongs_to(self, kind: QueueKind, profile: Profile) -> bool:
+    def is_supported_by(self, kind: QueueKind, profile: Profile) -> bool:
         """Return whether a queue type, or its consumers, support the argument in a profile."""
-        asked = self.since_for.get(kind, self.since)
-        return kind in self.kinds and (not asked or getattr(profile, asked) is True)
+        flag = self.profile_flag_by_kind.get(kind, self.profile_flag)
+        return kind in self.kinds and (not flag or getattr(profile, flag) is True)
 
 
 CLASSIC: tuple[QueueKind, ...] = ("classic",)
 QUORUM: tuple[QueueKind, ...] = ("quorum",)
 STREAM: tuple[QueueKind, ...] = ("stream",)
-MESSAGES = CLASSIC + QUORUM
+CLASSIC_AND_QUORUM = CLASSIC + QUORUM
 """The queue types that remove a message when it is acked."""
 
 QUEUE_ARGUMENTS = {
     argument.name: argument
     for argument in (
-        Argument("x-expires", MESSAGES,
+        Argument("x-expires", CLASSIC_AND_QUORUM,
                  "delete the queue after it has been unused for this many milliseconds",
-                 checks.check_expires, "lower wins", for_operators=True),
-        Argument("x-message-ttl", MESSAGES,
+                 checks.check_expires, "lower wins", in_operator_policies=True),
+        Argument("x-message-ttl", CLASSIC_AND_QUORUM,
                  "message time to live, in milliseconds",
-                 checks.check_expiry, "lower wins", for_operators=True),
-        Argument("x-dead-letter-exchange", MESSAGES,
+                 checks.check_expiry, "lower wins", in_operator_policies=True),
+        Argument("x-dead-letter-exchange", CLASSIC_AND_QUORUM,
                  "the exchange that receives rejected, expired and overflowing messages",
-                 checks.check_text, "argument wins"),
-        Argument("x-dead-letter-routing-key", MESSAGES,
+                 checks.check_string, "argument wins"),
+        Argument("x-dead-letter-routing-key", CLASSIC_AND_QUORUM,
                  "the routing key for dead letters; requires `x-dead-letter-exchange`",
-                 checks.check_text, "argument wins"),
+                 checks.check_string, "argument wins"),
         Argument("x-dead-letter-strategy", QUORUM,
                  "`at-most-once` or `at-least-once`; both behave the same, because a dead letter "
                  "enters its target queues as it leaves the source",
                  checks.one_of(("at-most-once", "at-least-once"), "invalid_dlx_strategy"),
                  "argument wins"),
-        Argument("x-max-length", MESSAGES,
+        Argument("x-max-length", CLASSIC_AND_QUORUM,
                  "maximum number of ready messages",
-                 checks.check_not_negative, "lower wins", for_operators=True),
+                 checks.check_not_negative, "lower wins", in_operator_policies=True),
         Argument("x-max-length-bytes", KINDS,
                  "maximum total size of ready message bodies; for a stream, of all retained "
                  "bodies",
-                 checks.check_not_negative, "lower wins", for_operators=True),
+                 checks.check_not_negative, "lower wins", in_operator_policies=True),
         Argument("x-max-in-memory-length", QUORUM,
                  "validated and compared; the broker manages memory itself",
-                 checks.check_not_negative, "ignored", for_operators=True),
+                 checks.check_not_negative, "ignored", in_operator_policies=True),
         Argument("x-max-in-memory-bytes", QUORUM,
                  "validated and compared; the broker manages memory itself",
-                 checks.check_not_negative, "ignored", for_operators=True),
+                 checks.check_not_negative, "ignored", in_operator_policies=True),
         Argument("x-max-priority", CLASSIC,
                  "the highest message priority",
                  checks.check_max_priority),
-        Argument("x-overflow", MESSAGES,
+        Argument("x-overflow", CLASSIC_AND_QUORUM,
                  "`drop-head`, `reject-publish` or `reject-publish-dlx`; a quorum queue treats "
                  "the last as `drop-head`",
                  checks.one_of(("drop-head", "reject-publish", "reject-publish-dlx"),
                                "invalid_overflow"),
-                 "argument wins", for_operators=True),
+                 "argument wins", in_operator_policies=True),
         Argument("x-queue-mode", CLASSIC,
                  "`default` or `lazy`; no effect; rejected from 4.3 on",
                  checks.one_of(("default", "lazy"), "\"unsupported queue mode '{}'\""), "ignored"),
         Argument("x-queue-version", CLASSIC,
                  "no effect; version 1 is rejected from 4.3 on",
-                 checks.check_queue_version, "ignored", for_operators=True),
-        Argument("x-single-active-consumer", MESSAGES,
+                 checks.check_queue_version, "ignored", in_operator_policies=True),
+        Argument("x-single-active-consumer", CLASSIC_AND_QUORUM,
                  "deliver to only one consumer at a time",
                  checks.check_bool),
         Argument("x-queue-type", KINDS,
@@ -119,44 +119,44 @@ QUEUE_ARGUMENTS = {
                  checks.check_not_negative, "ignored"),
         Argument("x-stream-filter-size-bytes", (),
                  "16 to 255; validated for streams; no effect on filtering",
-                 checks.check_not_negative, "ignored", since="stream_filters"),
+                 checks.check_not_negative, "ignored", profile_flag="stream_filters"),
         Argument("x-initial-cluster-size", STREAM,
                  "validated and compared; no effect on a single node",
                  checks.check_positive, "ignored"),
         Argument("x-queue-master-locator", CLASSIC,
                  "compared; no effect on a single node; rejected from 4.3 on",
-                 in_policies="ignored"),
+                 policy_precedence="ignored"),
         Argument("x-queue-leader-locator", KINDS,
                  "validated and compared; no effect on a single node",
                  checks.one_of(("client-local", "balanced", "random", "least-leaders"),
                                "invalid_queue_locator_arg"),
-                 "ignored", since_for={"classic": "classic_leader_locator"}),
+                 "ignored", profile_flag_by_kind={"classic": "classic_leader_locator"}),
         Argument("x-delivery-limit", QUORUM,
                  "how often a message may be requeued; a non-integer value means no limit",
-                 checks.check_integer, "lower wins", for_operators=True),
+                 checks.check_integer, "lower wins", in_operator_policies=True),
         Argument("x-consumer-timeout", QUORUM,
                  "how long a delivery may stay unacked, in milliseconds; applies to every queue "
                  "type up to 4.2; ignored in 3.10",
-                 checks.check_not_negative, "lower wins", since="consumer_timeout_cancels"),
+                 checks.check_not_negative, "lower wins", profile_flag="consumer_timeout_cancels"),
         Argument("x-consumer-disconnected-timeout", QUORUM,
                  "validated and compared; no effect on a single node; ignored before 4.3",
-                 checks.check_not_negative, "ignored", since="consumer_timeout_cancels"),
+                 checks.check_not_negative, "ignored", profile_flag="consumer_timeout_cancels"),
         Argument("x-delayed-retry-type", QUORUM,
                  "which requeued messages are delayed: `all`, `failed` or `returned`; any other "
                  "string disables delays; ignored before 4.3",
-                 checks.check_text, "policy wins", for_operators=True, since="delayed_retry"),
+                 checks.check_string, "policy wins", in_operator_policies=True, profile_flag="delayed_retry"),
         Argument("x-delayed-retry-min", QUORUM,
                  "the first retry delay, in milliseconds; without it, retries are not delayed",
-                 checks.check_not_negative, "lower wins", for_operators=True,
-                 since="delayed_retry"),
+                 checks.check_not_negative, "lower wins", in_operator_policies=True,
+                 profile_flag="delayed_retry"),
         Argument("x-delayed-retry-max", QUORUM,
                  "the maximum retry delay, in milliseconds; defaults to the minimum",
-                 checks.check_not_negative, "lower wins", for_operators=True,
-                 since="delayed_retry"),
+                 checks.check_not_negative, "lower wins", in_operator_policies=True,
+                 profile_flag="delayed_retry"),
         Argument("x-name-prefix", (),
                  "the prefix of a server-named queue; a MiniBroker extension, available from the "
                  "4.2 profile on",
-                 since="server_name_prefix"),
+                 profile_flag="server_name_prefix"),
     )
 }  # fmt: skip
 """Queue arguments in RabbitMQ's validation order, which decides the error reported first."""
@@ -171,7 +171,7 @@ _COMPARED_AFTER = {
 CONSUMER_ARGUMENTS = {
     argument.name: argument
     for argument in (
-        Argument("x-priority", MESSAGES,
+        Argument("x-priority", CLASSIC_AND_QUORUM,
                  "consumer priority, any integer; the highest is served first until it reaches "
                  "its prefetch limit"),
         Argument("x-stream-offset", STREAM,
@@ -181,24 +181,24 @@ CONSUMER_ARGUMENTS = {
                  "deliver only messages whose `x-stream-filter-value` header has this value, or "
                  "one of these values; RabbitMQ filters whole chunks, so clients must also "
                  "filter",
-                 since="stream_filters"),
+                 profile_flag="stream_filters"),
         Argument("x-stream-match-unfiltered", STREAM,
                  "also deliver messages that have no filter value",
-                 since="stream_filters"),
+                 profile_flag="stream_filters"),
         Argument("x-cancel-on-ha-failover", CLASSIC,
                  "accepted; no effect, because queues are not mirrored; ignored from 4.0 on",
-                 checks.check_bool, since="failover_argument"),
+                 checks.check_bool, profile_flag="failover_argument"),
         Argument("x-credit", KINDS,
                  "accepted, but sets no limit; RabbitMQ up to 3.13 uses it for its AMQP 1.0 "
                  "plugin"),
         Argument("x-consumer-timeout", QUORUM,
                  "overrides the queue's consumer timeout; ignored before 4.3",
-                 since="consumer_timeout_cancels"),
+                 profile_flag="consumer_timeout_cancels"),
     )
 }  # fmt: skip
 
 
-def _compared(kind: QueueKind) -> tuple[Argument, ...]:
+def _comparison_order(kind: QueueKind) -> tuple[Argument, ...]:
     """Return a queue type's arguments in the order in which a redeclaration compares them."""
     names = [each.name for each in QUEUE_ARGUMENTS.values() if kind in each.kinds]
     if kind == "quorum":
@@ -208,12 +208,14 @@ def _compared(kind: QueueKind) -> tuple[Argument, ...]:
     return tuple(QUEUE_ARGUMENTS[name] for name in names)
 
 
-_COMPARED = {kind: _compared(kind) for kind in KINDS}
+_COMPARISON_ORDER = {kind: _comparison_order(kind) for kind in KINDS}
 
 
-def kind_arguments(kind: QueueKind, profile: Profile) -> tuple[str, ...]:
+def queue_arguments_for(kind: QueueKind, profile: Profile) -> tuple[str, ...]:
     """Return the arguments that a queue type accepts and compares, in RabbitMQ's order."""
-    return tuple(each.name for each in _COMPARED[kind] if each.belongs_to(kind, profile))
+    return tuple(
+        each.name for each in _COMPARISON_ORDER[kind] if each.is_supported_by(kind, profile)
+    )
 
 
 def consumer_arguments(kind: QueueKind | None, profile: Profile) -> frozenset[str]:
@@ -222,5 +224,5 @@ def consumer_arguments(kind: QueueKind | None, profile: Profile) -> frozenset[st
     return frozenset(
         each.name
         for each in CONSUMER_ARGUMENTS.values()
-        if any(each.belongs_to(one, profile) for one in kinds)
+        if any(each.is_supported_by(one, profile) for one in kinds)
     )

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ...errors import PreconditionFailed
-from ..profile import Profile, noted
+from ..profile import Profile, with_profile_hint
 from .consistent_hash import ConsistentHashExchange
 from .delayed import DelayedExchange
 from .direct import DefaultExchange, DirectExchange
@@ -55,15 +55,17 @@ def create(declaration: ExchangeDeclaration, vhost: VHost) -> Exchange:
 def check_type(name: str, profile: Profile) -> None:
     """Raise the profile's error if it does not support an exchange type (semantics.md 42)."""
     if not _is_known(name, profile):
-        what = "unknown" if name else "invalid"  # in Erlang, the empty atom always exists
-        raise noted(
-            profile.unknown_exchange_type_error(f"{what} exchange type '{name}'"),
+        adjective = "unknown" if name else "invalid"  # in Erlang, the empty atom always exists
+        raise with_profile_hint(
+            profile.unknown_exchange_type_error(f"{adjective} exchange type '{name}'"),
             lambda other: _is_known(name, other),
         )
 
 
 def _is_known(name: str, profile: Profile) -> bool:
-    return name in TYPES and (name not in _NEWER or name in profile.newer_exchange_types)
+    return name in TYPES and (
+        name not in _PROFILE_DEPENDENT_TYPES or name in profile.newer_exchange_types
+    )
 
 
 def _create_delayed(declaration: ExchangeDeclaration, vhost: VHost) -> DelayedExchange:
@@ -90,5 +92,5 @@ TYPES: dict[str, Callable[[ExchangeDeclaration, VHost], Exchange]] = {
     ModulusHashExchange.type: ModulusHashExchange,
 }
 """Exchange factories by type name."""
-_NEWER = {LocalRandomExchange.type, ModulusHashExchange.type}
+_PROFILE_DEPENDENT_TYPES = {LocalRandomExchange.type, ModulusHashExchange.type}
 """The types that are only available if the profile lists them."""

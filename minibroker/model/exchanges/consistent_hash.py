@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
-from ..arguments import texts
+from ..arguments import formatting
 from ..message import Message
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration, canonical
 
@@ -43,8 +43,8 @@ class ConsistentHashExchange(Exchange):
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost) -> None:
         super().__init__(declaration, vhost)
-        self._header = _text_argument(declaration.arguments, "hash-header")
-        self._property = _text_argument(declaration.arguments, "hash-property")
+        self._header = _string_argument(declaration.arguments, "hash-header")
+        self._property = _string_argument(declaration.arguments, "hash-property")
         if self._header is not None and self._property is not None:
             raise PreconditionFailed("hash-header and hash-property are mutually exclusive")
         if self._property is not None and self._property not in PROPERTIES:
@@ -62,19 +62,19 @@ class ConsistentHashExchange(Exchange):
             self._owners = [binding.destination for binding in self.bindings]
         if not self._limits:
             return ()
-        bucket = _jump(_hash(self._hashed(message, keys)), self._limits[-1])
+        bucket = _jump_hash(_hash(self._value_to_hash(message, keys)), self._limits[-1])
         return (self._owners[bisect_right(self._limits, bucket)],)
 
-    def owner(self, message: Message, keys: tuple[str, ...]) -> Binding:
+    def owning_binding(self, message: Message, keys: tuple[str, ...]) -> Binding:
         """Return the binding that `match` would choose, without side effects. O(bindings).
 
         The exchange must have at least one binding.
         """
         limits = self._upper_limits()
-        bucket = _jump(_hash(self._hashed(message, keys)), limits[-1])
+        bucket = _jump_hash(_hash(self._value_to_hash(message, keys)), limits[-1])
         return list(self.bindings)[bisect_right(limits, bucket)]
 
-    def _hashed(self, message: Message, keys: tuple[str, ...]) -> FieldValue:
+    def _value_to_hash(self, message: Message, keys: tuple[str, ...]) -> FieldValue:
         if self._header is not None:
             return message.headers.get(self._header)
         if self._property is not None:
@@ -92,7 +92,7 @@ class ConsistentHashExchange(Exchange):
         key = binding.routing_key
         if INTEGER.fullmatch(key) is None:
             raise PreconditionFailed(
-                f"The binding key must be an integer: {texts.erlang_term(key)}"
+                f"The binding key must be an integer: {formatting.erlang_term(key)}"
             )
         if int(key) < 1:
             raise PreconditionFailed("The binding key must be greater than 0")
@@ -110,7 +110,7 @@ class ConsistentHashExchange(Exchange):
             assert self._limits == sorted(set(self._limits))
 
 
-def _text_argument(arguments: Table, name: str) -> str | None:
+def _string_argument(arguments: Table, name: str) -> str | None:
     if name not in arguments:
         return None
     value = arguments[name]
@@ -126,7 +126,7 @@ def _hash(value: FieldValue) -> int:
     return int.from_bytes(digest, "big")
 
 
-def _jump(key: int, buckets: int) -> int:
+def _jump_hash(key: int, buckets: int) -> int:
     """Map a 64-bit key to a bucket. Adding the n-th bucket moves 1/n of the keys into it."""
     bucket, following = 0, 0
     while following < buckets:

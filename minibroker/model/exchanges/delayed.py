@@ -15,14 +15,14 @@ from sortedcontainers import SortedDict
 
 from ...wire.fields import FieldValue
 from ...wire.properties import Properties
-from ..message import Message, copied
+from ..message import Message, copy_message
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
 
 if TYPE_CHECKING:
     from ..vhost import VHost
 
 X_DELAY = "x-delay"
-LONGEST = 2**32 - 1
+MAX_DELAY = 2**32 - 1
 """The plugin's maximum delay, in milliseconds. Messages with a longer one are routed
 immediately.
 """
@@ -38,13 +38,13 @@ class DelayedExchange(Exchange):
     `MAX_DELAY`. Holding and releasing are O(log n) in the number of held messages.
     """
 
-    __slots__ = ("_held", "_last", "arrivals", "inner", "timer", "vhost")
+    __slots__ = ("_held", "_properties_cache", "arrivals", "inner", "timer", "vhost")
 
     type: ClassVar[str] = "x-delayed-message"
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost, inner: Exchange) -> None:
         super().__init__(declaration, vhost)
-        self.routes_by_key, self.takes_turns = False, inner.takes_turns
+        self.routes_by_key, self.is_round_robin = False, inner.is_round_robin
         self.inner = inner
         self._bindings, self._by_destination = inner._bindings, inner._by_destination
         self.vhost = vhost
@@ -54,7 +54,7 @@ class DelayedExchange(Exchange):
         self._held: SortedDict[tuple[int, int], Message] = SortedDict()
         self.arrivals = 0
         """The arrival number of the most recently held message."""
-        self._last: tuple[Properties, Properties] | None = None
+        self._properties_cache: tuple[Properties, Properties] | None = None
         """The original and the updated properties of the last released message."""
 
     @property
@@ -62,20 +62,20 @@ class DelayedExchange(Exchange):
         """The number of messages currently held."""
         return len(self._held)
 
-    def holds(self, message: Message) -> bool:
+    def would_hold(self, message: Message) -> bool:
         """Return whether the message has a valid delay."""
-        return 0 < milliseconds_in(message.headers.get(X_DELAY)) <= LONGEST
+        return 0 < parse_delay(message.headers.get(X_DELAY)) <= MAX_DELAY
 
     def hold(self, message: Message) -> bool:
         """Hold the message if it has a delay. Returns False if it must be routed now."""
-        if not self.holds(message):
+        if not self.would_hold(message):
             return False
-        due = self.vhost.now() + milliseconds_in(message.headers[X_DELAY])
+        due = self.vhost.now() + parse_delay(message.headers[X_DELAY])
         self.arrivals += 1
-        if self.place is not None:
-            self.place.held(message, self.arrivals, due)
+        if self.store is not None:
+            self.store.held(message, self.arrivals, due)
         self._held[due, self.arrivals] = message
-        self._arm()
+        self._schedule_timer()
         return True
 
     def restore(self, held: list[tuple[int, int, Message]], arrivals: int) -> None:
@@ -86,16 +86,16 @@ class DelayedExchange(Exchange):
         self.arrivals = arrivals
         for due, arrival, message in held:
             self._held[due, arrival] = message
-        self._arm()
+        self._schedule_timer()
 
-    def bring_forward(self, position: int, milliseconds: int) -> None:
+    def shift_times_earlier(self, position: int, milliseconds: int) -> None:
         """Move the due times of messages stored before a log position `milliseconds` earlier."""
         held = self.all_held()
         self._held.clear()
         for due, arrival, message in held:
             is_older = 0 < message.position < position
             self._held[due - milliseconds * is_older, arrival] = message
-        self._arm()
+        self._schedule_timer()
 
     def all_held(self) -> list[tuple[int, int, Message]]:
         """Return (due time, arrival number, message) for each held message, earliest first."""
@@ -108,13 +108,13 @@ class DelayedExchange(Exchange):
 
     def delete(self) -> None:
         """Discard all held messages, because the exchange is being deleted."""
-        if self.place is not None:
+        if self.store is not None:
             for (_, arrival), message in self._held.items():
-                self.place.released(message, arrival)
+                self.store.released(message, arrival)
         self._held.clear()
-        self._arm()
+        self._schedule_timer()
 
-    def bind_later(self, bindings: Iterable[Binding]) -> None:
+    def bind_lazily(self, bindings: Iterable[Binding]) -> None:
         """Add the bindings immediately, because the inner exchange would not load lazy ones."""
         for binding in bindings:
             self.bind(binding)
@@ -133,11 +133,11 @@ class DelayedExchange(Exchange):
         """Return the inner exchange's destinations, ignoring the delay."""
         return self.inner.match(message, keys)
 
-    def next_turn(self) -> None:
+    def advance_round_robin(self) -> None:
         """Advance the inner exchange's round-robin position."""
-        self.inner.next_turn()
+        self.inner.advance_round_robin()
 
-    def _arm(self) -> None:
+    def _schedule_timer(self) -> None:
         if not self._held:
             self.timer.clear()
         elif (due := self._held.peekitem(0)[0][0]) != self.timer.when:
@@ -147,24 +147,24 @@ class DelayedExchange(Exchange):
         # Release only the messages with the earliest due time. If the broker runs late, other
         # timers whose deadlines lie between two due times then still run in order.
         due = self._held.peekitem(0)[0][0]
-        left = self.vhost.most
+        budget = self.vhost.work_batch_size
         try:
-            while left and self._held and self._held.peekitem(0)[0][0] == due:
-                left -= 1
+            while budget and self._held and self._held.peekitem(0)[0][0] == due:
+                budget -= 1
                 (_, arrival), message = self._held.popitem(0)
-                if self.place is not None:
-                    self.place.released(message, arrival)
-                self.vhost.release(self, message, self._released(message))
+                if self.store is not None:
+                    self.store.released(message, arrival)
+                self.vhost.release_delayed(self, message, self._released_copy(message))
         finally:
-            self._arm()
+            self._schedule_timer()
 
-    def _released(self, message: Message) -> Message:
+    def _released_copy(self, message: Message) -> Message:
         # Messages that shared their properties also share the updated ones.
-        last = self._last
+        last = self._properties_cache
         after = last[1] if last is not None and last[0] is message.properties else None
-        travelling = released(message, after)
-        self._last = message.properties, travelling.properties
-        return travelling
+        copy = with_delay_negated(message, after)
+        self._properties_cache = message.properties, copy.properties
+        return copy
 
     def _check(self) -> None:
         super()._check()
@@ -172,7 +172,7 @@ class DelayedExchange(Exchange):
         assert self.timer.when == (self._held.peekitem(0)[0][0] if self._held else None)
 
 
-def milliseconds_in(value: FieldValue) -> int:
+def parse_delay(value: FieldValue) -> int:
     """Convert an `x-delay` value to an integer, or 0 if invalid. Numeric strings count, too."""
     if isinstance(value, str) and (match := INTEGER.fullmatch(value)):
         return int(match[1] + match[2])
@@ -181,13 +181,13 @@ def milliseconds_in(value: FieldValue) -> int:
     return int(value) if math.isfinite(value) else 0
 
 
-def released(message: Message, properties: Properties | None = None) -> Message:
+def with_delay_negated(message: Message, properties: Properties | None = None) -> Message:
     """Return a copy of a message with `x-delay` negated.
 
     The negative value marks the message as delayed for consumers, and prevents it from being held
     again. Pass `properties` to reuse already negated properties.
     """
     if properties is None:
-        delay = milliseconds_in(message.headers[X_DELAY])
+        delay = parse_delay(message.headers[X_DELAY])
         properties = message.properties.replace(headers={**message.headers, X_DELAY: -delay})
-    return copied(message, properties)
+    return copy_message(message, properties)

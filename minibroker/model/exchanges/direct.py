@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, ClassVar, NoReturn
 from ...errors import AccessRefused
 from ...wire.fields import Table
 from ..message import Message
-from .exchange import Binding, Destination, Exchange, ExchangeDeclaration, Identity
+from .exchange import Binding, BindingIdentity, Destination, Exchange, ExchangeDeclaration
 
 if TYPE_CHECKING:
     from ..vhost import VHost
@@ -31,12 +31,12 @@ class DirectExchange(Exchange):
         super().__init__(declaration, vhost)
         # One dict per key: growing a tuple would be quadratic for a key with many bindings, and the
         # router caches a tuple anyway.
-        self._table: dict[str, dict[Identity, Binding]] = {}
+        self._table: dict[str, dict[BindingIdentity, Binding]] = {}
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """Return the destinations whose binding key equals one of the keys."""
-        if self._late:
-            self._bind_late()
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
         table = self._table
         return [
             binding.destination for key in keys if key in table for binding in table[key].values()
@@ -55,7 +55,7 @@ class DirectExchange(Exchange):
         super()._check()
         assert all(self._table.values())
         found = [binding for bound in self._table.values() for binding in bound.values()]
-        assert sorted(binding.place for binding in found) == [b.place for b in self.bindings]
+        assert sorted(binding.order for binding in found) == [b.order for b in self.bindings]
         for key, bound in self._table.items():
             assert all(binding.routing_key == key for binding in bound.values())
 
@@ -78,27 +78,27 @@ class DefaultExchange(Exchange):
 
     def bind(self, binding: Binding) -> NoReturn:
         """Raise `AccessRefused`: the default exchange has only implicit bindings."""
-        raise refused_on_the_default()
+        raise default_exchange_error()
 
     def unbind(self, destination: Destination, routing_key: str, arguments: Table) -> NoReturn:
         """Raise `AccessRefused`: the implicit bindings cannot be removed."""
-        raise refused_on_the_default()
+        raise default_exchange_error()
 
     @property
     def bindings(self) -> Collection[Binding]:
         """The implicit bindings, one per queue (semantics.md 41). O(queues)."""
-        return [Binding(self, queue, name, {}) for name, (queue,) in self.memo.items()]
+        return [Binding(self, queue, name, {}) for name, (queue,) in self.route_cache.items()]
 
     def bindings_to(self, destination: Destination) -> list[Binding]:
         """Return the implicit binding of a queue, or an empty list for an exchange."""
-        is_queue = self.memo.get(destination.name) == (destination,)
+        is_queue = self.route_cache.get(destination.name) == (destination,)
         return [Binding(self, destination, destination.name, {})] if is_queue else []
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """Return the queues and direct reply-to addresses named by the keys."""
         found: list[Destination] = []
         for key in keys:
-            queues = self.memo.get(key)
+            queues = self.route_cache.get(key)
             if queues is not None:
                 found.extend(queues)
             elif key in self.replies:
@@ -108,10 +108,10 @@ class DefaultExchange(Exchange):
     def _check(self) -> None:
         super()._check()
         assert not self.is_bound
-        for name, queues in self.memo.items():
+        for name, queues in self.route_cache.items():
             assert [queue.name for queue in queues] == [name]
 
 
-def refused_on_the_default() -> AccessRefused:
+def default_exchange_error() -> AccessRefused:
     """Build the error for declaring, deleting, binding or unbinding the default exchange."""
     return AccessRefused("operation not permitted on the default exchange")

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
 from ...errors import PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
-from ..arguments.texts import resource
+from ..arguments.formatting import resource_label
 from ..message import Message
 from ..queues import BaseQueue
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 Destination: TypeAlias = "BaseQueue | Exchange"
 """The target of a binding. Compared by identity."""
 
-Identity: TypeAlias = "tuple[Destination, str, Hashable]"
+BindingIdentity: TypeAlias = "tuple[Destination, str, Hashable]"
 
 
 @dataclass(slots=True, eq=False)
@@ -54,18 +54,18 @@ class Binding:
     destination: Destination
     routing_key: str
     arguments: Table
-    identity: Identity = field(init=False, repr=False)
-    place: int = field(init=False, repr=False, default=0)
+    identity: BindingIdentity = field(init=False, repr=False)
+    order: int = field(init=False, repr=False, default=0)
 
     def __post_init__(self) -> None:
         self.identity = _identity(self.destination, self.routing_key, self.arguments)
 
     @property
-    def lasting(self) -> bool:
+    def survives_restart(self) -> bool:
         """Whether the binding survives a restart, which requires both ends to
         (semantics.md 125).
         """
-        return self.source.lasting and self.destination.lasting
+        return self.source.survives_restart and self.destination.survives_restart
 
 
 class Exchange(ABC):
@@ -80,20 +80,20 @@ class Exchange(ABC):
     __slots__ = (
         "_bindings",
         "_by_destination",
-        "_late",
-        "_next_place",
+        "_lazy_bindings",
+        "_next_order",
         "alternate",
         "arguments",
         "auto_delete",
         "durable",
+        "extra_copies",
         "internal",
-        "memo",
+        "is_round_robin",
         "name",
-        "place",
         "published",
+        "route_cache",
         "routes_by_key",
-        "spread",
-        "takes_turns",
+        "store",
     )
 
     type: ClassVar[str]
@@ -104,25 +104,25 @@ class Exchange(ABC):
         self.auto_delete = declaration.auto_delete
         self.internal = declaration.internal
         self.arguments = declaration.arguments
-        self.alternate = alternate_in(self.arguments, self.name, vhost.name)
-        self.memo: dict[str, tuple[BaseQueue, ...]] = {}
+        self.alternate = parse_alternate_exchange(self.arguments, self.name, vhost.name)
+        self.route_cache: dict[str, tuple[BaseQueue, ...]] = {}
         self.routes_by_key = True
-        self.takes_turns = False
+        self.is_round_robin = False
         """Whether `advance_round_robin` must be called for each routed message."""
-        self.place: HeldPlace | None = None
+        self.store: HeldPlace | None = None
         """The store that persists held messages, if they must survive a restart."""
-        self._bindings: dict[Identity, Binding] = {}
-        self._by_destination: dict[Destination, dict[Identity, Binding]] = {}
-        self._late: Iterable[Binding] = ()
+        self._bindings: dict[BindingIdentity, Binding] = {}
+        self._by_destination: dict[Destination, dict[BindingIdentity, Binding]] = {}
+        self._lazy_bindings: Iterable[Binding] = ()
         """Bindings passed to `bind_lazily` that have not been added yet."""
-        self._next_place = 0
+        self._next_order = 0
         self.published = 0
         """The number of messages published to the exchange."""
-        self.spread = 0
+        self.extra_copies = 0
         """Messages routed out minus messages published. Negative if many were unroutable."""
 
     @property
-    def lasting(self) -> bool:
+    def survives_restart(self) -> bool:
         """Whether the exchange survives a restart."""
         return self.durable
 
@@ -133,66 +133,66 @@ class Exchange(ABC):
         exchange type.
         """
         identity = binding.identity
-        if identity in self._bound:
+        if identity in self._loaded_bindings:
             return False
         self.validate(binding)
-        self._next_place = binding.place = self._next_place + 1
+        self._next_order = binding.order = self._next_order + 1
         self._bindings[identity] = binding
         self._by_destination.setdefault(binding.destination, {})[identity] = binding
         self._add(binding)
         return True
 
-    def bind_later(self, bindings: Iterable[Binding]) -> None:
+    def bind_lazily(self, bindings: Iterable[Binding]) -> None:
         """Register bindings to be added on first use. The exchange must have no bindings yet.
 
         A broker forked for a test has many exchanges, and the test uses few of them.
         """
-        self._late = bindings
+        self._lazy_bindings = bindings
 
     @property
-    def _bound(self) -> dict[Identity, Binding]:
-        if self._late:
-            self._bind_late()
+    def _loaded_bindings(self) -> dict[BindingIdentity, Binding]:
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
         return self._bindings
 
-    def _bind_late(self) -> None:
+    def _load_lazy_bindings(self) -> None:
         """Add the lazy bindings. Any code that reads the bindings must call this first."""
-        late, self._late = self._late, ()
+        late, self._lazy_bindings = self._lazy_bindings, ()
         for binding in late:
             self.bind(binding)
 
     def find(self, destination: Destination, routing_key: str, arguments: Table) -> Binding | None:
         """Return the binding with this destination, key and arguments, or None. O(1)."""
-        return self._bound.get(_identity(destination, routing_key, arguments))
+        return self._loaded_bindings.get(_identity(destination, routing_key, arguments))
 
-    def leads_to(self, destination: Destination) -> bool:
+    def has_binding_to(self, destination: Destination) -> bool:
         """Return whether the exchange has any binding to a destination. O(1)."""
-        if self._late:
-            self._bind_late()
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
         return destination in self._by_destination
 
     def bindings_to(self, destination: Destination) -> list[Binding]:
         """Return all bindings to a destination, in time proportional to their number."""
-        if self._late:
-            self._bind_late()
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
         return list(self._by_destination.get(destination, {}).values())
 
     def unbind(self, destination: Destination, routing_key: str, arguments: Table) -> bool:
         """Remove a binding. Returns False if it does not exist. O(1)."""
-        binding = self._bound.pop(_identity(destination, routing_key, arguments), None)
+        binding = self._loaded_bindings.pop(_identity(destination, routing_key, arguments), None)
         if binding is None:
             return False
-        others = self._by_destination[destination]
-        del others[binding.identity]
-        if not others:
+        remaining = self._by_destination[destination]
+        del remaining[binding.identity]
+        if not remaining:
             del self._by_destination[destination]
         self._remove(binding)
         return True
 
     def unbind_all(self, destination: Destination) -> int:
         """Remove all bindings to a destination and return their number. O(removed bindings)."""
-        if self._late:
-            self._bind_late()
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
         removed = self._by_destination.pop(destination, {})
         for identity, binding in removed.items():
             del self._bindings[identity]
@@ -202,12 +202,12 @@ class Exchange(ABC):
     @property
     def bindings(self) -> Collection[Binding]:
         """A live view of all bindings in the order they were added. Do not keep a reference."""
-        return self._bound.values()
+        return self._loaded_bindings.values()
 
     @property
     def is_bound(self) -> bool:
         """Whether the exchange is the source of any binding."""
-        return bool(self._bound)
+        return bool(self._loaded_bindings)
 
     @abstractmethod
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
@@ -217,10 +217,10 @@ class Exchange(ABC):
         and may contain duplicates.
         """
 
-    def next_turn(self) -> None:  # noqa: B027 -- most types are not round-robin
+    def advance_round_robin(self) -> None:  # noqa: B027 -- most types are not round-robin
         """Advance to the next destination after a message was routed to the result of `match`."""
 
-    def holds(self, message: Message) -> bool:
+    def would_hold(self, message: Message) -> bool:
         """Return whether `hold` would hold the message, without side effects."""
         return False
 
@@ -242,7 +242,7 @@ class Exchange(ABC):
 
     def _check(self) -> None:
         """Assert the invariants. Used by tests."""
-        self._bind_late()
+        self._load_lazy_bindings()
         grouped = 0
         for destination, group in self._by_destination.items():
             assert group
@@ -250,14 +250,14 @@ class Exchange(ABC):
             assert all(self._bindings[identity] is group[identity] for identity in group)
             grouped += len(group)
         assert grouped == len(self._bindings)
-        places = [binding.place for binding in self._bindings.values()]
-        assert places == sorted(set(places))
+        orders = [binding.order for binding in self._bindings.values()]
+        assert orders == sorted(set(orders))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} {len(self.bindings)} bindings>"
 
 
-def alternate_in(arguments: Table, name: str, vhost: str) -> str | None:
+def parse_alternate_exchange(arguments: Table, name: str, vhost: str) -> str | None:
     """Return the `alternate-exchange` argument, or None if it is absent.
 
     Raises `PreconditionFailed` if it is not a string.
@@ -268,7 +268,7 @@ def alternate_in(arguments: Table, name: str, vhost: str) -> str | None:
     if not isinstance(alternate, str):
         raise PreconditionFailed(
             f"invalid type '{type_name(alternate)}' for arg 'alternate-exchange' "
-            f"in {resource('exchange', name, vhost)}"
+            f"in {resource_label('exchange', name, vhost)}"
         )
     return alternate
 
@@ -291,6 +291,6 @@ def canonical(value: FieldValue) -> Hashable:
     return kind, bytes(value) if isinstance(value, bytearray) else value
 
 
-def _identity(destination: Destination, routing_key: str, arguments: Table) -> Identity:
+def _identity(destination: Destination, routing_key: str, arguments: Table) -> BindingIdentity:
     # Almost all bindings have no arguments, and `canonical` never returns the empty tuple.
     return destination, routing_key, canonical(arguments) if arguments else ()

@@ -18,22 +18,22 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
 from ...errors import PreconditionFailed
 from ...wire.fields import FarTimestamp, FieldValue, Table, scaled, type_name
 from ...wire.lettered import LETTERED
-from ..arguments import texts
+from ..arguments import formatting
 from ..message import Message
-from .exchange import Binding, Destination, Exchange, ExchangeDeclaration, Identity
+from .exchange import Binding, BindingIdentity, Destination, Exchange, ExchangeDeclaration
 
 if TYPE_CHECKING:
     from ..vhost import VHost
 
 X_MATCH = "x-match"
 SCALARS = frozenset({str, int, bool, bytes})
-PLAIN = frozenset({int, float, bytes, FarTimestamp, *LETTERED.values()})
+SELF_COMPARABLE = frozenset({int, float, bytes, FarTimestamp, *LETTERED.values()})
 """Types whose values can be compared without conversion."""
-TIMES = frozenset({datetime, FarTimestamp})
+TIMESTAMP_TYPES = frozenset({datetime, FarTimestamp})
 MODES = ("all", "any", "all-with-x", "any-with-x")
 
 
-WantedHeader: TypeAlias = "tuple[str, FieldValue, object]"
+RequiredHeader: TypeAlias = "tuple[str, FieldValue, object]"
 """A header that a binding requires: its name, its value, and the value's `_comparable` form."""
 
 
@@ -42,33 +42,33 @@ class Pattern:
     """The header conditions of one binding, of which all or any must hold."""
 
     destination: Destination
-    wants_all: bool
-    wanted: tuple[WantedHeader, ...]
+    match_all: bool
+    required: tuple[RequiredHeader, ...]
     exact: bool
     """See `Profile.exact_header_numbers`."""
 
     def matches(self, headers: Table) -> bool:
         """Return whether a message's headers satisfy the binding."""
-        wants_all = self.wants_all
-        for name, value, content in self.wanted:
-            is_there = name in headers and (
-                value is None or self._is(headers[name], value, content)
+        match_all = self.match_all
+        for name, value, content in self.required:
+            matched = name in headers and (
+                value is None or self._equals(headers[name], value, content)
             )
-            if is_there is not wants_all:
-                return is_there
-        return wants_all
+            if matched is not match_all:
+                return matched
+        return match_all
 
-    def _is(self, there: FieldValue, wanted: FieldValue, content: object) -> bool:
+    def _equals(self, actual: FieldValue, expected: FieldValue, content: object) -> bool:
         # Almost all headers have these types, and converting them takes four times as long.
-        kind = type(there)
-        if kind is type(wanted) and kind in SCALARS:
-            return there == wanted
-        found: Any = there if kind in PLAIN else _content(there)
-        if kind in TIMES and self.exact:
+        kind = type(actual)
+        if kind is type(expected) and kind in SCALARS:
+            return actual == expected
+        found: Any = actual if kind in SELF_COMPARABLE else _comparable(actual)
+        if kind in TIMESTAMP_TYPES and self.exact:
             found *= 1000
         if found != content:
             return False
-        return not self.exact or isinstance(there, float) == isinstance(wanted, float)
+        return not self.exact or isinstance(actual, float) == isinstance(expected, float)
 
 
 class HeadersExchange(Exchange):
@@ -87,12 +87,12 @@ class HeadersExchange(Exchange):
         super().__init__(declaration, vhost)
         self.routes_by_key = False
         self.exact = vhost.profile.exact_header_numbers
-        self._patterns: dict[Identity, Pattern] = {}
+        self._patterns: dict[BindingIdentity, Pattern] = {}
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """Return the destinations whose binding arguments match the message's headers."""
-        if self._late:
-            self._bind_late()
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
         headers = message.headers
         return [p.destination for p in self._patterns.values() if p.matches(headers)]
 
@@ -101,19 +101,19 @@ class HeadersExchange(Exchange):
         mode = binding.arguments.get(X_MATCH, "all")
         if not isinstance(mode, str):
             raise PreconditionFailed(
-                f"Invalid x-match field type {type_name(mode)} (value {texts.erlang_term(mode)}); "
+                f"Invalid x-match field type {type_name(mode)} (value {formatting.erlang_term(mode)}); "
                 "expected longstr"
             )
         if mode not in MODES:
             raise PreconditionFailed(
-                f"Invalid x-match field value {texts.erlang_term(mode)}; "
+                f"Invalid x-match field value {formatting.erlang_term(mode)}; "
                 "expected all, any, all-with-x, or any-with-x"
             )
 
     def _add(self, binding: Binding) -> None:
-        wants_all = str(binding.arguments.get(X_MATCH, "all")).startswith("all")
-        wanted = wanted_by(binding.arguments)
-        pattern = Pattern(binding.destination, wants_all, wanted, self.exact)
+        match_all = str(binding.arguments.get(X_MATCH, "all")).startswith("all")
+        required = required_headers(binding.arguments)
+        pattern = Pattern(binding.destination, match_all, required, self.exact)
         self._patterns[binding.identity] = pattern
 
     def _remove(self, binding: Binding) -> None:
@@ -124,17 +124,17 @@ class HeadersExchange(Exchange):
         assert list(self._patterns) == [binding.identity for binding in self.bindings]
 
 
-def wanted_by(arguments: Table) -> tuple[WantedHeader, ...]:
+def required_headers(arguments: Table) -> tuple[RequiredHeader, ...]:
     """Return the headers that a binding with these arguments matches on."""
     with_x = str(arguments.get(X_MATCH)).endswith("-with-x")
     return tuple(
-        (name, value, _content(value))
+        (name, value, _comparable(value))
         for name, value in arguments.items()
         if name != X_MATCH and (with_x or not name.startswith("x-"))
     )
 
 
-def _content(value: object) -> object:
+def _comparable(value: object) -> object:
     """Convert a field value so that two results are equal exactly when the Erlang terms are.
 
     A `str` in the result represents an atom. Raises `TypeError` for a value that is not an AMQP
@@ -153,9 +153,9 @@ def _content(value: object) -> object:
     if isinstance(value, Decimal):
         return scaled(value)
     if isinstance(value, Mapping):
-        return [(name, type_name(field), _content(field)) for name, field in value.items()]
+        return [(name, type_name(field), _comparable(field)) for name, field in value.items()]
     if isinstance(value, list | tuple):
-        return [(type_name(element), _content(element)) for element in value]
+        return [(type_name(element), _comparable(element)) for element in value]
     if isinstance(value, bytearray):
         return bytes(value)
     raise TypeError(f"{value!r} is not a valid AMQP field value")

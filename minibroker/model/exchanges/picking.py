@@ -45,7 +45,7 @@ class LocalRandomExchange(PickingExchange):
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost) -> None:
         super().__init__(declaration, vhost)
-        self.routes_by_key, self.takes_turns = False, True
+        self.routes_by_key, self.is_round_robin = False, True
         self._turn = 0
 
     def pick(self, keys: tuple[str, ...]) -> Destination | None:
@@ -53,7 +53,7 @@ class LocalRandomExchange(PickingExchange):
         destinations = self._destinations()
         return destinations[self._turn % len(destinations)] if destinations else None
 
-    def next_turn(self) -> None:
+    def advance_round_robin(self) -> None:
         """Advance to the next destination."""
         self._turn += 1
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import PreconditionFailed
 from ..message import Message
-from ..profile import noted
-from .exchange import Binding, Destination, Exchange, ExchangeDeclaration, Identity
+from ..profile import with_profile_hint
+from .exchange import Binding, BindingIdentity, Destination, Exchange, ExchangeDeclaration
 
 if TYPE_CHECKING:
     from ..vhost import VHost
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 ONE_WORD = "*"
 ANY_WORDS = "#"
 
-_place = attrgetter("place")
+_order = attrgetter("order")
 
 
 @dataclass(slots=True, eq=False)
@@ -32,7 +32,7 @@ class Node:
     """True for a `#` node, which can consume further words without advancing."""
     children: dict[str, Node] = field(default_factory=dict)
     """Child nodes by the next binding key word, which may be `*` or `#`."""
-    bindings: dict[Identity, Binding] = field(default_factory=dict)
+    bindings: dict[BindingIdentity, Binding] = field(default_factory=dict)
 
 
 class TopicExchange(Exchange):
@@ -54,62 +54,64 @@ class TopicExchange(Exchange):
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """Return the destinations whose binding key matches one of the keys."""
-        if self._late:
-            self._bind_late()
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
         found: list[Destination] = []
         for key in keys:
             matched = [
-                binding for node in self._ends(words_of(key)) for binding in node.bindings.values()
+                binding
+                for node in self._matching_nodes(split_key(key))
+                for binding in node.bindings.values()
             ]
-            matched.sort(key=_place)
+            matched.sort(key=_order)
             found.extend([binding.destination for binding in matched])
         return found
 
-    def _ends(self, words: list[str]) -> Iterable[Node]:
+    def _matching_nodes(self, words: list[str]) -> Iterable[Node]:
         # All paths through the trie advance together, one word at a time. A node is visited once
         # per word however many paths reach it, and a long key needs no recursion.
-        alive = _with_empty(self._root, {})
+        active = _add_with_hash_closure(self._root, {})
         for word in words:
             following: dict[Node, None] = {}
-            for node in alive:
+            for node in active:
                 if node.loops:
-                    _with_empty(node, following)
+                    _add_with_hash_closure(node, following)
                 children = node.children
                 if ONE_WORD in children:
-                    _with_empty(children[ONE_WORD], following)
+                    _add_with_hash_closure(children[ONE_WORD], following)
                 if word in children:
-                    _with_empty(children[word], following)
-            alive = following
-        return alive
+                    _add_with_hash_closure(children[word], following)
+            active = following
+        return active
 
     def validate(self, binding: Binding) -> None:
         """Raise `PreconditionFailed` if the binding key has more `#` than the profile allows."""
         limit = self._max_hashes
         key = binding.routing_key
-        if limit is not None and ANY_WORDS in key and words_of(key).count(ANY_WORDS) > limit:
+        if limit is not None and ANY_WORDS in key and split_key(key).count(ANY_WORDS) > limit:
             error = PreconditionFailed(
                 f"invalid binding key '{key}' for exchange '{self.name}': "
                 f"more than {limit} '#' words"
             )
-            raise noted(error, lambda other: other.max_topic_hashes is None)
+            raise with_profile_hint(error, lambda other: other.max_topic_hashes is None)
 
     def _add(self, binding: Binding) -> None:
         node = self._root
-        for word in words_of(binding.routing_key):
+        for word in split_key(binding.routing_key):
             if word not in node.children:
                 node.children[word] = Node(loops=word == ANY_WORDS)
             node = node.children[word]
         node.bindings[binding.identity] = binding
 
     def _remove(self, binding: Binding) -> None:
-        way: list[tuple[Node, str]] = []
+        path: list[tuple[Node, str]] = []
         node = self._root
-        for word in words_of(binding.routing_key):
-            way.append((node, word))
+        for word in split_key(binding.routing_key):
+            path.append((node, word))
             node = node.children[word]
         del node.bindings[binding.identity]
-        while way and not node.bindings and not node.children:
-            node, word = way.pop()
+        while path and not node.bindings and not node.children:
+            node, word = path.pop()
             del node.children[word]
 
     def _check(self) -> None:
@@ -120,17 +122,17 @@ class TopicExchange(Exchange):
             nodes += [(child, [*words, word]) for word, child in node.children.items()]
             assert node.bindings or node.children or node is self._root
             assert node.loops == (words[-1:] == [ANY_WORDS])
-            assert all(words_of(b.routing_key) == words for b in node.bindings.values())
+            assert all(split_key(b.routing_key) == words for b in node.bindings.values())
             found.extend(node.bindings.values())
-        assert sorted(binding.place for binding in found) == [b.place for b in self.bindings]
+        assert sorted(binding.order for binding in found) == [b.order for b in self.bindings]
 
 
-def words_of(key: str) -> list[str]:
+def split_key(key: str) -> list[str]:
     """Split a key into words. The empty key has none, not one empty word (semantics.md 48)."""
     return key.split(".") if key else []
 
 
-def _with_empty(node: Node | None, nodes: dict[Node, None]) -> dict[Node, None]:
+def _add_with_hash_closure(node: Node | None, nodes: dict[Node, None]) -> dict[Node, None]:
     """Add a node to `nodes`, along with all nodes reachable by matching `#` to zero words."""
     while node is not None and node not in nodes:
         nodes[node] = None

@@ -10,46 +10,52 @@ from ..queues import BaseQueue, Queue
 from .records import QueueReport
 
 
-def report(queue: BaseQueue, message: Message) -> QueueReport:
+def explain_queue(queue: BaseQueue, message: Message) -> QueueReport:
     """Report how a queue would handle a message, without side effects."""
-    made = QueueReport(queue.name, queue.kind, takes=True, notes=[])
+    result = QueueReport(queue.name, queue.kind, takes=True, notes=[])
     if not isinstance(queue, Queue):
-        return made
-    full = _full(queue, message)
+        return result
+    full = _exceeded_limit(queue, message)
     if full and queue.settings.overflow != "drop-head":
-        made.takes = False
-        made.notes.append(_refusal(queue, full))
+        result.takes = False
+        result.notes.append(_describe_rejection(queue, full))
     elif queue.waiting:
-        made.notes.append(
+        result.notes.append(
             f"delivers it to a consumer immediately (consumers: {len(queue.consumers.all)})"
         )
     else:
-        _without_consumer(queue, message, full, made)
-    return made
+        _explain_without_consumer(queue, message, full, result)
+    return result
 
 
-def _without_consumer(queue: Queue, message: Message, full: str, made: QueueReport) -> None:
+def _explain_without_consumer(
+    queue: Queue, message: Message, full: str, result: QueueReport
+) -> None:
     """Fill in the report for a message that no consumer can receive immediately."""
-    gone = _given_up(queue)
+    outcome = _describe_drop(queue)
     if queue.settings.max_length == 0:
-        made.takes = False
-        made.notes.append(f"has max-length 0 and no available consumer, so the message is {gone}")
+        result.takes = False
+        result.notes.append(
+            f"has max-length 0 and no available consumer, so the message is {outcome}"
+        )
     elif full:
         which = "highest-priority" if queue.settings.max_priority else "oldest"
-        made.notes.append(f"is full ({full}): to make room, its {which} message is {gone}")
+        result.notes.append(f"is full ({full}): to make room, its {which} message is {outcome}")
     elif _ttl(queue, message) == 0:
-        made.takes = False
-        made.notes.append(f"has no available consumer and the TTL is 0, so the message is {gone}")
+        result.takes = False
+        result.notes.append(
+            f"has no available consumer and the TTL is 0, so the message is {outcome}"
+        )
     elif queue.consumers.all:
-        made.notes.append("stores it: its consumers are at their prefetch limit or on standby")
+        result.notes.append("stores it: its consumers are at their prefetch limit or on standby")
 
 
-def _full(queue: Queue, message: Message) -> str:
+def _exceeded_limit(queue: Queue, message: Message) -> str:
     """Describe the length limit that the message would exceed, or return an empty string."""
     settings = queue.settings
-    count, most = queue.message_count, settings.max_length
-    if most is not None and count + 1 > most:
-        return f"max-length {most}, {count} ready"
+    count, max_length = queue.message_count, settings.max_length
+    if max_length is not None and count + 1 > max_length:
+        return f"max-length {max_length}, {count} ready"
     size = settings.max_length_bytes
     # The body is unknown here, so assume at least one byte.
     if size is not None and queue.ready_bytes + max(len(message.body), 1) > size:
@@ -57,7 +63,7 @@ def _full(queue: Queue, message: Message) -> str:
     return ""
 
 
-def _refusal(queue: Queue, full: str) -> str:
+def _describe_rejection(queue: Queue, full: str) -> str:
     overflow, exchange = queue.settings.overflow, queue.settings.dead_letter_exchange
     text = (
         f"is full ({full}) and rejects it because overflow is {overflow}: the publisher gets a nack"
@@ -67,7 +73,7 @@ def _refusal(queue: Queue, full: str) -> str:
     return text
 
 
-def _given_up(queue: Queue) -> str:
+def _describe_drop(queue: Queue) -> str:
     exchange = queue.settings.dead_letter_exchange
     if exchange is None:
         return "dropped (no dead-letter exchange)"
@@ -76,5 +82,5 @@ def _given_up(queue: Queue) -> str:
 
 def _ttl(queue: Queue, message: Message) -> int | None:
     """Return the lower of the queue's and the message's TTL, in milliseconds."""
-    there = [ttl for ttl in (queue.settings.message_ttl, message.ttl) if ttl is not None]
-    return min(there, default=None)
+    ttls = [ttl for ttl in (queue.settings.message_ttl, message.ttl) if ttl is not None]
+    return min(ttls, default=None)

@@ -4,28 +4,30 @@ from __future__ import annotations
 
 from ..direct_reply import is_reply_address
 from ..exchanges import ConsistentHashExchange, DefaultExchange, DelayedExchange, Exchange
-from ..exchanges.delayed import LONGEST, X_DELAY, milliseconds_in
+from ..exchanges.delayed import MAX_DELAY, X_DELAY, parse_delay
 from ..vhost import VHost
 from .hints import suggestion
-from .rules import BindingMatch, Question
+from .rules import BindingMatch, RoutingQuery
 
 
-def notes_on(
-    exchange: Exchange, vhost: VHost, question: Question, matches: list[BindingMatch]
+def exchange_notes(
+    exchange: Exchange, vhost: VHost, question: RoutingQuery, matches: list[BindingMatch]
 ) -> list[str]:
     """Return the notes for an exchange, given the match results of its bindings."""
     if isinstance(exchange, DefaultExchange):
-        return _on_default(vhost, question, {each.binding.routing_key for each in matches})
+        return _default_exchange_notes(
+            vhost, question, {each.binding.routing_key for each in matches}
+        )
     notes: list[str] = []
     inner = exchange
     if isinstance(exchange, DelayedExchange):
-        notes.append(_on_delay(exchange, question))
+        notes.append(_delay_note(exchange, question))
         inner = exchange.inner
     if isinstance(inner, ConsistentHashExchange) and inner.routes_by_key and len(question.keys) > 1:
         notes.append("only the routing key is hashed, not the CC and BCC keys")
     if not matches:
         notes.append("the exchange has no bindings")
-    if any(each.by for each in matches):
+    if any(each.key_indexes for each in matches):
         return notes
     bound = {each.binding.destination for each in matches}
     for key in question.keys:
@@ -38,7 +40,7 @@ def notes_on(
     return notes
 
 
-def _on_default(vhost: VHost, question: Question, found: set[str]) -> list[str]:
+def _default_exchange_notes(vhost: VHost, question: RoutingQuery, found: set[str]) -> list[str]:
     notes: list[str] = []
     for key in dict.fromkeys(key.text for key in question.keys):
         if key in found:
@@ -52,17 +54,19 @@ def _on_default(vhost: VHost, question: Question, found: set[str]) -> list[str]:
     return notes
 
 
-def _on_delay(exchange: DelayedExchange, question: Question) -> str:
+def _delay_note(exchange: DelayedExchange, question: RoutingQuery) -> str:
     headers = question.message.headers
     routed = f"it is routed immediately, as {exchange.inner.type}"
     if X_DELAY not in headers:
         return f"there is no header {X_DELAY!r}: {routed}"
-    if milliseconds_in(headers[X_DELAY]) < 0:
+    if parse_delay(headers[X_DELAY]) < 0:
         return f"header {X_DELAY!r} is {headers[X_DELAY]!r}, so the delay has elapsed: {routed}"
-    return f"header {X_DELAY!r} is {headers[X_DELAY]!r}, not a number from 1 to {LONGEST}: {routed}"
+    return (
+        f"header {X_DELAY!r} is {headers[X_DELAY]!r}, not a number from 1 to {MAX_DELAY}: {routed}"
+    )
 
 
-def on_unknown(vhost: VHost, exchange: str, routing_key: str) -> list[str]:
+def unknown_exchange_notes(vhost: VHost, exchange: str, routing_key: str) -> list[str]:
     """Return the notes for an exchange that does not exist."""
     near = suggestion(exchange, named_exchanges(vhost))
     notes = [f"there is no exchange {exchange!r}{near}"]

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields, is_dataclass
 from typing import Any
 
-from ..naming import exchange_name, queue_names
+from ..naming import describe_exchange, describe_queues
 
-MOST = 50
+MAX_MISSES_SHOWN = 50
 """Maximum number of non-matching bindings printed per exchange. `as_dict` includes all."""
 
 
@@ -80,7 +80,7 @@ class Hop(Record):
     """The hops after the delay has elapsed, assuming the current topology."""
 
     def __str__(self) -> str:
-        return f"{exchange_name(self.exchange)} ({self.type}), {self.came}"
+        return f"{describe_exchange(self.exchange)} ({self.type}), {self.came}"
 
 
 @dataclass(slots=True)
@@ -147,12 +147,12 @@ class Explanation(Record):
     def __str__(self) -> str:
         headers = f", headers {self.headers!r}" if self.headers else ""
         lines = [
-            f"a message to {exchange_name(self.exchange)} with {', '.join(self.keys)}{headers}"
+            f"a message to {describe_exchange(self.exchange)} with {', '.join(self.keys)}{headers}"
         ]
         if self.refused is not None:
             lines.append(f"  is rejected: {self.refused}; the channel would be closed")
         if self.hops:
-            lines += _tree(self.hops[0], 1)
+            lines += _render_tree(self.hops[0], 1)
         lines += [f"  note: {note}" for note in self.notes]
         if self.refused is None:
             lines += self._outcome()
@@ -160,15 +160,15 @@ class Explanation(Record):
 
     def _outcome(self) -> list[str]:
         lines = [
-            f"  held by {exchange_name(h.exchange)} for {h.milliseconds} ms" for h in self.held
+            f"  held by {describe_exchange(h.exchange)} for {h.milliseconds} ms" for h in self.held
         ]
         if self.held:
-            lines.append(f"  later to {queue_names(self.later) or 'no queue'}")
+            lines.append(f"  later to {describe_queues(self.later) or 'no queue'}")
         lines += [f"  immediately to reply address {name!r}" for name in self.replies]
         if self.unroutable:
             lines.append("  goes to no queue: unroutable, returned if it is mandatory")
         if self.reports:
-            lines.append(f"  goes to {queue_names(self.queues)}")
+            lines.append(f"  goes to {describe_queues(self.queues)}")
         for report in self.reports:
             lines += [f"    queue {report.name!r} {note}" for note in report.notes]
         return lines
@@ -177,49 +177,49 @@ class Explanation(Record):
 def _fields(record: Any) -> dict[str, Any]:
     """Convert a record to a dict, omitting the `hop` link."""
     return {
-        each.name: _plain(getattr(record, each.name))
+        each.name: _to_json_value(getattr(record, each.name))
         for each in fields(record)
         if each.name != "hop"
     }
 
 
-def _plain(value: object) -> object:
+def _to_json_value(value: object) -> object:
     if isinstance(value, list | tuple):
-        return [_plain(each) for each in value]
+        return [_to_json_value(each) for each in value]
     return _fields(value) if is_dataclass(value) else value
 
 
-def _tree(root: Hop, depth: int) -> list[str]:
+def _render_tree(root: Hop, depth: int) -> list[str]:
     # Use an explicit stack, so that a chain of a thousand exchanges needs no recursion.
     lines: list[str] = []
-    waiting: list[tuple[int, str | Hop]] = [(depth, root)]
-    while waiting:
-        level, item = waiting.pop()
+    stack: list[tuple[int, str | Hop]] = [(depth, root)]
+    while stack:
+        level, item = stack.pop()
         if isinstance(item, Hop):
-            waiting.extend(reversed(_inside(item, level)))
+            stack.extend(reversed(_render_hop(item, level)))
         else:
             lines.append("  " * level + item)
     return lines
 
 
-def _inside(hop: Hop, level: int) -> list[tuple[int, str | Hop]]:
+def _render_hop(hop: Hop, level: int) -> list[tuple[int, str | Hop]]:
     """Return a hop's lines and nested hops in output order, each with its indentation level."""
-    inside: list[tuple[int, str | Hop]] = [(level, str(hop))]
+    items: list[tuple[int, str | Hop]] = [(level, str(hop))]
     misses = 0
     for binding in hop.bindings:
         misses += not binding.matched
-        if binding.matched or misses <= MOST:
-            inside.append((level + 1, str(binding)))
+        if binding.matched or misses <= MAX_MISSES_SHOWN:
+            items.append((level + 1, str(binding)))
         if binding.hop is not None:
-            inside.append((level + 2, binding.hop))
-    if misses > MOST:
-        inside.append((level + 1, f"- {misses - MOST} more bindings do not match"))
+            items.append((level + 2, binding.hop))
+    if misses > MAX_MISSES_SHOWN:
+        items.append((level + 1, f"- {misses - MAX_MISSES_SHOWN} more bindings do not match"))
     if hop.alternate is not None:
-        inside.append((level + 1, str(hop.alternate)))
+        items.append((level + 1, str(hop.alternate)))
         if hop.alternate.hop is not None:
-            inside.append((level + 2, hop.alternate.hop))
-    inside += [(level + 1, f"note: {note}") for note in hop.notes]
+            items.append((level + 2, hop.alternate.hop))
+    items += [(level + 1, f"note: {note}") for note in hop.notes]
     if hop.held_for is not None:
-        inside.append((level + 1, f"held for {hop.held_for} ms, and then:"))
-        inside += [(level + 2, later) for later in hop.later[:1]]
-    return inside
+        items.append((level + 1, f"held for {hop.held_for} ms, and then:"))
+        items += [(level + 2, later) for later in hop.later[:1]]
+    return items

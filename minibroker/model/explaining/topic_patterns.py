@@ -5,25 +5,25 @@ Source: AMQP 0-9-1 section 3.1.3.3; semantics.md 48.
 
 from __future__ import annotations
 
-from ..exchanges.topic import words_of
-from .hints import only_in
+from ..exchanges.topic import split_key
+from .hints import difference_hint
 
 Wildcards = list[tuple[str, list[str]]]
 """Each `*` and `#` of a pattern, in order, with the words that it matched."""
 
 
-def wildcards(pattern: str, key: str) -> Wildcards | None:
+def match_wildcards(pattern: str, key: str) -> Wildcards | None:
     """Return the words that each wildcard of a pattern matches, or None if the key does not match.
 
     A `#` matches as few words as possible. O(pattern words x key words).
     """
-    wanted, words = words_of(pattern), words_of(key)
-    ends = _table(wanted, words)
+    pattern_words, words = split_key(pattern), split_key(key)
+    ends = _match_table(pattern_words, words)
     if not ends[0][0]:
         return None
     found: Wildcards = []
     at = 0
-    for number, word in enumerate(wanted, 1):
+    for number, word in enumerate(pattern_words, 1):
         end = at + 1
         if word == "#":
             end = next(end for end in range(at, len(words) + 1) if ends[number][end])
@@ -33,7 +33,7 @@ def wildcards(pattern: str, key: str) -> Wildcards | None:
     return found
 
 
-def wildcards_text(found: Wildcards) -> str:
+def describe_wildcards(found: Wildcards) -> str:
     """Describe wildcard matches, as in "'*' matches 'a', '#' matches nothing"."""
     return ", ".join(
         f"{word!r} matches {'.'.join(words)!r}" if words else f"{word!r} matches nothing"
@@ -41,47 +41,47 @@ def wildcards_text(found: Wildcards) -> str:
     )
 
 
-def mismatch(pattern: str, key: str) -> str:
+def describe_mismatch(pattern: str, key: str) -> str:
     """Describe where a non-matching key differs from the pattern: "word 2 'x' is not 'y'"."""
-    wanted, words = words_of(pattern), words_of(key)
-    first = wanted.index("#") if "#" in wanted else len(wanted)
-    before = wanted[:first]
-    for number, (word, want) in enumerate(zip(words, before, strict=False), 1):
-        if want not in {"*", word}:
-            return f"word {number} {word!r} is not {want!r}{only_in(word, want)}"
-    least = len(wanted) - wanted.count("#")
-    if "#" not in wanted:
-        return f"it has {_count(len(words))}, but the pattern has {least}"
-    if len(words) < least:
-        return f"it has {_count(len(words))}, but the pattern needs at least {least}"
-    last = len(wanted) - wanted[::-1].index("#")
-    after = wanted[last:]
-    for back, want in enumerate(reversed(after)):
+    pattern_words, words = split_key(pattern), split_key(key)
+    first = pattern_words.index("#") if "#" in pattern_words else len(pattern_words)
+    before = pattern_words[:first]
+    for number, (word, pattern_word) in enumerate(zip(words, before, strict=False), 1):
+        if pattern_word not in {"*", word}:
+            return f"word {number} {word!r} is not {pattern_word!r}{difference_hint(word, pattern_word)}"
+    min_words = len(pattern_words) - pattern_words.count("#")
+    if "#" not in pattern_words:
+        return f"it has {_word_count(len(words))}, but the pattern has {min_words}"
+    if len(words) < min_words:
+        return f"it has {_word_count(len(words))}, but the pattern needs at least {min_words}"
+    last = len(pattern_words) - pattern_words[::-1].index("#")
+    after = pattern_words[last:]
+    for back, pattern_word in enumerate(reversed(after)):
         word = words[-1 - back]
-        if want not in {"*", word}:
+        if pattern_word not in {"*", word}:
             where = f"word {len(words) - back}" if back else "the last word"
-            return f"{where} {word!r} is not {want!r}{only_in(word, want)}"
-    inner = ".".join(wanted[first:last])
+            return f"{where} {word!r} is not {pattern_word!r}{difference_hint(word, pattern_word)}"
+    inner = ".".join(pattern_words[first:last])
     between = ".".join(words[first : len(words) - len(after)])
     return f"{inner!r} does not match {between!r}"
 
 
-def _count(words: int) -> str:
+def _word_count(words: int) -> str:
     return f"{words or 'no'} {'word' if words == 1 else 'words'}"
 
 
-def _table(wanted: list[str], words: list[str]) -> list[list[bool]]:
+def _match_table(pattern_words: list[str], words: list[str]) -> list[list[bool]]:
     """Return a table whose cell [n][m] is whether the pattern from word n matches the
     key from m.
     """
-    table = [[False] * (len(words) + 1) for _ in range(len(wanted) + 1)]
+    table = [[False] * (len(words) + 1) for _ in range(len(pattern_words) + 1)]
     table[-1][-1] = True
-    for row in reversed(range(len(wanted))):
-        want, here, below = wanted[row], table[row], table[row + 1]
+    for row in reversed(range(len(pattern_words))):
+        pattern_word, here, below = pattern_words[row], table[row], table[row + 1]
         for at in reversed(range(len(words) + 1)):
             left = at < len(words)
-            if want == "#":
+            if pattern_word == "#":
                 here[at] = below[at] or (left and here[at + 1])
             else:
-                here[at] = left and want in {"*", words[at]} and below[at + 1]
+                here[at] = left and pattern_word in {"*", words[at]} and below[at + 1]
     return table

@@ -16,16 +16,16 @@ from ..exchanges import (
     DefaultExchange,
     Exchange,
 )
-from ..exchanges.delayed import X_DELAY, milliseconds_in, released
-from ..message import Message, inspected, sender_selected
-from ..naming import exchange_name
+from ..exchanges.delayed import X_DELAY, parse_delay, with_delay_negated
+from ..message import Message, build_message, parse_cc_bcc
+from ..naming import describe_exchange
 from ..queues import BaseQueue
 from ..vhost import VHost
 from .hints import suggestion
-from .in_queue import report
-from .notes import named_exchanges, notes_on, on_unknown
+from .in_queue import explain_queue
+from .notes import exchange_notes, named_exchanges, unknown_exchange_notes
 from .records import Alternate, BindingReport, Explanation, HoldReport, Hop
-from .rules import BindingMatch, Key, Question, matches_of
+from .rules import BindingMatch, Key, RoutingQuery, match_bindings
 
 
 def explain(
@@ -54,54 +54,56 @@ def explain(
     if headers is not None:
         properties = properties.replace(headers=headers)
     headers = properties.headers or {}
-    made = Explanation(exchange, routing_key, dict(headers), [f"routing key {routing_key!r}"])
+    explanation = Explanation(
+        exchange, routing_key, dict(headers), [f"routing key {routing_key!r}"]
+    )
     try:
-        message, keys = _published(vhost, exchange, routing_key, properties)
+        message, keys = _build_message(vhost, exchange, routing_key, properties)
     except AMQPError as error:
-        made.refused = f"{error.reply_code} {error.reply_name} - {error}"
+        explanation.refused = f"{error.reply_code} {error.reply_name} - {error}"
         if exchange not in vhost.exchanges:
-            made.notes += on_unknown(vhost, exchange, routing_key)
-        return made
-    made.keys = [str(key) for key in keys]
+            explanation.notes += unknown_exchange_notes(vhost, exchange, routing_key)
+        return explanation
+    explanation.keys = [str(key) for key in keys]
     walk = Walk(vhost, message, keys)
     walk.run(vhost.exchanges[exchange], "where it is published")
-    _fill(made, walk, message)
-    return made
+    _fill_explanation(explanation, walk, message)
+    return explanation
 
 
-def _published(
+def _build_message(
     vhost: VHost, exchange: str, routing_key: str, properties: Properties
 ) -> tuple[Message, list[Key]]:
     """Validate the publish in the same order as a channel, and return the message and its keys."""
     check_name("exchange", exchange)
     check_name("routing key", routing_key)
     vhost.declarations.check_publishable(exchange)
-    message = inspected(exchange, routing_key, properties, b"")
-    cc, bcc = sender_selected(properties.headers)
+    message = build_message(exchange, routing_key, properties, b"")
+    cc, bcc = parse_cc_bcc(properties.headers)
     keys = [Key(routing_key, "routing key")]
     keys += [Key(key, "CC key") for key in cc] + [Key(key, "BCC key") for key in bcc]
     return message, keys
 
 
-def _fill(made: Explanation, walk: Walk, message: Message) -> None:
+def _fill_explanation(explanation: Explanation, walk: Walk, message: Message) -> None:
     """Copy a walk's results into the explanation, and trace delayed messages after release."""
     queues = list(walk.queues)
     if walk.vhost.profile.replies_leave_at_once:
-        made.replies = tuple(queue.name for queue in queues if not queue.keeps)
-        queues = [queue for queue in queues if queue.keeps]
-    made.hops = list(walk.hops.values())
-    made.reports = [report(queue, message) for queue in queues]
+        explanation.replies = tuple(queue.name for queue in queues if not queue.stores_messages)
+        queues = [queue for queue in queues if queue.stores_messages]
+    explanation.hops = list(walk.hops.values())
+    explanation.reports = [explain_queue(queue, message) for queue in queues]
     later: dict[str, None] = {}
     for exchange in walk.holders:
         hop = walk.hops[exchange]
         assert hop.held_for is not None
-        made.held.append(HoldReport(exchange.name, hop.held_for))
-        then = Walk(walk.vhost, released(message), walk.keys)
+        explanation.held.append(HoldReport(exchange.name, hop.held_for))
+        then = Walk(walk.vhost, with_delay_negated(message), walk.keys)
         then.run(exchange, f"after {hop.held_for} ms")
         hop.later = list(then.hops.values())
         del hop.later[0].notes[0]  # the note that the delay has elapsed
         later.update(dict.fromkeys(queue.name for queue in then.queues))
-    made.later = tuple(later)
+    explanation.later = tuple(later)
 
 
 class Walk:
@@ -110,42 +112,42 @@ class Walk:
     def __init__(self, vhost: VHost, message: Message, keys: list[Key]) -> None:
         self.vhost = vhost
         self.keys = keys
-        self.question = Question(message, keys)
+        self.query = RoutingQuery(message, keys)
         self.queues: dict[BaseQueue, None] = {}
         self.holders: list[Exchange] = []
         self.hops: dict[Exchange, Hop] = {}
 
-    def run(self, start: Exchange, came: str) -> None:
+    def run(self, start: Exchange, via: str) -> None:
         """Traverse from `start`; `via` describes how the message got there."""
         waiting = [start]
-        self._enter(start, came)
+        self._enter(start, via)
         for exchange in waiting:  # the list grows during iteration, as in the router
             waiting += self._visit(exchange, self.hops[exchange])
 
     def _visit(self, exchange: Exchange, hop: Hop) -> list[Exchange]:
         """Fill in an exchange's hop, and return the exchanges to visit next."""
-        if exchange.holds(self.question.message):
+        if exchange.would_hold(self.query.message):
             self.holders.append(exchange)
-            hop.held_for = milliseconds_in(self.question.message.headers[X_DELAY])
+            hop.held_for = parse_delay(self.query.message.headers[X_DELAY])
             return []
         if isinstance(exchange, DefaultExchange):
-            matches = self._by_name(exchange)
+            matches = self._match_default_exchange(exchange)
         else:
-            matches = matches_of(exchange, self.question)
-        hop.bindings = [_reported(each) for each in matches]
+            matches = match_bindings(exchange, self.query)
+        hop.bindings = [_to_report(each) for each in matches]
         following = self._follow(hop, matches)
         if exchange.alternate:
-            matched = any(each.by for each in matches)
-            following += self._alternate(exchange.alternate, hop, matched)
-        hop.notes = notes_on(exchange, self.vhost, self.question, matches)
+            matched = any(each.key_indexes for each in matches)
+            following += self._follow_alternate(exchange.alternate, hop, matched)
+        hop.notes = exchange_notes(exchange, self.vhost, self.query, matches)
         return following
 
-    def _by_name(self, default: DefaultExchange) -> list[BindingMatch]:
+    def _match_default_exchange(self, default: DefaultExchange) -> list[BindingMatch]:
         """Return the default exchange's implicit bindings that match."""
         found: dict[str, BindingMatch] = {}
-        for place, key in enumerate(self.keys):
+        for index, key in enumerate(self.keys):
             if key.text in found:
-                found[key.text].by.append(place)
+                found[key.text].key_indexes.append(index)
                 continue
             queue = self.vhost.queues.get(key.text)
             because = f"{key} is the name of the queue"
@@ -154,53 +156,55 @@ class Walk:
                 because = f"{key} is an active direct reply-to address"
             if queue is not None:
                 binding = Binding(default, queue, key.text, {})
-                found[key.text] = BindingMatch(binding, because, [place])
+                found[key.text] = BindingMatch(binding, because, [index])
         return list(found.values())
 
     def _follow(self, hop: Hop, matches: list[BindingMatch]) -> list[Exchange]:
         """Collect the matched queues, and return the matched exchanges not yet visited."""
         following: list[Exchange] = []
-        for place in range(len(self.keys)):  # key by key, as in the router
-            for each, said in zip(matches, hop.bindings, strict=True):
-                if place not in each.by:
+        for index in range(len(self.keys)):  # key by key, as in the router
+            for each, binding_report in zip(matches, hop.bindings, strict=True):
+                if index not in each.key_indexes:
                     continue
                 destination = each.binding.destination
                 if not isinstance(destination, Exchange):
                     self.queues[destination] = None
                 elif destination not in self.hops:
-                    said.hop = self._enter(destination, f"bound to {exchange_name(hop.exchange)}")
+                    binding_report.hop = self._enter(
+                        destination, f"bound to {describe_exchange(hop.exchange)}"
+                    )
                     following.append(destination)
-                elif said.hop is None and place == each.by[0]:
-                    said.because += "; already visited"
+                elif binding_report.hop is None and index == each.key_indexes[0]:
+                    binding_report.because += "; already visited"
         return following
 
-    def _enter(self, exchange: Exchange, came: str) -> Hop:
-        hop = self.hops[exchange] = Hop(exchange.name, exchange.type, came)
+    def _enter(self, exchange: Exchange, via: str) -> Hop:
+        hop = self.hops[exchange] = Hop(exchange.name, exchange.type, via)
         return hop
 
-    def _alternate(self, name: str, hop: Hop, matched: bool) -> list[Exchange]:
+    def _follow_alternate(self, name: str, hop: Hop, matched: bool) -> list[Exchange]:
         """Report on the alternate exchange, and return it in a list if it is to be visited next."""
-        said = hop.alternate = Alternate(name, False, "no binding matched")
+        alternate = hop.alternate = Alternate(name, False, "no binding matched")
         exchange = self.vhost.exchanges.get(name)
         if matched:
-            said.because = "a binding matched"
+            alternate.because = "a binding matched"
             if all(binding.kind == "exchange" for binding in hop.bindings if binding.matched):
-                said.because += ", even if that exchange routes to no queue"
+                alternate.because += ", even if that exchange routes to no queue"
         elif exchange is None:
-            said.because += (
+            alternate.because += (
                 f", but it does not exist{suggestion(name, named_exchanges(self.vhost))}"
             )
         else:
-            said.taken = True
+            alternate.taken = True
             if exchange not in self.hops:
-                came = f"the alternate of {exchange_name(hop.exchange)}"
-                said.hop = self._enter(exchange, came)
+                via = f"the alternate of {describe_exchange(hop.exchange)}"
+                alternate.hop = self._enter(exchange, via)
                 return [exchange]
-            said.because += "; already visited"
+            alternate.because += "; already visited"
         return []
 
 
-def _reported(match: BindingMatch) -> BindingReport:
+def _to_report(match: BindingMatch) -> BindingReport:
     binding = match.binding
     destination = binding.destination
     kind = "exchange" if isinstance(destination, Exchange) else "queue"
@@ -208,5 +212,10 @@ def _reported(match: BindingMatch) -> BindingReport:
         kind = "reply"
     arguments: dict[str, object] = dict(binding.arguments)
     return BindingReport(
-        destination.name, kind, binding.routing_key, arguments, bool(match.by), match.because
+        destination.name,
+        kind,
+        binding.routing_key,
+        arguments,
+        bool(match.key_indexes),
+        match.reason,
     )

@@ -6,7 +6,7 @@ from .base import BaseQueue
 from .classic import Queue
 from .consumers import Consumer
 from .entry import Entry
-from .ledgers import Ledger, Watcher
+from .listeners import Observer, QueueListener
 from .quorum import QuorumQueue
 from .stream import Stream
 
@@ -15,11 +15,11 @@ __all__ = [
     "BaseQueue",
     "Consumer",
     "Entry",
-    "Ledger",
+    "Observer",
     "Queue",
+    "QueueListener",
     "QuorumQueue",
     "Stream",
-    "Watcher",
 ]
 
 KINDS: dict[str, type[Queue | QuorumQueue | Stream]] = {

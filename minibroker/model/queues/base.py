@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
 from ..timers import Timer
-from .consumers import NOBODY, Consumer, Consumers
+from .consumers import NO_CONSUMERS, Consumer, Consumers
 from .entry import Entry
-from .ledgers import Ledger, both
+from .listeners import QueueListener, combine_listeners
 
 if TYPE_CHECKING:
     from ...storage.journal.places import QueuePlace
@@ -32,9 +32,9 @@ class BaseQueue(ABC):
 
     kind: ClassVar[QueueKind]
     """The `x-queue-type` value of this queue type."""
-    keeps: ClassVar[bool] = True
+    stores_messages: ClassVar[bool] = True
     """Whether the queue stores a message that no consumer can receive immediately."""
-    keeps_places: ClassVar[bool] = False
+    preserves_turns: ClassVar[bool] = False
     """Whether a consumer that regains credit before its turn keeps its round-robin position."""
 
     declaration: QueueDeclaration
@@ -43,42 +43,42 @@ class BaseQueue(ABC):
     vhost: VHost
     owner: Connection | None = None
     """The connection that owns the queue, if it is exclusive."""
-    place: QueuePlace[Any] | None = None
+    store: QueuePlace[Any] | None = None
     """The store that persists the queue's entries, if the queue is on disk."""
 
     name: str = field(init=False)
-    lasting: bool = field(init=False)
+    survives_restart: bool = field(init=False)
     """Whether the queue survives a restart."""
-    declared: QueueSettings = field(init=False)
+    declared_settings: QueueSettings = field(init=False)
     """The settings from the arguments alone, without policies."""
-    ledger: Ledger | None = field(init=False)
-    consumers: Consumers = NOBODY  # shared until the first consumer subscribes
+    listener: QueueListener | None = field(init=False)
+    consumers: Consumers = NO_CONSUMERS  # shared until the first consumer subscribes
     waiting: deque[Consumer] = field(init=False)
     """The consumers that can receive a delivery now, in round-robin order."""
     deleted: bool = False
-    expiry: Timer | None = None
+    expiry_timer: Timer | None = None
     """The timer that deletes the queue after it has been unused for `x-expires`."""
     expiring: bool = False
     """Whether an entry with an expiry time was added since the queue was last empty."""
 
     seq: int = 0
     """The sequence number of the most recent entry."""
-    before: int = 0
+    initial_seq: int = 0
     """The value of `seq` when the queue was created or restored."""
-    emptied: int = 0
+    saturated_at_seq: int = 0
     """The value of `seq` when the last waiting consumer ran out of credit, or `BACKLOG_SEEN`."""
     # A minimal set of monotonic counters. All other statistics are derived from them.
-    handed: int = 0
+    delivered_manual_ack: int = 0
     """The number of deliveries that required an ack."""
     acked: int = 0
-    came_back: int = 0
+    settled_without_ack: int = 0
     """The number of deliveries that were requeued, rejected or lost instead of acked."""
     requeued: int = 0
     """The number of deliveries that were requeued, a subset of `settled_without_ack`."""
     gets: int = 0
     """The number of `get` deliveries. `get_no_ack` counts the auto-ack ones among them."""
-    gets_unacked: int = 0
-    gets_in_vain: int = 0
+    get_no_ack: int = 0
+    get_empty: int = 0
     discarded: int = 0
     """The number of entries that were rejected or removed without a delivery, minus the number that
     the queue was restored with.
@@ -86,37 +86,37 @@ class BaseQueue(ABC):
 
     def __post_init__(self) -> None:
         self.name = self.declaration.name
-        self.lasting = self.declaration.lasting
-        self.declared = self.settings
+        self.survives_restart = self.declaration.survives_restart
+        self.declared_settings = self.settings
         self.waiting = self.consumers.waiting
-        self.ledger = self.vhost.ledger
-        if self.place is not None:
-            self.place.queue = self
-            self.ledger = both(self.ledger, self.place)
+        self.listener = self.vhost.listener
+        if self.store is not None:
+            self.store.queue = self
+            self.listener = combine_listeners(self.listener, self.store)
         if self.settings.expires is not None:
             self.touch()
 
     @property
     def unacked(self) -> int:
         """The number of entries that are delivered but not yet settled."""
-        return self.handed - self.acked - self.came_back
+        return self.delivered_manual_ack - self.acked - self.settled_without_ack
 
     @property
-    def count_returned(self) -> int:
+    def requeued_ready(self) -> int:
         """The number of ready entries that were delivered before."""
         return 0
 
     @property
-    def entered(self) -> int:
+    def enqueued(self) -> int:
         """The number of entries added since the queue was created or restored."""
-        return self.seq - self.before
+        return self.seq - self.initial_seq
 
     @property
-    def passed(self) -> int:
+    def delivered_auto_ack(self) -> int:
         """The number of auto-ack deliveries, derived from the entries not otherwise
         accounted for.
         """
-        return self.entered - self.message_count - self.unacked - self.acked - self.discarded
+        return self.enqueued - self.message_count - self.unacked - self.acked - self.discarded
 
     # -- Operations that each queue type implements
 
@@ -124,22 +124,22 @@ class BaseQueue(ABC):
     def push(self, message: Message) -> bool:
         """Add a message. Returns False if the queue rejects it, so the publisher gets a nack."""
 
-    def refuses(self, message: Message) -> bool:
+    def would_reject(self, message: Message) -> bool:
         """Return whether `push` would reject the message right now."""
         return False
 
-    def pump(self, resumed: Consumer | None = None) -> None:  # noqa: B027 -- the base class stores nothing
+    def dispatch(self, resumed: Consumer | None = None) -> None:  # noqa: B027 -- the base class stores nothing
         """Deliver ready entries in order to the waiting consumers, round-robin.
 
         `resumed` is a paused consumer of this queue that has regained credit.
         """
 
-    def go_on(self) -> bool:
+    def run_deferred(self) -> bool:
         """Run one batch of deferred work. Returns whether more remains."""
         return False
 
     @property
-    def is_late(self) -> bool:
+    def head_may_be_expired(self) -> bool:
         """Whether the entry at the head may have expired."""
         return False
 
@@ -165,7 +165,7 @@ class BaseQueue(ABC):
         """Remove all ready entries without dead-lettering them, and return their number."""
         return 0
 
-    def withdraw(self, entry: Entry) -> Entry | None:
+    def remove_entry(self, entry: Entry) -> Entry | None:
         """Remove an undelivered entry from any position and return it, or None if it is gone.
 
         The caller must settle the returned object, which can differ from `entry` if its page was
@@ -181,11 +181,11 @@ class BaseQueue(ABC):
         return False
 
     @property
-    def timed(self) -> bool:
+    def has_timed_entries(self) -> bool:
         """Whether any entry has an expiry time, a due time or an age."""
         return False
 
-    def bring_forward(  # noqa: B027 -- most queues do not survive a restart
+    def shift_times_earlier(  # noqa: B027 -- most queues do not survive a restart
         self, position: int, milliseconds: int
     ) -> None:
         """Move the times of entries stored before a log position `milliseconds` earlier."""
@@ -195,11 +195,11 @@ class BaseQueue(ABC):
         """The number of ready entries."""
         return 0
 
-    def count_behind(self, entry: Entry) -> int:
+    def count_after_get(self, entry: Entry) -> int:
         """Return the message count to report in `basic.get-ok` for this entry."""
         return self.message_count
 
-    def limit_changed(self) -> None:  # noqa: B027 -- classic queues only
+    def on_global_prefetch_change(self) -> None:  # noqa: B027 -- classic queues only
         """Handle a change to the global prefetch limit of a consuming channel."""
 
     def reconfigure(self, settings: QueueSettings) -> None:  # noqa: B027 -- optional
@@ -209,29 +209,29 @@ class BaseQueue(ABC):
 
     def settle(self, entry: Entry) -> None:
         """Notify the listener that the queue is finished with an entry."""
-        if self.ledger is not None:
-            self.ledger.left(entry)
+        if self.listener is not None:
+            self.listener.on_remove(entry)
 
     def drop(self, entry: Entry, reason: str) -> None:
         """Dead-letter an entry that was already removed, or drop it if there is no exchange for
         that.
         """
         self.discarded += 1
-        if self.vhost.watcher is not None:
-            self.vhost.watcher.given_up(entry, reason)
+        if self.vhost.observer is not None:
+            self.vhost.observer.on_drop(entry, reason)
         self.settle(entry)
         if self.settings.dead_letter_exchange is not None:
-            self.vhost.dead_letters.send(self, self.original(entry), reason)
+            self.vhost.dead_letters.send(self, self.original_message(entry), reason)
         else:
             self.vhost.deaths[self.kind, reason, None] += 1
 
-    def original(self, entry: Entry) -> Message:
+    def original_message(self, entry: Entry) -> Message:
         """Return an entry's message as published, without the headers added for delivery."""
         return entry.message
 
     # -- Consumers
 
-    def deal(self, entry: Entry) -> None:
+    def deliver(self, entry: Entry) -> None:
         """Deliver an entry to the next waiting consumer."""
         waiting = self.waiting
         consumer = waiting[0]
@@ -239,50 +239,50 @@ class BaseQueue(ABC):
         entry.consumer = consumer
         channel.last_tag = entry.tag = tag = channel.last_tag + 1
         if consumer.no_ack:
-            if self.ledger is not None:
-                self.ledger.left(entry)
+            if self.listener is not None:
+                self.listener.on_remove(entry)
         else:
-            if self.ledger is not None:
-                self.ledger.handed(entry)
+            if self.listener is not None:
+                self.listener.on_deliver(entry)
             channel.unacked[tag] = entry
-            self.handed += 1
+            self.delivered_manual_ack += 1
             consumer.credit -= 1
-        if self.consumers.several:
-            self.consumers.served(consumer)
+        if self.consumers.has_rotation:
+            self.consumers.rotate(consumer)
         elif not consumer.credit:
             waiting.popleft()
             consumer.paused = True
-            self.emptied = self.seq
-        if channel.watches and not consumer.no_ack:
-            channel.delivered(entry)
+            self.saturated_at_seq = self.seq
+        if channel.tracks_deliveries and not consumer.no_ack:
+            channel.track_delivery(entry)
         connection = channel.connection
-        connection.outbox.append(entry)
-        if connection.room is not None:
-            connection.room -= len(entry.message.body) + DELIVERY_BYTES
-            if connection.room < 0 and not connection.congested:
-                connection.congest()
-        if connection.wakes:
+        connection.delivery_queue.append(entry)
+        if connection.send_budget is not None:
+            connection.send_budget -= len(entry.message.body) + DELIVERY_BYTES
+            if connection.send_budget < 0 and not connection.congested:
+                connection.pause_consumers()
+        if connection.needs_wakeup:
             connection.wake()
 
     def subscribe(self, consumer: Consumer) -> None:
         """Add a validated consumer and start delivering to it."""
-        if self.consumers is NOBODY:
-            one_at_a_time = self.settings.single_active_consumer
-            self.consumers = Consumers(one_at_a_time, self.keeps_places)
+        if self.consumers is NO_CONSUMERS:
+            single_active = self.settings.single_active_consumer
+            self.consumers = Consumers(single_active, self.preserves_turns)
             self.waiting = self.consumers.waiting
         self.consumers.add(consumer)
-        if consumer.shares and consumer.channel.shared.most is not None:
-            self.limit_changed()
+        if consumer.uses_global_prefetch and consumer.channel.global_prefetch.limit is not None:
+            self.on_global_prefetch_change()
         self.touch()
-        self.pump()
+        self.dispatch()
 
     def unsubscribe(self, consumer: Consumer) -> None:
         """Remove a consumer and dispatch to the remaining ones. Its deliveries stay unacked."""
-        self.lose(consumer)
+        self.detach_consumer(consumer)
         if not self.deleted:
-            self.pump()
+            self.dispatch()
 
-    def lose(self, consumer: Consumer) -> None:
+    def detach_consumer(self, consumer: Consumer) -> None:
         """Remove a consumer without dispatching, so that its deliveries can be requeued first.
 
         An auto-delete queue is deleted with its last consumer.
@@ -303,12 +303,12 @@ class BaseQueue(ABC):
         use, but publishing does not (RabbitMQ documentation, "Queue TTL").
         """
         if self.settings.expires is None or self.consumers.all or self.deleted:
-            if self.expiry is not None:
-                self.expiry.clear()
+            if self.expiry_timer is not None:
+                self.expiry_timer.clear()
             return
-        if self.expiry is None:
-            self.expiry = self.vhost.timers.new(lambda _: self.vhost.remove_queue(self))
-        self.expiry.set(self.vhost.now() + self.settings.expires)
+        if self.expiry_timer is None:
+            self.expiry_timer = self.vhost.timers.new(lambda _: self.vhost.remove_queue(self))
+        self.expiry_timer.set(self.vhost.now() + self.settings.expires)
 
     def delete(self) -> list[Consumer]:
         """Mark the queue as deleted, purge it, and return its former consumers."""

@@ -21,12 +21,12 @@ from .stream import Stream
 
 _number = attrgetter("seq")
 
-AT_ONCE = 16
+LOAD_BATCH = 16
 """Entries loaded from disk at a time. Kept small because the caller may stop early."""
 State: TypeAlias = Literal["ready", "unacked", "delayed"]
 
 
-class Mark(NamedTuple):
+class Cursor(NamedTuple):
     """An entry's position in its queue's delivery order."""
 
     rank: int
@@ -35,15 +35,15 @@ class Mark(NamedTuple):
     """The entry's sequence number, or its offset in a stream."""
 
     @property
-    def behind(self) -> Mark:
+    def successor(self) -> Cursor:
         """The cursor immediately after this one."""
-        return Mark(self.rank, self.number + 1)
+        return Cursor(self.rank, self.number + 1)
 
 
-class SeenEntry(NamedTuple):
+class BrowsedEntry(NamedTuple):
     """An entry with its cursor and state at the time it was browsed."""
 
-    mark: Mark
+    cursor: Cursor
     entry: Entry
     state: State
     due: int | None = None
@@ -54,78 +54,86 @@ UNACKED = -10_000
 READY = 1
 """The rank of stream entries, and of never-delivered entries in a queue without priorities."""
 DELAYED = 10_000
-BEGINNING = Mark(2 * UNACKED, 0)
+BEGINNING = Cursor(2 * UNACKED, 0)
 
 
-def look(
-    queue: BaseQueue, since: Mark, most: int, handed_out: Iterable[Entry] | None = None
-) -> Iterator[SeenEntry]:
+def browse(
+    queue: BaseQueue, start: Cursor, limit: int, unacked: Iterable[Entry] | None = None
+) -> Iterator[BrowsedEntry]:
     """Lazily yield a queue's entries in delivery order, starting at a cursor.
 
     Pass the virtual host's unacked entries as `unacked` to also get up to `limit` unacked entries
     and up to `limit` entries that await a delayed retry. Raises `InternalError` if the log cannot
     be read.
     """
-    if handed_out is not None and since.rank <= UNACKED:
-        held = (each for each in handed_out if each.queue is queue and each.seq >= since.number)
-        for entry in nsmallest(most, held, key=_number):
-            yield SeenEntry(Mark(UNACKED, entry.seq), entry, "unacked")
-    if isinstance(queue, Stream) and since.rank <= READY:
-        begin = since.number if since.rank == READY else 0
+    if unacked is not None and start.rank <= UNACKED:
+        held = (each for each in unacked if each.queue is queue and each.seq >= start.number)
+        for entry in nsmallest(limit, held, key=_number):
+            yield BrowsedEntry(Cursor(UNACKED, entry.seq), entry, "unacked")
+    if isinstance(queue, Stream) and start.rank <= READY:
+        begin = start.number if start.rank == READY else 0
         for offset in range(max(begin, queue.offsets.first), queue.offsets.next):
-            yield SeenEntry(Mark(READY, offset), queue.offsets.at(offset), "ready")
+            yield BrowsedEntry(Cursor(READY, offset), queue.offsets.at(offset), "ready")
     elif isinstance(queue, Queue):
         for run in queue.ready.runs():
-            if run.rank >= since.rank:
-                yield from _ready(queue, run, since.number if run.rank == since.rank else 0)
-    if handed_out is not None and isinstance(queue, QuorumQueue):
-        begin = since.number if since.rank == DELAYED else 0
+            if run.rank >= start.rank:
+                yield from _browse_run(queue, run, start.number if run.rank == start.rank else 0)
+    if unacked is not None and isinstance(queue, QuorumQueue):
+        begin = start.number if start.rank == DELAYED else 0
         waiting = (each for each in queue.delayed if each.seq >= begin)
-        for each in nsmallest(most, waiting, key=_number):
-            yield SeenEntry(Mark(DELAYED, each.seq), each, "delayed", queue.delayed[each].when)
+        for each in nsmallest(limit, waiting, key=_number):
+            yield BrowsedEntry(Cursor(DELAYED, each.seq), each, "delayed", queue.delayed[each].when)
 
 
-def find(queue: BaseQueue, number: int) -> SeenEntry | None:
+def find(queue: BaseQueue, number: int) -> BrowsedEntry | None:
     """Return the ready or delayed entry with a sequence number, or None.
 
     Raises `InternalError` if the log cannot be read.
     """
     if isinstance(queue, Stream):
-        there = queue.offsets.first <= number < queue.offsets.next
-        return SeenEntry(Mark(READY, number), queue.offsets.at(number), "ready") if there else None
+        exists = queue.offsets.first <= number < queue.offsets.next
+        return (
+            BrowsedEntry(Cursor(READY, number), queue.offsets.at(number), "ready")
+            if exists
+            else None
+        )
     if isinstance(queue, Queue):
         for run in queue.ready.runs():
-            seen = next(_ready(queue, run, number, 1), None)
-            if seen is not None and seen.mark.number == number:
+            seen = next(_browse_run(queue, run, number, 1), None)
+            if seen is not None and seen.cursor.number == number:
                 return seen
     if isinstance(queue, QuorumQueue):
         for each, timer in queue.delayed.items():
             if each.seq == number:
-                return SeenEntry(Mark(DELAYED, number), each, "delayed", timer.when)
+                return BrowsedEntry(Cursor(DELAYED, number), each, "delayed", timer.when)
     return None
 
 
-def behind(queue: BaseQueue, number: int) -> Mark:
+def cursor_after(queue: BaseQueue, number: int) -> Cursor:
     """Return the cursor after the entry with a sequence number.
 
     If that entry is gone, the cursor points into the never-delivered entries.
     """
     seen = find(queue, number)
     if seen is not None:
-        return seen.mark.behind
+        return seen.cursor.successor
     runs = queue.ready.runs() if isinstance(queue, Queue) else ()
-    return Mark(next((run.rank for run in runs if run.rank % 2), READY), number + 1)
+    return Cursor(next((run.rank for run in runs if run.rank % 2), READY), number + 1)
 
 
-def _ready(queue: Queue, run: Run, number: int, at_once: int = AT_ONCE) -> Iterator[SeenEntry]:
+def _browse_run(
+    queue: Queue, run: Run, number: int, batch_size: int = LOAD_BATCH
+) -> Iterator[BrowsedEntry]:
     for piece in run.pieces_from(number):
-        found = _loaded(queue, piece, number, at_once) if isinstance(piece, Page) else (piece,)
+        found = (
+            _load_page(queue, piece, number, batch_size) if isinstance(piece, Page) else (piece,)
+        )
         for entry in found:
-            yield SeenEntry(Mark(run.rank, entry.seq), entry, "ready")
+            yield BrowsedEntry(Cursor(run.rank, entry.seq), entry, "ready")
 
 
-def _loaded(queue: Queue, page: Page, number: int, at_once: int) -> Iterator[Entry]:
+def _load_page(queue: Queue, page: Page, number: int, batch_size: int) -> Iterator[Entry]:
     """Load a page's entries from a sequence number on, leaving the page in the queue."""
-    assert queue.place is not None
-    for start in range(page.index(number), len(page), at_once):
-        yield from queue.place.load(page.part(start, start + at_once))
+    assert queue.store is not None
+    for start in range(page.index(number), len(page), batch_size):
+        yield from queue.store.load(page.part(start, start + batch_size))

@@ -26,7 +26,7 @@ can decrement it without checking for a limit. Python's integer arithmetic is fa
 value.
 """
 
-ASKED = -1
+BACKLOG_SEEN = -1
 """A sentinel for `queue.saturated_at_seq`: an entry was ready while no consumer had credit."""
 
 _turn = attrgetter("turn")
@@ -58,15 +58,15 @@ class Consumer:
     priority: int = field(init=False)
     credit: int = field(init=False)
     """The number of further deliveries that the consumer may receive."""
-    full: int = field(init=False)
+    max_credit: int = field(init=False)
     """`credit` plus the number of the consumer's unacked deliveries."""
-    shares: bool = field(init=False)
+    uses_global_prefetch: bool = field(init=False)
     """Whether the channel's global prefetch limit applies. True only for classic queues."""
     active: bool = False
     paused: bool = False
     turn: int = 0
     """The round-robin position among the queue's consumers of equal priority. Lowest is next."""
-    place: int = 0
+    channel_turn: int = 0
     """The position among the channel's consumers under a global prefetch limit. Lowest is next."""
 
     def __post_init__(self) -> None:
@@ -74,13 +74,15 @@ class Consumer:
         self.credit = UNLIMITED if self.no_ack or not self.prefetch else self.prefetch
         if self.credited:
             self.credit = 0
-        self.full = self.credit
-        self.shares = self.queue.kind == "classic" and self.queue.keeps
+        self.max_credit = self.credit
+        self.uses_global_prefetch = self.queue.kind == "classic" and self.queue.stores_messages
 
     @property
-    def stops_with_all(self) -> bool:
+    def has_only_global_limit(self) -> bool:
         """Whether the channel's global prefetch is the only limit that can stop the consumer."""
-        return self.shares and (self.no_ack or not self.prefetch) and not self.credited
+        return (
+            self.uses_global_prefetch and (self.no_ack or not self.prefetch) and not self.credited
+        )
 
     def __repr__(self) -> str:
         return f"<Consumer {self.tag!r} of queue {self.queue.name!r}>"
@@ -101,7 +103,7 @@ class Consumers:
     """
 
     single_active: bool = False
-    keeps_places: bool = False
+    preserves_turns: bool = False
     all: list[Consumer] = field(default_factory=list)
     waiting: deque[Consumer] = field(default_factory=deque)
     stopped: deque[Consumer] = field(default_factory=deque)
@@ -110,15 +112,15 @@ class Consumers:
     """Whether the next single active consumer is chosen by priority."""
     yielding: Consumer | None = None
     """The outgoing single active consumer, paused until it has settled all its deliveries."""
-    prioritised: bool = False
-    mixed: bool = False
+    has_priorities: bool = False
+    mixed_limits: bool = False
     """Whether a global prefetch limit could stop some of the consumers but not the rest."""
-    several: bool = False
+    has_rotation: bool = False
     """Whether delivery must call `rotate`: there are several consumers, or a handover
     is pending.
     """
     _turn: int = 0
-    _asked: dict[int, int] = field(default_factory=dict)
+    _passed_turn: dict[int, int] = field(default_factory=dict)
 
     def __len__(self) -> int:
         return len(self.all)
@@ -131,51 +133,51 @@ class Consumers:
     def add(self, consumer: Consumer) -> None:
         """Add a consumer and activate it, unless another one is the single active consumer."""
         if not self.single_active and self.all:
-            if not self.mixed and not _stop_together(self.all[0], consumer):
-                self._mix()
-            if self.mixed and consumer.shares:
-                consumer.channel.shared.crowd[consumer] = None
+            if not self.mixed_limits and not _share_only_global_limit(self.all[0], consumer):
+                self._switch_to_mixed_limits()
+            if self.mixed_limits and consumer.uses_global_prefetch:
+                consumer.channel.global_prefetch.individually_paused[consumer] = None
         all_stopped = self.stopped and not self.waiting
-        self._catch_up()
+        self._update_passed_turns()
         self.all.append(consumer)
-        self.prioritised = self.prioritised or consumer.priority != 0
-        self._asked.setdefault(consumer.priority, 0)
+        self.has_priorities = self.has_priorities or consumer.priority != 0
+        self._passed_turn.setdefault(consumer.priority, 0)
         if not self.single_active:
-            self.several = len(self.all) > 1
+            self.has_rotation = len(self.all) > 1
         if not self.single_active or not any(other.active for other in self.all):
             self._activate(consumer)
         if all_stopped and self.stopped:
-            self.stop()
+            self.stop_waiting_group()
 
-    def _mix(self) -> None:
+    def _switch_to_mixed_limits(self) -> None:
         """Switch from stopping the consumers as a group to pausing them individually.
 
         This is required when a consumer joins that the same global prefetch limit alone would not
         stop.
         """
-        self.mixed = True
-        if not self.all[0].shares:
+        self.mixed_limits = True
+        if not self.all[0].uses_global_prefetch:
             return
-        shared = self.all[0].channel.shared
-        shared.crowd.update(dict.fromkeys(self.all))
-        if shared.is_reached or self.stopped:
-            was_asked = bool(self.stopped)
+        global_prefetch = self.all[0].channel.global_prefetch
+        global_prefetch.individually_paused.update(dict.fromkeys(self.all))
+        if global_prefetch.is_reached or self.stopped:
+            had_backlog = bool(self.stopped)
             for consumer in [*self.stopped, *self.waiting]:
-                was_asked |= shared.starved.pop(consumer.place, None) is consumer
+                had_backlog |= global_prefetch.starved.pop(consumer.channel_turn, None) is consumer
                 self.pause(consumer)
-            if was_asked:
-                self.all[0].queue.emptied = ASKED
+            if had_backlog:
+                self.all[0].queue.saturated_at_seq = BACKLOG_SEEN
 
-    def stop(self) -> Consumer:
+    def stop_waiting_group(self) -> Consumer:
         """Stop all waiting consumers at their global prefetch limit; return the first to resume."""
         if self.stopped:
             self.stopped.extend(self.waiting)
             self.waiting.clear()
         else:
-            self._swap_lines()
+            self._swap_waiting_and_stopped()
         return self.stopped[0]
 
-    def go_on(self) -> None:
+    def resume_stopped(self) -> None:
         """Resume the stopped consumers, behind any consumers that are already waiting."""
         if self.stopped:
             first = self.stopped[0].turn
@@ -183,22 +185,22 @@ class Consumers:
                 first = consumer.turn = first - 1
                 self.stopped.appendleft(consumer)
             self.waiting.clear()
-            self._swap_lines()
-            self._asked = dict.fromkeys(self._asked, first - 1)
+            self._swap_waiting_and_stopped()
+            self._passed_turn = dict.fromkeys(self._passed_turn, first - 1)
 
-    def _swap_lines(self) -> None:
+    def _swap_waiting_and_stopped(self) -> None:
         self.waiting, self.stopped = self.stopped, self.waiting
         self.all[0].queue.waiting = self.waiting
 
-    def _take_out(self, consumer: Consumer) -> None:
+    def _remove_stopped(self, consumer: Consumer) -> None:
         """Remove one consumer from the stopped group."""
         first = self.stopped[0]
         self.stopped.remove(consumer)
-        starved = consumer.channel.shared.starved
+        starved = consumer.channel.global_prefetch.starved
         if first is consumer:
-            starved.pop(consumer.place, None)
+            starved.pop(consumer.channel_turn, None)
             if self.stopped:
-                starved[self.stopped[0].place] = self.stopped[0]
+                starved[self.stopped[0].channel_turn] = self.stopped[0]
 
     def remove(self, consumer: Consumer) -> None:
         """Remove a consumer. If it was the single active consumer, activate the next one."""
@@ -206,89 +208,89 @@ class Consumers:
             return
         self.all.remove(consumer)
         if consumer.priority not in map(_priority, self.all):
-            del self._asked[consumer.priority]
+            del self._passed_turn[consumer.priority]
         if not self.single_active or consumer is self.yielding:
-            self.yielding, self.several = None, not self.single_active and len(self.all) > 1
+            self.yielding, self.has_rotation = None, not self.single_active and len(self.all) > 1
         self._stop_waiting(consumer)
         if len(self.all) == 1:
-            self.go_on()
+            self.resume_stopped()
         was_active, consumer.active, consumer.paused = consumer.active, False, False
-        consumer.channel.shared.crowd.pop(consumer, None)
+        consumer.channel.global_prefetch.individually_paused.pop(consumer, None)
         if not self.all:
-            consumer.channel.shared.starved.pop(consumer.place, None)
-        if len(self.all) == 1 and self.mixed:
-            self.mixed = False
+            consumer.channel.global_prefetch.starved.pop(consumer.channel_turn, None)
+        if len(self.all) == 1 and self.mixed_limits:
+            self.mixed_limits = False
             (alone,) = self.all
-            alone.channel.shared.crowd.pop(alone, None)
-            if alone.paused and alone.channel.may_take(alone):
-                self.admit(self.all)
+            alone.channel.global_prefetch.individually_paused.pop(alone, None)
+            if alone.paused and alone.channel.can_deliver_to(alone):
+                self.resume(self.all)
         if self.single_active and was_active and self.all:
             first = max(self.all, key=_priority) if self.by_priority else self.all[0]
             self._activate(first)
 
-    def make_way(self, newcomer: Consumer) -> None:
+    def preempt_for(self, newcomer: Consumer) -> None:
         """Start a handover if `newcomer` has a higher priority than the single active consumer."""
         active = next(each for each in self.all if each.active)
         if active.priority < newcomer.priority:
-            self.yielding, self.several = active, True
+            self.yielding, self.has_rotation = active, True
             self.pause(active)
-            self._hand_over(active)
+            self._complete_handover(active)
 
-    def _hand_over(self, yielding: Consumer) -> None:
-        if yielding.credit == yielding.full:
+    def _complete_handover(self, yielding: Consumer) -> None:
+        if yielding.credit == yielding.max_credit:
             self.yielding = None
-            self.several = yielding.active = yielding.paused = False
+            self.has_rotation = yielding.active = yielding.paused = False
             self._activate(max(self.all, key=_priority))
 
     def _activate(self, consumer: Consumer) -> None:
         consumer.active = True
         self._turn += 1
         consumer.turn = self._turn
-        if consumer.channel.may_take(consumer):
+        if consumer.channel.can_deliver_to(consumer):
             self._insert(consumer)
         else:
             consumer.paused = True
 
-    def admit(self, consumers: Iterable[Consumer]) -> None:
+    def resume(self, consumers: Iterable[Consumer]) -> None:
         """Resume paused consumers, at their old position or at the back if their turn
         has passed.
         """
         if self.yielding is not None:
-            self._hand_over(self.yielding)
+            self._complete_handover(self.yielding)
             return
-        self._catch_up()
+        self._update_passed_turns()
         for consumer in sorted(consumers, key=_turn):
             consumer.paused = False
             if consumer in self.stopped:
-                self._take_out(consumer)
-            if not self.keeps_places or consumer.turn <= self._asked[consumer.priority]:
+                self._remove_stopped(consumer)
+            if not self.preserves_turns or consumer.turn <= self._passed_turn[consumer.priority]:
                 self._turn += 1
                 consumer.turn = self._turn
             self._insert(consumer)
 
-    def has_kept_place(self, consumer: Consumer) -> bool:
+    def has_kept_turn(self, consumer: Consumer) -> bool:
         """Return whether a paused consumer's turn has not passed, so `resume` keeps
         its position.
         """
-        self._catch_up()
-        return self.keeps_places and consumer.turn > self._asked[consumer.priority]
+        self._update_passed_turns()
+        return self.preserves_turns and consumer.turn > self._passed_turn[consumer.priority]
 
-    def _catch_up(self) -> None:
+    def _update_passed_turns(self) -> None:
         """Mark all turns as passed if an entry was ready while no consumer could receive it."""
         if self.all and not self.waiting:
             queue = self.all[0].queue
-            if queue.message_count or queue.emptied != queue.seq:
-                self._asked = dict.fromkeys(self._asked, self._turn)
+            if queue.message_count or queue.saturated_at_seq != queue.seq:
+                self._passed_turn = dict.fromkeys(self._passed_turn, self._turn)
 
     def _insert(self, consumer: Consumer) -> None:
         waiting, turn, priority = self.waiting, consumer.turn, consumer.priority
-        place = len(waiting)
-        while place:
-            other = waiting[place - 1]
+        index = len(waiting)
+        while index:
+            other = waiting[index - 1]
             if other.priority > priority or (other.priority == priority and other.turn < turn):
                 break
-            place -= 1
-        waiting.insert(place, consumer)
+            index -= 1
+        waiting.insert(index, consumer)
 
     def pause(self, consumer: Consumer) -> None:
         """Pause a consumer that cannot receive further deliveries."""
@@ -299,50 +301,50 @@ class Consumers:
         if consumer in self.waiting:
             self.waiting.remove(consumer)
             if not self.waiting:
-                consumer.queue.emptied = consumer.queue.seq
+                consumer.queue.saturated_at_seq = consumer.queue.seq
         elif consumer in self.stopped:
-            self._take_out(consumer)
-            consumer.queue.emptied = ASKED
+            self._remove_stopped(consumer)
+            consumer.queue.saturated_at_seq = BACKLOG_SEEN
 
-    def served(self, consumer: Consumer) -> None:
+    def rotate(self, consumer: Consumer) -> None:
         """Move the first consumer to the back after a delivery, or pause it if it has no credit."""
-        asked = self._asked
-        asked[consumer.priority] = consumer.turn
+        passed_turn = self._passed_turn
+        passed_turn[consumer.priority] = consumer.turn
         self._turn = turn = self._turn + 1
-        if self.prioritised:
-            for priority in asked:
+        if self.has_priorities:
+            for priority in passed_turn:
                 if priority > consumer.priority:
-                    asked[priority] = turn
+                    passed_turn[priority] = turn
         consumer.turn = turn
         self.waiting.popleft()
         if not consumer.credit:
             consumer.paused = True
             if not self.waiting:
-                consumer.queue.emptied = consumer.queue.seq
-        elif self.prioritised:
+                consumer.queue.saturated_at_seq = consumer.queue.seq
+        elif self.has_priorities:
             self._insert(consumer)
         else:
             self.waiting.append(consumer)
 
     def clear(self) -> list[Consumer]:
         """Remove and return all consumers, because the queue was deleted."""
-        gone, self.all = self.all, []
-        for consumer in gone:
-            consumer.channel.shared.crowd.pop(consumer, None)
-            consumer.channel.shared.starved.pop(consumer.place, None)
+        removed, self.all = self.all, []
+        for consumer in removed:
+            consumer.channel.global_prefetch.individually_paused.pop(consumer, None)
+            consumer.channel.global_prefetch.starved.pop(consumer.channel_turn, None)
             consumer.active = consumer.paused = False
         self.waiting.clear()
         self.stopped.clear()
         self.yielding = None
-        self.several = self.mixed = False
-        return gone
+        self.has_rotation = self.mixed_limits = False
+        return removed
 
     def _check(self) -> None:
         assert {*self.waiting, *self.stopped} <= set(self.all), "an unknown consumer is waiting"
         assert not {*self.waiting} & {*self.stopped}, "a consumer is both waiting and stopped"
         assert len(set(self.waiting)) == len(self.waiting), "a consumer is waiting twice"
         turns = [(-consumer.priority, consumer.turn) for consumer in self.waiting]
-        if not self.keeps_places:  # streams do not serve consumers round-robin
+        if not self.preserves_turns:  # streams do not serve consumers round-robin
             turns = [(priority, 0) for priority, _ in turns]
         assert turns == sorted(turns), "consumers are out of order"
         if self.single_active and self.all:
@@ -350,24 +352,26 @@ class Consumers:
                 "expected one active consumer"
             )
         yielding = self.yielding
-        assert yielding is None or yielding.credit < yielding.full, "handover was not completed"
+        assert yielding is None or yielding.credit < yielding.max_credit, (
+            "handover was not completed"
+        )
         for consumer in self.all:
-            ready = consumer.active and consumer.channel.may_take(consumer)
+            ready = consumer.active and consumer.channel.can_deliver_to(consumer)
             ready &= consumer is not yielding
             waits = consumer in self.waiting or consumer in self.stopped
             assert waits == ready, f"{consumer!r} has the wrong waiting state"
             assert consumer.paused == (consumer.active and not ready), f"{consumer!r} paused"
 
 
-def _stop_together(one: Consumer, other: Consumer) -> bool:
+def _share_only_global_limit(one: Consumer, other: Consumer) -> bool:
     """Return whether two consumers always stop together, and so keep their relative order."""
     return (
         one.channel is other.channel
         and one.priority == other.priority
-        and one.stops_with_all
-        and other.stops_with_all
+        and one.has_only_global_limit
+        and other.has_only_global_limit
     )
 
 
-NOBODY = Consumers()
+NO_CONSUMERS = Consumers()
 """The empty set shared by all queues that never had a consumer. Must not be modified."""

@@ -51,7 +51,7 @@ class Entry:
         return f"<{type(self).__name__} {self.seq} of queue {self.queue.name!r}: {self.message!r}>"
 
 
-class MarkedEntry(Entry):
+class ExtendedEntry(Entry):
     """An entry with an expiry time or redelivery state. Plain entries omit these fields."""
 
     __slots__ = ("deliveries", "expires", "redelivered")
@@ -70,7 +70,7 @@ class MarkedEntry(Entry):
         self.redelivered = redelivered
         self.deliveries = deliveries
 
-    def bring_forward(self, position: int, milliseconds: int) -> None:
+    def shift_times_earlier(self, position: int, milliseconds: int) -> None:
         """Move the expiry `milliseconds` earlier if the message is stored before a log position."""
-        if self.expires is not None and 0 < self.queue.original(self).position < position:
+        if self.expires is not None and 0 < self.queue.original_message(self).position < position:
             self.expires -= milliseconds

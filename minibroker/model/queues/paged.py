@@ -15,7 +15,7 @@ from heapq import heappop
 from itertools import chain
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from ..message import MarkedMessage, Message
+from ..message import ExtendedMessage, Message
 from .entry import Entry
 from .ready import Fifo, entries_from, remove_from
 
@@ -23,19 +23,19 @@ if TYPE_CHECKING:
     from ...storage.journal.places import QueuePlace
 
 
-PAGE = 128
+PAGE_ENTRIES = 128
 """Maximum entries per page. A paged entry takes 16 bytes, and an entry object 350."""
 PAGE_BYTES = 256 << 10
 """A page accepts no further entries once its messages total this many bytes."""
-AT_ONCE = 64
+PAGE_OUT_BATCH = 64
 """Maximum number of pages created per call of `page_out`."""
-PLAIN = {Entry}
+PLAIN_ENTRY_TYPES = {Entry}
 """Entry types that can be rebuilt from the log alone."""
-WHOLE = {Message, MarkedMessage}
+UNSPILLED_MESSAGE_TYPES = {Message, ExtendedMessage}
 """Message types that survive a restart if they are in the log."""
-HELD = 512
+IN_MEMORY_ENTRIES = 512
 """The number of entries kept in memory at the head, and again at the tail."""
-HELD_BYTES = 512 << 10
+IN_MEMORY_BYTES = 512 << 10
 """The approximate size of the bodies kept in memory at each end, in bytes."""
 
 
@@ -47,7 +47,7 @@ class Page:
     """Sequence numbers in ascending order, stored as a `range` if there are no gaps."""
     positions: array[int]
     """The log positions of the messages, in ascending order."""
-    weight: int
+    stored_size: int
     """The size of the entries in the log, in bytes."""
     spilled: bool = False
     """Whether the messages are transient, and on disk only to save memory."""
@@ -55,12 +55,12 @@ class Page:
     """The total size of the bodies, or None if it has not been computed since the restart."""
 
     @classmethod
-    def of(cls, entries: list[Entry]) -> Page:
+    def from_entries(cls, entries: list[Entry]) -> Page:
         """Build a page from entries whose messages are already in the log."""
         positions = array("Q", [entry.message.position for entry in entries])
-        weight = sum(entry.message.share for entry in entries)
+        stored_size = sum(entry.message.stored_size for entry in entries)
         size = sum([len(entry.message.body) for entry in entries])
-        return cls(_numbers(entries), positions, weight, entries[0].message.spilled, size)
+        return cls(_seqs_of(entries), positions, stored_size, entries[0].message.spilled, size)
 
     def index(self, number: int) -> int:
         """Return the index that a sequence number has, or would have, in the page."""
@@ -84,7 +84,9 @@ class Page:
         positions = self.positions[:]
         del positions[at]
         size = None if self.size is None else self.size - len(entry.message.body)
-        return Page(seqs, positions, self.weight - entry.message.share, self.spilled, size)
+        return Page(
+            seqs, positions, self.stored_size - entry.message.stored_size, self.spilled, size
+        )
 
     def __len__(self) -> int:
         return len(self.positions)
@@ -93,20 +95,20 @@ class Page:
         return f"<Page of {len(self)} entries from {self.seqs[0]} on>"
 
 
-Piece: TypeAlias = Page | Entry
+PageOrEntry: TypeAlias = Page | Entry
 """An element between head and tail: a page, or an entry that the log alone cannot rebuild."""
 
 
 class PagedFifo(Fifo):
     """A FIFO in three parts: the head (`fresh`), the mostly paged `middle`, and the `tail`."""
 
-    __slots__ = ("behind", "paged", "place", "tail")
+    __slots__ = ("middle", "middle_count", "store", "tail")
 
-    def __init__(self, place: QueuePlace[Any]) -> None:
+    def __init__(self, store: QueuePlace[Any]) -> None:
         super().__init__()
-        self.place = place
-        self.behind: deque[Piece] = deque()
-        self.paged = 0
+        self.store = store
+        self.middle: deque[PageOrEntry] = deque()
+        self.middle_count = 0
         """The number of entries in `middle`."""
         self.tail: deque[Entry] = deque()
 
@@ -114,29 +116,29 @@ class PagedFifo(Fifo):
 
     def take(self) -> Entry | None:
         """Remove and return the head, or None. Raises `InternalError` if it cannot be loaded."""
-        if self.returned:
-            return self.returned.pop(heappop(self.numbers))
+        if self.requeued:
+            return self.requeued.pop(heappop(self.requeued_seqs))
         if not self.fresh:
             self._refill()
         return self.fresh.popleft() if self.fresh else None
 
     def head(self) -> Entry | None:
         """Return the next entry, or None. Raises `InternalError` if it cannot be loaded."""
-        if self.returned:
-            return self.returned[self.numbers[0]]
+        if self.requeued:
+            return self.requeued[self.requeued_seqs[0]]
         if not self.fresh:
             self._refill()
         return self.fresh[0] if self.fresh else None
 
     def _refill(self) -> None:
-        if self.behind:
-            piece = self.behind[0]
+        if self.middle:
+            piece = self.middle[0]
             # Load before changing any state, so that a failure can be retried.
-            entries = self.place.load(piece) if isinstance(piece, Page) else [piece]
+            entries = self.store.load(piece) if isinstance(piece, Page) else [piece]
             if isinstance(piece, Page):
-                self.place.unparked(entries)
-            self.behind.popleft()
-            self.paged -= len(entries)
+                self.store.unparked(entries)
+            self.middle.popleft()
+            self.middle_count -= len(entries)
             self.fresh.extend(entries)
         elif self.tail:
             self.fresh, self.tail = self.tail, self.fresh
@@ -150,109 +152,109 @@ class PagedFifo(Fifo):
         Returns whether more may remain to be done.
         """
         source = self.fresh if self.append == self.fresh.append else self.tail
-        if not _is_too_much(source):
+        if not _exceeds_memory_limit(source):
             return False
         if source is self.fresh:
             self._split()
-        for _ in range(AT_ONCE):
-            if len(self.tail) < PAGE and not _is_too_much(self.tail):
+        for _ in range(PAGE_OUT_BATCH):
+            if len(self.tail) < PAGE_ENTRIES and not _exceeds_memory_limit(self.tail):
                 return False
             piece = self._next_piece(written)
             if piece is None:
                 return False
-            self.behind.append(piece)
-            self.paged += len(piece) if isinstance(piece, Page) else 1
+            self.middle.append(piece)
+            self.middle_count += len(piece) if isinstance(piece, Page) else 1
         return True
 
     def _split(self) -> None:
         """Keep one page's worth of entries as the head and make the rest the tail."""
         kept: deque[Entry] = deque()
         size = 0
-        while self.fresh and len(kept) < PAGE and size < PAGE_BYTES:
+        while self.fresh and len(kept) < PAGE_ENTRIES and size < PAGE_BYTES:
             entry = self.fresh.popleft()
             kept.append(entry)
             size += len(entry.message.body)
         self.fresh, self.tail = kept, self.fresh
         self.append = self.tail.append
 
-    def _next_piece(self, written: int) -> Piece | None:
+    def _next_piece(self, written: int) -> PageOrEntry | None:
         """Remove the next page or entry from the tail, or return None if it is not written yet."""
-        tail, place = self.tail, self.place
-        page = self._whole_page(written)
+        tail, store = self.tail, self.store
+        page = self._take_full_page(written)
         if page is not None:
             return page
         entries: list[Entry] = []
         end = size = 0
-        while tail and len(entries) < PAGE and size < PAGE_BYTES:
+        while tail and len(entries) < PAGE_ENTRIES and size < PAGE_BYTES:
             entry = tail[0]
             position = entry.message.position
             if position < 0 or position >= written:
                 break  # a later commit will write it
-            if not place.can_park(entry):
-                if entries or place.spill(tail):
+            if not store.can_park(entry):
+                if entries or store.spill(tail):
                     break  # a later commit will write the spilled messages
                 return tail.popleft()
             if not entries:
-                end = place.page_end(position)
+                end = store.page_end(position)
             elif position >= end or entry.message.spilled != entries[0].message.spilled:
                 break
             entries.append(tail.popleft())
             size += len(entry.message.body)
         if not entries:
             return None
-        page = Page.of(entries)
-        place.parked(page, entries)
+        page = Page.from_entries(entries)
+        store.parked(page, entries)
         return page
 
-    def _whole_page(self, written: int) -> Page | None:
+    def _take_full_page(self, written: int) -> Page | None:
         """Remove a full page of plain entries from the tail, or return None.
 
         This is the fast path for the common case: it checks the entries in bulk.
         """
         tail = self.tail
-        if len(tail) < PAGE:
+        if len(tail) < PAGE_ENTRIES:
             return None
         popleft = tail.popleft
-        entries = [popleft() for _ in range(PAGE)]
+        entries = [popleft() for _ in range(PAGE_ENTRIES)]
         messages = [entry.message for entry in entries]
         positions = array("q", [message.position for message in messages])
-        weight = sum([message.share for message in messages if message.position > 0])
+        stored_size = sum([message.stored_size for message in messages if message.position > 0])
         if (
-            {*map(type, entries)} != PLAIN
-            or not WHOLE.issuperset(map(type, messages))
+            {*map(type, entries)} != PLAIN_ENTRY_TYPES
+            or not UNSPILLED_MESSAGE_TYPES.issuperset(map(type, messages))
             or min(positions) <= 0
-            or positions[-1] >= min(written, self.place.page_end(positions[0]))
-            or weight > 2 * PAGE_BYTES
+            or positions[-1] >= min(written, self.store.page_end(positions[0]))
+            or stored_size > 2 * PAGE_BYTES
         ):
             tail.extendleft(reversed(entries))
             return None
         size = sum([len(message.body) for message in messages])
-        page = Page(_numbers(entries), positions, weight, size=size)
-        self.place.parked(page, entries)
+        page = Page(_seqs_of(entries), positions, stored_size, size=size)
+        self.store.parked(page, entries)
         return page
 
-    def adopt(self, priority: int, pieces: list[Piece]) -> None:
+    def restore(self, priority: int, pieces: list[PageOrEntry]) -> None:
         """Fill an empty FIFO with pages and entries from before a restart, oldest first."""
-        self.behind.extend(pieces)
-        self.paged = sum(len(piece) if isinstance(piece, Page) else 1 for piece in pieces)
+        self.middle.extend(pieces)
+        self.middle_count = sum(len(piece) if isinstance(piece, Page) else 1 for piece in pieces)
         if pieces:
             self.append = self.tail.append
 
-    def pieces(self) -> Iterator[tuple[int, bool, Piece]]:
+    def pieces(self) -> Iterator[tuple[int, bool, PageOrEntry]]:
         """Yield (priority, was requeued, page or entry) for all contents, without loading pages."""
         yield from super().pieces()
-        for piece in chain(self.behind, self.tail):
+        for piece in chain(self.middle, self.tail):
             yield 0, False, piece
 
-    def _new_from(self, number: int) -> Iterator[Piece]:
-        yield from super()._new_from(number)
-        for at in range(self._piece_with(number), len(self.behind)):
-            yield self.behind[at]
+    def _fresh_from(self, number: int) -> Iterator[PageOrEntry]:
+        yield from super()._fresh_from(number)
+        for at in range(self._find_piece(number), len(self.middle)):
+            yield self.middle[at]
         yield from entries_from(self.tail, number)
 
-    def _piece_with(self, number: int) -> int:
+    def _find_piece(self, number: int) -> int:
         """Return the index of the first element of `middle` that ends at or after a number."""
-        return bisect_left(self.behind, number, key=_last_number)
+        return bisect_left(self.middle, number, key=_last_seq)
 
     def remove(self, entry: Entry) -> Entry | None:
         """Remove and return an entry from any position, or return None if it is gone.
@@ -262,71 +264,71 @@ class PagedFifo(Fifo):
         found = super().remove(entry)
         if found is not None:
             return found
-        at = self._piece_with(entry.seq)
-        if at == len(self.behind):
+        at = self._find_piece(entry.seq)
+        if at == len(self.middle):
             return remove_from(self.tail, entry.seq)
-        piece = self.behind[at]
-        left = None
+        piece = self.middle[at]
+        remainder = None
         if isinstance(piece, Page):
             if entry.seq not in piece.seqs:
                 return None
-            self.place.unparked([entry])
-            left = piece.without(entry)
+            self.store.unparked([entry])
+            remainder = piece.without(entry)
         elif piece.seq != entry.seq:
             return None
-        if left is None:
-            del self.behind[at]
+        if remainder is None:
+            del self.middle[at]
         else:
-            self.behind[at] = left
-        self.paged -= 1
+            self.middle[at] = remainder
+        self.middle_count -= 1
         return entry if isinstance(piece, Page) else piece
 
     def clear(self) -> list[Entry]:
         """Remove all entries and return the in-memory ones. The store is notified of the pages."""
-        held: list[Entry] = []
+        in_memory: list[Entry] = []
         for _, _, piece in self.pieces():
             if isinstance(piece, Page):
-                self.place.discarded(piece)
+                self.store.discarded(piece)
             else:
-                held.append(piece)
+                in_memory.append(piece)
         self.fresh.clear()
-        self.returned.clear()
-        self.numbers.clear()
-        self.behind.clear()
+        self.requeued.clear()
+        self.requeued_seqs.clear()
+        self.middle.clear()
         self.tail.clear()
-        self.paged = 0
+        self.middle_count = 0
         self.append = self.fresh.append
-        return held
+        return in_memory
 
     def __len__(self) -> int:
-        return len(self.returned) + len(self.fresh) + self.paged + len(self.tail)
+        return len(self.requeued) + len(self.fresh) + self.middle_count + len(self.tail)
 
     def __iter__(self) -> Iterator[Entry]:
         for _, _, piece in self.pieces():
-            yield from self.place.load(piece) if isinstance(piece, Page) else (piece,)
+            yield from self.store.load(piece) if isinstance(piece, Page) else (piece,)
 
     def _check(self) -> None:
         super()._check()
         numbers: list[int] = []
-        for piece in (*self.fresh, *self.behind, *self.tail):
+        for piece in (*self.fresh, *self.middle, *self.tail):
             numbers += piece.seqs if isinstance(piece, Page) else [piece.seq]
         assert numbers == sorted(set(numbers)), f"out of order: {numbers}"
-        counted = sum(len(piece) if isinstance(piece, Page) else 1 for piece in self.behind)
-        assert counted == self.paged, f"{self.paged} entries tracked, {counted} found"
-        joins = self.tail if self.behind or self.tail else None
+        counted = sum(len(piece) if isinstance(piece, Page) else 1 for piece in self.middle)
+        assert counted == self.middle_count, f"{self.middle_count} entries tracked, {counted} found"
+        joins = self.tail if self.middle or self.tail else None
         assert joins is None or self.append == joins.append, "new entries would bypass the tail"
 
 
-def _last_number(piece: Piece) -> int:
+def _last_seq(piece: PageOrEntry) -> int:
     return piece.seqs[-1] if isinstance(piece, Page) else piece.seq
 
 
-def first_number(piece: Piece) -> int:
+def first_seq(piece: PageOrEntry) -> int:
     """Return the lowest sequence number of a page or entry."""
     return piece.seqs[0] if isinstance(piece, Page) else piece.seq
 
 
-def _numbers(entries: list[Entry]) -> Sequence[int]:
+def _seqs_of(entries: list[Entry]) -> Sequence[int]:
     """Return the sequence numbers of adjacent entries, as a `range` if there are no gaps."""
     numbers = range(entries[0].seq, entries[-1].seq + 1)
     if len(numbers) == len(entries):
@@ -334,10 +336,10 @@ def _numbers(entries: list[Entry]) -> Sequence[int]:
     return array("Q", [entry.seq for entry in entries])
 
 
-def _is_too_much(entries: deque[Entry]) -> bool:
+def _exceeds_memory_limit(entries: deque[Entry]) -> bool:
     """Return whether the entries exceed the in-memory limits, estimating size from both ends."""
-    held = len(entries)
-    if held < 2:
+    count = len(entries)
+    if count < 2:
         return False
     first, last = len(entries[0].message.body), len(entries[-1].message.body)
-    return held > HELD or held * (max(first, last)) > HELD_BYTES
+    return count > IN_MEMORY_ENTRIES or count * (max(first, last)) > IN_MEMORY_BYTES

@@ -18,8 +18,8 @@ from ..timers import Timer
 from .base import BaseQueue
 from .classic import Queue
 from .consumers import Consumer
-from .entry import Entry, MarkedEntry
-from .ready import TURNS, Levels, Ready, TwoLevels
+from .entry import Entry, ExtendedEntry
+from .ready import CYCLE_LENGTH, PriorityLevels, ReadyEntries, TwoPriorityLevels
 
 DEFAULT_PREFETCH = 2000
 """The prefetch count used for a consumer that requests no limit."""
@@ -27,7 +27,7 @@ DEFAULT_PRIORITY = 4
 TOP_PRIORITY = 31
 
 
-class QuorumEntry(MarkedEntry):
+class QuorumEntry(ExtendedEntry):
     """A quorum queue entry. `published` is its message without the delivery count headers."""
 
     __slots__ = ("acquired", "published", "released")
@@ -46,46 +46,54 @@ class QuorumEntry(MarkedEntry):
 class QuorumQueue(Queue):
     """A quorum queue."""
 
-    __slots__ = ("_shown", "annotated", "delayed")
+    __slots__ = ("_properties_cache", "annotated", "delayed")
 
     kind: ClassVar[QueueKind] = "quorum"
-    keeps_places: ClassVar[bool] = False
-    drops_before_dealing: ClassVar[bool] = False
-    looks_behind: ClassVar[bool] = True
+    preserves_turns: ClassVar[bool] = False
+    drops_before_dispatch: ClassVar[bool] = False
+    checks_expiry_eagerly: ClassVar[bool] = True
 
-    def _make_ready(self) -> Ready:
+    def _make_ready(self) -> ReadyEntries:
         self.delayed: dict[QuorumEntry, Timer] = {}
         """Requeued entries that await a delayed retry, with their timers."""
         self.annotated = 0
         """The number of entries that got a new sequence number because they were annotated."""
-        self._shown: tuple[Properties, dict[str, Long], Properties] | None = None
+        self._properties_cache: tuple[Properties, dict[str, Long], Properties] | None = None
         """The input properties, counts and result of the last call of `_with_counts`."""
         priorities = self.vhost.profile.quorum_priorities
         if priorities == "strict":
-            return Levels(TOP_PRIORITY, DEFAULT_PRIORITY, self._new_fifo, back_first=True)
-        return TwoLevels(self._new_fifo) if priorities == "two-levels" else super()._make_ready()
+            return PriorityLevels(
+                TOP_PRIORITY, DEFAULT_PRIORITY, self._new_fifo, requeued_first=True
+            )
+        return (
+            TwoPriorityLevels(self._new_fifo)
+            if priorities == "two-levels"
+            else super()._make_ready()
+        )
 
     @property
-    def entered(self) -> int:
+    def enqueued(self) -> int:
         """The number of entries added, excluding those renumbered by a requeue or annotation."""
-        return super().entered - self.requeued - self.annotated
+        return super().enqueued - self.requeued - self.annotated
 
     @property
-    def passed(self) -> int:
+    def delivered_auto_ack(self) -> int:
         """The number of auto-ack deliveries. Entries that await a retry are not among them."""
-        return super().passed - len(self.delayed)
+        return super().delivered_auto_ack - len(self.delayed)
 
-    def _choose_path(self) -> None:
-        super()._choose_path()
-        self.plain = False
+    def _update_fast_path(self) -> None:
+        super()._update_fast_path()
+        self.fast_path = False
 
-    def _enter(self, message: Message) -> QuorumEntry:
-        plain, ready = super()._enter(message), self.ready
-        if self.waiting and type(ready) is TwoLevels and not ready.size:  # delivered immediately
-            ready.turn = (ready.turn + 1) % TURNS
-        return self.revive(message, plain.seq, plain.expires)
+    def _new_entry(self, message: Message) -> QuorumEntry:
+        plain, ready = super()._new_entry(message), self.ready
+        if (
+            self.waiting and type(ready) is TwoPriorityLevels and not ready.size
+        ):  # delivered immediately
+            ready.turn = (ready.turn + 1) % CYCLE_LENGTH
+        return self.restore_entry(message, plain.seq, plain.expires)
 
-    def revive(
+    def restore_entry(
         self,
         message: Message,
         seq: int,
@@ -99,7 +107,7 @@ class QuorumQueue(Queue):
         entry.acquired = acquired
         return entry
 
-    def original(self, entry: Entry) -> Message:
+    def original_message(self, entry: Entry) -> Message:
         """Return an entry's message as published, without the delivery count headers."""
         return entry.published if isinstance(entry, QuorumEntry) else entry.message
 
@@ -108,43 +116,43 @@ class QuorumQueue(Queue):
     def subscribe(self, consumer: Consumer) -> None:
         """Add a consumer, applying the default prefetch count and priority-based takeover."""
         if not consumer.no_ack and not consumer.prefetch and not consumer.credited:
-            consumer.credit = consumer.full = DEFAULT_PREFETCH
+            consumer.credit = consumer.max_credit = DEFAULT_PREFETCH
         super().subscribe(consumer)
         consumers = self.consumers
         consumers.by_priority = self.vhost.profile.quorum_takeover_by_priority
         if consumers.by_priority and not consumer.active:
-            consumers.make_way(consumer)
-            self.pump()
+            consumers.preempt_for(consumer)
+            self.dispatch()
 
-    def deal(self, entry: Entry) -> None:
+    def deliver(self, entry: Entry) -> None:
         """Deliver an entry to the next consumer, adding count headers to a redelivery."""
-        self._count_in_headers(entry, show_none=False)
-        super().deal(entry)
+        self._add_count_headers(entry, include_zero=False)
+        super().deliver(entry)
 
     def get(self) -> Entry | None:
         """Remove and return the head for `basic.get`, with its delivery count headers."""
         entry = super().get()
         if entry is not None:
-            self._count_in_headers(entry, show_none=self.vhost.profile.get_shows_count_0)
+            self._add_count_headers(entry, include_zero=self.vhost.profile.get_shows_count_0)
         return entry
 
-    def _count_in_headers(self, entry: Entry, show_none: bool) -> None:
+    def _add_count_headers(self, entry: Entry, include_zero: bool) -> None:
         assert isinstance(entry, QuorumEntry)
         profile, deliveries = self.vhost.profile, entry.deliveries
         if not entry.acquired:
             if entry.published.deaths and profile.letters_show_rejections:
-                deliveries = self._rejections(entry.published)
+                deliveries = self._count_rejections(entry.published)
                 entry.redelivered = deliveries > 0
-            if not deliveries and not show_none:
+            if not deliveries and not include_zero:
                 return
         counts = {"x-delivery-count": Long(deliveries)}
         if not profile.nack_counts_delivery:  # the two counts can then differ
             counts["x-acquired-count"] = Long(entry.acquired)
-        shown = {name: count for name, count in counts.items() if count or show_none}
+        shown = {name: count for name, count in counts.items() if count or include_zero}
         if shown:
             entry.message = self._with_counts(entry.published, shown)
 
-    def _rejections(self, letter: Message) -> int:
+    def _count_rejections(self, letter: Message) -> int:
         """Count how often a dead letter was rejected in quorum queues. Delivery limits
         ignore this.
         """
@@ -157,11 +165,11 @@ class QuorumQueue(Queue):
 
     def _with_counts(self, message: Message, counts: dict[str, Long]) -> Message:
         """Return the message with count headers, reusing the properties for similar messages."""
-        last, properties = self._shown, message.properties
+        last, properties = self._properties_cache, message.properties
         if last is not None and last[0] is properties and last[1] == counts:
             return Message(message.exchange, message.routing_key, last[2], message.body)
         with_counts = message.with_headers(counts)
-        self._shown = properties, counts, with_counts.properties
+        self._properties_cache = properties, counts, with_counts.properties
         return with_counts
 
     # -- Requeueing
@@ -177,31 +185,31 @@ class QuorumQueue(Queue):
         counts = seen and (cause != "nack" or self.vhost.profile.nack_counts_delivery)
         limit = self.settings.delivery_limit
         to_the_tail = limit is None and cause not in {"lost", "unseen"}
-        back: list[MarkedEntry] = []
-        given_up: list[Entry] = []
+        requeued: list[ExtendedEntry] = []
+        over_limit: list[Entry] = []
         for entry in entries:
             assert isinstance(entry, QuorumEntry)
             self.seq += 1  # entries are redelivered in the order they were requeued
-            older = self.revive(
+            updated = self.restore_entry(
                 entry.published,
                 self.seq,
                 entry.expires,
                 entry.deliveries + counts,
                 entry.acquired + seen,
             )
-            older.released = older.deliveries - entry.failed - (seen and cause != "nack")
-            delay = self._delay_of(older, cause) if seen else 0
+            updated.released = updated.deliveries - entry.failed - (seen and cause != "nack")
+            delay = self._retry_delay(updated, cause) if seen else 0
             due = self.vhost.now() + delay if delay else None
-            if self.place is not None:
-                self.place.returned(entry, older, due, to_the_tail)
-            if limit is not None and older.deliveries > limit:
-                given_up.append(older)
+            if self.store is not None:
+                self.store.returned(entry, updated, due, to_the_tail)
+            if limit is not None and updated.deliveries > limit:
+                over_limit.append(updated)
             elif due is not None:
-                self.hold(older, due)
+                self.delay_retry(updated, due)
             else:
-                back.append(older)
-        self._put_back(back, self.ready.append if to_the_tail else self.ready.put_back)
-        for entry in given_up:
+                requeued.append(updated)
+        self._reinsert(requeued, self.ready.append if to_the_tail else self.ready.requeue)
+        for entry in over_limit:
             self.drop(entry, "delivery_limit")
 
     def annotate(self, entry: Entry, message: Message) -> Entry:
@@ -210,24 +218,24 @@ class QuorumQueue(Queue):
         The replacement is stored as a new entry, because log records are immutable.
         """
         assert isinstance(entry, QuorumEntry)
-        watcher, alarm, place = self.vhost.watcher, self.vhost.broker.alarm, self.place
-        if watcher is not None:
-            watcher.annotated(entry, message)
+        observer, alarm, store = self.vhost.observer, self.vhost.broker.alarm, self.store
+        if observer is not None:
+            observer.on_annotate(entry, message)
         self.seq += 1
         self.annotated += 1
-        new = self.revive(message, self.seq, entry.expires, entry.deliveries, entry.acquired)
+        new = self.restore_entry(message, self.seq, entry.expires, entry.deliveries, entry.acquired)
         new.consumer, new.tag = entry.consumer, entry.tag
         new.released = entry.deliveries - entry.failed
-        if place is not None:
-            place.entered(new)
-            place.handed(new)
-            place.left(entry)
+        if store is not None:
+            store.entered(new)
+            store.handed(new)
+            store.left(entry)
         if alarm is not None:
-            alarm.entered(new)
-            alarm.left(entry)
+            alarm.on_enqueue(new)
+            alarm.on_remove(entry)
         return new
 
-    def _delay_of(self, entry: Entry, cause: str) -> int:
+    def _retry_delay(self, entry: Entry, cause: str) -> int:
         """Return a requeued entry's retry delay in milliseconds (delayed retry, RabbitMQ 4.3)."""
         settings = self.settings
         shortest, longest = settings.delayed_retry_min, settings.delayed_retry_max
@@ -237,34 +245,34 @@ class QuorumQueue(Queue):
         delay = shortest * max(entry.deliveries, 1)
         return min(delay, shortest if longest is None else longest, MAX_EXPIRY)
 
-    def hold(self, entry: QuorumEntry, due: int) -> None:
+    def delay_retry(self, entry: QuorumEntry, due: int) -> None:
         """Hold a requeued entry back until `due`, in milliseconds since the epoch."""
 
         def release(_now: int) -> None:
             del self.delayed[entry]
-            self._put_back([entry], self.ready.put_back)
+            self._reinsert([entry], self.ready.requeue)
 
         timer = self.delayed[entry] = self.vhost.timers.new(release)
         timer.set(due)
 
     @property
-    def timed(self) -> bool:
+    def has_timed_entries(self) -> bool:
         """Whether any entry may expire or awaits a delayed retry."""
         return self.expiring or bool(self.delayed)
 
-    def bring_forward(self, position: int, milliseconds: int) -> None:
+    def shift_times_earlier(self, position: int, milliseconds: int) -> None:
         """Move the expiry and retry times of entries stored before a log position earlier."""
-        super().bring_forward(position, milliseconds)
+        super().shift_times_earlier(position, milliseconds)
         for entry, timer in self.delayed.items():
-            entry.bring_forward(position, milliseconds)
-            if entry.seq <= self.before and timer.when is not None:
+            entry.shift_times_earlier(position, milliseconds)
+            if entry.seq <= self.initial_seq and timer.when is not None:
                 timer.set(timer.when - milliseconds)
 
-    def withdraw(self, entry: Entry) -> Entry | None:
+    def remove_entry(self, entry: Entry) -> Entry | None:
         """Remove and return a ready or delayed entry, or return None if it is neither."""
         timer = self.delayed.pop(entry, None) if isinstance(entry, QuorumEntry) else None
         if timer is None:
-            return super().withdraw(entry)
+            return super().remove_entry(entry)
         self.discarded += 1
         timer.clear()
         return entry
@@ -280,7 +288,7 @@ class QuorumQueue(Queue):
         return super().purge() + held
 
 
-def count_consumers(queue: BaseQueue, handed_out: Iterable[Entry]) -> int:
+def count_consumers(queue: BaseQueue, unacked: Iterable[Entry]) -> int:
     """Return a quorum queue's consumer count as RabbitMQ reports it (observed).
 
     A cancelled consumer counts while it has unacked deliveries, and so does each unacked
@@ -290,8 +298,8 @@ def count_consumers(queue: BaseQueue, handed_out: Iterable[Entry]) -> int:
     active = [consumer for consumer in queue.consumers.all if consumer.active]
     holders: set[object] = {(consumer.channel, consumer.tag) for consumer in active}
     # Some deliveries belong to `get` or to consumers that are no longer active.
-    if queue.unacked != sum(each.full - each.credit for each in active):
-        for entry in handed_out:
+    if queue.unacked != sum(each.max_credit - each.credit for each in active):
+        for entry in unacked:
             if entry.queue is queue:
                 consumer = entry.consumer
                 holders.add(entry if consumer is None else (consumer.channel, consumer.tag))

@@ -19,11 +19,11 @@ from sortedcontainers import SortedDict
 from .entry import Entry
 
 if TYPE_CHECKING:
-    from .paged import Piece
+    from .paged import PageOrEntry
 
 NewFifo: TypeAlias = "Callable[[], Fifo]"
 
-RETURNED_FIRST = -1000
+REQUEUED_FIRST_RANK = -1000
 """The rank of requeued entries that are delivered ahead of all priorities."""
 _number = attrgetter("seq")
 
@@ -33,7 +33,7 @@ class Run(NamedTuple):
 
     rank: int
     """Runs with lower ranks are delivered first. Runs of never-delivered entries have odd ranks."""
-    pieces_from: Callable[[int], Iterator[Piece]]
+    pieces_from: Callable[[int], Iterator[PageOrEntry]]
     """Yields the pages and entries from a sequence number on, without loading pages. The first page
     may also contain lower numbers.
     """
@@ -48,48 +48,48 @@ class Fifo:
     the deque's bound method, which saves a Python call per publish.
     """
 
-    __slots__ = ("append", "fresh", "numbers", "returned")
+    __slots__ = ("append", "fresh", "requeued", "requeued_seqs")
 
     append: Callable[[Entry], None]
 
     def __init__(self) -> None:
         self.fresh: deque[Entry] = deque()
-        self.returned: dict[int, Entry] = {}
-        self.numbers: list[int] = []
+        self.requeued: dict[int, Entry] = {}
+        self.requeued_seqs: list[int] = []
         self.append = self.fresh.append
 
     def take(self) -> Entry | None:
         """Remove and return the head, or return None if there is none."""
-        if self.returned:
-            return self.returned.pop(heappop(self.numbers))
+        if self.requeued:
+            return self.requeued.pop(heappop(self.requeued_seqs))
         return self.fresh.popleft() if self.fresh else None
 
     def head(self) -> Entry | None:
         """Return the next entry without removing it, or None if there is none."""
-        if self.returned:
-            return self.returned[self.numbers[0]]
+        if self.requeued:
+            return self.requeued[self.requeued_seqs[0]]
         return self.fresh[0] if self.fresh else None
 
-    def put_back(self, entry: Entry) -> None:
+    def requeue(self, entry: Entry) -> None:
         """Put a delivered entry back at its original position."""
-        self.returned[entry.seq] = entry
-        heappush(self.numbers, entry.seq)
+        self.requeued[entry.seq] = entry
+        heappush(self.requeued_seqs, entry.seq)
 
     @property
-    def count_returned(self) -> int:
+    def requeued_count(self) -> int:
         """The number of requeued entries."""
-        return len(self.returned)
+        return len(self.requeued)
 
-    def came_back(self) -> list[Entry]:
+    def requeued_entries(self) -> list[Entry]:
         """Return the requeued entries, in order."""
-        return [self.returned[number] for number in sorted(self.numbers)]
+        return [self.requeued[number] for number in sorted(self.requeued_seqs)]
 
     def clear(self) -> list[Entry]:
         """Remove and return all entries, in order."""
         entries = list(self)
         self.fresh.clear()
-        self.returned.clear()
-        self.numbers.clear()
+        self.requeued.clear()
+        self.requeued_seqs.clear()
         return entries
 
     def page_out(self, written: int) -> bool:
@@ -100,35 +100,35 @@ class Fifo:
         """Return the level for a message priority. A FIFO has only level 0."""
         return 0
 
-    def pieces(self) -> Iterator[tuple[int, bool, Piece]]:
+    def pieces(self) -> Iterator[tuple[int, bool, PageOrEntry]]:
         """Yield (priority, was requeued, page or entry) for all contents, without loading pages."""
-        for entry in self.came_back():
+        for entry in self.requeued_entries():
             yield 0, True, entry
         for entry in self.fresh:
             yield 0, False, entry
 
     def runs(self) -> Iterator[Run]:
         """Yield the requeued run and the never-delivered run, for browsing."""
-        yield Run(0, self._came_back_from)
-        yield Run(1, self._new_from)
+        yield Run(0, self._requeued_from)
+        yield Run(1, self._fresh_from)
 
-    def _came_back_from(self, number: int) -> Iterator[Piece]:
-        numbers = self.numbers
+    def _requeued_from(self, number: int) -> Iterator[PageOrEntry]:
+        numbers = self.requeued_seqs
         if numbers and number <= numbers[0]:
-            for each in _in_order(numbers):
-                yield self.returned[each]
+            for each in _iter_heap_sorted(numbers):
+                yield self.requeued[each]
             return
         numbers.sort()  # a sorted list is a valid heap, and cheap to sort again
         for at in range(bisect_left(numbers, number), len(numbers)):
-            yield self.returned[numbers[at]]
+            yield self.requeued[numbers[at]]
 
-    def _new_from(self, number: int) -> Iterator[Piece]:
+    def _fresh_from(self, number: int) -> Iterator[PageOrEntry]:
         yield from entries_from(self.fresh, number)
 
     def remove(self, entry: Entry) -> Entry | None:
         """Remove and return the entry with the same sequence number, or None if it is gone."""
-        number, numbers = entry.seq, self.numbers
-        found = self.returned.pop(number, None)
+        number, numbers = entry.seq, self.requeued_seqs
+        found = self.requeued.pop(number, None)
         if found is None:
             return remove_from(self.fresh, number)
         if numbers[0] == number:
@@ -138,7 +138,7 @@ class Fifo:
             del numbers[bisect_left(numbers, number)]
         return found
 
-    def adopt(self, priority: int, pieces: list[Piece]) -> None:
+    def restore(self, priority: int, pieces: list[PageOrEntry]) -> None:
         """Fill an empty FIFO with existing entries, oldest first.
 
         Only `PagedFifo` accepts pages.
@@ -146,22 +146,22 @@ class Fifo:
         self.fresh.extend(cast("list[Entry]", pieces))
 
     def __len__(self) -> int:
-        return len(self.returned) + len(self.fresh)
+        return len(self.requeued) + len(self.fresh)
 
     def __iter__(self) -> Iterator[Entry]:
-        yield from self.came_back()
+        yield from self.requeued_entries()
         yield from self.fresh
 
     def _check(self) -> None:
-        heap = self.numbers.copy()
+        heap = self.requeued_seqs.copy()
         heapify(heap)
-        assert heap == self.numbers, "the heap is out of order"
-        assert sorted(heap) == sorted(self.returned), "heap and dict do not match"
+        assert heap == self.requeued_seqs, "the heap is out of order"
+        assert sorted(heap) == sorted(self.requeued), "heap and dict do not match"
         numbers = [entry.seq for entry in self.fresh]
         assert numbers == sorted(set(numbers)), f"out of order: {numbers}"
 
 
-class Levels:
+class PriorityLevels:
     """Ready entries ordered by priority, highest first, and FIFO within a priority.
 
     A missing priority counts as `default`, and a priority above `max_priority` as `max_priority`
@@ -169,49 +169,53 @@ class Levels:
     ahead of all levels, as in quorum queues since RabbitMQ 4.0.
     """
 
-    __slots__ = ("default", "levels", "new_fifo", "returned", "size", "top")
+    __slots__ = ("default", "levels", "max_priority", "new_fifo", "requeued", "size")
 
     def __init__(
-        self, top: int, default: int = 0, new_fifo: NewFifo = Fifo, back_first: bool = False
+        self,
+        max_priority: int,
+        default: int = 0,
+        new_fifo: NewFifo = Fifo,
+        requeued_first: bool = False,
     ) -> None:
-        self.top = top
+        self.max_priority = max_priority
         self.default = default
         self.new_fifo = new_fifo
         self.size = 0
         self.levels: SortedDict[int, Fifo] = SortedDict()
-        self.returned = Fifo() if back_first else None
+        self.requeued = Fifo() if requeued_first else None
 
     def level_of(self, priority: int | None) -> int:
         """Return the level for a message priority."""
-        return self.default if priority is None else min(priority, self.top)
+        return self.default if priority is None else min(priority, self.max_priority)
 
-    def _level(self, entry: Entry) -> Fifo:
-        return self._at(self.level_of(entry.message.properties.priority))
+    def _level_for_entry(self, entry: Entry) -> Fifo:
+        return self._get_or_create_level(self.level_of(entry.message.properties.priority))
 
-    def _at(self, priority: int) -> Fifo:
+    def _get_or_create_level(self, priority: int) -> Fifo:
         level: Fifo | None = self.levels.get(-priority)
         if level is None:
             level = self.levels[-priority] = self.new_fifo()
         return level
 
-    def _next(self) -> int:
+    def _next_key(self) -> int:
         """Return the key of the level to serve next, ignoring the separate requeued entries."""
         key: int = self.levels.peekitem(0)[0]
         return key
 
     def append(self, entry: Entry) -> None:
         """Append a new entry to its priority level."""
-        self._level(entry).append(entry)
+        self._level_for_entry(entry).append(entry)
         self.size += 1
 
     def take(self) -> Entry | None:
         """Remove and return the head, or return None if there is none."""
         if not self.size:
             return None
-        if self.returned:
-            entry = self.returned.take()
+        if self.requeued:
+            entry = self.requeued.take()
         else:
-            key = self._next()
+            key = self._next_key()
             entry = self.levels[key].take()
             if not self.levels[key]:
                 del self.levels[key]
@@ -222,29 +226,29 @@ class Levels:
         """Return the next entry without removing it, or None if there is none."""
         if not self.size:
             return None
-        level: Fifo = self.returned or self.levels[self._next()]
+        level: Fifo = self.requeued or self.levels[self._next_key()]
         return level.head()
 
-    def put_back(self, entry: Entry) -> None:
+    def requeue(self, entry: Entry) -> None:
         """Put a delivered entry back at its original position, or ahead of all levels."""
-        (self._level(entry) if self.returned is None else self.returned).put_back(entry)
+        (self._level_for_entry(entry) if self.requeued is None else self.requeued).requeue(entry)
         self.size += 1
 
-    def _all(self) -> list[tuple[int, Fifo]]:
+    def _all_levels(self) -> list[tuple[int, Fifo]]:
         """Return (priority, FIFO) pairs in delivery order, with any separate requeued
         FIFO first.
         """
         levels = [(-key, level) for key, level in self.levels.items()]
-        return [(0, self.returned), *levels] if self.returned else levels
+        return [(0, self.requeued), *levels] if self.requeued else levels
 
     @property
-    def count_returned(self) -> int:
+    def requeued_count(self) -> int:
         """The number of requeued entries."""
-        return sum(level.count_returned for _, level in self._all())
+        return sum(level.requeued_count for _, level in self._all_levels())
 
     def clear(self) -> list[Entry]:
         """Remove and return all entries, in order."""
-        entries = [entry for _, level in self._all() for entry in level.clear()]
+        entries = [entry for _, level in self._all_levels() for entry in level.clear()]
         self.levels.clear()
         self.size = 0
         return entries
@@ -253,16 +257,16 @@ class Levels:
         """Page out part of each level. Returns whether more remains to be done."""
         return any([level.page_out(written) for level in self.levels.values()])  # noqa: C419 -- all run
 
-    def pieces(self) -> Iterator[tuple[int, bool, Piece]]:
+    def pieces(self) -> Iterator[tuple[int, bool, PageOrEntry]]:
         """Yield (priority, was requeued, page or entry) for all contents, without loading pages."""
-        for priority, level in self._all():
-            for _, came_back, piece in level.pieces():
-                yield priority, came_back, piece
+        for priority, level in self._all_levels():
+            for _, is_requeued, piece in level.pieces():
+                yield priority, is_requeued, piece
 
     def runs(self) -> Iterator[Run]:
         """Yield the runs of all levels, in delivery order."""
-        if self.returned is not None:
-            yield Run(RETURNED_FIRST, next(self.returned.runs()).pieces_from)
+        if self.requeued is not None:
+            yield Run(REQUEUED_FIRST_RANK, next(self.requeued.runs()).pieces_from)
         for key, level in self.levels.items():
             for rank, pieces_from in level.runs():
                 yield Run(2 * key + rank, pieces_from)
@@ -273,43 +277,43 @@ class Levels:
         All levels are searched, because a log written under another profile may have put the entry
         in any of them.
         """
-        for priority, level in self._all():
+        for priority, level in self._all_levels():
             found = level.remove(entry)
             if found is not None:
-                if not level and level is not self.returned:
+                if not level and level is not self.requeued:
                     del self.levels[-priority]
                 self.size -= 1
                 return found
         return None
 
-    def adopt(self, priority: int, pieces: list[Piece]) -> None:
+    def restore(self, priority: int, pieces: list[PageOrEntry]) -> None:
         """Fill one level with pages and entries from before a restart."""
-        level = self._at(priority)
+        level = self._get_or_create_level(priority)
         before = len(level)
-        level.adopt(priority, pieces)
+        level.restore(priority, pieces)
         self.size += len(level) - before
 
     def __len__(self) -> int:
         return self.size
 
     def __iter__(self) -> Iterator[Entry]:
-        for _, level in self._all():
+        for _, level in self._all_levels():
             yield from level
 
     def _check(self) -> None:
-        assert self.size == sum(len(level) for _, level in self._all()), "size is wrong"
-        for priority, level in self._all():
+        assert self.size == sum(len(level) for _, level in self._all_levels()), "size is wrong"
+        for priority, level in self._all_levels():
             assert level, f"empty level {priority}"
             level._check()
 
 
-HIGH = 5
+HIGH_PRIORITY = 5
 """The lowest priority that counts as high in a quorum queue (RabbitMQ 4.0 to 4.2)."""
-TURNS = 3
+CYCLE_LENGTH = 3
 """The length of the delivery cycle: two high-priority entries, then one normal entry."""
 
 
-class TwoLevels(Levels):
+class TwoPriorityLevels(PriorityLevels):
     """Ready entries with a high and a normal priority. Requeued entries go ahead of both.
 
     Every third delivery takes the older of the two heads, and the other two take the high-priority
@@ -319,25 +323,25 @@ class TwoLevels(Levels):
     __slots__ = ("turn",)
 
     def __init__(self, new_fifo: NewFifo = Fifo) -> None:
-        super().__init__(HIGH, 0, new_fifo, back_first=True)
+        super().__init__(HIGH_PRIORITY, 0, new_fifo, requeued_first=True)
         self.turn = 0
 
     def level_of(self, priority: int | None) -> int:
         """Return `HIGH_PRIORITY` for a high priority, and 0 otherwise."""
-        return HIGH if (priority or 0) >= HIGH else 0
+        return HIGH_PRIORITY if (priority or 0) >= HIGH_PRIORITY else 0
 
-    def _next(self) -> int:
-        if len(self.levels) == 1 or self.turn != TURNS - 1:
-            return super()._next()
-        high, normal = self.levels[-HIGH].head(), self.levels[0].head()
-        return -HIGH if high and normal and high.seq < normal.seq else 0
+    def _next_key(self) -> int:
+        if len(self.levels) == 1 or self.turn != CYCLE_LENGTH - 1:
+            return super()._next_key()
+        high, normal = self.levels[-HIGH_PRIORITY].head(), self.levels[0].head()
+        return -HIGH_PRIORITY if high and normal and high.seq < normal.seq else 0
 
     def take(self) -> Entry | None:
         """Remove and return the head, or return None if there is none."""
-        came_back = bool(self.returned)
+        is_requeued = bool(self.requeued)
         entry = super().take()  # may raise, so advance the cycle only afterwards
-        if entry is not None and not came_back:
-            self.turn = (self.turn + 1) % TURNS
+        if entry is not None and not is_requeued:
+            self.turn = (self.turn + 1) % CYCLE_LENGTH
         return entry
 
     def clear(self) -> list[Entry]:
@@ -346,7 +350,7 @@ class TwoLevels(Levels):
         return super().clear()
 
 
-Ready: TypeAlias = Fifo | Levels
+ReadyEntries: TypeAlias = Fifo | PriorityLevels
 """The container type for a queue's ready entries."""
 
 
@@ -355,11 +359,11 @@ def entries_from(entries: deque[Entry], number: int) -> Iterator[Entry]:
 
     Indexing a deque is fast enough: reaching entry 500,000 skips only 8,000 blocks.
     """
-    for at in range(_place_of(entries, number), len(entries)):
+    for at in range(_index_of(entries, number), len(entries)):
         yield entries[at]
 
 
-def _place_of(entries: deque[Entry], number: int) -> int:
+def _index_of(entries: deque[Entry], number: int) -> int:
     """Return the index that a sequence number has, or would have, in a deque.
 
     The search starts at the index that the number would have without gaps. Each access to the
@@ -374,7 +378,7 @@ def _place_of(entries: deque[Entry], number: int) -> int:
     return bisect_left(entries, number, low, high, key=_number)
 
 
-def _in_order(heap: list[int]) -> Iterator[int]:
+def _iter_heap_sorted(heap: list[int]) -> Iterator[int]:
     """Yield a heap's numbers in ascending order, at O(log k) for the k-th."""
     next_ones = [(heap[0], 0)]
     while next_ones:
@@ -386,7 +390,7 @@ def _in_order(heap: list[int]) -> Iterator[int]:
 
 def remove_from(entries: deque[Entry], number: int) -> Entry | None:
     """Remove and return the entry with a sequence number, or return None if there is none."""
-    at = _place_of(entries, number)
+    at = _index_of(entries, number)
     if at >= len(entries) or entries[at].seq != number:
         return None
     found = entries[at]

@@ -19,11 +19,11 @@ from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
 from ..timers import Timer
 from .base import BaseQueue
-from .classic import AT_ONCE
+from .classic import EXPIRY_BATCH
 from .consumers import Consumer
 from .deferred import DeferredWork
 from .entry import Entry
-from .ledgers import Ledger
+from .listeners import QueueListener
 from .offsets import Offsets, StreamEntry
 from .paged import Page
 
@@ -41,7 +41,7 @@ class PublishBatch:
     _depth: int = 0
 
     @property
-    def turn(self) -> int:
+    def current(self) -> int:
         """The number of the current batch, or 0 outside a batch, where each message is a chunk."""
         return self._count if self._depth else 0
 
@@ -58,15 +58,15 @@ class Stream(BaseQueue):
     """A stream queue. Offsets start at 0."""
 
     __slots__ = (
-        "aging",
-        "chunk",
-        "later",
+        "deferred",
+        "last_batch",
+        "last_chunk_offset",
+        "last_delivered",
         "offsets",
         "positions",
-        "retained",
-        "shown",
+        "retention_listener",
+        "retention_timer",
         "size",
-        "turn",
     )
 
     kind: ClassVar[QueueKind] = "stream"
@@ -77,24 +77,24 @@ class Stream(BaseQueue):
         settings: QueueSettings,
         vhost: VHost,
         owner: Connection | None = None,
-        place: QueuePlace[Any] | None = None,
+        store: QueuePlace[Any] | None = None,
     ) -> None:
         self.size = 0
         """The total size of the retained bodies, in bytes."""
-        self.chunk = self.turn = 0
+        self.last_chunk_offset = self.last_batch = 0
         """The first offset of the last chunk, and the publish batch that created it."""
         self.positions: dict[Consumer, int] = {}
         """The offset that each consumer reads next."""
-        self.offsets = Offsets(place, self.positions.values())
-        self.shown: tuple[Message, Message] | None = None
+        self.offsets = Offsets(store, self.positions.values())
+        self.last_delivered: tuple[Message, Message] | None = None
         """The last message delivered, and its copy with the offset header."""
-        self.later: DeferredWork | None = None
+        self.deferred: DeferredWork | None = None
         """Deferred work, pending after a read error or a full batch."""
-        self.aging: Timer | None = None
+        self.retention_timer: Timer | None = None
         """The timer that removes the oldest entry once it exceeds a retention limit."""
-        super().__init__(declaration, settings, vhost, owner, place)
-        self.retained: Ledger | None = self.ledger
-        self.ledger = None  # acks remove nothing, so only retention notifies the listener
+        super().__init__(declaration, settings, vhost, owner, store)
+        self.retention_listener: QueueListener | None = self.listener
+        self.listener = None  # acks remove nothing, so only retention notifies the listener
 
     @property
     def message_count(self) -> int:
@@ -102,44 +102,44 @@ class Stream(BaseQueue):
         return len(self.offsets)
 
     @property
-    def entered(self) -> int:
+    def enqueued(self) -> int:
         """The number of entries ever appended."""
         return self.offsets.next
 
     @property
-    def passed(self) -> int:
+    def delivered_auto_ack(self) -> int:
         """Always 0, because stream consumers cannot use auto-ack."""
         return 0
 
     def push(self, message: Message) -> bool:
         """Append a message, apply the retention limits and dispatch to the consumers."""
         entry = StreamEntry(self, message, self.offsets.next, self.vhost.now())
-        if self.retained is not None:
-            self.retained.entered(entry)
+        if self.retention_listener is not None:
+            self.retention_listener.on_enqueue(entry)
         self.offsets.append(entry)
-        turn = self.vhost.broker.publish_batch.turn
-        if not turn or turn != self.turn:
-            self.chunk, self.turn = entry.seq, turn
+        batch = self.vhost.broker.publish_batch.current
+        if not batch or batch != self.last_batch:
+            self.last_chunk_offset, self.last_batch = entry.seq, batch
         self.size += len(message.body)
-        self._retain(entry.time)
-        self.pump()
+        self._apply_retention(entry.time)
+        self.dispatch()
         return True
 
     # -- Consuming
 
     def subscribe(self, consumer: Consumer) -> None:
         """Add a consumer at the offset given by its `x-stream-offset`."""
-        self.positions[consumer] = self._offset(consumer)
+        self.positions[consumer] = self._start_offset(consumer)
         super().subscribe(consumer)
 
-    def lose(self, consumer: Consumer) -> None:
+    def detach_consumer(self, consumer: Consumer) -> None:
         """Remove a consumer and its offset."""
         self.positions.pop(consumer, None)
         if not self.positions:
-            self.offsets.unload()
-        super().lose(consumer)
+            self.offsets.evict_pages()
+        super().detach_consumer(consumer)
 
-    def _offset(self, consumer: Consumer) -> int:
+    def _start_offset(self, consumer: Consumer) -> int:
         """Resolve a consumer's `x-stream-offset` to an offset. The default is "next"."""
         spec = consumer.settings.stream_offset
         if spec is None or spec == "next":
@@ -147,9 +147,9 @@ class Stream(BaseQueue):
         if spec == "first":
             return self.offsets.first
         if spec == "last":
-            return max(self.chunk, self.offsets.first)
+            return max(self.last_chunk_offset, self.offsets.first)
         if isinstance(spec, datetime):
-            ahead = self.vhost.now() - self.vhost.wall()
+            ahead = self.vhost.now() - self.vhost.wall_clock()
             return self._offset_at(int(spec.timestamp() * 1000) + ahead)
         if isinstance(spec, timedelta):
             return self._offset_at(self.vhost.now() - spec // timedelta(milliseconds=1))
@@ -161,11 +161,11 @@ class Stream(BaseQueue):
             offsets, time, key=lambda offset: self.offsets.at(offset).time
         )
 
-    def pump(self, resumed: Consumer | None = None) -> None:
+    def dispatch(self, resumed: Consumer | None = None) -> None:
         """Deliver unread entries to every consumer that has credit."""
         if resumed is not None:
-            self.consumers.admit((resumed,))
-        left = self.vhost.most
+            self.consumers.resume((resumed,))
+        budget = self.vhost.work_batch_size
         try:
             for consumer in list(self.waiting) if resumed is None else (resumed,):
                 while consumer.active and not consumer.paused:
@@ -175,32 +175,34 @@ class Stream(BaseQueue):
                     stored = self.offsets.at(position)
                     self.positions[consumer] = position + 1
                     settings = consumer.settings
-                    if settings.stream_filter is None or settings.wants(stored.message.headers):
-                        self._deal_to(consumer, stored)
+                    if settings.stream_filter is None or settings.matches_filter(
+                        stored.message.headers
+                    ):
+                        self._deliver_to(consumer, stored)
                         continue
-                    left -= 1
-                    if left <= 0:
-                        self._postpone()
+                    budget -= 1
+                    if budget <= 0:
+                        self._defer()
                         return
         except InternalError as error:
-            self._postpone(error)
+            self._defer(error)
 
-    def _postpone(self, error: InternalError | None = None) -> None:
+    def _defer(self, error: InternalError | None = None) -> None:
         """Schedule the remaining work, after a full batch or a read `error`."""
-        if self.later is None:
-            self.later = DeferredWork(self.vhost, self._go_on)
-        self.later.set(error)
+        if self.deferred is None:
+            self.deferred = DeferredWork(self.vhost, self._on_deferred_timer)
+        self.deferred.schedule(error)
 
-    def _go_on(self, now: int) -> None:
+    def _on_deferred_timer(self, now: int) -> None:
         """Retry retention and dispatch. Raises `InternalError` the first time reading fails."""
-        self._retain(now)
-        self.pump()
-        if self.later is not None and self.later.is_set:
-            self.later.tell()
+        self._apply_retention(now)
+        self.dispatch()
+        if self.deferred is not None and self.deferred.is_scheduled:
+            self.deferred.raise_error_once()
         else:
-            self.later = None
+            self.deferred = None
 
-    def _deal_to(self, consumer: Consumer, stored: Entry) -> None:
+    def _deliver_to(self, consumer: Consumer, stored: Entry) -> None:
         # `deliver` serves the first waiting consumer, so move this one to the front. Usually it is
         # already there, or is last because it was just served.
         waiting = self.waiting
@@ -209,71 +211,76 @@ class Stream(BaseQueue):
         elif waiting[0] is not consumer:
             waiting.remove(consumer)
             waiting.appendleft(consumer)
-        if self.shown is None or self.shown[0] is not stored.message:  # shared by all consumers
+        if (
+            self.last_delivered is None or self.last_delivered[0] is not stored.message
+        ):  # shared by all consumers
             offset = Long(stored.seq)
-            self.shown = stored.message, stored.message.with_headers({STREAM_OFFSET: offset})
-        self.deal(Entry(self, self.shown[1], stored.seq))
+            self.last_delivered = (
+                stored.message,
+                stored.message.with_headers({STREAM_OFFSET: offset}),
+            )
+        self.deliver(Entry(self, self.last_delivered[1], stored.seq))
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
         """Only dispatch: the entries never left the stream, and the credit is already returned."""
-        self.pump()
+        self.dispatch()
 
     def drop(self, entry: Entry, reason: str) -> None:
         """Do nothing: rejecting a stream entry acks it, and it remains for other consumers."""
 
     # -- Retention
 
-    def _retain(self, now: int, most: int | None = None) -> None:
+    def _apply_retention(self, now: int, max_entries: int | None = None) -> None:
         """Remove up to `max_entries` entries that exceed the limits, and schedule the remainder."""
         try:
-            self._let_go_of_oldest(now, most or self.vhost.most)
+            self._trim(now, max_entries or self.vhost.work_batch_size)
         except InternalError as error:
-            self._postpone(error)
+            self._defer(error)
 
-    def _retain_some(self, now: int) -> None:
+    def _apply_retention_batch(self, now: int) -> None:
         """Apply retention to a bounded batch, so that a backlog is never loaded all at once.
 
         Use this only where a timer is certain to process the remainder.
         """
-        self._retain(now, min(AT_ONCE, self.vhost.most))
+        self._apply_retention(now, min(EXPIRY_BATCH, self.vhost.work_batch_size))
 
-    def _let_go_of_oldest(self, now: int, most: int) -> None:
+    def _trim(self, now: int, max_entries: int) -> None:
         limit, age, offsets = self.settings.max_length_bytes, self.settings.max_age, self.offsets
         while True:
             due = None if age is None or not offsets else offsets.at(offsets.first).time + age
             if limit is not None and self.size > limit and len(offsets) > 1:
                 due = now
-            if due is None or due > now or not most:
+            if due is None or due > now or not max_entries:
                 break
-            self._let_go()
-            most -= 1
+            self._remove_oldest()
+            max_entries -= 1
         if due is not None:
-            if self.aging is None:
-                self.aging = self.vhost.timers.new(self._retain_some)
-            self.aging.set(due)
-        elif self.aging is not None:
-            self.aging.clear()
+            if self.retention_timer is None:
+                self.retention_timer = self.vhost.timers.new(self._apply_retention_batch)
+            self.retention_timer.set(due)
+        elif self.retention_timer is not None:
+            self.retention_timer.clear()
 
-    def _let_go(self) -> None:
+    def _remove_oldest(self) -> None:
         # Paged entries no longer count as memory, so only the store is notified of them.
-        told = self.retained if self.offsets.oldest_is_held else self.place
-        entry = self.offsets.let_go()
+        listener = self.retention_listener if self.offsets.oldest_in_memory else self.store
+        entry = self.offsets.pop_oldest()
         self.size -= len(entry.message.body)
-        if told is not None:
-            told.left(entry)
+        if listener is not None:
+            listener.on_remove(entry)
 
     def purge(self) -> int:
         """Remove all entries and return their number. Offsets are not reset."""
         count = self.message_count
-        held = self.offsets.clear()
+        in_memory = self.offsets.clear()
         self.size = 0
-        if self.retained is not None:
-            for entry in held:
-                self.retained.left(entry)
-        if self.later is not None:
-            self.later.clear()
-            self.later = None
-        self._retain(self.vhost.now())
+        if self.retention_listener is not None:
+            for entry in in_memory:
+                self.retention_listener.on_remove(entry)
+        if self.deferred is not None:
+            self.deferred.clear()
+            self.deferred = None
+        self._apply_retention(self.vhost.now())
         return count
 
     # -- Paging and recovery
@@ -283,38 +290,38 @@ class Stream(BaseQueue):
         return self.offsets.page_out(written)
 
     @property
-    def timed(self) -> bool:
+    def has_timed_entries(self) -> bool:
         """Whether the stream has entries, all of which carry a publish time."""
         return self.message_count > 0
 
-    def bring_forward(self, position: int, milliseconds: int) -> None:
+    def shift_times_earlier(self, position: int, milliseconds: int) -> None:
         """Make the entries stored before a log position `milliseconds` older, and
         apply retention.
         """
-        self.offsets.bring_forward(position, milliseconds)
-        self._retain(self.vhost.now())
+        self.offsets.shift_times_earlier(position, milliseconds)
+        self._apply_retention(self.vhost.now())
 
-    def revive(self, message: Message, seq: int, time: int | None) -> StreamEntry:
+    def restore_entry(self, message: Message, seq: int, time: int | None) -> StreamEntry:
         """Rebuild an entry that was paged out or stored before a restart."""
         return StreamEntry(self, message, seq, time or 0)
 
     def restore(
-        self, pages: list[Page], next_offset: int, size: int, held: Sequence[StreamEntry] = ()
+        self, pages: list[Page], next_offset: int, size: int, in_memory: Sequence[StreamEntry] = ()
     ) -> None:
         """Fill an empty stream with existing entries.
 
         `pages` come from before a restart, and `in_memory` follows them. `size` is the total size
         of all bodies, in bytes.
         """
-        self.offsets.adopt(pages, next_offset, held)
-        self.chunk = self.offsets.next - 1
+        self.offsets.restore(pages, next_offset, in_memory)
+        self.last_chunk_offset = self.offsets.next - 1
         self.size = size
-        self._retain_some(self.vhost.now())
+        self._apply_retention_batch(self.vhost.now())
 
     def reconfigure(self, settings: QueueSettings) -> None:
         """Apply new retention settings after a policy change."""
         self.settings = settings
-        self._retain(self.vhost.now())
+        self._apply_retention(self.vhost.now())
 
     def _check(self) -> None:
         super()._check()

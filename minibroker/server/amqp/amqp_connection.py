@@ -107,7 +107,7 @@ class AMQPConnection(MethodConnection):
 
     def _frame(self, kind: int, number: int, payload: bytes) -> str | None:
         """Handle one frame, or return `LATER` if flow control blocks it."""
-        if self.gate.holds and self._has_to_wait(kind, number, payload):
+        if self.gate.should_wait and self._has_to_wait(kind, number, payload):
             self._gated = True
             return LATER
         if kind == METHOD and len(payload) >= 4:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ...errors import NotAllowed
-from ...model.profile import Profile, noted, taken_by
+from ...model.profile import Profile, profile_hint, with_profile_hint
 from ...version import __version__
 from ...wire.amqp import spec, version_0_8
 from ...wire.amqp.constants import LAST_CHANNEL, PROTOCOL_HEADER
@@ -72,7 +72,7 @@ def greet(connection: AMQPConnection, header: bytes) -> None:
         return
     connection.write(PROTOCOL_HEADER)
     spoken = "AMQP 1.0" if header in AMQP_1 else "an unsupported protocol"
-    note = taken_by(lambda other: header in HEADERS_0_8 and other.amqp_0_8)
+    note = profile_hint(lambda other: header in HEADERS_0_8 and other.amqp_0_8)
     connection.hang_up(f"the client uses {spoken}: {header!r}" + (note and f"; {note}"))
 
 
@@ -101,7 +101,7 @@ def _tune_ok(connection: AMQPConnection, method: spec.ConnectionTuneOk) -> None:
         _negotiated("frame_max", least, settings.frame_max, method.frame_max)
     except NotAllowed as error:
         # This affects celery-node, and amqplib for Node before 0.10.7.
-        noted(error, lambda profile: least > method.frame_max >= profile.frame_min)
+        with_profile_hint(error, lambda profile: least > method.frame_max >= profile.frame_min)
         raise
     _negotiated("channel_max", 1, settings.channel_max, method.channel_max)
     connection.channel_max = method.channel_max or LAST_CHANNEL

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 from ...errors import FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
-from ...model.counts import SIZES, count_size
 from ...model.limits import check_size
+from ...model.statistics import SIZE_BUCKETS, count_size
 from ...wire.amqp import decode_method, decode_properties
 from ...wire.amqp.constants import FRAME_END, HEADER
 from ...wire.amqp.frames import BASIC
@@ -119,7 +119,7 @@ class FramedChannel(ServerChannel):
         check_size(content.size, self.model.max_message_size)
         method, properties = content.method, content.properties
         assert properties is not None
-        count_size(self.model.vhost.broker.sizes, content.size)
+        count_size(self.model.vhost.broker.size_histogram, content.size)
         self.model.publish(
             method.exchange,
             method.routing_key,
@@ -201,10 +201,10 @@ class Publisher:
         message; `self.at` is then the offset after that message.
         """
         gate = channel.connection.gate
-        while not gate.on:
+        while not gate.blocked:
             if self._kind is not None:
                 at = self._alike(self._kind, channel, data, at, most)
-                if gate.on:
+                if gate.blocked:
                     break
             after = self._one(channel, data, at, most)
             if after == at:
@@ -215,11 +215,11 @@ class Publisher:
     def _alike(self, kind: _Kind, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
         """Publish messages for as long as they match the template; return the offset after them."""
         gate, publish = channel.connection.gate, channel.model.publish
-        sizes = channel.model.vhost.broker.sizes
+        sizes = channel.model.vhost.broker.size_histogram
         exchange, routing_key, mandatory = kind.target
         properties, read, size = kind.properties, kind.read, kind.size
         end = len(data)
-        while end - at > size and not gate.on:
+        while end - at > size and not gate.blocked:
             begin, length, middle, again = read(data, at)
             if begin != kind.begin or middle != kind.middle or not 0 < length == again <= most:
                 self._kind = None
@@ -229,7 +229,7 @@ class Publisher:
             if last >= end or data[last] != FRAME_END:
                 break
             self.at = at = last + 1  # set first, in case the publish raises
-            sizes[bisect_left(SIZES, length)] += 1  # count_size, inlined
+            sizes[bisect_left(SIZE_BUCKETS, length)] += 1  # count_size, inlined
             sizes[-1] += length
             publish(exchange, routing_key, data[start:last], properties, mandatory)
         return at
@@ -270,6 +270,6 @@ class Publisher:
             self._kind = _Kind(target, properties, begin, middle)
         self._last = key, encoded
         body = data[header_stop + 8 : last] if length else b""
-        count_size(channel.model.vhost.broker.sizes, length)
+        count_size(channel.model.vhost.broker.size_histogram, length)
         channel.model.publish(target[0], target[1], body, properties, target[2])
         return last + 1

@@ -88,7 +88,7 @@ class AMQP1Connection(ServerConnection):
             if found is None:
                 break
             try:
-                if self.gate.holds and self._is_message(found.body):
+                if self.gate.should_wait and self._is_message(found.body):
                     self.hold(data[at:], at_gate=True)
                     return
                 self._frame(found)
@@ -246,7 +246,7 @@ class AMQP1Connection(ServerConnection):
         """Encode the deliveries and events in the model's delivery queue as frames."""
         if self.model is None:
             return
-        outbox = self.model.outbox
+        outbox = self.model.delivery_queue
         while outbox:
             item: Any = outbox.popleft()
             if isinstance(item, Entry):

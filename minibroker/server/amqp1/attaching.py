@@ -136,14 +136,16 @@ def _publisher(session: Session, asked: Attach, target: Target) -> Link:
 def _consumer(session: Session, asked: Attach, answer: Attach, own: BaseQueue | None) -> Link:
     tag, model, source = str(asked.handle), session.model, answer.source
     answer.snd_settle_mode = SETTLED if asked.snd_settle_mode == SETTLED else UNSETTLED
-    if own is not None and not own.keeps:  # a direct reply-to address already has its consumer
+    if (
+        own is not None and not own.stores_messages
+    ):  # a direct reply-to address already has its consumer
         return ConsumerLink(session, asked, model.consumers[tag])
     name = queue_in(source.address)
     model.connection.access.check("read", "queue", name)
     is_stream = queue_named(model.vhost, name).kind == "stream"
     answer.offered_capabilities = OF_STREAMS if is_stream else None
     log = partial(session.log, "filter refused")  # the client only sees the filter omitted
-    filters = choose_filters(source.filter or {}, is_stream, model.vhost.wall, log)
+    filters = choose_filters(source.filter or {}, is_stream, model.vhost.wall_clock, log)
     source.filter, arguments = filters.taken or None, filters.arguments
     priority = (asked.properties or {}).get(PRIORITY)
     if type(priority) is int:  # RabbitMQ ignores integers of any other width
@@ -163,7 +165,10 @@ def _dynamic(session: Session, asked: Attach, end: Source | Target) -> BaseQueue
     queue: BaseQueue | None
     if VOLATILE in kinds and asked.role and is_fleeting and asked.snd_settle_mode == SETTLED:
         model.consume(PSEUDO_QUEUE, tag=str(asked.handle), no_ack=True)
-        queue, model.reply = model.reply, None  # a channel has one reply address; a session, many
+        queue, model.reply_queue = (
+            model.reply_queue,
+            None,
+        )  # a channel has one reply address; a session, many
         assert queue is not None
     elif TEMPORARY in kinds:
         queue = model.vhost.queues[model.declare_queue(durable=True, exclusive=True).queue]

@@ -89,10 +89,10 @@ class ConsumerLink(OutgoingLink):
         model = self.session.model
         # A large release is requeued in batches, one per event-loop iteration. The drain waits for
         # it.
-        is_returning = self._draining and self._credit and model.vhost.unsettled.go_on()
-        if is_returning or model.connection.outbox:
+        is_returning = self._draining and self._credit and model.vhost.settlement_backlog.step()
+        if is_returning or model.connection.delivery_queue:
             self.session.connection.outlet.woken()
-        elif self._draining and (not self._credit or credit.has_all(self.consumer)):
+        elif self._draining and (not self._credit or credit.is_drained(self.consumer)):
             self._draining = False
             self.use_up()
             if not self.consumer.no_ack:
@@ -168,7 +168,7 @@ class ConsumerLink(OutgoingLink):
             del unsettled[delivery]
         model, consumer = self.session.model, self.consumer
         credit.settle(model, self._sent, "ack")
-        model.connection.withdraw(model, consumer)
+        model.connection.discard_pending(model, consumer)
         if not model.closed:
             model.cancel(consumer.tag)
         tags = [tag for tag, entry in model.unacked.items() if entry.consumer is consumer]

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 from uuid import UUID
 
-from ...model.message import Message, copied
+from ...model.message import Message, copy_message
 from ...model.queues import Entry
 from ...model.queues.quorum import QuorumEntry
 from ...wire.amqp import encoded_once
@@ -305,7 +305,7 @@ def annotated(message: Message, added: dict[Any, Any]) -> Message:
             headers[str(name)] = to_field(value)
     properties = message.properties.with_headers(_fields(headers))
     properties.checked = True
-    made = copied(message)
+    made = copy_message(message)
     made.properties = KeptProperties.of(properties, kept.packed())
     encoded_once(made.properties)
     return made

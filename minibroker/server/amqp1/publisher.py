@@ -9,8 +9,8 @@ from abc import ABC, abstractmethod
 from typing import Any
 
 from ...errors import AccessRefused, AMQPError, NotFound
-from ...model.counts import count_size
 from ...model.queues import BaseQueue
+from ...model.statistics import count_size
 from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released, Transfer
 from ...wire.amqp1.sections import Sections, plain_body, read
 from ...wire.amqp1.values import Symbol
@@ -109,7 +109,7 @@ class PublisherLink(IncomingLink):
         self._queue_is_gone = False
         """Whether the target queue was deleted and the client has not been notified yet."""
         if queue is not None:
-            session.model.vhost.follow(queue, self)
+            session.model.vhost.add_deletion_listener(queue, self)
         self._known: dict[bytes, tuple[Place, Properties]] = {}
         """Decoded targets and properties, keyed by the bytes before the body, which
         often repeat.
@@ -144,7 +144,7 @@ class PublisherLink(IncomingLink):
         else:
             body = data[start:]
         (exchange, key), properties = known
-        count_size(session.model.vhost.broker.sizes, len(body))
+        count_size(session.model.vhost.broker.size_histogram, len(body))
         try:
             tag = session.model.publish(exchange, key, body, properties, mandatory=not settled)
         except NotFound as error:
@@ -172,7 +172,7 @@ class PublisherLink(IncomingLink):
             )
             raise Refusal(INVALID_FIELD, text)
         user, connection = message.properties.user_id, self.session.model.connection
-        if user not in {None, connection.user.encode()} and not connection.impersonates:
+        if user not in {None, connection.user.encode()} and not connection.may_impersonate:
             raise AccessRefused(
                 f"user_id property set to {user!r:.300} but authenticated user was "
                 f"'{connection.user}'"

@@ -376,7 +376,7 @@ class Session:
         vhost = self.model.vhost
         if queue is None or queue.deleted:
             return
-        if queue.keeps:
+        if queue.stores_messages:
             vhost.remove_queue(queue)
         else:
             del vhost.replies[queue.name]

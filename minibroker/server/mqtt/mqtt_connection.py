@@ -72,7 +72,7 @@ class MQTTConnection(ServerConnection):
                     self.keep(data[at:], 1 if place is None else place[1] - len(data))
                     return
                 kind = data[at] >> 4
-                if self.full or (kind == mqtt.PUBLISH and self.gate.holds):
+                if self.full or (kind == mqtt.PUBLISH and self.gate.should_wait):
                     self.hold(data[at:], not self.full)
                     return
                 if (self.state is GREETING) is not (kind == mqtt.CONNECT):
@@ -132,7 +132,7 @@ class MQTTConnection(ServerConnection):
                 raise MQTTError(
                     Reason.CLIENT_ID_NOT_VALID, "a persistent session requires a client identifier"
                 )
-            said.client_id = self.broker.model.unique()
+            said.client_id = self.broker.model.unique_name()
         client_id = said.client_id
         if len(QUEUES[0].format(client_id).encode()) > LONGEST_NAME:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")
@@ -322,7 +322,7 @@ class MQTTConnection(ServerConnection):
 
     def drain(self) -> None:
         """Encode the deliveries and events in the model's delivery queue as packets."""
-        if self.session is not None and self.model is not None and self.model.outbox:
+        if self.session is not None and self.model is not None and self.model.delivery_queue:
             try:
                 self.session.drain()
             except AMQPError as error:

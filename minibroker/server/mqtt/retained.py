@@ -32,8 +32,8 @@ PATIENT = ConsumerSettings(timeout=1 << 53)
 class _RetainingConnection(Connection):
     """The internal connection that holds retained messages. It completes deferred work at once."""
 
-    def finish(self, go_on: Callable[[], bool]) -> None:
-        while go_on():
+    def run_to_completion(self, step: Callable[[], bool]) -> None:
+        while step():
             pass
 
 
@@ -118,7 +118,7 @@ class RetainedMessages:
             self._channel = None
         if self._channel is None and QUEUE in self._vhost.queues:
             self._open()
-        outbox = () if self._channel is None else self._channel.connection.outbox
+        outbox = () if self._channel is None else self._channel.connection.delivery_queue
         while outbox:
             item = outbox.popleft()
             if isinstance(item, Entry):
@@ -145,7 +145,9 @@ def enqueue(channel: Channel, queue: str, properties: Properties, body: bytes) -
     """
     if channel.vhost.journal is not None:
         encoded_once(properties)
-    return channel.put(Message("", queue, properties, body), (channel.vhost.queues[queue],), False)
+    return channel.enqueue(
+        Message("", queue, properties, body), (channel.vhost.queues[queue],), False
+    )
 
 
 def expiry_of(message: Message, now: int) -> int | None:

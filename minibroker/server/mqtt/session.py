@@ -14,10 +14,10 @@ from typing import Any
 
 from ...events import Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.arguments import QueueDeclaration
-from ...model.channel import Channel, checked_message
-from ...model.counts import count_size
+from ...model.channel import Channel, validate_publish
 from ...model.message import Message
 from ...model.queues import Entry
+from ...model.statistics import count_size
 from ...wire import mqtt
 from ...wire.amqp import encoded_once
 from ...wire.fields import Table
@@ -250,7 +250,7 @@ class Session:
                 self._confirming = self._model.channel(2)
                 self._confirming.confirm_select()
             channel = self._confirming
-        count_size(self._vhost.broker.sizes, len(message.body))
+        count_size(self._vhost.broker.size_histogram, len(message.body))
         tag = channel.publish(EXCHANGE, key, message.body, values, self._is_5 and message.qos > 0)
         if message.retain:
             tag = self._retained.keep(channel, message.topic, message.body, values)
@@ -265,7 +265,7 @@ class Session:
         """
         channel, delay = self._channel, min(message.properties.get("will_delay", 0), self.expiry)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
-        published = checked_message(channel, EXCHANGE, key_of(message.topic), values, message.body)
+        published = validate_publish(channel, EXCHANGE, key_of(message.topic), values, message.body)
         if channel.journal is not None:
             encoded_once(published.properties)
         if delay:
@@ -277,7 +277,7 @@ class Session:
                 self._delay(retained, "", self._retained.queue(), kept, message.body, due)
             return
         queues = self._vhost.router.route(self._vhost.exchanges[EXCHANGE], published)
-        channel.put(published, queues, False)
+        channel.enqueue(published, queues, False)
         if message.retain:
             self._retained.keep(channel, message.topic, message.body, values)
 
@@ -315,7 +315,7 @@ class Session:
 
         Raises `AMQPError` if the broker ended the session.
         """
-        outbox = self._model.outbox
+        outbox = self._model.delivery_queue
         while outbox:
             item = outbox.popleft()
             if isinstance(item, Entry):
@@ -330,7 +330,7 @@ class Session:
             elif type(item) is ChannelClosed:
                 raise item.error
             elif type(item) is Cancelled:
-                raise self._model.ended_by()
+                raise self._model.close_reason()
 
     def _confirmed(self, event: Confirmed) -> None:
         awaited, last = self._awaited, event.tag

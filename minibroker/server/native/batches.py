@@ -66,7 +66,7 @@ class NativeChannel(ServerChannel):
         exchange = routing_key = properties = mandatory = None
         for index, item in enumerate(items):
             if item.__class__ is bytes and route is not None:
-                if gate.holds:
+                if gate.should_wait:
                     self._wait(payload, route, index)
                     return
                 try:
@@ -226,7 +226,7 @@ class RepeatedFrames:
         connection, publish, head = self._connection, channel.model.publish, self._head
         gate = connection.gate
         try:
-            while not gate.on:
+            while not gate.blocked:
                 if not (head and data.startswith(head, at)):
                     head = self._head = self._head_at(data, at)
                     if not head:

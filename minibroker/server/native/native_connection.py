@@ -92,7 +92,7 @@ class NativeConnection(MethodConnection):
             handle = HANDLERS.get(kind) if type(kind) is int else None
             if handle is None:
                 raise CommandInvalid(f"frame of unknown kind {short.repr(kind)}")
-            if self.gate.holds and kind in _CONTENT and self._publishes(number):
+            if self.gate.should_wait and kind in _CONTENT and self._publishes(number):
                 payloads.appendleft(payload)
                 self.hold(b"", at_gate=True)
                 return
@@ -121,7 +121,7 @@ class NativeConnection(MethodConnection):
         number, left = self.reader.part
         if left < LONG or self.state is not OPEN or self.discarding:
             return None
-        if self.held is not None or self.payloads or self.gate.holds:
+        if self.held is not None or self.payloads or self.gate.should_wait:
             return None
         channel: NativeChannel | None = self.channels.get(number)
         return None if channel is None else channel.place(left)

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 
 from ...errors import InternalError
-from ...model.gate import BEHIND
+from ...model.flow_control import LOG_BEHIND
 from ..journal.journal import BATCH, Journal
 from ..journal.log_clock import LogClock
 from ..journal.opening import OpenedLog
@@ -183,7 +183,7 @@ class Committer:
         first to check that the error still applies.
         """
         writer = self.writer
-        if writer.error is not None and not writer.gate.holds:
+        if writer.error is not None and not writer.gate.should_wait:
             # That commit may have started before the disk recovered.
             if not self.commit() and writer.busy:
                 self.changed.wait_for(lambda: not writer.busy, LOOK)
@@ -233,11 +233,11 @@ class Committer:
         Threads that publish continuously would otherwise starve this thread of the broker lock.
         """
         with self.lock:
-            self.writer.gate.shut(FORK, lambda: "the process is being forked")
+            self.writer.gate.block(FORK, lambda: "the process is being forked")
             try:
                 self.wait()
             finally:
-                self.writer.gate.open(FORK)
+                self.writer.gate.unblock(FORK)
 
     def _commit_up_to(self, target: int, failures: int) -> None:
         """Commit in this thread, after any running commit, until the commit count reaches `target`.
@@ -257,8 +257,8 @@ class Committer:
         """Block publishers because too much data awaits a commit. Called with the
         broker lock held.
         """
-        self.writer.gate.shut(
-            BEHIND, lambda: f"{self.journal.size} bytes are waiting to be written to disk"
+        self.writer.gate.block(
+            LOG_BEHIND, lambda: f"{self.journal.size} bytes are waiting to be written to disk"
         )
         if self.worker is not None:
             self.worker.hurry()

@@ -93,7 +93,7 @@ class Durability:
                 try:
                     due = model.timers.run_next(now)
                 except Exception as error:  # noqa: BLE001 -- logged, and the timer is retried
-                    model.failed("running an overdue timer at startup (will be retried)", error)
+                    model.on_error("running an overdue timer at startup (will be retried)", error)
                 self.committer.keep_up()
             on_failure.pop_all()
 
@@ -253,7 +253,7 @@ def _close_all() -> None:
         except (LogError, OSError):
             pass
         except Exception as error:  # noqa: BLE001 -- logged; the remaining logs must be closed
-            each.clock.model.failed("closing a data directory at exit", error)
+            each.clock.model.on_error("closing a data directory at exit", error)
 
 
 _finalizers: list[Any] = []

@@ -20,7 +20,7 @@ from ...common.signals import raised_by_signal_handler
 from ...common.time_slices import run_in_slices
 from ...model.channel import Channel
 from ...model.commits import Commit
-from ...model.gate import BEHIND, DISK
+from ...model.flow_control import DISK, LOG_BEHIND
 from ...model.queues import BaseQueue
 from ..journal.journal import Batch, Journal
 from ..segments.log import Log
@@ -81,7 +81,7 @@ class LogWriter:
         self.journal = journal
         self.log = journal.log
         self.model = journal.clock.model
-        self.gate = self.model.gate
+        self.gate = self.model.flow_control
         self.lock = lock
         self.policy = policy
         self.reserve = reserve
@@ -180,7 +180,7 @@ class LogWriter:
         batch: Batch | None = None
         try:
             while (found := self._take(sync, captured)) is None:
-                run_in_slices(self.lock, self.model.commits.go_on)
+                run_in_slices(self.lock, self.model.atomic_jobs.step)
             sync, batch = found
             if batch is not None:
                 self._append(batch)
@@ -213,7 +213,7 @@ class LogWriter:
             applied, because a batch must contain all of a transaction or none of it.
         """
         with self.lock:
-            if self.model.commits.begun:
+            if self.model.atomic_jobs.pending:
                 return None
             # Later sync requests apply to the next commit: this batch may lack their changes.
             sync, self.sync_asked = sync or self.sync_asked, False
@@ -225,7 +225,7 @@ class LogWriter:
                 self._dropped += self.journal.dropped_size
                 batch = self.journal.take()
                 self.progress.taken += 1
-            self.gate.open(BEHIND)
+            self.gate.unblock(LOG_BEHIND)
             if captured is not None:
                 if batch is not None:
                     self.journal.encode(batch)  # The callback needs the messages' positions.
@@ -296,7 +296,7 @@ class LogWriter:
             return False
         if self.sync_asked or policy.always:
             return True
-        return (policy.interval is not None or self.gate.on) and self.sync_due == 0
+        return (policy.interval is not None or self.gate.blocked) and self.sync_due == 0
 
     @property
     def sync_due(self) -> float | None:
@@ -304,7 +304,7 @@ class LogWriter:
         neither does.
         """
         alarm = self.model.alarm
-        if alarm is not None and alarm.on and self.log.unsynced:
+        if alarm is not None and alarm.active and self.log.unsynced:
             return 0  # Messages can only be paged out once they are on disk.
         if self.policy.interval is None or not self.log.unsynced:
             return None
@@ -346,16 +346,16 @@ class LogWriter:
         broker lock.
         """
         if self.reserve.held:
-            self.gate.open(DISK)
+            self.gate.unblock(DISK)
         else:
-            self.gate.shut(DISK, lambda: f"the disk is full: {self.reserve.error}")
+            self.gate.block(DISK, lambda: f"the disk is full: {self.reserve.error}")
 
     def _failed(self, error: OSError, batch: Batch | None) -> None:
         self.error = error
         self.progress.failures += 1
         if batch is not None:
             _answer(batch.confirms, ok=False)
-        self.gate.shut(DISK, self.what_failed, lasting=self.ended or error.errno in LASTING)
+        self.gate.block(DISK, self.what_failed, permanent=self.ended or error.errno in LASTING)
 
     def give_up(self, error: BaseException) -> None:
         """Stop committing permanently, after an error that was not caused by the disk.
@@ -410,7 +410,7 @@ def _changes(log: Log, batch: Batch) -> Iterator[tuple[Segment, int, int]]:
     if batch.entries:
         yield log.find(batch.position), batch.entries, batch.weight
     for page in batch.dropped_pages:
-        yield log.find(page.positions[0]), -len(page), -page.weight
+        yield log.find(page.positions[0]), -len(page), -page.stored_size
     segment: Segment | None = None
     start = end = entries = weight = 0
     for message in batch.dropped:
@@ -421,7 +421,7 @@ def _changes(log: Log, batch: Batch) -> Iterator[tuple[Segment, int, int]]:
             segment = log.find(message.position)
             start, end, entries, weight = segment.base, segment.end, 0, 0
         entries += 1
-        weight += message.share
+        weight += message.stored_size
     if segment is not None:
         yield segment, -entries, -weight
 
@@ -431,5 +431,5 @@ def _answer(confirms: dict[Channel | Commit, int], ok: bool) -> None:
     answered only once.
     """
     for each, tag in confirms.items():
-        each.answer(tag, ok)
+        each.on_written(tag, ok)
     confirms.clear()

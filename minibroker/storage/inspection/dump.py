@@ -124,5 +124,5 @@ def _page(page: Page) -> Fields:
     return {
         "seqs": [seqs.start, seqs.stop - 1] if isinstance(seqs, range) else list(seqs),
         "positions": page.positions.tolist(),
-        "weight": page.weight,
+        "weight": page.stored_size,
     }

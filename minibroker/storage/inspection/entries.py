@@ -87,7 +87,7 @@ def _checked(
         what = None if kind == kinds.MESSAGE else "the record is not a message"
         if what is None:
             message, seq, time = decode(payload, entry.position, number)
-            entry = entry._replace(share=message.share, size=len(message.body), time=time)
+            entry = entry._replace(share=message.stored_size, size=len(message.body), time=time)
             if seq != entry.seq and not entry.is_row and not (renumbers and seq < entry.seq):
                 what = f"the message has sequence number {seq}, expected {entry.seq}"
     except NONSENSE as error:

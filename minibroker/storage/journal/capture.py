@@ -18,7 +18,7 @@ from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, Exchange
 from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
-from ...model.queues.paged import Page, Piece, first_number
+from ...model.queues.paged import Page, PageOrEntry, first_seq
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
 from . import facts, kinds
@@ -54,10 +54,12 @@ def capture(model: BrokerModel) -> Iterator[Fact]:
 
 def _vhost(vhost: VHost) -> Iterator[Fact]:
     exchanges = vhost.exchanges.values()
-    queues = {each: _queue(each) for each in vhost.queues.values() if each.place is not None}
+    queues = {each: _queue(each) for each in vhost.queues.values() if each.store is not None}
     bindings = [each for exchange in exchanges if exchange.name for each in exchange.bindings]
-    bound = (facts.bound(kinds.BOUND, vhost.name, each) for each in bindings if each.lasting)
-    return chain(list(_declared(vhost)), _queues(queues, list(vhost.handed_out())), bound)
+    bound = (
+        facts.bound(kinds.BOUND, vhost.name, each) for each in bindings if each.survives_restart
+    )
+    return chain(list(_declared(vhost)), _queues(queues, list(vhost.unacked_entries())), bound)
 
 
 def _declared(vhost: VHost) -> Iterator[Fact]:
@@ -73,14 +75,14 @@ def _declared(vhost: VHost) -> Iterator[Fact]:
 
 
 def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
-    place = exchange.place
+    place = exchange.store
     if not isinstance(exchange, DelayedExchange) or not isinstance(place, HeldPlace):
         yield facts.exchange_added(vhost.name, exchange, 0)
         return
     yield facts.exchange_added(vhost.name, exchange, place.number)
     yield facts.place(place.number, exchange.arrivals)
     held = sorted(
-        (arrival, message.position, message.share)
+        (arrival, message.position, message.stored_size)
         for _, arrival, message in exchange.all_held()
         if message.position
     )
@@ -114,7 +116,7 @@ def _queue(queue: BaseQueue) -> Records:
 
 
 def _stream(
-    stream: Stream, last: int, first: int, size: int, pieces: Sequence[tuple[int, Piece]]
+    stream: Stream, last: int, first: int, size: int, pieces: Sequence[tuple[int, PageOrEntry]]
 ) -> Iterator[Fact]:
     yield facts.queue_added(stream, number_of(stream))
     yield facts.place(number_of(stream), last, first=first, size=size)
@@ -125,7 +127,7 @@ def _entries(
     queue: Queue,
     last_seq: int,
     expiring: bool,
-    ready: Sequence[tuple[int, bool, Piece]],
+    ready: Sequence[tuple[int, bool, PageOrEntry]],
     retries: list[list[object]],
     unacked: list[Entry],
 ) -> Iterator[Fact]:
@@ -135,9 +137,9 @@ def _entries(
     differs from the one in its message record.
     """
     rows: list[list[object]] = []
-    pieces: list[tuple[int, Piece]] = []
+    pieces: list[tuple[int, PageOrEntry]] = []
     delivered = [entry.seq for entry in unacked]
-    for entry in sorted(unacked, key=first_number):
+    for entry in sorted(unacked, key=first_seq):
         if isinstance(entry, QuorumEntry):  # Its counts do not show whether it was requeued unseen.
             rows.append([0, *row(entry, None, False)])
         else:
@@ -158,7 +160,7 @@ def _entries(
         yield facts.delivered(number, sorted(delivered))
 
 
-def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[Fact]:
+def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, PageOrEntry]]) -> Iterator[Fact]:
     """Yield records for a queue's pages, then for its in-memory entries in sequence order."""
     number = number_of(queue)
     pages: dict[int, list[Page]] = {}
@@ -168,9 +170,9 @@ def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[F
             if not piece.spilled:
                 pages.setdefault(priority, []).append(piece)
             continue
-        message = queue.original(piece)
+        message = queue.original_message(piece)
         if message.position and not message.spilled:
-            entry = piece.seq, message.position, message.share
+            entry = piece.seq, message.position, message.stored_size
             held.setdefault(priority, []).append(entry)
     for priority, several in pages.items():
         for start in range(0, len(several), PAGES):
@@ -189,30 +191,32 @@ def needed(model: BrokerModel, journal: Journal, base: int, end: int) -> Iterato
     them.
     """
     messages = list(journal.dropped)
-    pieces: list[Piece] = list(journal.dropped_pages)
+    pieces: list[PageOrEntry] = list(journal.dropped_pages)
     for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
                 messages += [message for _, _, message in exchange.all_held()]
-        pieces += vhost.handed_out()
+        pieces += vhost.unacked_entries()
         for queue in vhost.queues.values():
-            if queue.place is not None:
+            if queue.store is not None:
                 pieces += _all_pieces(queue)
     return _positions(messages, pieces, base, end)
 
 
-def _positions(messages: list[Message], pieces: list[Piece], base: int, end: int) -> Iterator[int]:
+def _positions(
+    messages: list[Message], pieces: list[PageOrEntry], base: int, end: int
+) -> Iterator[int]:
     found = {message.position for message in messages}
     for piece in pieces:
         if isinstance(piece, Page):
             positions = piece.positions
             found.update(positions[bisect_left(positions, base) : bisect_left(positions, end)])
         else:
-            found.add(piece.queue.original(piece).position)
+            found.add(piece.queue.original_message(piece).position)
     yield from sorted(position for position in found if position and base <= position < end)
 
 
-def _all_pieces(queue: BaseQueue) -> Iterator[Piece]:
+def _all_pieces(queue: BaseQueue) -> Iterator[PageOrEntry]:
     if isinstance(queue, Stream):
         yield from queue.offsets.pieces()
     elif isinstance(queue, Queue):

@@ -114,7 +114,7 @@ def pages(number: int, priority: int, several: Sequence[Page]) -> Fact:
         (
             page.seqs[0],
             len(page),
-            page.weight,
+            page.stored_size,
             None if isinstance(page.seqs, range) else to_bytes(array("Q", page.seqs)),
             to_bytes(page.positions),
         )
@@ -160,7 +160,7 @@ def queue_added(queue: BaseQueue, place: int) -> Fact:
         declaration.auto_delete,
         declaration.server_named,
         queue.kind,
-        queue.declared.max_priority is not None or queue.kind == "quorum",
+        queue.declared_settings.max_priority is not None or queue.kind == "quorum",
         encode_table(declaration.arguments),
     )
 
@@ -180,7 +180,7 @@ def bound(kind: int, vhost: str, binding: Binding) -> Fact:
 
 def user_added(user: User) -> Fact:
     """Build the record that adds or updates a user, with its tags and connection limit."""
-    return fact(kinds.USER_ADDED, user.name, sorted(user.tags), user.connections)
+    return fact(kinds.USER_ADDED, user.name, sorted(user.tags), user.max_connections)
 
 
 def permissions_set(

@@ -15,7 +15,7 @@ from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel
 from ...model.commits import Commit
 from ...model.exchanges import Binding, DelayedExchange, Exchange
-from ...model.message import Message, copied
+from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Entry
 from ...model.queues.paged import Page
 from ..segments import record
@@ -143,7 +143,7 @@ class Journal:
         elif is_last and type(last) is not SharedMessage:
             items[-1] = SharedMessage(message, [last, entry])
         else:
-            message = entry.message = copied(message)
+            message = entry.message = copy_message(message)
             message.position = PENDING
             items.append(entry)
 
@@ -188,7 +188,7 @@ class Journal:
         if isinstance(exchange, DelayedExchange):
             place = self.next_place
             self.next_place += 1
-            exchange.place = HeldPlace(self, place)
+            exchange.store = HeldPlace(self, place)
         self.append(facts.exchange_added(vhost, exchange, place))
 
     def exchange_removed(self, vhost: str, exchange: Exchange) -> None:
@@ -211,7 +211,7 @@ class Journal:
 
     def queue_removed(self, queue: BaseQueue) -> None:
         """Record that a queue was deleted, along with its entries and bindings."""
-        place = queue.place
+        place = queue.store
         assert isinstance(place, QueuePlace)
         place.forget()  # The deletion record supersedes the entries' pending changes.
         self.append(facts.fact(kinds.QUEUE_REMOVED, place.number))
@@ -303,5 +303,5 @@ class Journal:
 
 def number_of(queue: BaseQueue) -> int:
     """Return the ID of a durable queue's store."""
-    assert isinstance(queue.place, QueuePlace)
-    return queue.place.number
+    assert isinstance(queue.store, QueuePlace)
+    return queue.store.number

@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange
-from ...model.queues.entry import MarkedEntry
+from ...model.queues.entry import ExtendedEntry
 from . import facts, kinds
 from .facts import Fact
 from .opening import OpenedLog
@@ -215,7 +215,7 @@ class LogClock:
         """
         self.model = model
         clock = model.now
-        self._wall = clock if model.wall is None else model.wall
+        self._wall = clock if model.wall_clock is None else model.wall_clock
         log, said = storage.log, self._wall()
         begin = log.segments[0].base if log.segments else log.end
         self.times = LogTime.of(storage.state.times, said, log.end)
@@ -252,7 +252,7 @@ class LogClock:
 
     def _watch(self) -> None:
         """Schedule another check of the wall clock while unresolved readings remain."""
-        if self.model.wall is not None and self.times.doubts:
+        if self.model.wall_clock is not None and self.times.doubts:
             self._timer.set(self.model.now() + LOOK)
 
     def _look(self, now: int) -> None:
@@ -273,9 +273,9 @@ def is_timed(model: BrokerModel) -> bool:
             if isinstance(exchange, DelayedExchange) and exchange.held:
                 return True
         for queue in vhost.queues.values():
-            if queue.place is not None and queue.timed:
+            if queue.store is not None and queue.has_timed_entries:
                 return True
-        if any(entry.expires is not None for entry in vhost.handed_out()):
+        if any(entry.expires is not None for entry in vhost.unacked_entries()):
             return True
     return False
 
@@ -288,11 +288,11 @@ def _bring_forward(model: BrokerModel, step: Step) -> None:
     for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
-                exchange.bring_forward(step.position, step.earlier)
-        for entry in vhost.handed_out():
+                exchange.shift_times_earlier(step.position, step.earlier)
+        for entry in vhost.unacked_entries():
             # Safe to change while unacked: the consumer cannot see the expiry time.
-            if isinstance(entry, MarkedEntry):
-                entry.bring_forward(step.position, step.earlier)
+            if isinstance(entry, ExtendedEntry):
+                entry.shift_times_earlier(step.position, step.earlier)
         for queue in list(vhost.queues.values()):
-            if queue.place is not None:
-                queue.bring_forward(step.position, step.earlier)
+            if queue.store is not None:
+                queue.shift_times_earlier(step.position, step.earlier)

@@ -19,7 +19,7 @@ import lz4.block
 import msgpack
 
 from ...errors import SyntaxInvalid
-from ...model.message import Death, MarkedMessage, Message, spilled
+from ...model.message import Death, ExtendedMessage, Message, spilled_copy
 from ...model.queues.quorum import QuorumEntry
 from ...wire.amqp import decode_properties, encode_properties, encoded_once
 from ...wire.amqp1.sections import KeptProperties
@@ -162,12 +162,12 @@ class Encoder:
                     exchange, key = message.exchange, message.routing_key
                     header = message.properties.encoded  # May have been encoded just now.
                     fixed = len(prefix) + PLACE.size
-                place = pack_place(item.queue.place.number, item.seq, item.expires or 0)
+                place = pack_place(item.queue.store.number, item.seq, item.expires or 0)
                 length = fixed + len(body)
                 head = pack_header(length, crc32(body, crc32(place, crc)), MESSAGE)
                 parts += (head, prefix, place, body)
                 size, count = header_size + length, 1
-            message.share = share = size // count
+            message.stored_size = share = size // count
             entries += count
             weight += share * count
             position += size
@@ -195,7 +195,7 @@ class Encoder:
         size.
         """
         places = [
-            PLACE.pack(each.queue.place.number, each.seq, each.expires or 0) for each in entries
+            PLACE.pack(each.queue.store.number, each.seq, each.expires or 0) for each in entries
         ]
         body, flags, marks = message.body, 0, b""
         if self._threshold is not None and len(body) >= self._threshold:
@@ -204,7 +204,7 @@ class Encoder:
                 body, flags = smaller, COMPRESSED
         if message.spilled:
             flags |= SPILLED
-        if isinstance(message, MarkedMessage):
+        if isinstance(message, ExtendedMessage):
             flags |= MARKED
             marks = _pack_marks(message)
             marks = MARKS.pack(len(marks)) + marks
@@ -228,12 +228,12 @@ def _prefix(message: Message, flags: int, places: int) -> bytes:
     return b"".join((FIXED.pack(*numbers), exchange, key, header))
 
 
-def _pack_marks(message: MarkedMessage) -> bytes:
+def _pack_marks(message: ExtendedMessage) -> bytes:
     deaths = [
         (d.queue, d.reason, d.exchange, d.routing_keys, d.time, d.original_expiration, d.count)
         for d in message.deaths
     ]
-    return packed((message.ttl, message.copies, deaths))
+    return packed((message.ttl, message.extra_keys, deaths))
 
 
 _beginnings: dict[bytes, tuple[str, str, Properties]] = {}
@@ -316,16 +316,16 @@ def decode(
         body = lz4.block.decompress(body)
     message = Message(*begins, body) if marks is None else _marked(begins, body, marks)
     if flags & SPILLED:
-        message = spilled(message)
+        message = spilled_copy(message)
     message.position = position
-    message.share = (record.HEADER_SIZE + len(payload)) // places
+    message.stored_size = (record.HEADER_SIZE + len(payload)) // places
     return PlacedMessage(message, seq, time)
 
 
-def _marked(begins: tuple[str, str, Properties], body: bytes, marks: bytes) -> MarkedMessage:
+def _marked(begins: tuple[str, str, Properties], body: bytes, marks: bytes) -> ExtendedMessage:
     ttl, copies, rows = msgpack.unpackb(marks)
     deaths = [
         Death(queue, reason, exchange, tuple(keys), time, expiration, count)
         for queue, reason, exchange, keys, time, expiration, count in rows
     ]
-    return MarkedMessage(*begins, body, ttl, tuple(copies), tuple(deaths))
+    return ExtendedMessage(*begins, body, ttl, tuple(copies), tuple(deaths))

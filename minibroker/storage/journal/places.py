@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar, cast
 
 from ...common.descriptors import explain_error
 from ...errors import InternalError, LogCorrupt
-from ...model.message import Message, copied, spilled
+from ...model.message import Message, copy_message, spilled_copy
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
-from ...model.queues.paged import HELD, Page
+from ...model.queues.paged import IN_MEMORY_ENTRIES, Page
 from ...model.queues.quorum import QuorumEntry
 from ...wire.properties import PERSISTENT
 from . import facts, kinds
@@ -77,7 +77,7 @@ class Place:
                 return
             # Copy the message, or queues that do not persist it would see its position and assume
             # that they did.
-            message = entry.message = copied(message)
+            message = entry.message = copy_message(message)
         if not self.touched:
             self._touch()
         journal = self.journal
@@ -134,7 +134,7 @@ class QueuePlace(Place, Generic[QueueT]):
     @property
     def timed(self) -> bool:
         """Whether any entry has an expiry time, a due time or an age."""
-        return self.queue.timed
+        return self.queue.has_timed_entries
 
     # -- Entry events
 
@@ -176,7 +176,7 @@ class QueuePlace(Place, Generic[QueueT]):
         """Schedule spilling if the queue is long, and count the transient messages toward the batch
         size.
         """
-        if self.queue.message_count <= HELD:
+        if self.queue.message_count <= IN_MEMORY_ENTRIES:
             return
         if not self.touched:
             self._touch()
@@ -200,12 +200,12 @@ class QueuePlace(Place, Generic[QueueT]):
         journal, alarm = self.journal, self.journal.alarm
         for entry in found:
             if alarm is not None:
-                alarm.left(entry)
+                alarm.on_remove(entry)
             # A copy, because other queues may share the message.
-            entry.message = spilled(entry.message)
+            entry.message = spilled_copy(entry.message)
             entry.message.position = PENDING
             if alarm is not None:
-                alarm.entered(entry)
+                alarm.on_enqueue(entry)
             journal.items.append(entry)
             journal.room -= len(entry.message.body) + RECORD
         if found and not self.touched:
@@ -224,11 +224,11 @@ class QueuePlace(Place, Generic[QueueT]):
         alarm = self.journal.alarm
         if alarm is not None:
             for entry in entries:
-                alarm.left(entry)
+                alarm.on_remove(entry)
 
     def load(self, page: Page) -> list[Entry]:
         """Load a page's entries from the log. Raises `InternalError` if the log cannot be read."""
-        revive, number = self.queue.revive, self.number
+        revive, number = self.queue.restore_entry, self.number
         entries: list[Entry] = []
         when = self.journal.clock.when
         try:
@@ -246,7 +246,7 @@ class QueuePlace(Place, Generic[QueueT]):
         alarm = self.journal.alarm
         if alarm is not None:
             for entry in entries:
-                alarm.entered(entry)
+                alarm.on_enqueue(entry)
 
     def discarded(self, page: Page) -> None:
         """Record that all entries of a page are settled, without loading them."""
@@ -277,7 +277,7 @@ class QuorumPlace(QueuePlace[QuorumQueue]):
 
     def left(self, entry: Entry) -> None:
         """Record that an entry has left the queue, because it was settled or dropped."""
-        self.settle(entry.seq, self.queue.original(entry))
+        self.settle(entry.seq, self.queue.original_message(entry))
 
     def returned(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
         """Record that `entry` was requeued as the entry `new`."""
@@ -367,5 +367,5 @@ def row(entry: Entry, due: int | None, to_the_tail: bool) -> list[object]:
     """
     assert isinstance(entry, QuorumEntry)
     message = entry.published
-    place = entry.seq, message.position, message.share
+    place = entry.seq, message.position, message.stored_size
     return [*place, entry.deliveries, entry.acquired, due, to_the_tail]

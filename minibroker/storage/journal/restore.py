@@ -14,14 +14,14 @@ from typing import Any
 
 from ...errors import LogCorrupt
 from ...model.access import Permissions, TopicPermissions
-from ...model.arguments import QueueDeclaration, restored_queue
+from ...model.arguments import QueueDeclaration, settings_from_declaration
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, ExchangeDeclaration
 from ...model.message import Message
 from ...model.policy import Policy
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
-from ...model.queues.entry import MarkedEntry
-from ...model.queues.paged import PAGE, PAGE_BYTES, Page, Piece, first_number
+from ...model.queues.entry import ExtendedEntry
+from ...model.queues.paged import PAGE_BYTES, PAGE_ENTRIES, Page, PageOrEntry, first_seq
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
 from ...wire.amqp import decode_table
@@ -48,7 +48,7 @@ class RemainingLevel:
         """
         for page in self.pages:
             log.find(page.positions[-1])
-            log.account(page.positions[0], len(page), page.weight)
+            log.account(page.positions[0], len(page), page.stored_size)
         for _, position, share in self.out:
             log.account(position, 1, share)
 
@@ -108,13 +108,13 @@ def remaining(
         found.out = [row for row in rows if row[0] in out]
         level = Level()
         level.fill([row for row in rows if row[0] not in out] if out else rows)
-    stops = sorted({bisect_left(level.seqs, seq) for seq in [*map(first_number, whole), *breaks]})
+    stops = sorted({bisect_left(level.seqs, seq) for seq in [*map(first_seq, whole), *breaks]})
     found.pages = whole
     start = 0
     for stop in (*stops, len(level.seqs)):
         found.pages += _cut(level, start, stop, log)
         start = stop
-    found.pages.sort(key=first_number)
+    found.pages.sort(key=first_seq)
     return found
 
 
@@ -144,7 +144,7 @@ def _rows(page: Page, gone: set[int], log: Log) -> Iterator[tuple[int, int, int]
 def _cut(level: Level, start: int, stop: int, log: Log) -> Iterator[Page]:
     """Yield pages for a level's single entries, from index `start` up to `stop`."""
     while start < stop:
-        end = min(start + PAGE, stop)
+        end = min(start + PAGE_ENTRIES, stop)
         last_segment = log.find(level.positions[start]).end
         if level.positions[end - 1] >= last_segment:
             end = bisect_left(level.positions, last_segment, start, end)
@@ -232,7 +232,7 @@ def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Jo
     declaration = ExchangeDeclaration(name, kind, True, auto_delete, internal, table)
     exchange = vhost.add_exchange(declaration)
     if number and isinstance(exchange, DelayedExchange):
-        exchange.place = HeldPlace(journal, number)
+        exchange.store = HeldPlace(journal, number)
         place = state.places[number]
         held: list[tuple[int, int, Message]] = []
         for level in place.levels.values():
@@ -254,7 +254,7 @@ def _install_queue(vhost: VHost, declared: QueueState, place: QueuePlace[Any]) -
         vhost=vhost.name,
         server_named=declared.server_named,
     )
-    settings = restored_queue(declaration, vhost.profile)
+    settings = settings_from_declaration(declaration, vhost.profile)
     queue = vhost.install_queue(declaration, settings, None, place)
     assert isinstance(queue, Queue | Stream)
     return queue
@@ -278,7 +278,7 @@ class _QueueFiller:
     queue: Queue
     state: PlaceState
     place: QueuePlace[Any]
-    levels: dict[int, list[Piece]] = field(default_factory=dict)
+    levels: dict[int, list[PageOrEntry]] = field(default_factory=dict)
     came_back: list[Entry] = field(default_factory=list)
     lost: list[Entry] = field(default_factory=list)
 
@@ -304,7 +304,7 @@ class _QueueFiller:
         for seq, row in state.rows.items():
             self._put_row(seq, row)
         for pieces in self.levels.values() if tail else ():
-            pieces.sort(key=first_number)
+            pieces.sort(key=first_seq)
         self.queue.restore(self.levels, self.came_back, state.last_seq, state.expiring)
         return self.lost
 
@@ -321,10 +321,10 @@ class _QueueFiller:
         message, expires = self._load(position)
         entry: Entry
         if isinstance(self.queue, QuorumQueue):
-            entry = self.queue.revive(message, seq, expires)
+            entry = self.queue.restore_entry(message, seq, expires)
             self.lost.append(entry)
         else:
-            entry = MarkedEntry(self.queue, message, seq, expires, redelivered=True)
+            entry = ExtendedEntry(self.queue, message, seq, expires, redelivered=True)
             self.came_back.append(entry)
         self.place.unparked([entry])
 
@@ -334,13 +334,13 @@ class _QueueFiller:
         assert isinstance(queue, QuorumQueue)
         self.place.journal.log.account(row.position, 1, row.share)
         message, expires = self._load(row.position)
-        entry = queue.revive(message, seq, expires, row.deliveries, row.acquired)
+        entry = queue.restore_entry(message, seq, expires, row.deliveries, row.acquired)
         assert isinstance(entry, QuorumEntry)
         self.place.unparked([entry])
         if seq in self.state.delivered:
             self.lost.append(entry)
         elif row.due is not None:
-            queue.hold(entry, row.due)
+            queue.delay_retry(entry, row.due)
         elif row.to_the_tail:
             level = queue.ready.level_of(message.properties.priority)
             self.levels.setdefault(level, []).append(entry)

@@ -27,12 +27,12 @@ AT_ONCE = 0.0
 
 def _queues(target: Target, request: Request) -> object:
     vhost = target.vhost(request.vhost)
-    with vhost.guard:
+    with vhost.lock:
         return {"queues": [views.of_queue(queue) for queue in vhost.queues.values()]}
 
 
 def _queue(target: Target, request: Request) -> object:
-    with target.broker.model.guard:
+    with target.broker.model.lock:
         queue = target.queue(request.vhost, request.name)
         consumers = [views.of_consumer(each) for each in queue.consumers.all]
         return {**views.of_queue(queue), "consumer_details": consumers}
@@ -40,7 +40,7 @@ def _queue(target: Target, request: Request) -> object:
 
 def _messages(target: Target, request: Request) -> object:
     limit = request.count("limit", DEFAULT_LIMIT)
-    with target.broker.model.guard:
+    with target.broker.model.lock:
         where, name = target.at(request.vhost), target.queue(request.vhost, request.name).name
         ready, unacked = where.messages(name), where.unacked(name)
         return {
@@ -52,25 +52,25 @@ def _messages(target: Target, request: Request) -> object:
 
 
 def _purge(target: Target, request: Request) -> object:
-    with target.broker.model.guard:
+    with target.broker.model.lock:
         return {"purged": target.queue(request.vhost, request.name).purge()}
 
 
 def _exchanges(target: Target, request: Request) -> object:
     vhost = target.vhost(request.vhost)
-    with vhost.guard:
+    with vhost.lock:
         return {"exchanges": [views.of_exchange(each) for each in vhost.exchanges.values()]}
 
 
 def _bindings(target: Target, request: Request) -> object:
     vhost = target.vhost(request.vhost)
-    with vhost.guard:
+    with vhost.lock:
         return {"bindings": views.of_bindings(vhost)}
 
 
 def _connections(target: Target, request: Request) -> object:
     names = [request.vhost] if request.has("vhost") else list(target.broker.vhosts)
-    with target.broker.model.guard:
+    with target.broker.model.lock:
         found = [each for name in names for each in target.vhost(name).connections]
         found.sort(key=number_of)
         listed = [{"number": number_of(each), **views.of_connection(each)} for each in found]
@@ -78,7 +78,7 @@ def _connections(target: Target, request: Request) -> object:
 
 
 def _close_connection(target: Target, request: Request) -> object:
-    with target.broker.model.guard:
+    with target.broker.model.lock:
         gone = target.connection(request.name)
     target.broker.close_connection(gone.address, "closed by the test")
     return {"closed": gone.name}
@@ -97,7 +97,7 @@ def _publish(target: Target, request: Request) -> object:
         encode_properties(properties)  # an in-process broker would only warn
         with target.broker.connect(request.vhost, user) as connection:
             channel = connection.channel()
-            with vhost.guard:
+            with vhost.lock:
                 channel.publish(exchange, key, body, properties, mandatory, AT_ONCE)
                 trails = reversed(target.broker.recorder.trails.values())
                 return views.of_published(next(each.published for each in trails if each.published))

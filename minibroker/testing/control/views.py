@@ -137,7 +137,7 @@ def of_connection(connection: Connection) -> dict[str, object]:
             {
                 "number": channel.number,
                 "unacked": len(channel.unacked),
-                "confirms": channel.confirms,
+                "confirms": channel.confirm_mode,
                 "consumers": [of_consumer(each) for each in channel.consumers.values()],
             }
             for channel in connection.channels

@@ -12,11 +12,11 @@ from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.message import Message
 from ...model.naming import (
-    exchange_name,
-    name_of_channel,
-    name_of_connection,
-    name_of_consumer,
-    queue_names,
+    describe_channel,
+    describe_connection,
+    describe_consumer,
+    describe_exchange,
+    describe_queues,
 )
 from ...model.queues import Entry
 from ..watching import RecordingWatcher
@@ -115,26 +115,26 @@ class Case:
         error, self.error = self.error, None
         if error is None:
             return
-        cast("RecordingWatcher", self.connection.vhost.watcher).recorder.errors.by_test.add(error)
+        cast("RecordingWatcher", self.connection.vhost.observer).recorder.errors.by_test.add(error)
         if self.kind != "delivery":
             raise error
         if self.channel is not None and isinstance(error, ChannelException):
             if not self.channel.closed:
-                self.channel.end(error)
+                self.channel.close_with_error(error)
         else:
             self.connection.close(error)
 
     def __str__(self) -> str:
-        connection = name_of_connection(self.connection)
-        by = connection if self.channel is None else name_of_channel(self.channel)
-        queues = queue_names(self.queues)
+        connection = describe_connection(self.connection)
+        by = connection if self.channel is None else describe_channel(self.channel)
+        queues = describe_queues(self.queues)
         if self.kind == "publish":
-            route = f"{exchange_name(self.exchange)} with routing key {self.routing_key!r}"
+            route = f"{describe_exchange(self.exchange)} with routing key {self.routing_key!r}"
             return f"publish to {route} by {by}"
         if self.kind == "delivery" and self.entry is not None and self.entry.consumer is not None:
-            return f"delivery from {queues} to {name_of_consumer(self.entry.consumer)}"
+            return f"delivery from {queues} to {describe_consumer(self.entry.consumer)}"
         if self.kind == "connect":
             return f"opening of {connection}"
         if self.kind == "declare":
-            return f"declaration of {queues or exchange_name(self.exchange)} by {by}"
+            return f"declaration of {queues or describe_exchange(self.exchange)} by {by}"
         return f"{self.kind} on {queues} by {by}"

@@ -7,8 +7,8 @@ from collections.abc import Container
 from ...clock import Duration, parse_duration
 from ...events import Confirmed
 from ...model.broker_model import BrokerModel
-from ...model.gate import DISK, MEMORY
-from ...model.naming import name_of_channel
+from ...model.flow_control import DISK, MEMORY
+from ...model.naming import describe_channel
 from ...model.timers import Timer
 from ...model.vhost import VHost
 from ..texts import shown_time
@@ -53,7 +53,7 @@ class LateConfirms:
 
 
 def _shown(event: Confirmed, timer: Timer) -> str:
-    name = f"the confirm of publish {event.tag} on {name_of_channel(event.channel)}"
+    name = f"the confirm of publish {event.tag} on {describe_channel(event.channel)}"
     if timer.when is None:
         return f"{name} is held until faults.release()"
     return f"{name} is delayed until {shown_time(timer.when)}"
@@ -82,11 +82,13 @@ class Block:
         if milliseconds is not None:
             self._end.set(self._model.now() + milliseconds)
         self.on = True
-        self._model.gate.shut(self.reason, lambda: "publishers are blocked by an injected fault")
+        self._model.flow_control.block(
+            self.reason, lambda: "publishers are blocked by an injected fault"
+        )
 
     def end(self) -> None:
         """Clear the simulated alarm, if it is active."""
         self._end.clear()
         if self.on:
             self.on = False
-            self._model.gate.open(self.reason)
+            self._model.flow_control.unblock(self.reason)

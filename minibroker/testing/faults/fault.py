@@ -60,7 +60,7 @@ def _on_confirm(text: str, early: Callable[[Case], None]) -> Action:
     return Action(
         text,
         early,
-        applies=lambda case: case.channel is not None and case.channel.confirms,
+        applies=lambda case: case.channel is not None and case.channel.confirm_mode,
         needs="publisher confirms to be enabled on the channel",
     )
 

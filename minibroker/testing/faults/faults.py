@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from ...clock import Duration
 from ...common.advice import caller_location
 from ...model.connection import Connection
-from ...model.guard import Guard
+from ...model.locks import BrokerLock
 from ...model.message import Message
-from ...model.naming import name_of_connection
+from ...model.naming import describe_connection
 from ...model.queues import BaseQueue
 from ...model.users import Users
 from ..matching import ANYTHING, matches
@@ -78,7 +78,7 @@ class Faults:
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self.guard = broker.model.guard
+        self.guard = broker.model.lock
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """The faults that can still fire, by kind of event."""
         self.clients = ClientSockets()
@@ -95,7 +95,7 @@ class Faults:
         self._refusals: list[Refusal] = []
         self._block = Block(broker.model)
 
-    def _by_now(self) -> Guard:
+    def _by_now(self) -> BrokerLock:
         """Read pending client data, then return the broker's lock.
 
         A publish or ack has no reply, so it may still be in a socket after the client's call has
@@ -484,13 +484,13 @@ class ChosenConnections:
         there = list(self._faults.broker.model.connections())
         found = [each for each in there if is_of(self._wanted, each)]
         if not found:
-            names = ", ".join(sorted(map(name_of_connection, there))) or "none"
+            names = ", ".join(sorted(map(describe_connection, there))) or "none"
             raise LookupError(
                 f"no open connection matches {self._wanted!r}; open connections: {names}"
             )
         what = text.partition("(")[0]
         for each in found:
-            self._faults.note(what, f"{text} of {name_of_connection(each)}", each.vhost.name)
+            self._faults.note(what, f"{text} of {describe_connection(each)}", each.vhost.name)
         return found
 
 

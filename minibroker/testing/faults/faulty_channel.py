@@ -15,7 +15,7 @@ from ...model import credit
 from ...model.channel import Channel, DeclareOk, GetOk
 from ...model.connection import Connection, Event
 from ...model.exchanges import DelayedExchange
-from ...model.message import Message, copied
+from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.settlement import Settlement
 from ...model.transaction import Destinations, Transaction
@@ -40,7 +40,7 @@ def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> l
     following = queue.ready.take() if len(made) == 1 else None
     if following is not None:
         following.seq, made[0].seq = made[0].seq, following.seq
-        queue.ready.put_back(following)
+        queue.ready.requeue(following)
     return made
 
 
@@ -54,8 +54,8 @@ class FaultyChannel(Channel):
     __slots__ = ("again", "fates", "faults", "recorder", "unconfirmed", "watcher")
 
     def __init__(self, connection: Connection, number: int) -> None:
-        self.faults = cast("FaultyOutbox", connection.outbox).faults
-        self.watcher = cast("RecordingWatcher", connection.vhost.watcher)
+        self.faults = cast("FaultyOutbox", connection.delivery_queue).faults
+        self.watcher = cast("RecordingWatcher", connection.vhost.observer)
         self.recorder = self.watcher.recorder
         self.fates: dict[int, Case] = {}
         """The publishes whose confirm a fault changes, by publish tag."""
@@ -65,23 +65,25 @@ class FaultyChannel(Channel):
         """The tags of deliveries that are to be redelivered after their ack."""
         super().__init__(connection, number)
 
-    def choose_path(self) -> None:
+    def update_fast_path(self) -> None:
         """Disable the fast publish path, which would bypass `put`."""
-        super().choose_path()
-        self.plain = False
+        super().update_fast_path()
+        self.fast_path = False
 
     # -- publishing
 
-    def put(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
+    def enqueue(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
         """Record a validated and routed message, apply faults and enqueue it."""
-        if self.confirms and self.journal is not None:
+        if self.confirm_mode and self.journal is not None:
             self.unconfirmed.add(self.published + 1)
         case = self._published(message, queues, mandatory)
         if case is None:
-            return super().put(message, queues, mandatory)
-        if self.confirms and case.fate is not None:
+            return super().enqueue(message, queues, mandatory)
+        if self.confirm_mode and case.fate is not None:
             self.fates[self.published + 1] = case
-        tag = super().put(message, () if case.dropped else queues, mandatory and not case.dropped)
+        tag = super().enqueue(
+            message, () if case.dropped else queues, mandatory and not case.dropped
+        )
         self._finish(case, message, queues)
         return tag
 
@@ -130,7 +132,7 @@ class FaultyChannel(Channel):
 
     def _copy_of(self, message: Message) -> Message:
         """Return a copy of a message that shares the original's trail."""
-        again = copied(message)
+        again = copy_message(message)
         self.recorder.name(self.recorder.trail(message, self.vhost.name), again)
         return again
 
@@ -163,7 +165,7 @@ class FaultyChannel(Channel):
 
     def get(self, queue: str, no_ack: bool = False) -> GetOk | None:
         """Fetch the next message from a queue, and apply `get` faults."""
-        with self.guard:
+        with self.lock:
             self.watcher.getter = self
             try:
                 got = super().get(queue, no_ack)
@@ -179,13 +181,13 @@ class FaultyChannel(Channel):
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Ack one or several deliveries, and apply `ack` faults."""
-        with self.guard:
+        with self.lock:
             last = max(self.unacked, default=0) if multiple and not tag else tag
             self._ack_unless_lost(self.unacked.get(last), lambda: self._ack(tag, multiple))
 
     def accept(self, tags: Iterable[int]) -> None:
         """Accept deliveries for an AMQP 1.0 client, and apply `ack` faults."""
-        with self.guard:
+        with self.lock:
             there = [tag for tag in tags if tag in self.unacked]
             again = self.again.intersection(there)
 
@@ -207,9 +209,9 @@ class FaultyChannel(Channel):
         case.finish()
 
     def _ack(self, tag: int, multiple: bool) -> None:
-        again = self.again.intersection(self._meant(tag, multiple)) if self.again else ()
+        again = self.again.intersection(self._resolve_tags(tag, multiple)) if self.again else ()
         if again:
-            settled = [each for each in self._meant(tag, multiple) if each not in again]
+            settled = [each for each in self._resolve_tags(tag, multiple) if each not in again]
             self._come_again(again)
             for each in again:
                 self.nack(each)
@@ -260,7 +262,7 @@ class FaultyChannel(Channel):
 
     def declare_exchange(self, name: str, type: str = "direct", **fields: Any) -> None:  # noqa: A002 -- AMQP's field name
         """Declare an exchange, checking for required plugins, and apply `declare` faults."""
-        with self.guard:
+        with self.lock:
             if not fields.get("passive"):
                 self.faults.broker.check_stock(type, fields.get("arguments") or {})
             super().declare_exchange(name, type, **fields)
@@ -268,14 +270,14 @@ class FaultyChannel(Channel):
 
     def declare_queue(self, name: str = "", **fields: Any) -> DeclareOk:
         """Declare a queue, and apply `declare` faults."""
-        with self.guard:
+        with self.lock:
             done = super().declare_queue(name, **fields)
             self.faults.hit(Case("declare", self.connection, self, queues=(done.queue,))).finish()
             return done
 
     def delete_exchange(self, name: str, if_unused: bool = False) -> None:
         """Delete an exchange, and record the loss of any delayed messages that it holds."""
-        with self.guard:
+        with self.lock:
             exchange = self.exchanges.get(name)
             held = exchange.all_held() if isinstance(exchange, DelayedExchange) else []
             super().delete_exchange(name, if_unused)
@@ -293,7 +295,7 @@ class FaultyOutbox(deque["Entry | Event"]):
     def __init__(self, faults: Faults, connection: Connection) -> None:
         super().__init__()
         self.faults = faults
-        self._watcher = cast("RecordingWatcher", connection.vhost.watcher)
+        self._watcher = cast("RecordingWatcher", connection.vhost.observer)
         self._recorder = self._watcher.recorder
         self._hit: dict[Entry, Case] = {}
         """The faults to finish for deliveries that have not been popped yet."""

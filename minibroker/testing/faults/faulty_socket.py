@@ -13,7 +13,7 @@ from weakref import WeakSet
 
 from ...errors import ConnectionForced
 from ...model.connection import Connection
-from ...model.naming import name_of_connection
+from ...model.naming import describe_connection
 from ...server.listener import Server, _Socket
 from ..watching.client_errors import ErrorLog
 from .case import TEXT
@@ -214,7 +214,7 @@ class FaultySocket(_Socket):
 
 def socket_of(connection: Connection) -> FaultySocket | None:
     """Return a connection's socket, or `None` for an in-process connection."""
-    outlet = None if connection.served is None else connection.served.outlet
+    outlet = None if connection.server_connection is None else connection.server_connection.outlet
     return outlet if isinstance(outlet, FaultySocket) else None
 
 
@@ -242,7 +242,7 @@ class ClientSockets:
         """Make a connection's socket half-open. Raises ValueError for an in-process connection."""
         socket = socket_of(connection)
         if socket is None:
-            name = name_of_connection(connection)
+            name = describe_connection(connection)
             raise ValueError(f"{name} is an in-process connection: half_open() requires a socket")
         socket.wire.die()
         self._half_open.add(socket)

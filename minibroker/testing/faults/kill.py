@@ -53,7 +53,7 @@ def die(broker: TestBroker, keep: bool) -> None:
 
     With a data directory, non-durable state remains until `kill` or `restart` finishes the job.
     """
-    with broker.model.guard:
+    with broker.model.lock:
         if broker.killed:
             return
         logged = broker.model.journal is not None
@@ -84,7 +84,7 @@ def restart(broker: TestBroker) -> None:
     except OSError:
         die(broker, keep=True)
         raise
-    with broker.model.guard:
+    with broker.model.lock:
         broker.faults.note("restart", "restarted the broker")
 
 
@@ -100,7 +100,7 @@ def _reopen(broker: TestBroker) -> None:
     assert broker.data is not None
     broker._durability.close()
     model = broker.model
-    with model.guard, set_back(broker, broker.recorder, KILLED):
+    with model.lock, set_back(broker, broker.recorder, KILLED):
         model.journal = None
         for vhost in list(broker.vhosts.values()):
             model.remove_vhost(vhost, ConnectionForced(KILLED))  # even if it is protected

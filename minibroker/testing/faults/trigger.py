@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from ...common.advice import closest_match
 from ...model.connection import Connection
-from ...model.naming import name_of_connection
+from ...model.naming import describe_connection
 from ...model.vhost import VHost
 from ..matching import ANYTHING, matches
 from .case import KINDS, Case, Kind
@@ -60,7 +60,7 @@ class Filters:
         if not matches(self.vhost, vhost):
             missed.append(("vhost", (vhost,)))
         if not is_of(self.connection, connection):
-            missed.append(("connection", (name_of_connection(connection),)))
+            missed.append(("connection", (describe_connection(connection),)))
         return tuple(missed)
 
     def given(self) -> list[tuple[str, object]]:

@@ -7,16 +7,16 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
-from ...model.channel import GENERATED
+from ...model.channel import SERVER_NAMED_PREFIX
 from ...model.direct_reply import is_reply_address
 from ...model.explaining import Explanation, explain
 from ...model.explaining.hints import suggestion
 from ...model.naming import (
-    exchange_name,
-    name_of_channel,
-    name_of_connection,
-    name_of_consumer,
-    queue_names,
+    describe_channel,
+    describe_connection,
+    describe_consumer,
+    describe_exchange,
+    describe_queues,
 )
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
@@ -122,13 +122,15 @@ def unroutable_publish(usage: Usage) -> Findings:
             why = _why(explain(usage.vhost, exchange, key, properties=lost[-1].message.properties))
             text = (
                 f"{counted(lost, 'message')} {_was(len(lost))} published to "
-                f"{exchange_name(exchange)} with routing key {key!r} by {lost[-1].by}, but no "
+                f"{describe_exchange(exchange)} with routing key {key!r} by {lost[-1].by}, but no "
                 f"queue received {'it' if len(lost) == 1 else 'them'}: {why}"
             )
             yield exchange or key, text
         if len(by_key) > MOST:
             more = sum(map(len, list(by_key.values())[MOST:]))
-            text = f"{counted(more, 'more message')} to {exchange_name(exchange)} reached no queue"
+            text = (
+                f"{counted(more, 'more message')} to {describe_exchange(exchange)} reached no queue"
+            )
             yield exchange, f"{text}, with {counted(len(by_key) - MOST, 'other routing key')}"
 
 
@@ -210,7 +212,7 @@ def _why(told: Explanation) -> str:
     hops = [*told.hops, *(later for hop in told.hops for later in hop.later)]
     several = len(told.hops) > 1
     notes = [
-        f"{exchange_name(hop.exchange)}: {note}" if several else note
+        f"{describe_exchange(hop.exchange)}: {note}" if several else note
         for hop in hops
         for note in hop.notes
     ]
@@ -221,7 +223,7 @@ def _why(told: Explanation) -> str:
 
 def _durable_queues(usage: Usage, published: PublishedMessage) -> list[BaseQueue]:
     queues = (usage.vhost.queues.get(name) for name in published.queues)
-    return [queue for queue in queues if queue is not None and queue.lasting]
+    return [queue for queue in queues if queue is not None and queue.survives_restart]
 
 
 def _was(number: int) -> str:
@@ -310,12 +312,12 @@ def dead_letter_unroutable(usage: Usage) -> Findings:
         if cycle:
             text = (
                 f"{letters} {_was(number)} dropped to end a dead-letter cycle: {they} would "
-                f"have returned to {queue_names(cycle)}, and no consumer rejected {them} on "
+                f"have returned to {describe_queues(cycle)}, and no consumer rejected {them} on "
                 "the way"
             )
         else:
             text = (
-                f"{letters} {_was(number)} lost: {they} went to {exchange_name(exchange)} "
+                f"{letters} {_was(number)} lost: {they} went to {describe_exchange(exchange)} "
                 f"with routing key {key!r}, but no queue received {them}"
             )
         yield queue, text
@@ -353,8 +355,8 @@ SINCE = ", and the client has not opened a new channel or reconnected since"
 @rule("close the connection, for example by using it as a context manager")
 def leaked_connection(usage: Usage) -> Findings:
     """A connection is still open at the end of the test."""
-    for connection in sorted(usage.vhost.connections, key=name_of_connection):
-        name = name_of_connection(connection)
+    for connection in sorted(usage.vhost.connections, key=describe_connection):
+        name = describe_connection(connection)
         there = counted(connection.channels, "channel")
         consumers = sum(len(channel.consumers) for channel in connection.channels)
         yield name, f"{name} is still open, with {there} and {counted(consumers, 'consumer')}"
@@ -403,12 +405,12 @@ def _error(error: SentError) -> str:
 @rule("ack or reject every delivery, even when the consumer fails")
 def leaked_unacked(usage: Usage) -> Findings:
     """A delivery was neither acked nor rejected."""
-    for connection in sorted(usage.vhost.connections, key=name_of_connection):
+    for connection in sorted(usage.vhost.connections, key=describe_connection):
         for channel in connection.channels:
             held = Counter(entry.queue.name for entry in channel.unacked.values())
             for queue, number in held.items():
                 text = f"{counted(number, 'delivery', 'deliveries')} from queue {queue!r} on"
-                yield queue, f"{text} {name_of_channel(channel)} {_was(number)} never acked"
+                yield queue, f"{text} {describe_channel(channel)} {_was(number)} never acked"
 
 
 @rule("make the queue `exclusive`, or set `x-expires`")
@@ -425,7 +427,7 @@ def leaked_queue(usage: Usage) -> Findings:
                 "deleted; set x-expires to have it deleted"
             )
             yield queue.name, text
-        elif queue.name.startswith(GENERATED):
+        elif queue.name.startswith(SERVER_NAMED_PREFIX):
             text = (
                 f"server-named queue {queue.name!r} was left behind; make it exclusive or "
                 "auto-delete, or set x-expires"
@@ -440,7 +442,7 @@ def prefetch_without_ack(usage: Usage) -> Findings:
         for consumer in queue.consumers.all:
             if consumer.no_ack and consumer.prefetch:
                 text = (
-                    f"{name_of_consumer(consumer)} has a prefetch of {consumer.prefetch}, "
+                    f"{describe_consumer(consumer)} has a prefetch of {consumer.prefetch}, "
                     f"which has no effect with auto-ack: queue {queue.name!r} delivers to it "
                     "without a limit"
                 )

@@ -18,7 +18,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.transport.base import Listener, TransportChannel
 
-from ...model.access import Kind
+from ...model.access import ResourceKind
 from ...model.message import Message
 from ...wire.amqp import spec
 from ..waiting.deadline import Deadline
@@ -96,7 +96,7 @@ class ControlConnection:
                 found[name] = self.state(name)
         return found
 
-    def has(self, kind: Kind, name: str) -> bool:
+    def has(self, kind: ResourceKind, name: str) -> bool:
         """Return whether a queue or exchange with this name exists."""
         try:
             with suppress(ResourceLocked):
@@ -145,7 +145,7 @@ class ControlConnection:
             channel.nack(tags[-1], multiple=True, requeue=True)
             self.state(queue)  # a round trip, so the nack has been processed
 
-    def delete(self, kind: Kind, name: str) -> None:
+    def delete(self, kind: ResourceKind, name: str) -> None:
         """Delete a queue or exchange if it exists.
 
         An exclusive queue whose connection was dropped disappears on its own, and this method waits

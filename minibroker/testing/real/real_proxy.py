@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from urllib.parse import quote
 
 from ...errors import AMQPError
-from ...model.access import Kind
+from ...model.access import ResourceKind
 from ...model.users import GUEST
 from ...recording import ProxySettings, RecordingProxy
 from ...recording.connection import Stream, Unreadable
@@ -49,7 +49,7 @@ class RealProxy(RecordingProxy):
         self.traffic = Traffic(server.vhost)
         self.preexisting: dict[str, None] = {}
         """Descriptions of the queues and exchanges that existed before the test declared them."""
-        self._made: set[tuple[Kind, str]] = set()
+        self._made: set[tuple[ResourceKind, str]] = set()
         self._clients: dict[int, asyncio.Task[None]] = {}
         """The task that serves each open connection, by connection number."""
         self._asking = asyncio.Lock()
@@ -102,7 +102,7 @@ class RealProxy(RecordingProxy):
         finally:
             del self._clients[number]
 
-    async def _declaring(self, vhost: str, kind: Kind, name: str) -> None:
+    async def _declaring(self, vhost: str, kind: ResourceKind, name: str) -> None:
         """Record whether a declaration creates its object. Raises `OSError` without a broker."""
         if vhost != self._real.vhost or not name or (kind, name) in self._made:
             return
@@ -154,7 +154,7 @@ class ClientReader(asyncio.StreamReader):
         self,
         reader: asyncio.StreamReader,
         login: tuple[str, str],
-        declaring: Callable[[str, Kind, str], Awaitable[None]],
+        declaring: Callable[[str, ResourceKind, str], Awaitable[None]],
     ) -> None:
         super().__init__()
         self._reader = reader

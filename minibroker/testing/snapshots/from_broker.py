@@ -15,10 +15,10 @@ from ...model.connection import Connection
 from ...model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
 from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
-from ...model.queues.paged import Page, Piece
+from ...model.queues.paged import Page, PageOrEntry
 from ...model.queues.quorum import QuorumEntry
-from ...model.queues.ready import TwoLevels
-from ...model.settlement import Settlement, groups
+from ...model.queues.ready import TwoPriorityLevels
+from ...model.settlement import Settlement, group_by_consumer
 from ...model.timers import Timer
 from ...model.vhost import VHost
 from ..watching.messages import ready_entries
@@ -48,7 +48,7 @@ def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: me
         InternalError: The broker's data directory cannot be read.
     """
     model = broker.model
-    with model.guard:
+    with model.lock:
         builder = _SnapshotBuilder(model.now(), kept)
         vhosts = [builder.vhost(vhost) for vhost in model.vhosts.values()]
         return Snapshot(
@@ -116,8 +116,8 @@ class _SnapshotBuilder:
         return image
 
     def _queue(self, queue: BaseQueue) -> QueueImage:
-        image = QueueImage(queue.declaration, queue.declared, queue.settings, queue.seq)
-        self._note(queue.expiry, image, "unused")
+        image = QueueImage(queue.declaration, queue.declared_settings, queue.settings, queue.seq)
+        self._note(queue.expiry_timer, image, "unused")
         if isinstance(queue, Stream):
             image.next_offset = queue.offsets.next
             image.levels[0] = self._rows(ready_entries(queue))
@@ -126,12 +126,12 @@ class _SnapshotBuilder:
         return image
 
     def _fill(self, image: QueueImage, queue: Queue) -> None:
-        self._note(queue.deadline, image, "head")
+        self._note(queue.head_timer, image, "head")
         image.expiring = queue.expiring
         for priority, came_back, piece in queue.ready.pieces():
             rows = image.came_back if came_back else image.levels.setdefault(priority, [])
             rows += self._rows(_entries(queue, piece))
-        if isinstance(queue.ready, TwoLevels):
+        if isinstance(queue.ready, TwoPriorityLevels):
             image.turn = queue.ready.turn
         if isinstance(queue, QuorumQueue):
             for entry, timer in queue.delayed.items():
@@ -143,7 +143,7 @@ class _SnapshotBuilder:
     def _row(self, entry: Entry) -> Row:
         time = None if entry.expires is None else entry.expires - self.now
         acquired = entry.acquired if isinstance(entry, QuorumEntry) else 0
-        message = self.kept(entry.queue.original(entry))
+        message = self.kept(entry.queue.original_message(entry))
         return Row(message, entry.seq, time, entry.redelivered, entry.deliveries, acquired)
 
     def _note(self, timer: Timer | None, where: QueueImage | ExchangeImage, what: Due) -> None:
@@ -151,12 +151,12 @@ class _SnapshotBuilder:
             self.due[timer] = Deadline(where, timer.when - self.now, what)
 
 
-def _entries(queue: BaseQueue, piece: Piece) -> list[Entry]:
+def _entries(queue: BaseQueue, piece: PageOrEntry) -> list[Entry]:
     """Return the entries in a piece of a queue. A page is read from disk but stays paged out."""
     if not isinstance(piece, Page):
         return [piece]
-    assert queue.place is not None
-    return queue.place.load(piece)
+    assert queue.store is not None
+    return queue.store.load(piece)
 
 
 def _ending(vhost: VHost) -> set[Destination]:
@@ -196,8 +196,8 @@ def _coming_back(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
     """
     for connection in _in_order(vhost):
         for channel in connection.channels:
-            entries = sorted(channel.handed_out(), key=attrgetter("tag"))
-            for group in groups(Settlement(entries, "lost", requeue=True)):
+            entries = sorted(channel.unacked_entries(), key=attrgetter("tag"))
+            for group in group_by_consumer(Settlement(entries, "lost", requeue=True)):
                 yield group[0].queue, group
             for consumer in channel.consumers.values():
                 yield consumer.queue, []
@@ -212,7 +212,7 @@ def _first_held(connection: Connection) -> list[tuple[str, int]]:
     """Return the lowest sequence number that a connection has unacked, for each queue."""
     first: dict[str, int] = {}
     for channel in connection.channels:
-        for entry in channel.handed_out():
+        for entry in channel.unacked_entries():
             name = entry.queue.name
             first[name] = min(entry.seq, first.get(name, entry.seq))
     return sorted(first.items())

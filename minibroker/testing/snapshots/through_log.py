@@ -9,7 +9,7 @@ from __future__ import annotations
 from ...broker.broker import Broker
 from ...clock import ManualClock
 from ...model.exchanges import DelayedExchange
-from ...model.message import Message, copied
+from ...model.message import Message, copy_message
 from ...model.queues import QuorumQueue
 from ...model.vhost import VHost
 from ..watching.messages import ready_entries
@@ -34,7 +34,7 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
         return Broker(clock=clock, profile=snapshot.profile, data=data, segment_size=SEGMENT)
 
     def for_the_log(message: Message) -> Message:
-        copy = copied(message)  # storage writes its position into the message
+        copy = copy_message(message)  # storage writes its position into the message
         originals[copy] = message
         return copy
 
@@ -43,29 +43,29 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
     with opened(None) as broker:
         apply(broker, snapshot)
         at_rest = take(broker, for_the_log)
-    with opened(files) as broker, broker.model.guard:
+    with opened(files) as broker, broker.model.lock:
         broker.delete_vhost("/")  # without a journal record, closing would write no checkpoint
         fill(broker.model, at_rest, {})
         for vhost in broker.vhosts.values():
             _write_messages(vhost, originals)
     by_position = {copy.position: message for copy, message in originals.items()}
     with opened(files) as broker:
-        return take(broker, lambda each: by_position.get(each.position) or copied(each))
+        return take(broker, lambda each: by_position.get(each.position) or copy_message(each))
 
 
 def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
     """Pass every message to storage. All other state goes into the checkpoint written on close."""
     for exchange in vhost.exchanges.values():
-        if isinstance(exchange, DelayedExchange) and exchange.place is not None:
+        if isinstance(exchange, DelayedExchange) and exchange.store is not None:
             for due, arrival, message in sorted(exchange.all_held(), key=lambda held: held[1]):
-                exchange.place.held(message, arrival, due)
+                exchange.store.held(message, arrival, due)
     for queue in vhost.queues.values():
-        if queue.place is None:
+        if queue.store is None:
             continue
         retries = queue.delayed if isinstance(queue, QuorumQueue) else ()
         for entry in sorted([*ready_entries(queue), *retries], key=lambda each: each.seq):
             message = entry.message
-            queue.place.entered(entry)
+            queue.store.entered(entry)
             originals[entry.message] = originals[message]  # storage may have made a copy
 
 

@@ -11,11 +11,11 @@ from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import Binding, DelayedExchange, Destination, Exchange
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
-from ...model.queues.entry import MarkedEntry
+from ...model.queues.entry import ExtendedEntry
 from ...model.queues.offsets import StreamEntry
-from ...model.queues.paged import Piece
+from ...model.queues.paged import PageOrEntry
 from ...model.queues.quorum import QuorumEntry
-from ...model.queues.ready import TwoLevels
+from ...model.queues.ready import TwoPriorityLevels
 from ...model.timers import Timer
 from ...model.vhost import PREDECLARED, VHost
 from .images import Deadline, ExchangeImage, HeldMessages, QueueImage, Row, Snapshot, VHostImage
@@ -33,7 +33,7 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
             be kept consistent with the snapshot. Nothing is changed.
         ConnectionForced: The broker is closed.
     """
-    with broker.model.guard:
+    with broker.model.lock:
         if broker.closed:
             raise ConnectionForced("the broker is closed")
         _check_fit(broker, snapshot)
@@ -109,7 +109,7 @@ class _BrokerBuilder:
             self._add_queue(vhost, queue)
         for each, source in exchanges.items():
             if each.bindings:
-                vhost.bind_later(source, self._bindings(source, each))
+                vhost.bind_lazily(source, self._bindings(source, each))
         # Set the policies last, because the saved settings already include them.
         vhost.policies = image.policies.copy()
 
@@ -128,15 +128,15 @@ class _BrokerBuilder:
 
     def _add_queue(self, vhost: VHost, image: QueueImage) -> None:
         journal, declaration = self.model.journal, image.declaration
-        place = journal.new_place(declaration) if journal and declaration.lasting else None
+        place = journal.new_place(declaration) if journal and declaration.survives_restart else None
         queue = vhost.install_queue(declaration, image.settings, None, place)
         if isinstance(queue, Stream):
             self._fill_stream(queue, image)
         elif image.levels or image.came_back:
             assert isinstance(queue, Queue)
             self._fill(queue, image)
-        queue.declared = image.declared
-        queue.seq = queue.before = image.seq
+        queue.declared_settings = image.declared
+        queue.seq = queue.initial_seq = image.seq
         queue.discarded = -queue.message_count
         self.made[image] = queue
 
@@ -144,13 +144,13 @@ class _BrokerBuilder:
 
     def _fill(self, queue: Queue, image: QueueImage) -> None:
         levels = {
-            priority: cast("list[Piece]", self._entries(queue, rows))
+            priority: cast("list[PageOrEntry]", self._entries(queue, rows))
             for priority, rows in image.levels.items()
         }
         came_back = self._entries(queue, image.came_back)
         queue.refill(levels, came_back, image.seq)
         queue.expiring = image.expiring
-        if isinstance(queue.ready, TwoLevels):
+        if isinstance(queue.ready, TwoPriorityLevels):
             queue.ready.turn = image.turn
 
     def _entries(self, queue: Queue, rows: list[Row]) -> list[Entry]:
@@ -158,7 +158,9 @@ class _BrokerBuilder:
         entries: list[Entry]
         if type(queue) is Queue:  # `isinstance` on an ABC costs as much as creating an entry
             entries = [
-                MarkedEntry(queue, message, seq, None if time is None else time + now, redelivered)
+                ExtendedEntry(
+                    queue, message, seq, None if time is None else time + now, redelivered
+                )
                 for message, seq, time, redelivered, _, _ in rows
             ]
         else:
@@ -183,7 +185,7 @@ class _BrokerBuilder:
         alarm = self.model.alarm
         if alarm is not None:
             for entry in entries:
-                alarm.entered(entry)
+                alarm.on_enqueue(entry)
 
     # -- deadlines and lost connections
 
@@ -197,10 +199,10 @@ class _BrokerBuilder:
             case QuorumQueue() as quorum, Row() as row:
                 entry = _quorum_entry(quorum, row, self.now)
                 self._count([entry])
-                quorum.hold(entry, when)
+                quorum.delay_retry(entry, when)
             case Queue() as queue, "head":
-                queue.look_at(when)
-            case BaseQueue(expiry=Timer() as timer), "unused":
+                queue.set_head_timer(when)
+            case BaseQueue(expiry_timer=Timer() as timer), "unused":
                 timer.clear()  # so that it runs after earlier timers with the same due time
                 timer.set(when)
 
@@ -217,18 +219,18 @@ class _BrokerBuilder:
             if rows:
                 queue.requeue(self._entries(queue, rows), "lost")
             else:
-                queue.pump()
+                queue.dispatch()
 
 
 def _quorum_entry(queue: QuorumQueue, row: Row, now: int) -> QuorumEntry:
     message, seq, time, _, deliveries, acquired = row
     expires = None if time is None else time + now
-    return queue.revive(message, seq, expires, deliveries, acquired)
+    return queue.restore_entry(message, seq, expires, deliveries, acquired)
 
 
 def close_all(model: BrokerModel, gone: ConnectionForced) -> None:
     """Close all connections and process the effects immediately, such as MQTT will messages."""
     for connection in model.stop_deliveries(model.connections()):
         connection.close(gone)
-        if connection.served is not None:
-            connection.served.notice()
+        if connection.server_connection is not None:
+            connection.server_connection.notice()

@@ -28,7 +28,7 @@ def keep_beating(server: Server, every: float = EVERY) -> None:
     Connections that are still in the handshake are skipped, because aiormq accepts only the
     expected reply there. Call in the server's event loop.
     """
-    with server.broker.model.guard:
+    with server.broker.model.lock:
         for each in server.connections:
             if each.protocol.heartbeats._half and each.protocol.model is not None:
                 each.protocol._beat()

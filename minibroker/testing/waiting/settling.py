@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from ...clock import ManualClock
 from ...model.channel import Channel
 from ...model.connection import Connection
-from ...model.naming import name_of_channel, name_of_connection, name_of_consumer
+from ...model.naming import describe_channel, describe_connection, describe_consumer
 from ...model.queues import Entry
 from ...model.vhost import VHost
 from ..texts import LATEST, requeued_text, samples, section, shown_time
@@ -171,7 +171,7 @@ class Settler:
         with self._changed:
             clients = [each for vhost in vhosts for each in vhost.connections]
             channels = (channel for each in clients for channel in each.channels)
-            held = (entry for channel in channels for entry in channel.handed_out())
+            held = (entry for channel in channels for entry in channel.unacked_entries())
             return not all(map(self._is_parked, held)) or any(map(any, map(_not_taken, clients)))
 
     def _is_settled(self, vhosts: list[VHost], consumed: Collection[str]) -> bool:
@@ -220,7 +220,7 @@ class Settler:
 
         Call with the broker's lock held.
         """
-        held = (entry for vhost in vhosts for entry in vhost.handed_out())
+        held = (entry for vhost in vhosts for entry in vhost.unacked_entries())
         headers = [entry.message.headers for entry in held if not self._is_parked(entry)]
         times = sorted(str(each["eta"]) for each in headers if each.get("eta") and "task" in each)
         if not times:
@@ -278,28 +278,28 @@ def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -
             yield from _held_by(channel, parked)
             if channel.transaction is not None and channel.transaction.published:
                 count = len(channel.transaction.published)
-                yield f"{name_of_channel(channel)} has not committed {count} publishes"
+                yield f"{describe_channel(channel)} has not committed {count} publishes"
         if waiting := list(_not_taken(connection)):
-            name = name_of_connection(connection)
+            name = describe_connection(connection)
             bodies = samples([item.message.body for item in waiting])
             yield f"{len(waiting)} auto-ack deliveries for {name} have not been read yet{bodies}"
 
 
 def _not_taken(connection: Connection) -> Iterator[Entry]:
     """Yield the auto-ack deliveries that are still in a connection's delivery queue."""
-    for item in list(connection.outbox):  # a copy: the client pops items without the lock
+    for item in list(connection.delivery_queue):  # a copy: the client pops items without the lock
         if isinstance(item, Entry) and item.consumer is not None and item.consumer.no_ack:
             yield item
 
 
 def _held_by(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]:
     groups: dict[tuple[object, object], list[Entry]] = {}
-    for entry in channel.handed_out():
+    for entry in channel.unacked_entries():
         if not parked(entry):
             groups.setdefault((entry.consumer, entry.queue), []).append(entry)
     for entries in groups.values():
         consumer, queue = entries[0].consumer, entries[0].queue
-        who = name_of_channel(channel) if consumer is None else name_of_consumer(consumer)
+        who = describe_channel(channel) if consumer is None else describe_consumer(consumer)
         held = samples([each.message.body for each in entries])
         behind = f", {queue.message_count} more are ready" if queue.message_count else ""
         yield f"{who} holds {len(entries)} unacked from queue {queue.name!r}{held}{behind}"

@@ -18,7 +18,7 @@ from ... import errors
 from ...errors import AMQPError
 from ...model.channel import Channel
 from ...model.connection import Connection
-from ...model.naming import name_of_channel
+from ...model.naming import describe_channel
 from ..texts import shown_time
 
 MOST = 1000
@@ -70,7 +70,7 @@ class SentError:
     def unhandled(self) -> bool:
         """Whether the client has neither opened a new channel nor reconnected since the error."""
         connection = self.connection
-        if connection is None or connection.opened > self.opened:
+        if connection is None or connection.channels_opened > self.opened:
             return False
         client = _client_of(connection)
         return all(_client_of(each) != client for each in self.later)
@@ -116,7 +116,7 @@ class ErrorLog:
 
     def on_channel(self, channel: Channel, error: AMQPError, awaited: bool) -> SentError:
         """Record an error that closes a channel (or would, on a network connection)."""
-        to = name_of_channel(channel)
+        to = describe_channel(channel)
         sent = self._add(channel.connection, to, error.reply_code, error.reply_text, awaited)
         sent.by_test = error in self.by_test
         return sent
@@ -130,7 +130,7 @@ class ErrorLog:
     def cancelled(self, channel: Channel, tag: str) -> None:
         """Record that a consumer was cancelled because of the consumer timeout."""
         text = f"basic.cancel: consumer {tag!r} did not ack in time"
-        self._add(channel.connection, name_of_channel(channel), 0, text, awaited=False)
+        self._add(channel.connection, describe_channel(channel), 0, text, awaited=False)
 
     def lost(self, connection: Connection, why: str, by_test: bool) -> None:
         """Record that the server dropped a connection without being able to notify the client."""
@@ -150,7 +150,7 @@ class ErrorLog:
     ) -> SentError:
         made = SentError(self._now(), "", code, text, to, awaited, connection=connection)
         if connection is not None:
-            made.vhost, made.opened = connection.vhost.name, connection.opened
+            made.vhost, made.opened = connection.vhost.name, connection.channels_opened
         self._sent.append(made)
         return made
 
@@ -175,8 +175,8 @@ def _telling(method: Callable[..., Any], awaited: bool) -> Callable[..., Any]:
             # otherwise the client receives nothing
             if not closed and not channel.connection.closed:
                 waits = awaited or channel.connection.is_local
-                waits = waits or (method.__name__ == "publish" and channel.confirms)
-                with channel.guard:
+                waits = waits or (method.__name__ == "publish" and channel.confirm_mode)
+                with channel.lock:
                     channel.recorder.errors.raised(channel, error, waits)
             raise
 

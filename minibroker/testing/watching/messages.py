@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ...model.message import Message
-from ...model.naming import exchange_name
+from ...model.naming import describe_exchange
 from ...model.queues import BaseQueue, Entry, Queue
-from ...model.queues.ready import TwoLevels
+from ...model.queues.ready import TwoPriorityLevels
 from ...model.queues.stream import Stream
 from ...wire.properties import Properties
 from ..texts import requeued_text, shown
@@ -187,29 +187,33 @@ class DeadMessage(MessageView):
     def _fate(self) -> str:
         letter, wanted = self.letter, self.wanted
         if letter is None:
-            missing = "dead-letter exchange" if wanted is None else exchange_name(wanted)
+            missing = "dead-letter exchange" if wanted is None else describe_exchange(wanted)
             return f"dropped because there is no {missing}"
         refused = "".join(f"; {why}" for why in self.refusals.values())
         if self.to:
             return f"dead-lettered to {', '.join(map(repr, self.to))}{refused}"
-        by = f"{exchange_name(letter.exchange)} with routing key {letter.routing_key!r}"
+        by = f"{describe_exchange(letter.exchange)} with routing key {letter.routing_key!r}"
         return f"dead-lettered to {by}, but reached no queue{refused}"
 
 
 def ready_entries(queue: BaseQueue) -> list[Entry]:
     """Return a queue's ready entries in delivery order, or all entries of a stream."""
     if isinstance(queue, Queue):
-        return _in_turns(queue.ready) if isinstance(queue.ready, TwoLevels) else list(queue.ready)
+        return (
+            _in_turns(queue.ready)
+            if isinstance(queue.ready, TwoPriorityLevels)
+            else list(queue.ready)
+        )
     if isinstance(queue, Stream):
         offsets = queue.offsets
         return [offsets.at(offset) for offset in range(offsets.first, offsets.next)]
     return []
 
 
-def _in_turns(ready: TwoLevels) -> list[Entry]:
+def _in_turns(ready: TwoPriorityLevels) -> list[Entry]:
     """Return a quorum queue's entries: requeued ones first, then both priorities interleaved."""
-    entries, back = list(ready), len(ready.returned or ())
-    copy = TwoLevels()
+    entries, back = list(ready), len(ready.requeued or ())
+    copy = TwoPriorityLevels()
     copy.turn = ready.turn
     for entry in entries[back:]:
         copy.append(entry)
@@ -225,4 +229,4 @@ def original_of(entry: Entry) -> Message:
     queue = entry.queue
     if isinstance(queue, Stream) and queue.offsets.first <= entry.seq < queue.offsets.next:
         return queue.offsets.at(entry.seq).message
-    return queue.original(entry)
+    return queue.original_message(entry)

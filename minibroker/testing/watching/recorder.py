@@ -131,7 +131,7 @@ class Recorder:
         queue = entry.queue
         message = original_of(entry)
         trail = self.known(message)
-        if trail is None and queue.place is not None and not self._aside:
+        if trail is None and queue.store is not None and not self._aside:
             trail = self._names.get(place_of(entry))
             if trail is not None and queue.kind != "stream":
                 self.name(trail, message)
@@ -207,13 +207,15 @@ def set_back(broker: Broker, recorder: Recorder, why: str) -> Iterator[None]:
     Use this while a broker is emptied and refilled. The intermediate steps are artifacts of the
     test kit, so only the net changes are recorded, each with `reason`.
     """
-    with broker.model.guard:
+    with broker.model.lock:
         vhosts = broker.vhosts.values()
-        unacked = _places(recorder, (entry for vhost in vhosts for entry in vhost.handed_out()))
+        unacked = _places(
+            recorder, (entry for vhost in vhosts for entry in vhost.unacked_entries())
+        )
         ready = _places(recorder, _ready(broker))
     with recorder.aside():
         yield
-    with broker.model.guard:
+    with broker.model.lock:
         after = _places(recorder, _ready(broker))
         for trail, queue in {**unacked, **ready}:
             if (trail, queue) not in after:
@@ -236,6 +238,6 @@ def _places(recorder: Recorder, entries: Iterable[Entry]) -> dict[tuple[Trail, s
         trail = recorder.known_in(entry)
         if trail is not None:
             found[trail, entry.queue.name] = None
-            if entry.queue.place is not None:  # a requeue in a quorum queue changes the entry key
+            if entry.queue.store is not None:  # a requeue in a quorum queue changes the entry key
                 recorder.name(trail, place_of(entry))
     return found

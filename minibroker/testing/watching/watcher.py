@@ -11,14 +11,14 @@ from ...events import Returned
 from ...model.channel import Channel
 from ...model.dead_letter import is_cycle
 from ...model.exchanges import Exchange
-from ...model.exchanges.delayed import X_DELAY, milliseconds_in
+from ...model.exchanges.delayed import X_DELAY, parse_delay
 from ...model.message import Message
 from ...model.naming import (
-    exchange_name,
-    name_of_channel,
-    name_of_consumer,
-    number_of_channel,
-    queue_names,
+    describe_channel,
+    describe_channel_briefly,
+    describe_consumer,
+    describe_exchange,
+    describe_queues,
 )
 from ...model.queues import BaseQueue, Entry
 from ...model.routing import HELD
@@ -69,9 +69,9 @@ class RecordingWatcher:
     ) -> None:
         """Record that a channel published a message, which is about to enter `queues`."""
         self._coming = message
-        vhost, by = channel.vhost.name, name_of_channel(channel)
+        vhost, by = channel.vhost.name, describe_channel(channel)
         names = tuple(queue.name for queue in queues)
-        heard = channel.confirms or channel.transaction is not None
+        heard = channel.confirm_mode or channel.transaction is not None
         trail = self.recorder.trail(message, vhost)
         before = list(trail.steps)
         trail.published = PublishedMessage(
@@ -81,7 +81,7 @@ class RecordingWatcher:
         if any(step.what == "delivered" for step in before):
             to = "delivered immediately to a direct reply-to address"
         text = (
-            f"published to {exchange_name(message.exchange)} with routing key "
+            f"published to {describe_exchange(message.exchange)} with routing key "
             f"{message.routing_key!r} by {by}; {to}"
         )
         self.recorder.add(trail, "published", text)
@@ -139,14 +139,14 @@ class RecordingWatcher:
         elif trail.death is not None:
             trail.death.held = False
             trail.death.to += names
-        text = f"released by {exchange_name(exchange.name)}; {_to(message, to, names, GONE)}"
+        text = f"released by {describe_exchange(exchange.name)}; {_to(message, to, names, GONE)}"
         self.recorder.add(trail, "released", text)
 
     def moved(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
         """Record that a message was manually moved, copied or deleted."""
         queue, trail = entry.queue, self._trail_in(entry)
         what = "copied" if stays else "moved" if to else "deleted"
-        where = f" to {queue_names([each.name for each in to])}" if to else ""
+        where = f" to {describe_queues([each.name for each in to])}" if to else ""
         self.recorder.add(
             trail, what, f"manually {what} from queue {queue.name!r}{where}", queue.name
         )
@@ -165,7 +165,7 @@ class RecordingWatcher:
             trail = self.recorder.trail(message, vhost)
             if (sent := trail.published or trail.death) is not None:
                 sent.held = False
-            text = f"dropped when {exchange_name(exchange)}, which was delaying it, was deleted"
+            text = f"dropped when {describe_exchange(exchange)}, which was delaying it, was deleted"
             self.recorder.add(trail, "removed", text)
 
     # -- in queues
@@ -186,7 +186,7 @@ class RecordingWatcher:
             # Storage has made a copy of the message.
             self.recorder.name(self.recorder.trail(coming, queue.vhost.name), message)
         trail = self.recorder.trail(message, queue.vhost.name)
-        if queue.place is not None:
+        if queue.store is not None:
             self.recorder.name(trail, place_of(entry))
         self.recorder.add(trail, "entered", f"entered queue {queue.name!r}", queue.name)
 
@@ -200,7 +200,7 @@ class RecordingWatcher:
         queue, consumer = entry.queue, entry.consumer
         assert consumer is not None
         self.recorder.was_read(queue.vhost.name, queue.name)
-        text = f"delivered from queue {queue.name!r} to {name_of_consumer(consumer)}"
+        text = f"delivered from queue {queue.name!r} to {describe_consumer(consumer)}"
         if consumer.no_ack:
             text += " (auto-ack)"
         if entry.redelivered:
@@ -210,7 +210,7 @@ class RecordingWatcher:
     def _taken(self, channel: Channel, entry: Entry, how: str) -> None:
         queue = entry.queue
         self.recorder.was_read(queue.vhost.name, queue.name)
-        text = f"fetched from queue {queue.name!r} by {name_of_channel(channel)}{how}"
+        text = f"fetched from queue {queue.name!r} by {describe_channel(channel)}{how}"
         text += ", redelivered" if entry.redelivered else ""
         self._note(entry, "delivered", text)
 
@@ -222,7 +222,7 @@ class RecordingWatcher:
         Entries that are not requeued are recorded later, when their queue reports their removal.
         """
         self._cause = cause = settlement.cause
-        who = number_of_channel(channel)
+        who = describe_channel_briefly(channel)
         self._by = by = f"{ANSWERS[cause]} by {who}" if cause in ANSWERS else f"{who} {ENDS[cause]}"
         for entry in settlement.entries:
             queue = entry.queue
@@ -238,7 +238,7 @@ class RecordingWatcher:
     def answered(self, channel: Channel, entry: Entry, cause: str) -> None:
         """Record that a stream delivery was settled, which does not remove it from the stream."""
         if cause in ANSWERS:
-            by = f"{ANSWERS[cause]} by {number_of_channel(channel)}"
+            by = f"{ANSWERS[cause]} by {describe_channel_briefly(channel)}"
             self._note(entry, "acked", f"{by}; remains in stream {entry.queue.name!r}")
 
     def given_up(self, entry: Entry, reason: str) -> None:
@@ -315,12 +315,12 @@ class RecordingWatcher:
         made.death = death
         trail.letters.append(made)
         text = (
-            f"dead-lettered to {exchange_name(letter.exchange)} with routing key "
+            f"dead-lettered to {describe_exchange(letter.exchange)} with routing key "
             f"{letter.routing_key!r}; {_to(letter, to, death.to, GONE)}"
         )
         if death.cycle:
             text += (
-                f" (dead-letter cycle: skipped {queue_names(death.cycle)}, as no consumer has "
+                f" (dead-letter cycle: skipped {describe_queues(death.cycle)}, as no consumer has "
                 "rejected the message since it was there)"
             )
         self.recorder.add(made, "dead-lettered", text, queue.name)
@@ -340,5 +340,5 @@ def _without(name: str, names: tuple[str, ...]) -> tuple[str, ...]:
 def _to(message: Message, queues: Sequence[BaseQueue], names: Sequence[str], nowhere: str) -> str:
     """Describe where a message is going, using `nowhere` if it reaches no queue."""
     if queues is HELD:
-        return f"delayed by an exchange for {milliseconds_in(message.headers[X_DELAY])} ms"
-    return f"routed to {queue_names(names) or nowhere}"
+        return f"delayed by an exchange for {parse_delay(message.headers[X_DELAY])} ms"
+    return f"routed to {describe_queues(names) or nowhere}"

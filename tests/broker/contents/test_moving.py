@@ -12,9 +12,9 @@ import pytest
 from faulty import FaultyFiles, PowerCut
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import ConnectionForced, NotFound, NotImplementedByBroker
-from minibroker.model.gate import DISK
+from minibroker.model.flow_control import DISK
 from minibroker.model.queues import Entry
-from minibroker.model.queues.paged import PAGE
+from minibroker.model.queues.paged import PAGE_ENTRIES
 from minibroker.wire.amqp import encode_properties
 
 from ..restarts import PERSISTENT, Restarts, persistent
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker.model.channel import Channel
-    from minibroker.model.guard import Guard
+    from minibroker.model.locks import BrokerLock
     from minibroker.wire.fields import Table
 
 
@@ -32,7 +32,7 @@ def _turns_are_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each step is a turn of its own, however fast the machine is."""
 
     def in_turns(
-        guard: Guard, step: Callable[[], bool], between: Callable[[], None] = lambda: None
+        guard: BrokerLock, step: Callable[[], bool], between: Callable[[], None] = lambda: None
     ) -> None:
         more = True
         while more:
@@ -79,14 +79,14 @@ def test_all_messages_move_in_order_and_survive_a_restart(
     channel = world.channel()
     for name in ("from", "to"):
         channel.declare_queue(name, durable=True, arguments=arguments)
-    fill(channel, "from", 5 * PAGE)
+    fill(channel, "from", 5 * PAGE_ENTRIES)
     world.broker.sync()
     moved = world.broker.contents.move("from", "to")
-    assert (moved.count, moved.left) == (5 * PAGE, {})
+    assert (moved.count, moved.left) == (5 * PAGE_ENTRIES, {})
     world.broker._check()
     broker = restart()
     assert bodies(broker, "from") == []
-    assert bodies(broker, "to") == [str(number) for number in range(5 * PAGE)]
+    assert bodies(broker, "to") == [str(number) for number in range(5 * PAGE_ENTRIES)]
 
 
 @pytest.mark.parametrize("arguments", KINDS)
@@ -96,12 +96,21 @@ def test_moving_selected_messages_leaves_the_rest_unchanged(
     channel = world.channel()
     for name in ("from", "to"):
         channel.declare_queue(name, durable=True, arguments=arguments)
-    count = 8 * PAGE
+    count = 8 * PAGE_ENTRIES
     for number in range(count):
         channel.publish("", "from", b"%d" % number, PERSISTENT)
-        if number % PAGE == 0:
+        if number % PAGE_ENTRIES == 0:
             world.broker.sync()
-    chosen = [1, 2, PAGE, 3 * PAGE + 5, 3 * PAGE + 6, count - 1, count, count + 1]
+    chosen = [
+        1,
+        2,
+        PAGE_ENTRIES,
+        3 * PAGE_ENTRIES + 5,
+        3 * PAGE_ENTRIES + 6,
+        count - 1,
+        count,
+        count + 1,
+    ]
     moved = world.broker.contents.move("from", "to", numbers=[*chosen, 2])
     assert moved.count == len(chosen) - 1
     assert moved.left == {"the message is no longer in the queue, or is unacked": 1}
@@ -138,7 +147,7 @@ def test_move_does_not_count_as_a_delivery(broker: Broker, channel: Channel) -> 
     fill(channel, "from", 3)
     channel.get("from", no_ack=True)
     broker.contents.move("from", "to")
-    assert broker.vhosts["/"].queues["from"].passed == 1
+    assert broker.vhosts["/"].queues["from"].delivered_auto_ack == 1
 
 
 def story(files: FaultyFiles, arguments: Table, power_for: int | None = None) -> int:
@@ -359,7 +368,7 @@ def test_consumer_of_the_target_receives_moved_messages(broker: Broker, channel:
     fill(channel, "from", 3)
     channel.consume("to", no_ack=True)
     broker.contents.move("from", "to")
-    got = [channel.connection.outbox.popleft() for _ in range(3)]
+    got = [channel.connection.delivery_queue.popleft() for _ in range(3)]
     assert [each.message.body for each in got if isinstance(each, Entry)] == [b"0", b"1", b"2"]
 
 
@@ -416,11 +425,11 @@ def test_a_backlog_that_expires_is_moved_under_a_memory_limit(clock: ManualClock
     channel = world.channel()
     channel.declare_queue("from", durable=True, arguments={"x-message-ttl": 60_000})
     channel.declare_queue("to", durable=True)
-    fill(channel, "from", 2 * PAGE)
+    fill(channel, "from", 2 * PAGE_ENTRIES)
     world.restart()
     world.channel().get("from", no_ack=True)  # so that one step goes across the end of a page
-    assert world.broker.contents.move("from", "to").count == 2 * PAGE - 1
-    assert world.drained("to") == [str(number) for number in range(1, 2 * PAGE)]
+    assert world.broker.contents.move("from", "to").count == 2 * PAGE_ENTRIES - 1
+    assert world.drained("to") == [str(number) for number in range(1, 2 * PAGE_ENTRIES)]
     assert world.broker.memory_used == 0
     world.close()
 
@@ -454,10 +463,10 @@ def test_move_blocked_by_the_disk_ends_when_the_broker_closes() -> None:
             for name in ("from", "to"):
                 channel.declare_queue(name)
             fill(channel, "from", 3)
-        gate, waits = broker.model.gate, Event()
+        gate, waits = broker.model.flow_control, Event()
         gate._make_room = waits.set  # under the lock, which is free again when it waits
-        with broker.model.guard:
-            gate.shut(DISK, lambda: "the disk is full")
+        with broker.model.lock:
+            gate.block(DISK, lambda: "the disk is full")
         moving = thread.submit(broker.contents.move, "from", "to")
         assert waits.wait(60)
         broker.close()

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Properties
 from minibroker.errors import ConnectionForced, NotFound
-from minibroker.model.queues.paged import PAGE
+from minibroker.model.queues.paged import PAGE_ENTRIES
 
 from ..restarts import PERSISTENT, Restarts, persistent
 
@@ -71,10 +71,10 @@ def test_pages_of_any_queue_show_everything_once_and_in_order(
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True, arguments=arguments)
-    count = 12 * PAGE
+    count = 12 * PAGE_ENTRIES
     for number in range(count):
         channel.publish("", "q", b"%d" % number, persistent(priority=number % 3))
-        if number % PAGE == 0:
+        if number % PAGE_ENTRIES == 0:
             world.broker.sync()
     shown = []
     after: str | None = None
@@ -96,9 +96,9 @@ def test_a_page_in_the_middle_reads_little_of_a_long_backlog(
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True)
-    for number in range(20 * PAGE):
+    for number in range(20 * PAGE_ENTRIES):
         channel.publish("", "q", b"%d" % number, PERSISTENT)
-        if number % PAGE == 0:
+        if number % PAGE_ENTRIES == 0:
             world.broker.sync()
     read: list[int] = []
     log = world.committer.log
@@ -109,8 +109,8 @@ def test_a_page_in_the_middle_reads_little_of_a_long_backlog(
         return before(positions)
 
     monkeypatch.setattr(log, "read", counted)
-    assert bodies(world.broker, "q", count=10, after=10 * PAGE) == [
-        str(10 * PAGE + number) for number in range(10)
+    assert bodies(world.broker, "q", count=10, after=10 * PAGE_ENTRIES) == [
+        str(10 * PAGE_ENTRIES + number) for number in range(10)
     ]
     assert 10 <= sum(read) <= 32
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from minibroker import Broker
-from minibroker.model.gate import DISK, MEMORY
+from minibroker.model.flow_control import DISK, MEMORY
 from minibroker_client import aio
 from minibroker_client.exceptions import (
     NotAllowed,
@@ -85,21 +85,21 @@ def test_named_memory_brokers_are_shared_with_other_connections() -> None:
 def test_an_alarm_blocks_publishers_but_not_the_loop(
     real_broker: Broker,
 ) -> None:
-    gate, guard = real_broker.model.gate, real_broker.model.guard
+    gate, guard = real_broker.model.flow_control, real_broker.model.lock
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
             with guard:
-                gate.shut(MEMORY, lambda: "full")
+                gate.block(MEMORY, lambda: "full")
             with pytest.raises(PublisherBlocked, match="low on memory: full"):
                 await channel.publish("", "q", b"x", timeout=0.01)
             waiting = asyncio.ensure_future(channel.publish("", "q", b"y"))
             await asyncio.sleep(0.01)
             assert not waiting.done()
             with guard:
-                gate.open(MEMORY)
+                gate.unblock(MEMORY)
             await waiting
             message = await queue.get()
             assert message is not None
@@ -109,13 +109,13 @@ def test_an_alarm_blocks_publishers_but_not_the_loop(
 
 
 def test_a_blocked_publisher_fails_when_the_connection_closes(real_broker: Broker) -> None:
-    gate, guard = real_broker.model.gate, real_broker.model.guard
+    gate, guard = real_broker.model.flow_control, real_broker.model.lock
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
             channel = await connection.channel()
             with guard:
-                gate.shut(MEMORY, lambda: "full")
+                gate.block(MEMORY, lambda: "full")
             calls = [asyncio.create_task(channel.publish("", "q", b"x")) for _ in range(2)]
             await asyncio.sleep(0.01)
             await connection.close()
@@ -123,24 +123,24 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(real_broker: Broke
                 with pytest.raises(RecoverableConnectionError, match="closed"):
                     await call
             with guard:
-                gate.open(MEMORY)
+                gate.unblock(MEMORY)
 
     asyncio.run(main())
 
 
 def test_publishers_fail_immediately_when_blocked_permanently(real_broker: Broker) -> None:
-    gate, guard = real_broker.model.gate, real_broker.model.guard
+    gate, guard = real_broker.model.flow_control, real_broker.model.lock
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
             channel = await connection.channel()
             await channel.declare_queue("q")
             with guard:
-                gate.shut(DISK, lambda: "")
+                gate.block(DISK, lambda: "")
             waiting = asyncio.ensure_future(channel.publish("", "q", b"x"))
             await asyncio.sleep(0.01)
             with guard:
-                gate.shut(DISK, lambda: "the log has ended", lasting=True)
+                gate.block(DISK, lambda: "the log has ended", permanent=True)
             for publishing in (waiting, channel.publish("", "q", b"y")):
                 with pytest.raises(PublisherRefused, match="the log has ended"):
                     await publishing

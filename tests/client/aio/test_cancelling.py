@@ -154,7 +154,7 @@ def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
     """How many connections and channels the broker has."""
 
     def counted() -> tuple[int, int]:
-        with real_broker.model.guard:
+        with real_broker.model.lock:
             connections = list(real_broker.vhosts["/"].connections)
             return len(connections), sum(len(each.channels) for each in connections)
 

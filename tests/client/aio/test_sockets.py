@@ -12,7 +12,7 @@ import pytest
 import trustme
 
 from minibroker import Broker
-from minibroker.model.gate import MEMORY
+from minibroker.model.flow_control import MEMORY
 from minibroker.server.tls import server_context
 from minibroker_client import aio
 from minibroker_client.aio.shells import sockets
@@ -68,9 +68,9 @@ def test_a_blocked_publisher_waits_or_times_out(
         async with aio.connect(proxy.url(scheme)) as connection:
             channel = await connection.channel()
             await channel.declare_queue("q")
-            gate, guard = real_broker.model.gate, real_broker.model.guard
+            gate, guard = real_broker.model.flow_control, real_broker.model.lock
             with guard:
-                gate.shut(MEMORY, lambda: "")
+                gate.block(MEMORY, lambda: "")
             first = asyncio.ensure_future(channel.publish("", "q", b"1"))
             shell: Any = connection.shell
             while shell.protocol.blocked is None:
@@ -79,7 +79,7 @@ def test_a_blocked_publisher_waits_or_times_out(
                 await channel.publish("", "q", b"2", timeout=0.01)
             second = asyncio.ensure_future(channel.publish("", "q", b"3"))
             with guard:
-                gate.open(MEMORY)
+                gate.unblock(MEMORY)
             await asyncio.gather(first, second)
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 2
 
@@ -139,12 +139,12 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
     monkeypatch.setattr(sockets, "PATIENCE", 0.1)
 
     async def test() -> None:
-        gate, guard = real_broker.model.gate, real_broker.model.guard
+        gate, guard = real_broker.model.flow_control, real_broker.model.lock
         for close_it in (True, False):
             connection = await aio.connect(proxy.url(scheme))
             channel = await connection.channel()
             with guard:
-                gate.shut(MEMORY, lambda: "")
+                gate.block(MEMORY, lambda: "")
             first = asyncio.create_task(channel.publish("", "q", b"1"))
             shell: Any = connection.shell
             while shell.protocol.blocked is None:
@@ -160,7 +160,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
                     await each
             await connection.close()
             with guard:
-                gate.open(MEMORY)
+                gate.unblock(MEMORY)
 
     within(test)
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from minibroker import Broker
-from minibroker.model.gate import MEMORY
+from minibroker.model.flow_control import MEMORY
 from minibroker.model.profile import PROFILES
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, QueueDelete
 from minibroker_client.bridge import BridgeLink
@@ -227,13 +227,13 @@ def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
 
 
 def test_the_link_waits_for_a_blocked_target(near: Side, far: Side, link: MakeLink) -> None:
-    with far.where.model.guard:
-        far.where.model.gate.shut(MEMORY, lambda: "")
+    with far.where.model.lock:
+        far.where.model.gate.block(MEMORY, lambda: "")
     near.publish(b"1")
     with running(link()) as forwarder:
         until(lambda: "memory" in str(forwarder.health().last_error))
-        with far.where.model.guard:
-            far.where.model.gate.open(MEMORY)
+        with far.where.model.lock:
+            far.where.model.gate.unblock(MEMORY)
         until(lambda: forwarder.health().forwarded == 1)
     assert far.bodies() == [b"1"]
 

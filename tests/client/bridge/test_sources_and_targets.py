@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.model.gate import MEMORY
+from minibroker.model.flow_control import MEMORY
 from minibroker.wire.amqp.spec import QueueDelete
 from minibroker_client.bridge.ends import (
     AckTracker,
@@ -174,14 +174,14 @@ def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) 
 def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> None:
     target = TargetEnd(link(), lambda _: None)
     target.open()
-    with far.where.model.guard:
-        far.where.model.gate.shut(MEMORY, lambda: "")
+    with far.where.model.lock:
+        far.where.model.gate.block(MEMORY, lambda: "")
     made = outgoing()
     with pytest.raises(TargetBusy, match="memory"):
         target.publish(made)
     assert (made.number, target.unconfirmed, far.count()) == (0, 0, 0)
-    with far.where.model.guard:
-        far.where.model.gate.open(MEMORY)
+    with far.where.model.lock:
+        far.where.model.gate.unblock(MEMORY)
     target.publish(made)
     target.close()
     assert far.count() == 1

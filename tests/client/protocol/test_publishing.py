@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker
-from minibroker.model.gate import MEMORY
+from minibroker.model.flow_control import MEMORY
 from minibroker.wire.amqp.spec import (
     ChannelCloseOk,
     ConfirmSelect,
@@ -235,16 +235,16 @@ def test_long_names_and_unencodable_values_are_rejected_by_the_client(
 def test_publish_waits_while_the_broker_is_blocking(
     pair: Pair, channel: ProtocolChannel, broker: Broker
 ) -> None:
-    gate, guard = broker.model.gate, broker.model.guard
+    gate, guard = broker.model.flow_control, broker.model.lock
     with guard:
-        gate.shut(MEMORY, lambda: "")
+        gate.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")
     pair.talk()
     assert pair.client.blocked == "low on memory"
     with pytest.raises(PublisherBlocked, match="low on memory"):
         channel.publish("", "q", b"2", channel.properties({}), timeout=0.1)
     with guard:
-        gate.open(MEMORY)
+        gate.unblock(MEMORY)
     pair.publish(channel, b"3")
     assert pair.client.blocked is None
     assert channel.call(QueueDeclare("q", passive=True)).message_count == 2
@@ -253,8 +253,8 @@ def test_publish_waits_while_the_broker_is_blocking(
 def test_publishers_that_time_out_while_blocked_are_not_retained(
     pair: Pair, channel: ProtocolChannel, broker: Broker
 ) -> None:
-    with broker.model.guard:
-        broker.model.gate.shut(MEMORY, lambda: "")
+    with broker.model.lock:
+        broker.model.flow_control.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")
     pair.talk()
     sizes = []
@@ -273,13 +273,13 @@ def test_blocked_and_unblocked_callbacks_are_called(
     pair = connect(options=options).open()
     channel = pair.channel()
     channel.call(QueueDeclare("q"))
-    gate, guard = broker.model.gate, broker.model.guard
+    gate, guard = broker.model.flow_control, broker.model.lock
     with guard:
-        gate.shut(MEMORY, lambda: "")
+        gate.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")
     pair.drain()
     with guard:
-        gate.open(MEMORY)
+        gate.unblock(MEMORY)
     pair.drain()
     assert told == ["low on memory", "on"]
 

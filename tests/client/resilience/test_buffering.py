@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.model.gate import DISK, MEMORY
+from minibroker.model.flow_control import DISK, MEMORY
 from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.exceptions import BufferFull, MessageNacked, MessageReturned, NotFound
 from minibroker_client.resilience.buffering.buffer import A_WHILE
@@ -196,31 +196,31 @@ def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
         producer.publish(b"0", routing_key="q")
         connection.wait_for_confirms(timeout=SECONDS)
         with durable._lock:
-            durable.model.gate.shut(MEMORY, lambda: "for the test")
+            durable.model.flow_control.block(MEMORY, lambda: "for the test")
         connection.default_channel.declare_queue("q", passive=True)  # it knows by now
         for number in range(1, 5):
             producer.publish(b"%d" % number, routing_key="q")
         with pytest.raises(TimeoutError, match="4 messages"):
             connection.wait_for_confirms(timeout=0.01)
         with durable._lock:
-            durable.model.gate.open(MEMORY)
+            durable.model.flow_control.unblock(MEMORY)
         connection.wait_for_confirms(timeout=SECONDS)
     assert [body for _, body in arrived(durable)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
 def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) -> None:
-    gate, slept = durable.model.gate, list[float]()
+    gate, slept = durable.model.flow_control, list[float]()
 
     def sleep(seconds: float) -> None:
         slept.append(seconds)
         if len(slept) == 3:
             with durable._lock:
-                gate.open(DISK)
+                gate.unblock(DISK)
 
     with Connection(durable, transport_options=options()) as connection:
         connection.sleep = sleep
         with durable._lock:
-            gate.shut(DISK, lambda: "for the test", lasting=True)
+            gate.block(DISK, lambda: "for the test", permanent=True)
         connection.Producer().publish(b"1", routing_key="q")
         assert slept == [0]
         connection.wait_for_confirms(timeout=SECONDS)

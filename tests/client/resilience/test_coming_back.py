@@ -94,7 +94,7 @@ def test_everything_is_restored_after_a_reconnect(
             got[-1][1].ack()
             [model] = [each for each in real_broker.vhosts["/"].connections if each.channels
                        and any(each.channels[0].consumers)]  # fmt: skip
-            assert model.channels[0].confirms
+            assert model.channels[0].confirm_mode
             [seen] = model.channels[0].consumers.values()
             assert seen.prefetch == 3
             consumer.revive(connection.default_channel)

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 import trustme
 
-from minibroker.model.gate import MEMORY
+from minibroker.model.flow_control import MEMORY
 from minibroker.server.tls import server_context
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import (
@@ -196,9 +196,9 @@ def test_a_blocked_publisher_waits_or_times_out(
         producer = connection.Producer()
         channel = connection.default_channel
         channel.declare_queue("q")
-        gate, guard = real_broker.model.gate, real_broker.model.guard
+        gate, guard = real_broker.model.flow_control, real_broker.model.lock
         with guard:
-            gate.shut(MEMORY, lambda: "")
+            gate.block(MEMORY, lambda: "")
         producer.publish("goes into the socket", routing_key="q")
         with pytest.raises(TimeoutError):
             connection.drain_events(timeout=0.3)
@@ -211,7 +211,7 @@ def test_a_blocked_publisher_waits_or_times_out(
 
 def _open(gate: Any, guard: Any) -> None:
     with guard:
-        gate.open(MEMORY)
+        gate.unblock(MEMORY)
 
 
 def test_a_retried_publish_survives_two_losses_at_any_byte_of_connecting(

@@ -178,7 +178,7 @@ def test_a_confirm_read_by_another_thread_wakes_its_waiter(
     channel.call(ConfirmSelect())
     channel.call(QueueDeclare("q"))
     number = channel.publish("", "q", b"1", channel.properties({}), mandatory=True)
-    read: Any = connection.inner.outbox.popleft()
+    read: Any = connection.inner.delivery_queue.popleft()
     answers: list[bool] = []
     waiting = threading.Thread(
         target=lambda: answers.append(channel.confirmed(number)), daemon=True

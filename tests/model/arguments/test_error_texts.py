@@ -8,7 +8,12 @@ from decimal import Decimal
 import pytest
 
 from minibroker.errors import PreconditionFailed
-from minibroker.model.arguments.texts import erlang_string, erlang_term, invalid_argument, resource
+from minibroker.model.arguments.formatting import (
+    erlang_string,
+    erlang_term,
+    invalid_argument,
+    resource_label,
+)
 
 
 @pytest.mark.parametrize(
@@ -54,6 +59,6 @@ def test_a_string_is_printed_in_double_quotes() -> None:
 
 
 def test_errors_name_the_argument_and_the_queue_with_its_virtual_host() -> None:
-    error = invalid_argument("x-expires", resource("queue", "q", "/"), "{value_zero,0}")
+    error = invalid_argument("x-expires", resource_label("queue", "q", "/"), "{value_zero,0}")
     assert isinstance(error, PreconditionFailed)
     assert str(error) == "invalid arg 'x-expires' for queue 'q' in vhost '/': {value_zero,0}"

@@ -53,7 +53,7 @@ def test_every_argument_of_a_classic_queue_is_parsed() -> None:
         message_ttl=1, expires=2, max_length=3, max_length_bytes=4, max_priority=5,
         overflow="reject-publish-dlx", single_active_consumer=True, consumer_timeout=6,
         dead_letter_exchange="dlx", dead_letter_routing_key="k",
-        given=frozenset({
+        explicit_fields=frozenset({
             "message_ttl", "expires", "max_length", "max_length_bytes", "max_priority", "overflow",
             "single_active_consumer", "consumer_timeout", "dead_letter_exchange",
             "dead_letter_routing_key",
@@ -350,9 +350,9 @@ def test_a_default_declaration_is_transient_non_exclusive_and_without_arguments(
 
 @pytest.mark.semantics(33)
 def test_a_durable_exclusive_queue_does_not_survive_a_restart() -> None:
-    assert QueueDeclaration("q", durable=True).lasting
-    assert not QueueDeclaration("q", durable=True, exclusive=True).lasting
-    assert not QueueDeclaration("q").lasting
+    assert QueueDeclaration("q", durable=True).survives_restart
+    assert not QueueDeclaration("q", durable=True, exclusive=True).survives_restart
+    assert not QueueDeclaration("q").survives_restart
 
 
 def test_str_of_a_declaration_is_its_label_in_errors() -> None:
@@ -365,4 +365,4 @@ def test_a_queue_without_arguments_is_classic_and_unlimited() -> None:
     assert settings.overflow == "drop-head"
     assert (settings.message_ttl, settings.expires, settings.max_length) == (None, None, None)
     assert not settings.single_active_consumer
-    assert settings.given == frozenset()
+    assert settings.explicit_fields == frozenset()

@@ -13,8 +13,8 @@ from minibroker.errors import PreconditionFailed
 from minibroker.model.arguments.checks import (
     MAX_EXPIRY,
     parse_age,
-    refuse_queue_mode,
-    refuse_queue_version_1,
+    reject_queue_mode,
+    reject_queue_version_1,
 )
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 
@@ -122,11 +122,11 @@ def test_a_dead_letter_routing_key_needs_a_dead_letter_exchange(channel: Channel
 
 @pytest.mark.semantics(44)
 def test_profiles_without_lazy_queues_reject_queue_mode_and_version_1() -> None:
-    assert refuse_queue_mode("lazy") == "\"unsupported queue mode 'lazy'\""
-    assert refuse_queue_mode(1) == "{unacceptable_type,signedint}"
-    assert refuse_queue_version_1(1) == "\"unsupported queue version '1'\""
-    assert refuse_queue_version_1(2) is None
-    assert refuse_queue_version_1(True) == '"expected integer, got bool"'
+    assert reject_queue_mode("lazy") == "\"unsupported queue mode 'lazy'\""
+    assert reject_queue_mode(1) == "{unacceptable_type,signedint}"
+    assert reject_queue_version_1(1) == "\"unsupported queue version '1'\""
+    assert reject_queue_version_1(2) is None
+    assert reject_queue_version_1(True) == '"expected integer, got bool"'
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from minibroker import PROFILES
 from minibroker.errors import PreconditionFailed
 from minibroker.events import Cancelled, ChannelClosed
-from minibroker.model.ack_timeouts import CHECKS, AckTimeouts, timeout_of
+from minibroker.model.ack_timeouts import CHECKS_PER_TIMEOUT, AckTimeouts, ack_timeout_for
 from minibroker.model.queues import Entry
 from minibroker.model.timers import Timers
 
@@ -29,8 +29,8 @@ QUORUM = {"x-queue-type": "quorum"}
 
 def events(connection: LocalConnection) -> list[object]:
     """What lies in the outbox besides deliveries; it is empty then."""
-    items = list(connection.outbox)
-    connection.outbox.clear()
+    items = list(connection.delivery_queue)
+    connection.delivery_queue.clear()
     return [item for item in items if not isinstance(item, Entry)]
 
 
@@ -264,10 +264,10 @@ def test_rabbitmq_4_3_cancels_the_consumer_of_a_quorum_queue(
     connection = newest.connection
     newest.consume("q", tag="slow")
     newest.consume("c", tag="other")
-    assert len(connection.outbox) == 2
+    assert len(connection.delivery_queue) == 2
     clock.advance("31m")
     # What goes back is no delivery any more, even if nobody has looked at it yet.
-    delivery, cancelled = connection.outbox
+    delivery, cancelled = connection.delivery_queue
     assert isinstance(delivery, Entry)
     assert delivery.queue.name == "c"
     assert cancelled == Cancelled(newest, "slow")
@@ -284,10 +284,10 @@ def test_rabbitmq_4_3_passes_the_messages_to_another_consumer(
 ) -> None:
     connection = newest.connection
     newest.consume("q", tag="slow")
-    connection.outbox.clear()
+    connection.delivery_queue.clear()
     connection.channel().consume("q", tag="quick")
     clock.advance("31m")
-    cancelled, entry = connection.outbox
+    cancelled, entry = connection.delivery_queue
     assert cancelled == Cancelled(newest, "slow")
     assert isinstance(entry, Entry)
     assert entry.consumer is not None
@@ -300,9 +300,9 @@ def test_rabbitmq_4_3_has_no_timeout_for_classic_queues(
 ) -> None:
     newest.consume("c")
     newest.get("c")
-    newest.connection.outbox.clear()
+    newest.connection.delivery_queue.clear()
     clock.advance("100h")
-    assert not newest.connection.outbox
+    assert not newest.connection.delivery_queue
     assert not newest.closed
 
 
@@ -333,7 +333,7 @@ def test_checks_continue_while_any_delivery_is_unacked(q: Channel, clock: Manual
     assert not q.timeouts.running
     q.consume("q")
     assert q.timeouts.running
-    assert not q.watches
+    assert not q.tracks_deliveries
     clock.advance(HALF_AN_HOUR)
     assert q.closed
 
@@ -364,8 +364,8 @@ def test_a_timeout_is_that_of_the_consumer_or_of_the_queue_or_of_the_profile(
     arguments = {} if consumer is None else {"x-consumer-timeout": consumer}
     tag = channel.consume("q", arguments=arguments)
     started = channel.consumers[tag]
-    assert timeout_of(started.queue, started) == expected
-    assert timeout_of(started.queue, None) == (queue or 1_800_000)
+    assert ack_timeout_for(started.queue, started) == expected
+    assert ack_timeout_for(started.queue, None) == (queue or 1_800_000)
 
 
 def test_the_newest_profile_cancels_the_consumer_instead(
@@ -379,7 +379,7 @@ def test_the_newest_profile_cancels_the_consumer_instead(
         channel.consume(queue, tag=queue)
     clock.advance(HALF_AN_HOUR)
     assert list(channel.consumers) == ["classic"]
-    delivery, cancelled = connection.outbox
+    delivery, cancelled = connection.delivery_queue
     assert isinstance(delivery, Entry)
     assert cancelled == Cancelled(channel, "quorum")
     channel.get("quorum")
@@ -391,7 +391,7 @@ def test_the_newest_profile_cancels_the_consumer_instead(
 
 
 STEP = 10
-TIMEOUT = STEP * CHECKS
+TIMEOUT = STEP * CHECKS_PER_TIMEOUT
 
 
 @pytest.fixture
@@ -455,12 +455,12 @@ def test_a_delivery_is_as_old_as_the_first_sample_that_includes_it(
     watched: Watch, deliveries: dict[int, Entry]
 ) -> None:
     watched.watch(1000, 1)
-    watched.timeouts.note(1010, 2, 1)
-    watched.timeouts.note(1020, 2, 1)
-    watched.timeouts.note(1030, 4, 1)
+    watched.timeouts.add_sample(1010, 2, 1)
+    watched.timeouts.add_sample(1020, 2, 1)
+    watched.timeouts.add_sample(1030, 4, 1)
 
     def overdue(now: int) -> int | None:
-        found = watched.timeouts.overdue(now, deliveries, same_for_all)
+        found = watched.timeouts.find_overdue(now, deliveries, same_for_all)
         if found is None:
             return None
         entry, timeout = found
@@ -473,7 +473,7 @@ def test_a_delivery_is_as_old_as_the_first_sample_that_includes_it(
         assert overdue(noted + TIMEOUT) == tag
         del deliveries[tag]
     assert overdue(10_000) is None  # 5 came after the last note
-    assert list(watched.timeouts.notes) == [(1000, 1), (1010, 2), (1030, 4)]
+    assert list(watched.timeouts.samples) == [(1000, 1), (1010, 2), (1030, 4)]
 
 
 def test_deliveries_without_a_timeout_are_skipped(
@@ -484,16 +484,16 @@ def test_deliveries_without_a_timeout_are_skipped(
     def only_the_third(entry: Entry) -> int | None:
         return TIMEOUT if entry.tag == 3 else None
 
-    assert watched.timeouts.overdue(1000 + TIMEOUT - 1, deliveries, only_the_third) is None
-    found = watched.timeouts.overdue(1000 + TIMEOUT, deliveries, only_the_third)
+    assert watched.timeouts.find_overdue(1000 + TIMEOUT - 1, deliveries, only_the_third) is None
+    found = watched.timeouts.find_overdue(1000 + TIMEOUT, deliveries, only_the_third)
     assert found == (deliveries[3], TIMEOUT)
 
 
 def test_samples_of_settled_deliveries_are_dropped(watched: Watch) -> None:
     watched.watch(1000, 1)
-    watched.timeouts.note(1010, 2, 1)
-    watched.timeouts.note(1020, 9, 3)
-    assert list(watched.timeouts.notes) == [(1020, 9)]
+    watched.timeouts.add_sample(1010, 2, 1)
+    watched.timeouts.add_sample(1020, 9, 3)
+    assert list(watched.timeouts.samples) == [(1020, 9)]
     assert watched.timers.next == 1020 + STEP
 
 
@@ -512,14 +512,14 @@ def test_time_in_which_the_machine_slept_does_not_count(
 ) -> None:
     timeouts = watched.timeouts
     watched.watch(1000, 5)
-    timeouts.pass_over(1000 + STEP)
-    timeouts.note(1000 + STEP, 5, 1)
+    timeouts.discount_suspension(1000 + STEP)
+    timeouts.add_sample(1000 + STEP, 5, 1)
     awake = 1000 + 2 * STEP + 1_000_000
-    timeouts.pass_over(awake)
-    assert timeouts.overdue(awake, deliveries, same_for_all) is None
-    timeouts.note(awake, 5, 1)
+    timeouts.discount_suspension(awake)
+    assert timeouts.find_overdue(awake, deliveries, same_for_all) is None
+    timeouts.add_sample(awake, 5, 1)
     rest = awake + TIMEOUT - 2 * STEP
-    timeouts._due = rest  # as if it had been looked at in between
-    timeouts.pass_over(rest)
-    assert timeouts.overdue(rest - 1, deliveries, same_for_all) is None
-    assert timeouts.overdue(rest, deliveries, same_for_all) == (deliveries[1], TIMEOUT)
+    timeouts._next_check = rest  # as if it had been looked at in between
+    timeouts.discount_suspension(rest)
+    assert timeouts.find_overdue(rest - 1, deliveries, same_for_all) is None
+    assert timeouts.find_overdue(rest, deliveries, same_for_all) == (deliveries[1], TIMEOUT)

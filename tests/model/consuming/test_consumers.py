@@ -174,11 +174,11 @@ def test_consumers_are_cancelled_when_their_queue_is_deleted(
     elsewhere = other.channel()
     elsewhere.consume("q", tag="B")
     q.delete_queue("q")
-    first, second, cancelled = connection.outbox
+    first, second, cancelled = connection.delivery_queue
     assert isinstance(first, Entry)
     assert isinstance(second, Entry)
     assert cancelled == Cancelled(q, "A")
-    assert list(other.outbox) == [Cancelled(elsewhere, "B")]
+    assert list(other.delivery_queue) == [Cancelled(elsewhere, "B")]
     assert q.consumers == {}
     q.ack(second.tag, multiple=True)  # which is fine though there is no queue
     q.declare_queue("q")
@@ -329,7 +329,7 @@ def test_a_consumer_on_a_congested_connection_is_still_preempted(
     channel.consume("q")
     channel.qos(shared, global_=True)
     publish(channel, 1)
-    channel.connection.congest()
+    channel.connection.pause_consumers()
     newcomer.consume("q", tag="B", arguments={"x-priority": 1})
     publish(newcomer, 1)
     channel.ack(1, multiple)
@@ -439,7 +439,7 @@ def test_a_rejected_consume_leaves_no_state_behind(q: Channel) -> None:
         with pytest.raises(error):
             call(q)
     assert list(q.consumers) == ["x"]
-    assert q.reply is None
+    assert q.reply_queue is None
     assert q.declare_queue("q", passive=True).consumer_count == 1
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker.model.credit import grant, has_all, settle
+from minibroker.model.credit import grant, is_drained, settle
 from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ def channel() -> Iterator[Channel]:
 
 def tags(channel: Channel) -> list[int]:
     """What was delivered since the last time."""
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     found = [each.tag for each in outbox if isinstance(each, Entry)]
     outbox.clear()
     return found
@@ -44,10 +44,10 @@ def test_only_a_grant_allows_deliveries(channel: Channel, kind: str) -> None:
     assert tags(channel) == [1, 2]
     settle(channel, [1, 2, 99], "ack")
     assert tags(channel) == []
-    assert not has_all(consumer)
+    assert not is_drained(consumer)
     grant(consumer, 10)
     assert tags(channel) == [3, 4, 5, 6]
-    assert has_all(consumer)
+    assert is_drained(consumer)
     grant(consumer, 0)
     channel.publish("", "q", b"")
     assert tags(channel) == []
@@ -72,10 +72,10 @@ def test_a_batched_settlement_adds_no_credit_to_a_later_grant(channel: Channel) 
         channel.publish("", "q", b"")
     consumer = channel.consumers[channel.consume("q", credited=True)]
     grant(consumer, 4)
-    channel.vhost.most = 3  # of more than that the queue hears later
-    channel.connection.finish = lambda _: None  # as on a server, where no thread waits
+    channel.vhost.work_batch_size = 3  # of more than that the queue hears later
+    channel.connection.run_to_completion = lambda _: None  # as on a server, where no thread waits
     settle(channel, tags(channel), "ack")
     grant(consumer, 1)
-    while channel.vhost.unsettled.go_on():
+    while channel.vhost.settlement_backlog.step():
         pass
     assert tags(channel) == [5]

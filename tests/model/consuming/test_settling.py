@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.errors import ChannelInvalid, NotImplementedByBroker, PreconditionFailed
-from minibroker.model.settlement import Settlement, groups
+from minibroker.model.settlement import Settlement, group_by_consumer
 
 from ..helpers import entries, publish, ready, turns
 
@@ -489,6 +489,6 @@ def test_get_deliveries_are_grouped_by_queue_unless_requeued(
     for name in ("q", "r", "q", "r"):
         publish(q, 1, name)
         q.get(name)
-    settled = list(groups(Settlement(list(q.unacked.values()), "nack", requeue)))
+    settled = list(group_by_consumer(Settlement(list(q.unacked.values()), "nack", requeue)))
     assert len(settled) == number
     assert [entry.tag for group in settled for entry in group] == [1, 3, 2, 4]

@@ -38,7 +38,7 @@ def turns(consumers: Consumers, count: int) -> str:
     for _ in range(count):
         tags += consumers.waiting[0].tag
         if len(consumers.waiting) > 1:
-            consumers.served(consumers.waiting[0])
+            consumers.rotate(consumers.waiting[0])
         consumers._check()
     return tags
 
@@ -61,7 +61,7 @@ def test_a_higher_priority_is_served_alone_until_it_is_paused(make: Make) -> Non
     assert high.paused
     assert turns(consumers, 3) == "lol"
     high.credit = 1
-    consumers.admit((high,))
+    consumers.resume((high,))
     assert not high.paused
     assert turns(consumers, 2) == "hh"
 
@@ -129,5 +129,5 @@ def test_a_closing_consumer_does_not_become_the_single_active_one(broker: Broker
     for _ in range(3):
         staying.publish("", "q", b"x")
     (leaving if end == "channel" else connection).close()
-    assert not connection.outbox
+    assert not connection.delivery_queue
     assert staying.declare_queue("q", passive=True).message_count == 3

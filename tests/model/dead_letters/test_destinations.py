@@ -215,7 +215,7 @@ def test_an_unroutable_dead_letter_is_not_returned_to_the_publisher(
     declare(channel, dead_letter_exchange="nowhere")
     channel.publish("", "q", b"m", PLAIN, mandatory=True)
     rejected(channel)
-    assert not any(isinstance(item, Returned) for item in connection.outbox)
+    assert not any(isinstance(item, Returned) for item in connection.delivery_queue)
 
 
 @pytest.mark.semantics(104)

@@ -11,7 +11,7 @@ import pytest
 from minibroker.model.arguments import QueueDeclaration, QueueSettings
 from minibroker.model.broker_model import BrokerModel
 from minibroker.model.dead_letter import death_table, is_cycle
-from minibroker.model.message import Death, MarkedMessage, Message
+from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.model.profile import PROFILES, get_profile
 from minibroker.model.queues import Queue
 from minibroker.model.vhost import VHost
@@ -43,7 +43,7 @@ class Place:
         if to is not None:
             settings = replace(settings, dead_letter_exchange="", dead_letter_routing_key=to)
         queue = Queue(QueueDeclaration(name), settings, self.vhost)
-        self.vhost.enter_queue(queue)
+        self.vhost.register_queue(queue)
         return queue
 
 
@@ -82,7 +82,7 @@ def test_without_an_exchange_to_go_to_a_message_is_dropped(exchange: str | None)
     queue.settings = replace(queue.settings, dead_letter_exchange=exchange)
     place.letters.send(queue, Message("", "q", PLAIN, b"m"), "rejected")
     assert not queue.ready
-    assert not place.letters.line
+    assert not place.letters.pending
 
 
 def test_a_chain_of_queues_needs_no_recursion() -> None:
@@ -115,7 +115,7 @@ def test_the_next_dead_letter_is_still_sent_after_an_error_in_a_queue() -> None:
         def push(self, message: Message) -> bool:
             raise RuntimeError("broken")
 
-    place.vhost.default.memo["broken"] = (
+    place.vhost.default_exchange.route_cache["broken"] = (
         Broken(QueueDeclaration("broken"), QueueSettings(), queue.vhost),
     )
     broken = place.queue("source", "broken")
@@ -129,7 +129,7 @@ def test_the_next_dead_letter_is_still_sent_after_an_error_in_a_queue() -> None:
 def test_a_dead_letter_does_not_enter_the_queue_that_closes_its_cycle() -> None:
     place = Place()
     a, b = place.queue("a", "b"), place.queue("b", "a")
-    letter = MarkedMessage("", "b", PLAIN, b"m", deaths=(death("a"),))
+    letter = ExtendedMessage("", "b", PLAIN, b"m", deaths=(death("a"),))
     place.letters.send(b, letter, "expired")
     assert not a.ready
     place.letters.send(b, letter, "rejected")
@@ -141,7 +141,7 @@ def test_the_message_and_its_history_are_shared_and_do_not_change() -> None:
     dead, queue = place.queue("dead"), place.queue("q", "dead")
     before = death("q")
     headers: dict[str, FieldValue] = {"zz": 1, "aa": 2, "CC": ["cc"]}
-    message = MarkedMessage(
+    message = ExtendedMessage(
         "", "q", Properties(headers=headers, expiration="5"), b"", 5, ("cc",), (before,)
     )
     place.letters.send(queue, message, "expired")
@@ -157,7 +157,7 @@ def test_the_first_death_stays_and_the_last_one_names_the_latest_exchange() -> N
     place = Place()
     dead, queue = place.queue("dead"), place.queue("q", "dead")
     headers = {"x-first-death-queue": "first", "x-last-death-queue": "first"}
-    message = MarkedMessage(
+    message = ExtendedMessage(
         "latest", "q", Properties(headers=headers), b"", deaths=(death("first"),)
     )
     place.letters.send(queue, message, "maxlen")
@@ -200,7 +200,7 @@ def test_the_broker_s_own_history_wins_over_the_header() -> None:
     place = Place("rabbitmq-3.13")
     dead, queue = place.queue("dead"), place.queue("q", "dead")
     properties = Properties(headers={"x-death": [{"queue": "fake", "reason": "expired"}]})
-    message = MarkedMessage("", "q", properties, b"", deaths=(death("real"),))
+    message = ExtendedMessage("", "q", properties, b"", deaths=(death("real"),))
     place.letters.send(queue, message, "rejected")
     assert [row.queue for row in only(dead).deaths] == ["q", "real"]
 

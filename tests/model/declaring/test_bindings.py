@@ -138,7 +138,7 @@ def test_every_queue_is_bound_to_the_default_exchange_by_its_name(
 ) -> None:
     channel.declare_queue("a")
     channel.declare_queue("b")
-    default = broker.vhosts["/"].default
+    default = broker.vhosts["/"].default_exchange
 
     def listed() -> list[tuple[str, str, str]]:
         return [(b.source.name, b.destination.name, b.routing_key) for b in default.bindings]

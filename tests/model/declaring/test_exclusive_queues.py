@@ -26,9 +26,9 @@ def test_an_exclusive_queue_is_never_durable_whatever_was_asked_for(
     channel.declare_queue("q", durable=True, exclusive=True)
     channel.declare_queue("q", durable=False, exclusive=True)
     channel.declare_queue("q", durable=True, exclusive=True)
-    assert not broker.vhosts["/"].queues["q"].declaration.lasting
+    assert not broker.vhosts["/"].queues["q"].declaration.survives_restart
     channel.declare_queue("p", durable=True)
-    assert broker.vhosts["/"].queues["p"].declaration.lasting
+    assert broker.vhosts["/"].queues["p"].declaration.survives_restart
     connection.close()
     assert list(broker.vhosts["/"].queues) == ["p"]
 
@@ -115,7 +115,7 @@ def test_closing_a_connection_deletes_its_remaining_exclusive_queues(
     channel.declare_queue("q", exclusive=True)
     channel.declare_queue("p", exclusive=True)
     channel.delete_queue("p")
-    assert list(connection.exclusive) == ["q"]
+    assert list(connection.exclusive_queues) == ["q"]
     connection.close()
     other = broker.connect().channel()
     with pytest.raises(NotFound):

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import PROFILES, Broker
 from minibroker.errors import AccessRefused, NotFound, PreconditionFailed
-from minibroker.model.declare import check_name, plain_name
+from minibroker.model.declare import check_name, normalize_name
 
 from ..helpers import ready
 from .refusals import exists
@@ -154,8 +154,8 @@ def test_every_virtual_host_has_its_own_predeclared_exchanges_and_the_default_on
     broker.add_vhost("other")
     for vhost in broker.vhosts.values():
         assert set(vhost.exchanges) == {"", *PREDECLARED}
-        assert vhost.default.type == "direct"
-        assert vhost.default.durable
+        assert vhost.default_exchange.type == "direct"
+        assert vhost.default_exchange.durable
     here, there = broker.connect().channel(), broker.connect("other").channel()
     here.declare_queue("q")
     here.bind_queue("q", "amq.fanout")
@@ -250,7 +250,7 @@ def test_an_empty_name_means_the_queue_declared_last_on_the_channel(
     assert channel.declare_queue(name, passive=True).consumer_count == 1
     channel.unbind_queue("", "amq.direct", "k")
     channel.publish("amq.direct", "k", b"3")
-    assert len(connection.outbox) == 0
+    assert len(connection.delivery_queue) == 0
     channel.delete_queue("")
     assert not exists(channel, name)
     assert exists(channel, "first")
@@ -329,12 +329,12 @@ def test_an_empty_key_stays_empty_where_the_queue_is_named(channel: Channel) -> 
 
 def test_a_name_is_validated_and_stripped_of_line_breaks() -> None:
     assert check_name("queue name", "a\r\n") == "a\r\n"
-    assert plain_name("queue name", "\r\na\nb\r") == "ab"
-    assert plain_name("queue name", "") == ""
+    assert normalize_name("queue name", "\r\na\nb\r") == "ab"
+    assert normalize_name("queue name", "") == ""
     with pytest.raises(PreconditionFailed, match="queue name 'a+' is longer than 255 bytes"):
-        plain_name("queue name", "a" * 256)
+        normalize_name("queue name", "a" * 256)
     with pytest.raises(TypeError, match="queue name must be a str, not None"):
-        plain_name("queue name", None)  # type: ignore[arg-type]  # refused
+        normalize_name("queue name", None)  # type: ignore[arg-type]  # refused
 
 
 def test_a_failed_declaration_does_not_change_the_last_declared_queue(channel: Channel) -> None:

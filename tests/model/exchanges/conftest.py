@@ -35,7 +35,7 @@ def released() -> list[Message]:
 def vhost(released: list[Message]) -> VHost:
     """Where the exchanges are; the time stands at 1,000 until a test replaces `now`."""
     vhost = VHost("/", BrokerModel(lambda: 1_000, str, profile=get_profile("rabbitmq-4.2")))
-    vhost.release = lambda _exchange, _held, message: released.append(message)
+    vhost.release_delayed = lambda _exchange, _held, message: released.append(message)
     return vhost
 
 

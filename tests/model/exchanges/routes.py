@@ -32,6 +32,6 @@ def reached(channel: Channel, exchange: str, key: str, **properties: FieldValue)
 
 def returned(connection: LocalConnection) -> list[str]:
     """The routing keys of the messages that came back."""
-    items = list(connection.outbox)
-    connection.outbox.clear()
+    items = list(connection.delivery_queue)
+    connection.delivery_queue.clear()
     return [item.message.routing_key for item in items if isinstance(item, Returned)]

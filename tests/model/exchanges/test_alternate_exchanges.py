@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.errors import NotFound, PreconditionFailed
-from minibroker.model.exchanges.exchange import alternate_in
+from minibroker.model.exchanges.exchange import parse_alternate_exchange
 
 from ..helpers import taken
 from .routes import make, reached, returned
@@ -131,15 +131,15 @@ def test_an_alternate_exchange_is_named_by_a_string(channel: Channel) -> None:
 
 
 def test_an_alternate_exchange_is_a_name() -> None:
-    assert alternate_in({}, "x", "v") is None
-    assert alternate_in({"x-mine": 5}, "x", "v") is None
-    assert alternate_in({"alternate-exchange": "other"}, "x", "v") == "other"
+    assert parse_alternate_exchange({}, "x", "v") is None
+    assert parse_alternate_exchange({"x-mine": 5}, "x", "v") is None
+    assert parse_alternate_exchange({"alternate-exchange": "other"}, "x", "v") == "other"
 
 
 @pytest.mark.parametrize(("value", "kind"), [(5, "signedint"), (None, "void"), ([], "array")])
 def test_a_non_string_alternate_exchange_is_rejected(value: FieldValue, kind: str) -> None:
     with pytest.raises(PreconditionFailed) as caught:
-        alternate_in({"alternate-exchange": value}, "x", "v")
+        parse_alternate_exchange({"alternate-exchange": value}, "x", "v")
     assert str(caught.value) == (
         f"invalid type '{kind}' for arg 'alternate-exchange' in exchange 'x' in vhost 'v'"
     )

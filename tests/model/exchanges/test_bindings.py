@@ -11,7 +11,7 @@ import pytest
 from minibroker.errors import CommandInvalid, PreconditionFailed
 from minibroker.model.exchanges import TYPES, Binding, ExchangeDeclaration, create
 from minibroker.model.exchanges.exchange import canonical
-from minibroker.model.exchanges.sources import Sources
+from minibroker.model.exchanges.sources import SourceIndex
 from minibroker.model.message import Message
 from minibroker.model.profile import get_profile
 from minibroker.model.vhost import VHost
@@ -127,14 +127,14 @@ def test_an_exchange_finds_bindings_by_identity_and_by_destination(
     assert not exchange.find(a, "1", {})
     assert not exchange.find(a, "1", {"n": "1"})
     assert not exchange.find(b, "2", {})
-    assert exchange.leads_to(a)
-    assert not exchange.leads_to(b)
+    assert exchange.has_binding_to(a)
+    assert not exchange.has_binding_to(b)
     exchange.unbind(a, "2", {})
     assert not exchange.find(a, "2", {})
-    assert exchange.leads_to(a)
+    assert exchange.has_binding_to(a)
     exchange.unbind_all(a)
     assert not exchange.find(a, "1", {"n": 1})
-    assert not exchange.leads_to(a)
+    assert not exchange.has_binding_to(a)
 
 
 def test_a_binding_added_again_is_last_in_order(
@@ -238,7 +238,7 @@ MESSAGE = Message("x", "1", Properties(), b"")
     "ask",
     [
         lambda binding: binding.source.match(MESSAGE, ("1",)),
-        lambda binding: binding.source.leads_to(binding.destination),
+        lambda binding: binding.source.has_binding_to(binding.destination),
         lambda binding: binding.source.find(binding.destination, "1", {}),
         lambda binding: binding.source.unbind(binding.destination, "1", {}),
         lambda binding: binding.source.unbind_all(binding.destination),
@@ -246,13 +246,13 @@ MESSAGE = Message("x", "1", Properties(), b"")
         lambda binding: binding.source.is_bound,
         lambda binding: not binding.source.bind(binding),
     ],
-    ids=["match", "leads_to", "find", "unbind", "unbind_all", "bindings", "is_bound", "bind"],
+    ids=["match", "has_binding_to", "find", "unbind", "unbind_all", "bindings", "is_bound", "bind"],
 )
 def test_lazy_bindings_are_loaded_by_any_first_access(
     declare: Callable[..., Exchange], kind: str, ask: Callable[[Binding], object]
 ) -> None:
     binding = Binding(declare(kind), declare("fanout", name="end"), "1", {})
-    binding.source.bind_later(iter([binding]))
+    binding.source.bind_lazily(iter([binding]))
     assert ask(binding)
     binding.source._check()
 
@@ -270,17 +270,17 @@ def test_the_source_index_tracks_binds_and_unbinds(
     table: dict[str, Exchange], bind: Callable[..., bool], asked_before: bool
 ) -> None:
     a, b, end, other = table.values()
-    sources = Sources(table)
+    sources = SourceIndex(table)
     if asked_before:
         assert sources.pop(end) == set()
     for source, destination, key in ((a, end, "1"), (a, end, "2"), (b, end, "1"), (b, other, "1")):
         bind(source, destination, key)
-        sources.bound(source, destination)
+        sources.on_bind(source, destination)
     a.unbind(end, "2", {})
-    sources.unbound(a, end)
+    sources.on_unbind(a, end)
     sources._check()
     b.unbind(other, "1", {})
-    sources.unbound(b, other)
+    sources.on_unbind(b, other)
     sources._check()
     assert sources.pop(other) == set()
     assert sources.pop(end) == {a, b}
@@ -291,12 +291,12 @@ def test_a_removed_exchange_leaves_the_source_index(
     table: dict[str, Exchange], bind: Callable[..., bool], asked_before: bool
 ) -> None:
     a, b, end, _ = table.values()
-    sources = Sources(table)
+    sources = SourceIndex(table)
     if asked_before:
         assert sources.pop(end) == set()
     for source in (a, b):
         bind(source, end)
-        sources.bound(source, end)
+        sources.on_bind(source, end)
     sources.remove(a)
     del table["a"]
     assert sources.pop(end) == {b}

@@ -11,7 +11,7 @@ import pytest
 from minibroker.errors import PreconditionFailed
 from minibroker.events import Confirmed, Returned
 from minibroker.model.exchanges import DelayedExchange, ExchangeDeclaration, create
-from minibroker.model.message import Death, MarkedMessage, Message
+from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import Properties
 
@@ -126,8 +126,8 @@ def test_a_held_message_is_confirmed_at_once_and_not_returned(
     properties = Properties(headers={"x-delay": 1000})
     channel.publish("later", "nowhere", b"m", properties, mandatory=True)
     clock.advance("1h")
-    assert [item.ok for item in connection.outbox if isinstance(item, Confirmed)] == [True]
-    assert not any(isinstance(item, Returned) for item in connection.outbox)
+    assert [item.ok for item in connection.delivery_queue if isinstance(item, Confirmed)] == [True]
+    assert not any(isinstance(item, Returned) for item in connection.delivery_queue)
 
 
 def test_held_messages_are_deleted_with_their_exchange(
@@ -247,7 +247,7 @@ def test_a_thirty_minute_ladder_of_queues_runs_on_a_clock_that_the_test_moves(
         channel.ack(entry.tag)
         if step is not None:
             channel.publish("", step, entry.message.body)
-            assert not connection.outbox
+            assert not connection.delivery_queue
             clock.advance(step)
     assert attempts == [0, 1, 6, 30]
 
@@ -475,14 +475,14 @@ def test_a_released_message_differs_only_in_its_delay(
     exchange = delayed(vhost)
     properties = Properties(headers={"x-delay": 1}, message_id="m", priority=3)
     death = Death("q", "expired", "x", ("k",), 0)
-    held = MarkedMessage("x", "k", properties, b"body", 5, ("copy",), (death,))
+    held = ExtendedMessage("x", "k", properties, b"body", 5, ("copy",), (death,))
     plain = Message("y", "l", properties, b"plain")
     assert exchange.hold(held)
     assert exchange.hold(plain)
     run(vhost, 1_001)
     one, other = released
     assert (one.exchange, one.routing_key, one.body) == ("x", "k", b"body")
-    assert (one.ttl, one.copies, one.deaths) == (5, ("copy",), (death,))
+    assert (one.ttl, one.extra_keys, one.deaths) == (5, ("copy",), (death,))
     assert one.properties == properties.replace(headers={"x-delay": -1})
     assert (other.exchange, other.routing_key, other.body) == ("y", "l", b"plain")
     assert type(other) is Message
@@ -509,7 +509,7 @@ def test_an_exchange_deleted_during_a_release_stops_releasing(
         released.append(one)
         exchange.delete()
 
-    vhost.release = release
+    vhost.release_delayed = release
     exchange = delayed(vhost)
     exchange.hold(message(5, b"a"))
     exchange.hold(message(5, b"b"))
@@ -526,7 +526,7 @@ def test_a_message_held_during_a_release_waits_for_its_own_delay(
         if len(released) < 3:
             exchange.hold(message(10, bytes([len(released)])))
 
-    vhost.release = release
+    vhost.release_delayed = release
     exchange = delayed(vhost)
     exchange.hold(message(10, b"\0"))
     run(vhost, 1_020)
@@ -543,7 +543,7 @@ def test_a_failing_release_leaves_the_remaining_messages_scheduled(
             raise ZeroDivisionError
         released.append(one)
 
-    vhost.release = release
+    vhost.release_delayed = release
     exchange = delayed(vhost)
     exchange.hold(message(5, b"bad"))
     exchange.hold(message(5, b"good"))

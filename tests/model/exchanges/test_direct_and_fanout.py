@@ -96,7 +96,7 @@ def test_the_default_exchange_matches_the_key_to_a_queue_name(
     declare: Callable[..., Exchange],
     matched: Callable[..., list[str]],
 ) -> None:
-    default.memo = {name: (queue(declare(name=name)),) for name in ("a", "b")}
+    default.route_cache = {name: (queue(declare(name=name)),) for name in ("a", "b")}
     assert (default.name, default.type, default.durable) == ("", "direct", True)
     assert matched(default, "a") == ["a"]
     assert matched(default, "b", "c", "a") == ["b", "a"]
@@ -115,7 +115,7 @@ def test_the_default_exchange_matches_reply_addresses(
     matched: Callable[..., list[str]],
 ) -> None:
     a, reply = declare(name="a"), declare(name="reply")
-    default.memo = {"a": (queue(a),)}
+    default.route_cache = {"a": (queue(a),)}
     default.replies["reply"] = cast("ReplyQueue", reply)
     assert matched(default, "a", "reply", "other") == ["a", "reply"]
 

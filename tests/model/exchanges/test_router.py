@@ -19,9 +19,9 @@ from minibroker.model.exchanges import (
     ExchangeDeclaration,
     create,
 )
-from minibroker.model.message import MarkedMessage, Message
+from minibroker.model.message import ExtendedMessage, Message
 from minibroker.model.queues import BaseQueue, Queue
-from minibroker.model.routing import HELD, MEMO_KEYS, Router
+from minibroker.model.routing import HELD, ROUTE_CACHE_SIZE, Router
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN, Properties
 
@@ -34,7 +34,7 @@ class Place:
         self.released: list[tuple[BaseQueue, ...]] = []
         self.exchanges: dict[str, Exchange] = {}
         self.router = Router(self.exchanges)
-        self.vhost.release = self._release
+        self.vhost.release_delayed = self._release
         self.default = DefaultExchange(self.vhost)
         self.exchanges[""] = self.default
 
@@ -46,13 +46,13 @@ class Place:
 
     def queue(self, name: str) -> Queue:
         queue = Queue(QueueDeclaration(name), QueueSettings(), self.vhost)
-        self.default.memo[name] = (queue,)
+        self.default.route_cache[name] = (queue,)
         return queue
 
     def bind(self, source: Exchange, *destinations: Destination, key: str = "k") -> None:
         for destination in destinations:
             source.bind(Binding(source, destination, key, {}))
-        self.router.forget()
+        self.router.clear_cache()
 
     def route(self, exchange: Exchange, message: Message) -> tuple[BaseQueue, ...]:
         queues = self.router.route(exchange, message)
@@ -60,7 +60,7 @@ class Place:
         return queues
 
     def _release(self, exchange: Exchange, _: Message, message: Message) -> None:
-        keys = message.routing_key, *message.copies
+        keys = message.routing_key, *message.extra_keys
         self.released.append(self.router.walk(exchange, message, keys))
 
 
@@ -132,17 +132,20 @@ def test_all_keys_of_a_message_count_and_a_queue_gets_it_once(place: Place) -> N
     x, a, b = place.exchange("x", "direct"), place.queue("a"), place.queue("b")
     place.bind(x, a, key="1")
     place.bind(x, a, b, key="2")
-    copied = MarkedMessage("x", "1", PLAIN, b"", copies=("2", "3"))
+    copied = ExtendedMessage("x", "1", PLAIN, b"", extra_keys=("2", "3"))
     assert place.route(x, copied) == (a, b)
-    assert place.route(place.default, MarkedMessage("", "b", PLAIN, b"", copies=("a",))) == (b, a)
+    assert place.route(place.default, ExtendedMessage("", "b", PLAIN, b"", extra_keys=("a",))) == (
+        b,
+        a,
+    )
     assert place.router.walk(x, copied, ("3",)) == ()
 
 
 def test_a_route_with_several_keys_is_not_cached(place: Place) -> None:
     x, a = place.exchange("x", "direct"), place.queue("a")
     place.bind(x, a, key="2")
-    assert place.route(x, MarkedMessage("x", "1", PLAIN, b"", copies=("2",))) == (a,)
-    assert x.memo == {}
+    assert place.route(x, ExtendedMessage("x", "1", PLAIN, b"", extra_keys=("2",))) == (a,)
+    assert x.route_cache == {}
     assert place.route(x, message("1")) == ()
 
 
@@ -205,8 +208,8 @@ def test_the_default_exchange_leads_nowhere_as_an_alternate(place: Place) -> Non
 def test_the_default_exchange_routes_from_its_own_cache(place: Place) -> None:
     a = place.queue("a")
     assert place.route(place.default, message("a")) == (a,)
-    place.router.forget()
-    assert place.default.memo == {"a": (a,)}
+    place.router.clear_cache()
+    assert place.default.route_cache == {"a": (a,)}
 
 
 def test_a_route_is_cached_until_the_topology_changes(place: Place) -> None:
@@ -214,17 +217,17 @@ def test_a_route_is_cached_until_the_topology_changes(place: Place) -> None:
     place.bind(x, a, key="#")
     assert place.route(x, message("k")) == (a,)
     assert place.route(x, message("l")) == (a,)
-    assert x.memo == {"k": (a,), "l": (a,)}
-    assert place.route(x, message("k")) is x.memo["k"]
+    assert x.route_cache == {"k": (a,), "l": (a,)}
+    assert place.route(x, message("k")) is x.route_cache["k"]
     place.bind(x, b, key="k")
-    assert x.memo == {}
+    assert x.route_cache == {}
     assert place.route(x, message("k")) == (a, b)
 
 
 def test_an_unroutable_key_is_cached_too(place: Place) -> None:
     x = place.exchange("x", "direct")
     assert place.route(x, message()) == ()
-    assert x.memo == {"k": ()}
+    assert x.route_cache == {"k": ()}
 
 
 def test_routes_that_depend_on_more_than_the_key_are_not_cached(place: Place) -> None:
@@ -236,26 +239,26 @@ def test_routes_that_depend_on_more_than_the_key_are_not_cached(place: Place) ->
     for exchange in (x, first):
         assert place.route(exchange, message()) == ()
         assert place.route(exchange, matching) == (a,)
-        assert exchange.memo == {}
+        assert exchange.route_cache == {}
 
 
 def test_consistent_hashing_of_the_routing_key_is_cached(place: Place) -> None:
     x, a = place.exchange("x", "x-consistent-hash"), place.queue("a")
     place.bind(x, a, key="1")
     assert place.route(x, message()) == (a,)
-    assert x.memo == {"k": (a,)}
+    assert x.route_cache == {"k": (a,)}
 
 
 def test_the_route_cache_is_bounded(place: Place) -> None:
     x, a = place.exchange("x"), place.queue("a")
     place.bind(x, a)
-    for number in range(MEMO_KEYS):
+    for number in range(ROUTE_CACHE_SIZE):
         place.router.route(x, message(str(number)))
-    assert len(x.memo) == MEMO_KEYS
+    assert len(x.route_cache) == ROUTE_CACHE_SIZE
     assert place.route(x, message("one more")) == (a,)
-    assert x.memo == {"one more": (a,)}
-    place.router.forget()
-    assert x.memo == {}
+    assert x.route_cache == {"one more": (a,)}
+    place.router.clear_cache()
+    assert x.route_cache == {}
     place.router._check()
 
 
@@ -263,7 +266,7 @@ def test_walk_bypasses_the_cache(place: Place) -> None:
     x, a = place.exchange("x"), place.queue("a")
     place.bind(x, a)
     assert place.router.walk(x, message(), ("k",)) == (a,)
-    assert x.memo == {}
+    assert x.route_cache == {}
 
 
 def delayed(place: Place, name: str) -> DelayedExchange:
@@ -297,7 +300,7 @@ def test_a_delayed_exchange_behind_another_one_holds_its_part(place: Place) -> N
     place.bind(d, a, b, x)
     assert place.route(x, DELAYED) == (a,)
     assert place.route(x, message()) == (a, b)
-    assert x.memo == {}
+    assert x.route_cache == {}
     place.vhost.timers.run_due(5)
     assert place.released == [(a, b)]
     assert d.held == 0
@@ -339,7 +342,7 @@ def test_a_route_is_the_set_of_reachable_queues_and_the_cache_agrees(
         place.bind(exchanges[source], nodes[destination], key=key)
     for source, alternate in alternates:
         exchanges[source].alternate = str(alternate)
-    place.router.forget()
+    place.router.clear_cache()
     for key in ("k", "l"):
         reached = {start}
         while True:

@@ -9,8 +9,8 @@ import pytest
 from minibroker import Broker, Message
 from minibroker.errors import PublisherBlocked
 from minibroker.events import Blocked
-from minibroker.model.alarm import ENTRY_BYTES, Alarm
-from minibroker.model.gate import BEHIND, DISK, MEMORY, Gate
+from minibroker.model.alarm import ENTRY_BYTES, MemoryAlarm
+from minibroker.model.flow_control import DISK, LOG_BEHIND, MEMORY, FlowControl
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import PLAIN
 
@@ -27,7 +27,7 @@ class Watched:
         self.told: list[str | None] = []
         self.failures: list[str] = []
         self.interrupts = 0
-        self.gate = Gate(self.told.append, self._failed, waiting=self)
+        self.gate = FlowControl(self.told.append, self._failed, unblocked=self)
 
     def _failed(self, what: str, error: Exception) -> None:
         self.failures.append(f"{what}: {error}")
@@ -46,25 +46,25 @@ def watched() -> Watched:
 
 def test_flow_control_blocks_while_any_reason_is_set(watched: Watched) -> None:
     gate = watched.gate
-    assert not gate.on
-    gate.shut(MEMORY, lambda: "much")
-    gate.shut(DISK, lambda: "little")
-    gate.open(MEMORY)
-    assert gate.on
+    assert not gate.blocked
+    gate.block(MEMORY, lambda: "much")
+    gate.block(DISK, lambda: "little")
+    gate.unblock(MEMORY)
+    assert gate.blocked
     gate._check()
-    gate.open(DISK)
-    assert not gate.on
+    gate.unblock(DISK)
+    assert not gate.blocked
     gate._check()
     assert watched.interrupts == 1
 
 
 def test_connections_are_notified_once_per_change_of_reason(watched: Watched) -> None:
     gate = watched.gate
-    gate.shut(MEMORY, lambda: "a")
-    gate.shut(MEMORY, lambda: "b")
-    gate.shut(DISK, lambda: "c")
-    gate.open(MEMORY)
-    gate.open(DISK)
+    gate.block(MEMORY, lambda: "a")
+    gate.block(MEMORY, lambda: "b")
+    gate.block(DISK, lambda: "c")
+    gate.unblock(MEMORY)
+    gate.unblock(DISK)
     assert watched.told == ["low on memory", "low on memory & disk", "low on disk", None]
 
 
@@ -72,34 +72,34 @@ def test_a_lagging_log_blocks_publishers_without_a_notification(
     watched: Watched,
 ) -> None:
     gate = watched.gate
-    gate.shut(BEHIND, lambda: "4 bytes wait")
-    assert (gate.on, gate.words, gate.detail) == (True, None, "4 bytes wait")
-    gate.open(BEHIND)
+    gate.block(LOG_BEHIND, lambda: "4 bytes wait")
+    assert (gate.blocked, gate.blocked_reason, gate.detail) == (True, None, "4 bytes wait")
+    gate.unblock(LOG_BEHIND)
     assert (watched.told, watched.interrupts) == ([], 1)
 
 
 def test_clearing_an_unset_reason_changes_nothing(watched: Watched) -> None:
-    watched.gate.shut(DISK, lambda: "full")
-    watched.gate.open(MEMORY)
-    assert watched.gate.on
+    watched.gate.block(DISK, lambda: "full")
+    watched.gate.unblock(MEMORY)
+    assert watched.gate.blocked
     assert (watched.told, watched.interrupts) == (["low on disk"], 0)
 
 
 def test_the_detail_is_computed_when_it_is_read(watched: Watched) -> None:
     gate = watched.gate
     used = [1]
-    gate.shut(MEMORY, lambda: f"{used[0]} bytes")
-    gate.shut(BEHIND, lambda: "behind")
+    gate.block(MEMORY, lambda: f"{used[0]} bytes")
+    gate.block(LOG_BEHIND, lambda: "behind")
     used[0] = 2
     assert gate.detail == "low on memory: 2 bytes; behind"
 
 
 def test_default_flow_control_neither_notifies_nor_waits() -> None:
-    gate = Gate()
-    gate.shut(DISK, lambda: "full")
+    gate = FlowControl()
+    gate.block(DISK, lambda: "full")
     gate.wait(None, lambda: False)
-    gate.open(DISK)
-    assert not gate.on
+    gate.unblock(DISK)
+    assert not gate.blocked
 
 
 # -- who cannot wait in a thread
@@ -108,16 +108,16 @@ def test_default_flow_control_neither_notifies_nor_waits() -> None:
 def test_a_callback_runs_once_when_publishing_resumes(watched: Watched) -> None:
     gate = watched.gate
     called: list[str] = []
-    gate.shut(MEMORY, lambda: "")
-    gate.shut(BEHIND, lambda: "")
-    gate.when_open(lambda: called.append("one"))
-    gate.when_open(lambda: called.append("other"))
-    gate.open(MEMORY)
+    gate.block(MEMORY, lambda: "")
+    gate.block(LOG_BEHIND, lambda: "")
+    gate.call_when_unblocked(lambda: called.append("one"))
+    gate.call_when_unblocked(lambda: called.append("other"))
+    gate.unblock(MEMORY)
     assert called == []
-    gate.open(BEHIND)
+    gate.unblock(LOG_BEHIND)
     assert called == ["one", "other"]
-    gate.shut(MEMORY, lambda: "")
-    gate.open(MEMORY)
+    gate.block(MEMORY, lambda: "")
+    gate.unblock(MEMORY)
     assert called == ["one", "other"]
 
 
@@ -131,13 +131,13 @@ def test_a_duplicate_callback_runs_once_and_a_removed_one_never(watched: Watched
     def gone() -> None:
         called.append("gone")
 
-    gate.shut(DISK, lambda: "")
-    gate.when_open(twice)
-    gate.when_open(gone)
-    gate.when_open(twice)
-    gate.forget(gone)
-    gate.forget(gone)
-    gate.open(DISK)
+    gate.block(DISK, lambda: "")
+    gate.call_when_unblocked(twice)
+    gate.call_when_unblocked(gone)
+    gate.call_when_unblocked(twice)
+    gate.remove_callback(gone)
+    gate.remove_callback(gone)
+    gate.unblock(DISK)
     assert called == ["twice"]
 
 
@@ -146,34 +146,39 @@ def test_a_callback_may_block_again_and_re_register(watched: Watched) -> None:
     called: list[bool] = []
 
     def publishes() -> None:
-        called.append(gate.on)
+        called.append(gate.blocked)
         if len(called) < 3:
-            gate.shut(MEMORY, lambda: "")
-            gate.when_open(publishes)
+            gate.block(MEMORY, lambda: "")
+            gate.call_when_unblocked(publishes)
 
-    gate.shut(MEMORY, lambda: "")
-    gate.when_open(publishes)
+    gate.block(MEMORY, lambda: "")
+    gate.call_when_unblocked(publishes)
     for _ in range(5):
-        gate.open(MEMORY)
+        gate.unblock(MEMORY)
     assert called == [False] * 3
     gate._check()
 
 
 def test_publishers_do_not_wait_for_a_permanent_reason(watched: Watched) -> None:
     gate, woken = watched.gate, list[str]()
-    gate.shut(MEMORY, lambda: "a")
-    assert gate.holds
-    gate.when_open(lambda: woken.append("woken"))
-    gate.shut(DISK, lambda: "b", lasting=True)
+    gate.block(MEMORY, lambda: "a")
+    assert gate.should_wait
+    gate.call_when_unblocked(lambda: woken.append("woken"))
+    gate.block(DISK, lambda: "b", permanent=True)
     gate._check()
-    assert (gate.on, gate.holds, woken, watched.interrupts) == (True, False, ["woken"], 1)
-    gate.shut(DISK, lambda: "c")  # it may pass after all
-    assert gate.holds
-    gate.shut(DISK, lambda: "b", lasting=True)
-    gate.open(DISK)
-    assert (gate.on, gate.holds) == (True, True)
-    gate.open(MEMORY)
-    assert (gate.on, gate.holds) == (False, False)
+    assert (gate.blocked, gate.should_wait, woken, watched.interrupts) == (
+        True,
+        False,
+        ["woken"],
+        1,
+    )
+    gate.block(DISK, lambda: "c")  # it may pass after all
+    assert gate.should_wait
+    gate.block(DISK, lambda: "b", permanent=True)
+    gate.unblock(DISK)
+    assert (gate.blocked, gate.should_wait) == (True, True)
+    gate.unblock(MEMORY)
+    assert (gate.blocked, gate.should_wait) == (False, False)
     gate._check()
 
 
@@ -182,10 +187,10 @@ def test_a_failing_callback_does_not_affect_other_publishers(watched: Watched) -
         raise ZeroDivisionError("on purpose")
 
     gate, told = watched.gate, watched.failures
-    gate.shut(MEMORY, lambda: "")
-    gate.when_open(fail)
-    gate.when_open(lambda: told.append("another one"))
-    gate.open(MEMORY)
+    gate.block(MEMORY, lambda: "")
+    gate.call_when_unblocked(fail)
+    gate.call_when_unblocked(lambda: told.append("another one"))
+    gate.unblock(MEMORY)
     assert told == ["resuming a blocked publisher: on purpose", "another one"]
 
 
@@ -197,7 +202,7 @@ class Publishers:
 
     def __init__(self, limit: int) -> None:
         self.told: list[bool] = []
-        self.alarm = Alarm(limit, self.told.append)
+        self.alarm = MemoryAlarm(limit, self.told.append)
 
 
 def entries(broker: Broker, body: bytes, places: int) -> list[Entry]:
@@ -213,15 +218,15 @@ def test_a_body_counts_once_however_many_queues_hold_it(broker: Broker) -> None:
     alarm = Publishers(10**6).alarm
     three = entries(broker, bytes(1000), 3)
     for entry in three:
-        alarm.entered(entry)
+        alarm.on_enqueue(entry)
     assert alarm.used == 1000 + 3 * ENTRY_BYTES
-    alarm.left(three[0])
+    alarm.on_remove(three[0])
     assert alarm.used == 1000 + 2 * ENTRY_BYTES
     alarm._check()
-    alarm.left(three[1])
-    alarm.left(three[2])
+    alarm.on_remove(three[1])
+    alarm.on_remove(three[2])
     assert alarm.used == 0
-    assert not alarm.places
+    assert not alarm.refcounts
     alarm._check()
 
 
@@ -230,14 +235,14 @@ def test_the_alarm_is_raised_above_the_limit_and_cleared_at_it(broker: Broker) -
     publishers = Publishers(limit)
     (first,) = entries(broker, bytes(100), 1)
     (second,) = entries(broker, b"", 1)
-    publishers.alarm.entered(first)
+    publishers.alarm.on_enqueue(first)
     assert publishers.told == []
-    publishers.alarm.entered(second)
+    publishers.alarm.on_enqueue(second)
     assert publishers.told == [True]
     publishers.alarm._check()
-    publishers.alarm.left(second)
+    publishers.alarm.on_remove(second)
     assert publishers.told == [True, False]
-    assert not publishers.alarm.on
+    assert not publishers.alarm.active
     publishers.alarm._check()
 
 
@@ -245,9 +250,9 @@ def test_the_alarm_notifies_once_however_far_above_the_limit(broker: Broker) -> 
     publishers = Publishers(0)
     several = entries(broker, bytes(10), 3)
     for entry in several:
-        publishers.alarm.entered(entry)
+        publishers.alarm.on_enqueue(entry)
     for entry in several:
-        publishers.alarm.left(entry)
+        publishers.alarm.on_remove(entry)
     assert publishers.told == [True, False]
 
 
@@ -282,7 +287,7 @@ def test_a_publisher_waits_while_the_broker_is_over_its_limit(
     channel = connection.channel()
     channel.declare_queue("q")
     channel.publish("", "q", bytes(1000))
-    assert list(connection.outbox) == [Blocked("low on memory")]
+    assert list(connection.delivery_queue) == [Blocked("low on memory")]
     for timeout in (None, 0):
         with pytest.raises(PublisherBlocked):
             channel.publish("", "q", b"", timeout=timeout)

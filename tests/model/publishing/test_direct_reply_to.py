@@ -253,12 +253,12 @@ def test_the_address_is_silently_removed_with_consumer_channel_or_connection(
     end: Callable[[LocalConnection, Channel], None],
 ) -> None:
     responder.publish("", address, b"alive", mandatory=True)
-    assert not responder.connection.outbox
+    assert not responder.connection.delivery_queue
     end(connection, channel)
     responder.publish("", address, b"dropped")
-    assert not responder.connection.outbox
+    assert not responder.connection.delivery_queue
     responder.publish("", address, b"dropped, too", mandatory=True)
-    assert not responder.connection.outbox
+    assert not responder.connection.delivery_queue
     assert address not in channel.vhost.replies
 
 
@@ -285,7 +285,7 @@ def test_a_reply_is_confirmed_whether_or_not_the_address_is_active(
     responder.publish("", address, b"alive")
     channel.close()
     responder.publish("", address, b"dead")
-    events = list(responder.connection.outbox)
+    events = list(responder.connection.delivery_queue)
     assert [event.ok for event in events if isinstance(event, Confirmed)] == [True, True]
 
 
@@ -336,10 +336,10 @@ def test_an_address_for_replies_is_one_per_channel_and_ends_with_its_consumer(
         tag = channel.consume("amq.rabbitmq.reply-to", no_ack=True)
         with pytest.raises(PreconditionFailed, match="reply consumer already set"):
             channel.consume("amq.rabbitmq.reply-to", no_ack=True)
-        assert channel.reply is not None
-        assert list(channel.vhost.replies) == [channel.reply.name]
+        assert channel.reply_queue is not None
+        assert list(channel.vhost.replies) == [channel.reply_queue.name]
         channel.cancel(tag)
-        assert channel.reply is None
+        assert channel.reply_queue is None
         assert channel.vhost.replies == {}
     channel.drop_reply_queue()
 
@@ -354,8 +354,8 @@ REPLY = Message("", "address", PLAIN, b"reply")
 def reply_queue(channel: Channel) -> ReplyQueue:
     """The address of a channel that consumes replies."""
     channel.consume(PSEUDO_QUEUE, tag="replies", no_ack=True)
-    assert channel.reply is not None
-    return channel.reply
+    assert channel.reply_queue is not None
+    return channel.reply_queue
 
 
 def test_a_reply_queue_is_named_after_the_pseudo_queue_and_a_token(channel: Channel) -> None:
@@ -369,7 +369,7 @@ def test_without_a_consumer_a_reply_is_accepted_and_dropped(
 ) -> None:
     reply = ReplyQueue("token", channel.vhost)
     assert reply.push(REPLY)
-    assert not connection.outbox
+    assert not connection.delivery_queue
     reply._check()
 
 
@@ -377,7 +377,7 @@ def test_with_a_consumer_a_reply_is_delivered_and_settled_immediately(
     connection: LocalConnection, channel: Channel, reply_queue: ReplyQueue
 ) -> None:
     assert reply_queue.push(REPLY)
-    (entry,) = connection.outbox
+    (entry,) = connection.delivery_queue
     assert isinstance(entry, Entry)
     assert (entry.message, entry.queue, entry.tag) == (REPLY, reply_queue, 1)
     assert not channel.unacked
@@ -389,11 +389,11 @@ def test_a_reply_queue_never_has_ready_messages(
     connection: LocalConnection, channel: Channel, reply_queue: ReplyQueue
 ) -> None:
     reply_queue.push(REPLY)
-    taken = len(connection.outbox)
-    reply_queue.pump()
+    taken = len(connection.delivery_queue)
+    reply_queue.dispatch()
     reply_queue.requeue([], "lost")
     assert (reply_queue.message_count, reply_queue.get(), reply_queue.purge()) == (0, None, 0)
-    assert len(connection.outbox) == taken
+    assert len(connection.delivery_queue) == taken
 
 
 def test_no_policy_applies_to_a_reply_queue(reply_queue: ReplyQueue) -> None:

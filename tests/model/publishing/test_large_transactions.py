@@ -50,7 +50,9 @@ def left(channel: Channel, queue: str) -> list[tuple[bytes, bool]]:
     if channel.vhost.queues[queue].kind == "stream":
         channel.qos(NUMBER + 1)
         channel.consume(queue, arguments={"x-stream-offset": "first"})
-        entries = [entry for entry in channel.connection.outbox if hasattr(entry, "message")]
+        entries = [
+            entry for entry in channel.connection.delivery_queue if hasattr(entry, "message")
+        ]
         return [(entry.message.body, entry.redelivered) for entry in entries]
     while (got := channel.get(queue, no_ack=True)) is not None:
         found.append((got.entry.message.body, got.entry.redelivered))
@@ -65,7 +67,7 @@ def published(broker: Broker, arguments: dict[str, Any], exchange: str, together
     for number in range(NUMBER):
         channel.publish(exchange, "q", b"%d" % number, properties(number))
     if together:
-        broker.vhosts["/"].most = 7
+        broker.vhosts["/"].work_batch_size = 7
         if arguments.get("x-overflow"):
             with pytest.raises(Exception, match="partial tx completion"):
                 channel.tx_commit()
@@ -111,7 +113,7 @@ def test_deliveries_match_individual_publishes(
             channel.qos(10)
             channel.consume("q", no_ack=no_ack)
             published(broker, arguments, "", together and not arguments.get("x-overflow"))
-            results.append([entry.message.body for entry in reader.outbox])
+            results.append([entry.message.body for entry in reader.delivery_queue])
     assert results[0] == results[1]
     assert len(results[0]) == (NUMBER if no_ack else 10)
 

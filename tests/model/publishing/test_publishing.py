@@ -17,7 +17,7 @@ from minibroker.errors import (
     PreconditionFailed,
 )
 from minibroker.model.arguments.checks import MAX_EXPIRY
-from minibroker.model.message import parse_expiration, sender_selected
+from minibroker.model.message import parse_cc_bcc, parse_expiration
 from minibroker.model.queues import Entry
 
 from ..helpers import next_message, returned_bodies, told
@@ -298,7 +298,7 @@ def path(request: pytest.FixtureRequest, broker: Broker) -> Channel:
     channel.declare_queue("q")
     channel.publish("", "q", b"the first one always goes the long way")
     channel.purge_queue("q")
-    assert channel.plain is (request.param == "short")
+    assert channel.fast_path is (request.param == "short")
     return channel
 
 
@@ -422,7 +422,7 @@ def test_cc_and_bcc_are_parsed_and_bcc_is_removed(path: Channel) -> None:
 def test_plain_headers_need_no_extended_message(path: Channel) -> None:
     path.publish("", "q", b"", Properties(headers={"a": 1}))
     message = next_message(path)
-    assert (message.ttl, message.copies, message.headers) == (None, (), {"a": 1})
+    assert (message.ttl, message.extra_keys, message.headers) == (None, (), {"a": 1})
 
 
 def test_reply_to_may_be_an_address_of_the_channel(path: Channel) -> None:
@@ -435,7 +435,7 @@ def test_reply_to_may_be_an_address_of_the_channel(path: Channel) -> None:
     assert address is not None
     assert address.startswith("amq.rabbitmq.reply-to.")
     path.publish("", address, b"answer")
-    deliveries = [item for item in path.connection.outbox if isinstance(item, Entry)]
+    deliveries = [item for item in path.connection.delivery_queue if isinstance(item, Entry)]
     assert [entry.message.body for entry in deliveries] == [b"answer"]
     path.publish("", "q", b"", Properties(reply_to="other"))
     assert next_message(path).properties.reply_to == "other"
@@ -530,7 +530,7 @@ def test_a_number_of_thousands_of_digits_is_rejected_as_too_large() -> None:
 def test_cc_and_bcc_are_arrays_of_further_routing_keys(
     headers: dict[str, FieldValue] | None, keys: tuple[tuple[str, ...], tuple[str, ...]]
 ) -> None:
-    assert sender_selected(headers) == keys
+    assert parse_cc_bcc(headers) == keys
 
 
 @pytest.mark.semantics(51)
@@ -540,7 +540,7 @@ def test_cc_and_bcc_are_arrays_of_further_routing_keys(
 )
 def test_a_non_array_cc_is_rejected(name: str, value: FieldValue, kind: str) -> None:
     with pytest.raises(PreconditionFailed) as caught:
-        sender_selected({name: value})
+        parse_cc_bcc({name: value})
     assert str(caught.value) == (
         f'invalid message: {{unacceptable_type_in_header,"{name}",{kind}}}'
     )

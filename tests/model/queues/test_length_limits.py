@@ -31,13 +31,13 @@ def publish(channel: Channel, *bodies: bytes, priority: int | None = None) -> No
 
 
 def delivered(connection: LocalConnection) -> list[bytes]:
-    return [item.message.body for item in connection.outbox if isinstance(item, Entry)]
+    return [item.message.body for item in connection.delivery_queue if isinstance(item, Entry)]
 
 
 def confirms(connection: LocalConnection) -> list[bool]:
     """Acks and nacks to the publisher, in order, taken out of the outbox."""
-    items = list(connection.outbox)
-    connection.outbox.clear()
+    items = list(connection.delivery_queue)
+    connection.delivery_queue.clear()
     return [item.ok for item in items if isinstance(item, Confirmed)]
 
 
@@ -299,7 +299,7 @@ def test_reject_publish_drops_silently_without_confirm_mode(
 ) -> None:
     declare("classic", {"x-max-length": 1, "x-overflow": "reject-publish"})
     publish(channel, b"a", b"b")
-    assert not connection.outbox
+    assert not connection.delivery_queue
     assert (drained(channel, "q"), ready(channel, "dead")) == ([b"a"], 0)
 
 
@@ -391,7 +391,7 @@ def test_only_limits_and_ttls_disable_the_fast_path(
     broker: Broker, channel: Channel, arguments: Table, plain: bool
 ) -> None:
     channel.declare_queue("q", arguments=arguments)
-    assert queue_of(broker).plain is plain
+    assert queue_of(broker).fast_path is plain
 
 
 def test_a_policy_disables_and_restores_the_fast_path(broker: Broker, channel: Channel) -> None:
@@ -399,12 +399,12 @@ def test_a_policy_disables_and_restores_the_fast_path(broker: Broker, channel: C
     for body in (b"1", b"22", b"333"):
         channel.publish("", "q", body)
     broker.set_policy("p", ".*", {"max-length-bytes": 5})
-    assert not queue_of(broker).plain
+    assert not queue_of(broker).fast_path
     assert queue_of(broker).ready_bytes == 5
     channel.publish("", "q", b"4")
     assert drained(channel) == [b"333", b"4"]
     broker.delete_policy("p")
-    assert queue_of(broker).plain
+    assert queue_of(broker).fast_path
 
 
 def test_bytes_are_counted_in_and_out(broker: Broker, channel: Channel) -> None:

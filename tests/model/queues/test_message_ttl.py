@@ -128,7 +128,7 @@ def test_an_expired_message_is_never_delivered(
         publish(channel, body, expiration)
     clock.advance("1s")
     channel.consume("q")
-    items = list(connection.outbox)
+    items = list(connection.delivery_queue)
     bodies = [item.message.body for item in items if isinstance(item, Entry)]
     assert bodies == [b"a", b"c"]
     assert drained(channel, "dead") == [b"b"]
@@ -178,7 +178,7 @@ def test_ttl_0_is_delivered_when_a_consumer_can_take_it_at_once_and_expires_othe
     channel.consume("q")
     publish(channel, b"taken", expiration)
     publish(channel, b"no credit left", expiration)
-    bodies = [item.message.body for item in connection.outbox if isinstance(item, Entry)]
+    bodies = [item.message.body for item in connection.delivery_queue if isinstance(item, Entry)]
     assert bodies == [b"taken"]
     assert drained(channel, "dead") == [b"no credit left"]
 
@@ -227,7 +227,7 @@ def test_an_expired_message_is_not_redelivered_after_a_requeue(
     first = connection.drain(0)
     assert isinstance(first, Entry)
     channel.reject(first.tag, requeue=True)
-    assert not connection.outbox
+    assert not connection.delivery_queue
     assert drained(channel, "dead") == [b"m"]
 
 
@@ -366,7 +366,7 @@ def test_a_message_that_expired_before_the_timer_ran_is_not_delivered(
     channel.publish("", "q", b"high", Properties(priority=1))
     clock.advance("2s")
     channel.consume("q", no_ack=True)
-    delivered = [item for item in connection.outbox if isinstance(item, Entry)]
+    delivered = [item for item in connection.delivery_queue if isinstance(item, Entry)]
     assert [entry.message.body for entry in delivered] == [b"high"]
 
 

@@ -9,14 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker import PLAIN, Message, Properties
-from minibroker.model.queues.entry import Entry, MarkedEntry
-from minibroker.model.queues.ready import Fifo, Levels, TwoLevels
+from minibroker.model.queues.entry import Entry, ExtendedEntry
+from minibroker.model.queues.ready import Fifo, PriorityLevels, TwoPriorityLevels
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker import Broker
-    from minibroker.model.queues.ready import Ready
+    from minibroker.model.queues.ready import ReadyEntries
 
 NOWHERE: Any = None
 STEPS = st.lists(
@@ -41,9 +41,11 @@ def level(entry: Entry, top: int, default: int = 0) -> int:
     return default if priority is None else min(priority, top)
 
 
-ORIGINAL_PLACES: dict[str, tuple[Callable[[], Ready], Callable[[Entry], tuple[int, int]]]] = {
+ORIGINAL_PLACES: dict[
+    str, tuple[Callable[[], ReadyEntries], Callable[[Entry], tuple[int, int]]]
+] = {
     "fifo": (Fifo, lambda entry: (0, entry.seq)),
-    "levels": (lambda: Levels(9), lambda entry: (-level(entry, 9), entry.seq)),
+    "levels": (lambda: PriorityLevels(9), lambda entry: (-level(entry, 9), entry.seq)),
 }
 
 
@@ -68,7 +70,7 @@ def test_requeued_entries_return_to_their_original_positions(
         elif out:
             assert number is not None
             back = out.pop(number % len(out))
-            ready.put_back(back)
+            ready.requeue(back)
             model.append(back)
         model.sort(key=order)
         ready._check()
@@ -80,10 +82,12 @@ def test_requeued_entries_return_to_their_original_positions(
     assert ready.take() is None
 
 
-@pytest.mark.parametrize("make", [lambda: Levels(31, 4, back_first=True), TwoLevels])
+@pytest.mark.parametrize(
+    "make", [lambda: PriorityLevels(31, 4, requeued_first=True), TwoPriorityLevels]
+)
 @given(steps=STEPS)
 def test_a_quorum_queue_loses_nothing_and_delivers_requeued_entries_first(
-    make: Callable[[], Ready], steps: list[tuple[str, int | None]]
+    make: Callable[[], ReadyEntries], steps: list[tuple[str, int | None]]
 ) -> None:
     ready, inside, back, out, seq = make(), set[Entry](), list[Entry](), list[Entry](), 0
     for step, number in steps:
@@ -104,7 +108,7 @@ def test_a_quorum_queue_loses_nothing_and_delivers_requeued_entries_first(
             out.append(taken)
         elif out:
             returned = out.pop()
-            ready.put_back(returned)
+            ready.requeue(returned)
             inside.add(returned)
             back.append(returned)
         ready._check()
@@ -118,7 +122,7 @@ def test_a_quorum_queue_loses_nothing_and_delivers_requeued_entries_first(
     ("priorities", "order"), [("000999999", "451672893"), ("999999000", "123456789")]
 )
 def test_two_high_priority_entries_precede_an_older_normal_one(priorities: str, order: str) -> None:
-    ready = TwoLevels()
+    ready = TwoPriorityLevels()
     for seq, priority in enumerate(priorities, 1):
         ready.append(entry(seq, int(priority)))
     taken = [ready.take() for _ in range(9)]
@@ -126,7 +130,7 @@ def test_two_high_priority_entries_precede_an_older_normal_one(priorities: str, 
 
 
 def test_a_missing_priority_is_the_default_and_a_higher_one_is_capped() -> None:
-    ready = Levels(31, 4, back_first=True)
+    ready = PriorityLevels(31, 4, requeued_first=True)
     for seq, priority in enumerate([None, 3, 4, 31, 200], 1):
         ready.append(entry(seq, priority))
     assert [each.seq for each in ready] == [4, 5, 1, 3, 2]
@@ -140,22 +144,28 @@ def test_requeueing_many_entries_one_by_one_keeps_their_order() -> None:
     taken = [ready.take() for _ in range(900)]
     for back in reversed(taken):
         assert back is not None
-        ready.put_back(back)
+        ready.requeue(back)
     assert list(ready) == entries
 
 
 @pytest.mark.parametrize(
-    "kind", [Fifo, lambda: Levels(9), lambda: Levels(9, back_first=True), TwoLevels]
+    "kind",
+    [
+        Fifo,
+        lambda: PriorityLevels(9),
+        lambda: PriorityLevels(9, requeued_first=True),
+        TwoPriorityLevels,
+    ],
 )
 def test_restored_entries_keep_their_order_ahead_of_new_ones(
-    kind: Callable[[], Ready],
+    kind: Callable[[], ReadyEntries],
 ) -> None:
     ready = kind()
-    ready.adopt(0, [entry(3), entry(5)])
+    ready.restore(0, [entry(3), entry(5)])
     ready._check()
     assert len(ready) == 2
     ready.append(entry(6))
-    ready.put_back(entry(2))
+    ready.requeue(entry(2))
     assert [each.seq for each in ready] == [2, 3, 5, 6]
 
 
@@ -170,7 +180,7 @@ def test_only_an_extended_entry_has_expiry_and_redelivery_state(broker: Broker) 
     queue = broker.vhosts["/"].queues["q"]
     plain = Entry(queue, MESSAGE, 7)
     assert (plain.redelivered, plain.expires, plain.deliveries) == (False, None, 0)
-    kept = MarkedEntry(queue, MESSAGE, 7, expires=5, redelivered=True, deliveries=2)
+    kept = ExtendedEntry(queue, MESSAGE, 7, expires=5, redelivered=True, deliveries=2)
     assert (kept.redelivered, kept.expires, kept.deliveries) == (True, 5, 2)
     assert kept.message is plain.message
     assert repr(plain) == ("<Entry 7 of queue 'q': <Message exchange='x' routing_key='k' 4 bytes>>")

@@ -9,8 +9,15 @@ import pytest
 
 from minibroker.errors import InternalError
 from minibroker.model.queues import Queue
-from minibroker.model.queues.paged import HELD, HELD_BYTES, PAGE, PAGE_BYTES, Page, PagedFifo
-from minibroker.model.queues.paged import first_number as first
+from minibroker.model.queues.paged import (
+    IN_MEMORY_BYTES,
+    IN_MEMORY_ENTRIES,
+    PAGE_BYTES,
+    PAGE_ENTRIES,
+    Page,
+    PagedFifo,
+)
+from minibroker.model.queues.paged import first_seq as first
 from minibroker.wire.properties import PLAIN, Properties
 
 from ...broker.described import accounted
@@ -61,9 +68,9 @@ def objects(world: Restarts) -> int:
 def test_all_entries_stay_in_memory_up_to_the_count_and_size_limits(
     world: Restarts, channel: Channel
 ) -> None:
-    publish(channel, HELD)
+    publish(channel, IN_MEMORY_ENTRIES)
     world.broker.sync()
-    assert (objects(world), len(fifo(world))) == (HELD, HELD)
+    assert (objects(world), len(fifo(world))) == (IN_MEMORY_ENTRIES, IN_MEMORY_ENTRIES)
 
 
 def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
@@ -72,19 +79,19 @@ def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
     for _ in range(5):
         publish(channel, 1000)
         world.broker.sync()
-        assert objects(world) <= 2 * PAGE
+        assert objects(world) <= 2 * PAGE_ENTRIES
         world.broker._check()
     assert len(fifo(world)) == 5000
-    assert all(len(page) <= PAGE for page in fifo(world).behind if isinstance(page, Page))
+    assert all(len(page) <= PAGE_ENTRIES for page in fifo(world).middle if isinstance(page, Page))
 
 
 def test_large_bodies_are_paged_by_their_bytes(world: Restarts, channel: Channel) -> None:
-    size = HELD_BYTES // 8
+    size = IN_MEMORY_BYTES // 8
     publish(channel, 40, size=size)
     world.broker.sync()
-    assert objects(world) <= (HELD_BYTES + PAGE_BYTES) // size
-    publish(channel, 1, size=HELD_BYTES)
-    publish(channel, 1, size=HELD_BYTES)
+    assert objects(world) <= (IN_MEMORY_BYTES + PAGE_BYTES) // size
+    publish(channel, 1, size=IN_MEMORY_BYTES)
+    publish(channel, 1, size=IN_MEMORY_BYTES)
     world.broker.sync()
     assert taken(channel, 42) == list(range(1, 43))
 
@@ -113,7 +120,7 @@ def test_transient_entries_are_spilled_into_separate_pages_in_order(
         publish(channel, 1, PLAIN)
     world.broker.sync()  # which finds that there are too many, and has them written with the next
     world.broker.sync()
-    behind = fifo(world).behind
+    behind = fifo(world).middle
     assert {piece.spilled for piece in behind if isinstance(piece, Page)} == {True, False}
     assert all(isinstance(piece, Page) for piece in behind)
     assert len(fifo(world)) == 1000
@@ -128,7 +135,7 @@ def test_spilled_messages_are_gone_after_a_restart_and_use_no_space(
     publish(channel, 3)
     for _ in range(3):
         world.broker.sync()
-    assert fifo(world).paged > 1000
+    assert fifo(world).middle_count > 1000
     accounted(world.broker)
     world.crash()
     assert world.count("q") == 3
@@ -145,7 +152,7 @@ def test_records_about_spilled_messages_do_not_affect_messages_after_a_restart(
     publish(channel, 2000, PLAIN)
     for _ in range(3):
         world.broker.sync()
-    assert fifo(world).paged > 1000
+    assert fifo(world).middle_count > 1000
     channel.purge_queue("q")
     world.broker.sync()
     world.crash()
@@ -179,10 +186,10 @@ def test_entries_not_yet_written_wait_at_the_tail(world: Restarts, channel: Chan
     world.broker.sync()
     publish(channel, 1000)
     fifo(world).page_out(world.committer.log.synced)
-    assert all(isinstance(piece, Page) for piece in fifo(world).behind)
+    assert all(isinstance(piece, Page) for piece in fifo(world).middle)
     assert len(fifo(world).tail) >= 1000
     world.broker.sync()
-    assert objects(world) <= 2 * PAGE
+    assert objects(world) <= 2 * PAGE_ENTRIES
     assert taken(channel, 1200) == list(range(1, 1201))
 
 
@@ -191,7 +198,7 @@ def test_a_page_lies_within_one_segment_of_the_log(world: Restarts, channel: Cha
         publish(channel, 10)
         world.broker.sync()
     log = world.committer.log
-    pages = [piece for piece in fifo(world).behind if isinstance(piece, Page)]
+    pages = [piece for piece in fifo(world).middle if isinstance(piece, Page)]
     assert len(log.segments) > 5
     for page in pages:
         assert log.find(page.positions[0]) is log.find(page.positions[-1])
@@ -203,7 +210,7 @@ def test_entries_with_an_expiry_are_paged_with_it(
     for number in range(1000):
         publish(channel, 1, persistent(expiration=str(1000 + number)))
     world.broker.sync()
-    assert objects(world) <= 2 * PAGE
+    assert objects(world) <= 2 * PAGE_ENTRIES
     clock.advance("1500ms")
     assert taken(channel, 1) == [502]
     world.broker._check()
@@ -230,14 +237,14 @@ def test_an_unreadable_page_stays_in_the_queue_and_is_retried(
 ) -> None:
     publish(channel, 1000)
     world.broker.sync()
-    held = taken(channel, PAGE)
+    held = taken(channel, PAGE_ENTRIES)
     world.files.fail(kinds={"read"}, code=errno.EIO)
     with pytest.raises(InternalError, match="cannot be read from the data directory"):
         channel.get("q")
-    assert len(fifo(world)) == 1000 - PAGE
+    assert len(fifo(world)) == 1000 - PAGE_ENTRIES
     world.broker._check()
     channel = world.channel()
-    assert held + taken(channel, 1000 - PAGE) == list(range(1, 1001))
+    assert held + taken(channel, 1000 - PAGE_ENTRIES) == list(range(1, 1001))
 
 
 def test_iterating_over_all_entries_changes_nothing(world: Restarts, channel: Channel) -> None:
@@ -255,7 +262,7 @@ def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
     world.broker.sync()
     held = objects(world)
     assert [entry.seq for entry in fifo(world).clear()][:3] == [1, 2, 3]
-    place = fifo(world).place
+    place = fifo(world).store
     assert len(fifo(world)) == 0
     assert held < 1000
     assert len(place.settled) == 1000 - held  # type: ignore[attr-defined]  # a place of the journal
@@ -269,7 +276,7 @@ def test_pages_are_restored_after_a_restart_without_loading_them(
 ) -> None:
     publish(channel, 1000)
     world.restart()
-    assert objects(world) <= PAGE  # the head, which the check of the world looked at
+    assert objects(world) <= PAGE_ENTRIES  # the head, which the check of the world looked at
     assert len(fifo(world)) == 1000
     publish(world.channel(), 1)
     numbers = [first(piece) for _, _, piece in fifo(world).pieces()]
@@ -281,5 +288,5 @@ def test_pages_are_restored_after_a_restart_without_loading_them(
 def test_a_page_reports_its_first_sequence_number(world: Restarts, channel: Channel) -> None:
     publish(channel, 1000)
     world.broker.sync()
-    page = fifo(world).behind[0]
-    assert repr(page) == f"<Page of 128 entries from {PAGE + 1} on>"
+    page = fifo(world).middle[0]
+    assert repr(page) == f"<Page of 128 entries from {PAGE_ENTRIES + 1} on>"

@@ -312,12 +312,12 @@ def test_a_delayed_retry_blocks_no_other_message_and_is_delivered_on_time(
     channel.consume("q")
     publish(channel, ("a", None), ("b", None))
     channel.reject(1, requeue=True)
-    assert [item.message.body for item in connection.outbox if isinstance(item, Entry)] == [
+    assert [item.message.body for item in connection.delivery_queue if isinstance(item, Entry)] == [
         b"a",
         b"b",
     ]
     clock.advance("1s")
-    last = connection.outbox[-1]
+    last = connection.delivery_queue[-1]
     assert isinstance(last, Entry)
     assert (last.message.body, last.redelivered) == (b"a", True)
     assert last.message.headers["x-delivery-count"] == 1

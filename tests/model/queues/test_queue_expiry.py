@@ -120,7 +120,7 @@ def test_unacked_messages_do_not_prevent_queue_expiry(
     assert not exists(channel)
     channel.nack(answer.entry.tag, requeue=True)
     assert dead_letters(channel) == 0
-    assert not any(isinstance(item, Cancelled) for item in connection.outbox)
+    assert not any(isinstance(item, Cancelled) for item in connection.delivery_queue)
 
 
 @pytest.mark.semantics(93, 111)

@@ -42,8 +42,8 @@ def got(channel: Channel) -> GetOk:
 
 
 def delivered(channel: Channel) -> Entry:
-    (entry,) = channel.connection.outbox
-    channel.connection.outbox.clear()
+    (entry,) = channel.connection.delivery_queue
+    channel.connection.delivery_queue.clear()
     assert isinstance(entry, Entry)
     return entry
 
@@ -212,7 +212,7 @@ def test_a_message_over_the_limit_is_dead_lettered(
         entry = delivered(channel)
         assert entry.message.headers.get("x-delivery-count") == headers.get("x-delivery-count")
         channel.reject(entry.tag)
-    assert not channel.connection.outbox
+    assert not channel.connection.delivery_queue
     answer = channel.get("dead")
     assert answer is not None
     deaths = answer.entry.message.headers["x-death"]
@@ -246,7 +246,7 @@ def with_dead_letters(make_broker: Callable[..., Broker]) -> Callable[..., Chann
 
 def handed_out(channel: Channel) -> Entry:
     """The next delivery."""
-    item = channel.connection.outbox.popleft()
+    item = channel.connection.delivery_queue.popleft()
     assert isinstance(item, Entry)
     return item
 

@@ -10,8 +10,8 @@ import pytest
 from minibroker import Message, Properties
 from minibroker.errors import InternalError
 from minibroker.model.queues import Stream
-from minibroker.model.queues.offsets import COMPACT, LOADED, Offsets, StreamEntry
-from minibroker.model.queues.paged import HELD, HELD_BYTES, PAGE, Page
+from minibroker.model.queues.offsets import CACHED_PAGES, COMPACT_THRESHOLD, Offsets, StreamEntry
+from minibroker.model.queues.paged import IN_MEMORY_BYTES, IN_MEMORY_ENTRIES, PAGE_ENTRIES, Page
 
 from ...broker.restarts import Restarts
 from ...counting import calls
@@ -54,12 +54,12 @@ def test_the_newest_entries_stay_in_memory_and_the_rest_are_paged(
     world.broker.sync()
     pages, held = shape(stream(world.broker).offsets)
     assert pages > 1
-    assert held <= HELD + PAGE
+    assert held <= IN_MEMORY_ENTRIES + PAGE_ENTRIES
     world.broker._check()
 
 
 def test_a_few_large_entries_are_paged_too(world: Restarts, channel: Channel) -> None:
-    publish(channel, 12, size=HELD_BYTES // 4)
+    publish(channel, 12, size=IN_MEMORY_BYTES // 4)
     world.broker.sync()
     _, held = shape(stream(world.broker).offsets)
     assert held <= 8
@@ -83,7 +83,7 @@ def test_a_large_backlog_is_paged_in_batches(
         more.append(page_out(offsets, written))
         return more[-1]
 
-    monkeypatch.setattr("minibroker.model.queues.offsets.AT_ONCE", 4)
+    monkeypatch.setattr("minibroker.model.queues.offsets.PAGE_OUT_BATCH", 4)
     monkeypatch.setattr(Offsets, "page_out", noted)
     world.broker.sync()
     pages, _ = shape(stream(world.broker).offsets)
@@ -107,11 +107,11 @@ def test_every_offset_is_readable_and_a_page_is_loaded_once(
     world.broker.sync()
     offsets = stream(world.broker).offsets
     assert [offsets.at(offset).seq for offset in range(3000)] == list(range(3000))
-    assert len(offsets._loaded) <= LOADED
+    assert len(offsets._page_cache) <= CACHED_PAGES
     first = offsets.at(0)
     assert offsets.at(0) is first
     pages = [piece for piece in offsets.pieces() if isinstance(piece, Page)]
-    for page in pages[: LOADED + 1]:
+    for page in pages[: CACHED_PAGES + 1]:
         assert offsets.at(page.seqs[0]).seq == page.seqs[0]
     assert offsets.at(0) is not first
 
@@ -133,7 +133,7 @@ def test_the_page_of_each_reader_stays_loaded_until_the_last_one_leaves(world, c
     world.broker.sync()
     offsets = stream(world.broker).offsets
     starts = [page.seqs[0] for page in offsets.pieces() if isinstance(page, Page) and len(page) > 1]
-    assert len(starts) > LOADED
+    assert len(starts) > CACHED_PAGES
     channel.qos(1)
     for offset in starts:
         channel.consume("s", arguments={"x-stream-offset": offset})
@@ -144,7 +144,7 @@ def test_the_page_of_each_reader_stays_loaded_until_the_last_one_leaves(world, c
 
     assert [name for name in calls(read_on) if name.endswith("Place.load")] == []
     channel.close()
-    assert len(offsets._loaded) <= LOADED
+    assert len(offsets._page_cache) <= CACHED_PAGES
 
 
 def test_the_oldest_leave_one_by_one_also_out_of_a_page(world: Restarts, channel: Channel) -> None:
@@ -152,12 +152,12 @@ def test_the_oldest_leave_one_by_one_also_out_of_a_page(world: Restarts, channel
     world.broker.sync()
     found = stream(world.broker)
     for number in range(2999):
-        entry = found.offsets.let_go()
+        entry = found.offsets.pop_oldest()
         found.size -= len(entry.message.body)
         assert entry.seq == number
     found.offsets._check()
     assert (found.offsets.first, found.offsets.next, len(found.offsets)) == (2999, 3000, 1)
-    assert found.offsets.oldest_is_held
+    assert found.offsets.oldest_in_memory
 
 
 def test_clear_returns_in_memory_entries_and_notifies_the_store_of_the_rest(
@@ -166,7 +166,7 @@ def test_clear_returns_in_memory_entries_and_notifies_the_store_of_the_rest(
     publish(channel, 3000)
     world.broker.sync()
     offsets = stream(world.broker).offsets
-    offsets.let_go()
+    offsets.pop_oldest()
     _, held = shape(offsets)
     assert [entry.seq for entry in offsets.clear()] == list(range(3000 - held, 3000))
     assert (offsets.first, offsets.next, len(offsets), shape(offsets)) == (3000, 3000, 0, (0, 0))
@@ -181,9 +181,9 @@ def test_a_page_that_cannot_be_read_is_read_again_later(world: Restarts, channel
     offsets = stream(world.broker).offsets
     world.files.fail(kinds={"read"}, code=errno.EIO)
     with pytest.raises(InternalError, match="cannot be read from the data directory"):
-        offsets.let_go()
+        offsets.pop_oldest()
     assert offsets.first == 0
-    assert offsets.let_go().seq == 0
+    assert offsets.pop_oldest().seq == 0
 
 
 def test_entries_from_before_a_restart_are_restored_as_pages(
@@ -201,11 +201,11 @@ def test_entries_from_before_a_restart_are_restored_as_pages(
 
 def test_vacant_slots_are_compacted_while_entries_remain() -> None:
     offsets = Offsets(None)
-    for number in range(2 * COMPACT):
+    for number in range(2 * COMPACT_THRESHOLD):
         offsets.append(StreamEntry(None, None, number, 0))  # type: ignore[arg-type]  # nobody looks
-    for _ in range(COMPACT + 1):
-        offsets.let_go()
-    assert len(offsets._held) == COMPACT
+    for _ in range(COMPACT_THRESHOLD + 1):
+        offsets.pop_oldest()
+    assert len(offsets._in_memory) == COMPACT_THRESHOLD
     offsets._check()
 
 
@@ -218,10 +218,10 @@ def test_restored_entries_stay_in_memory_and_offsets_continue() -> None:
     nowhere: Any = None
     message = Message("", "s", Properties(), b"")
     entries = [StreamEntry(nowhere, message, seq, 0) for seq in (5, 6)]
-    offsets.adopt([], 7, entries)
+    offsets.restore([], 7, entries)
     offsets._check()
     assert (offsets.first, offsets.next, len(offsets)) == (5, 7, 2)
-    assert offsets.let_go() is entries[0]
+    assert offsets.pop_oldest() is entries[0]
     offsets.append(StreamEntry(nowhere, message, 7, 0))
     offsets._check()
     assert offsets.at(6) is entries[1]

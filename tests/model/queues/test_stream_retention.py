@@ -9,7 +9,7 @@ import pytest
 from minibroker import Message, Properties
 from minibroker.errors import NotImplementedByBroker, PreconditionFailed
 from minibroker.model.queues import Entry, Stream
-from minibroker.model.queues.offsets import COMPACT, StreamEntry
+from minibroker.model.queues.offsets import COMPACT_THRESHOLD, StreamEntry
 
 from ..helpers import delivered
 from .streams import consume, declare, kept, publish
@@ -69,7 +69,7 @@ def test_offsets_continue_after_retention(connection: LocalConnection, channel: 
     consume(channel, 0)
     offsets = [
         item.message.headers["x-stream-offset"]
-        for item in connection.outbox
+        for item in connection.delivery_queue
         if isinstance(item, Entry)
     ]
     assert offsets == [2, 3]
@@ -171,7 +171,7 @@ def new_stream(broker: Broker, channel: Channel, **arguments: FieldValue) -> Str
 def read(connection: LocalConnection, channel: Channel) -> list[bytes]:
     """Everything that comes, acked as it comes."""
     found = []
-    while connection.outbox:
+    while connection.delivery_queue:
         item = connection.drain(0)
         assert isinstance(item, Entry)
         found.append(item.message.body)
@@ -192,10 +192,13 @@ def test_offsets_continue_while_retention_removes_the_oldest(
 
 def test_slots_of_removed_entries_are_compacted(broker: Broker, channel: Channel) -> None:
     stream = new_stream(broker, channel, max_length_bytes=100)
-    for _ in range(3 * COMPACT):
+    for _ in range(3 * COMPACT_THRESHOLD):
         channel.publish("", "s", b"1")
-    assert len(stream.offsets._held) < 2 * COMPACT
-    assert (stream.offsets.first, stream.offsets.next) == (3 * COMPACT - 100, 3 * COMPACT)
+    assert len(stream.offsets._in_memory) < 2 * COMPACT_THRESHOLD
+    assert (stream.offsets.first, stream.offsets.next) == (
+        3 * COMPACT_THRESHOLD - 100,
+        3 * COMPACT_THRESHOLD,
+    )
     stream._check()
 
 

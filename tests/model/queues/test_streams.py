@@ -94,7 +94,7 @@ def test_other_clients_are_served_while_a_filter_skips_many_messages(
     broker: Broker, clock: ManualClock, connection: LocalConnection, channel: Channel
 ) -> None:
     declare(channel)
-    channel.vhost.most = 10
+    channel.vhost.work_batch_size = 10
     publish(channel, *map(str, range(25)))
     channel.qos(1)
     channel.consume("s", tag="t", arguments={"x-stream-offset": "first", "x-stream-filter": "red"})
@@ -213,7 +213,9 @@ def test_each_delivery_has_its_offset_in_addition_to_the_published_headers(
     properties = Properties(headers={"mine": 1, "x-stream-offset": 77}, expiration="1")
     channel.publish("", "s", b"b", properties)
     consume(channel)
-    headers = [item.message.headers for item in connection.outbox if isinstance(item, Entry)]
+    headers = [
+        item.message.headers for item in connection.delivery_queue if isinstance(item, Entry)
+    ]
     assert headers == [{"x-stream-offset": 0}, {"mine": 1, "x-stream-offset": 1}]
 
 
@@ -242,7 +244,7 @@ def test_two_consumers_of_one_channel_read_independently(
     consume(channel, "last", tag="some")
     read = [
         (item.consumer.tag, item.message.body)
-        for item in connection.outbox
+        for item in connection.delivery_queue
         if isinstance(item, Entry) and item.consumer is not None
     ]
     assert read == [("all", b"a"), ("all", b"b"), ("some", b"b")]
@@ -352,7 +354,7 @@ def test_confirms_and_bindings_work_as_for_any_queue(
     channel.bind_queue("s", "amq.topic", "a.*")
     channel.confirm_select()
     channel.publish("amq.topic", "a.b", b"m")
-    assert [item.ok for item in connection.outbox if isinstance(item, Confirmed)] == [True]
+    assert [item.ok for item in connection.delivery_queue if isinstance(item, Confirmed)] == [True]
     assert kept(broker) == ["m"]
 
 
@@ -363,6 +365,6 @@ def test_consumers_are_cancelled_when_the_stream_is_deleted(
     consume(channel, tag="c")
     publish(channel, "a")
     assert channel.delete_queue("s", if_unused=True, if_empty=True) == 0
-    event = connection.outbox[-1]
+    event = connection.delivery_queue[-1]
     assert isinstance(event, Cancelled)
     assert event.consumer_tag == "c"

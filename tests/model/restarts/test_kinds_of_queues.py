@@ -100,7 +100,7 @@ def test_an_unseen_requeued_quorum_message_stays_first_and_is_settled_durably(
     for body in "abc":
         publish(channel, body)
         world.checkpoint()  # each in a segment of its own
-    channel.put_back([taken(channel).tag])
+    channel.requeue_unseen([taken(channel).tag])
     if taken_again:
         taken(channel)
     world.checkpoint()
@@ -118,7 +118,7 @@ def test_an_unseen_requeued_message_without_a_checkpoint_row_is_not_lost(
     for body in "abc":
         publish(channel, body)
         world.checkpoint()
-    channel.put_back([taken(channel).tag])
+    channel.requeue_unseen([taken(channel).tag])
     ready = world.broker.vhosts["/"].queues["q"].ready
     ready.append(ready.take())  # so it is written as earlier versions did
     world.checkpoint()
@@ -224,7 +224,7 @@ def offsets(world: Restarts, offset: Any) -> list[int]:
     channel = world.channel()
     channel.qos(1000)
     channel.consume("q", arguments={"x-stream-offset": offset})
-    delivered = [each for each in channel.connection.outbox if isinstance(each, Entry)]
+    delivered = [each for each in channel.connection.delivery_queue if isinstance(each, Entry)]
     channel.connection.close()
     assert [each.message.body for each in delivered] == [b"%d" % each.seq for each in delivered]
     found = [each.message.headers["x-stream-offset"] for each in delivered]
@@ -346,7 +346,7 @@ def test_closing_a_broker_counts_one_delivery_however_many_consumers_wait(
         connection.channel().consume("q")
         if served:  # as a server ends its clients
             world.broker.on_close(connection.close)
-            world.broker.on_close(partial(connection.relieve, 1000))
+            world.broker.on_close(partial(connection.refill_send_budget, 1000))
     publish(channel, *["a"] * 30)
     world.restart()
     channel = world.channel()

@@ -12,7 +12,7 @@ import pytest
 from minibroker import Broker, ManualClock, Message, Properties
 from minibroker.events import Confirmed
 from minibroker.model.queues import Entry, Queue
-from minibroker.model.queues.entry import MarkedEntry
+from minibroker.model.queues.entry import ExtendedEntry
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from minibroker.model.channel import Channel
-    from minibroker.model.queues.paged import Piece
+    from minibroker.model.queues.paged import PageOrEntry
     from minibroker.wire.fields import FieldValue
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ def got(world: Restarts, queue: str = "q") -> list[tuple[str, bool]]:
 
 def confirms(channel: Channel) -> list[tuple[int, bool]]:
     """The confirms that have arrived: tag and `multiple`."""
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     events = [event for event in outbox if isinstance(event, Confirmed)]
     assert all(event.ok for event in events)
     return [(event.tag, event.multiple) for event in events]
@@ -230,7 +230,7 @@ def test_every_property_and_every_type_of_header_is_delivered_as_it_was_publishe
     channel.qos(1)
     first = {"x-stream-offset": "first"} if kind == "stream" else {}
     channel.consume("q", arguments=first)
-    (delivery,) = channel.connection.outbox
+    (delivery,) = channel.connection.delivery_queue
     assert isinstance(delivery, Entry)
     found = delivery.message.properties
     headers = dict(delivery.message.headers)
@@ -385,8 +385,8 @@ def test_restore_puts_requeued_entries_first_and_continues_the_sequence(
     make: Callable[..., Queue],
 ) -> None:
     queue = make()
-    back = MarkedEntry(queue, Message("", "q", Properties(), b"3"), 3, redelivered=True)
-    pieces: list[Piece] = [entry(queue, 4), entry(queue, 7)]
+    back = ExtendedEntry(queue, Message("", "q", Properties(), b"3"), 3, redelivered=True)
+    pieces: list[PageOrEntry] = [entry(queue, 4), entry(queue, 7)]
     queue.restore({0: pieces}, [back], 9, expiring=False)
     queue.push(Message("", "q", Properties(), b"new"))
     queue._check()
@@ -396,7 +396,7 @@ def test_restore_puts_requeued_entries_first_and_continues_the_sequence(
 
 def test_restore_keeps_priority_levels_and_skips_empty_ones(make: Callable[..., Queue]) -> None:
     queue = make(max_priority=5)
-    levels: dict[int, list[Piece]] = {
+    levels: dict[int, list[PageOrEntry]] = {
         0: [entry(queue, 1)],
         3: [],
         5: [entry(queue, 2, 5), entry(queue, 3, 9)],
@@ -417,7 +417,7 @@ def test_restore_recounts_body_sizes_if_a_byte_limit_applies(
 
 def test_restore_schedules_the_next_expiry(make: Callable[..., Queue], clock: ManualClock) -> None:
     queue = make()
-    due = MarkedEntry(queue, Message("", "q", Properties(), b"x"), 1, clock.now() + 1000, True)
+    due = ExtendedEntry(queue, Message("", "q", Properties(), b"x"), 1, clock.now() + 1000, True)
     queue.restore({}, [due], 1, expiring=False)
     queue._check()
     clock.advance("1s")
@@ -433,7 +433,7 @@ def test_an_in_memory_queue_can_be_refilled_from_another(
     queue = broker.vhosts["/"].queues["q"]
     assert isinstance(queue, Queue)
     message = Message("", "q", Properties(), b"back")
-    back = MarkedEntry(queue, message, 2, clock.now() + 500, redelivered=True)
+    back = ExtendedEntry(queue, message, 2, clock.now() + 500, redelivered=True)
     queue.refill({0: [entry(queue, 4)], 3: [entry(queue, 5, 3)]}, [back], 8)
     assert (queue.seq, queue.message_count, queue.ready_bytes) == (8, 3, 6)
     assert broker.next_deadline() is None
@@ -450,10 +450,10 @@ def test_an_explicit_head_timer_fires_at_the_given_time(
     assert isinstance(queue, Queue)
     channel.publish("", "q", b"stays")
     channel.publish("", "q", b"expires", Properties(priority=1, expiration="100"))
-    queue.look_at(clock.now() + 300)
+    queue.set_head_timer(clock.now() + 300)
     clock.advance("200ms")
     assert queue.message_count == 2
     clock.advance("100ms")
     assert queue.message_count == 1
-    queue.look_at(clock.now() + 100)
+    queue.set_head_timer(clock.now() + 100)
     assert broker.next_deadline() == clock.now() + 100

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.errors import ConnectionForced
-from minibroker.model.gate import BEHIND, DISK, MEMORY
+from minibroker.model.flow_control import DISK, LOG_BEHIND, MEMORY
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import method_frame
@@ -31,7 +31,7 @@ def short(make_broker: Callable[..., Broker]) -> Broker:
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", bytes(2 * LIMIT))
-    assert broker.model.gate.on
+    assert broker.model.flow_control.blocked
     return broker
 
 
@@ -43,19 +43,19 @@ def ready(broker: Broker) -> int:
 def relieve(broker: Broker) -> None:
     """The broker has room again."""
     broker.connect().channel().purge_queue("q")
-    assert not broker.model.gate.on
+    assert not broker.model.flow_control.blocked
 
 
 def shut(broker: Broker, reason: str) -> None:
     """The broker is short of something."""
-    with broker.model.guard:
-        broker.model.gate.shut(reason, lambda: "")
+    with broker.model.lock:
+        broker.model.flow_control.block(reason, lambda: "")
 
 
 def opened(broker: Broker, reason: str) -> None:
     """It is not any more."""
-    with broker.model.guard:
-        broker.model.gate.open(reason)
+    with broker.model.lock:
+        broker.model.flow_control.unblock(reason)
 
 
 @pytest.mark.semantics(16)
@@ -139,8 +139,8 @@ def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_conti
     assert client.publish(1, b"m", key="q") == []
     shut(broker, DISK)
     assert client.publish(1, b"held", key="q") == [Said(0, spec.ConnectionBlocked("low on disk"))]
-    with broker.model.guard:
-        broker.model.gate.shut(DISK, lambda: "the log has ended", lasting=True)
+    with broker.model.lock:
+        broker.model.flow_control.block(DISK, lambda: "the log has ended", permanent=True)
     unblocked, closed = client.said()
     assert unblocked == UNBLOCKED
     reason = "PRECONDITION_FAILED - low on disk: the log has ended"
@@ -152,14 +152,14 @@ def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_conti
 def test_a_storage_backlog_blocks_publishers_without_notification(broker: Broker) -> None:
     client = Client(broker).open(1)
     client.declare(1, "q")
-    shut(broker, BEHIND)
+    shut(broker, LOG_BEHIND)
     assert client.publish(1, b"m", key="q") == []
     shut(broker, MEMORY)
     assert client.said() == [BLOCKED]
     opened(broker, MEMORY)
     assert client.said() == []
     assert ready(broker) == 0
-    opened(broker, BEHIND)
+    opened(broker, LOG_BEHIND)
     assert client.said() == [UNBLOCKED]
     assert ready(broker) == 1
 
@@ -333,4 +333,4 @@ def test_unread_output_does_not_accumulate_as_events(client: Client, data: bytes
         pieces += 1
     model = client.server.model
     assert model is not None
-    assert len(model.outbox) <= 5000
+    assert len(model.delivery_queue) <= 5000

@@ -25,8 +25,8 @@ NAMES = st.text(max_size=40).filter(lambda text: len(text.encode()) < 250)
 def entries(broker: Broker) -> list[Entry]:
     """What lies in the outbox of the one connection of a broker."""
     (connection,) = broker.vhosts["/"].connections
-    taken = [item for item in connection.outbox if isinstance(item, Entry)]
-    connection.outbox.clear()
+    taken = [item for item in connection.delivery_queue if isinstance(item, Entry)]
+    connection.delivery_queue.clear()
     return taken
 
 

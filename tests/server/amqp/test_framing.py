@@ -63,7 +63,7 @@ def test_a_session_split_at_any_byte_gives_the_same_result(broker: Broker) -> No
     ]  # fmt: skip
     for cut in range(1, len(SESSION)):
         del broker.vhosts["/"].queues["s"]  # as if it had never been
-        broker.vhosts["/"].exchanges[""].memo.clear()
+        broker.vhosts["/"].exchanges[""].route_cache.clear()
         assert run(broker, SESSION[:cut], SESSION[cut:]) == whole, cut
 
 

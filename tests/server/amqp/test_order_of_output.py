@@ -260,7 +260,7 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
     client = Client(broker).open(1)
     client.server.receive(method_frame(1, spec.BasicConsume("q", "t", no_ack=no_ack)))
     (connection,) = (each for each in broker.vhosts["/"].connections if each.channels[0].consumers)
-    held = len(connection.outbox) * SIZE
+    held = len(connection.delivery_queue) * SIZE
     assert 0.9 * WINDOW <= held <= WINDOW + SIZE
     assert connection.congested
     queue = broker.vhosts["/"].queues["q"]
@@ -271,7 +271,7 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
     while len(seen) < MANY:
         seen += taken(client.said())
         rounds += 1
-        assert len(connection.outbox) * SIZE <= WINDOW + SIZE
+        assert len(connection.delivery_queue) * SIZE <= WINDOW + SIZE
         broker._check()
     assert seen == list(range(MANY))
     assert rounds in {4, 5}
@@ -338,5 +338,5 @@ def test_acks_on_a_congested_connection_do_not_exceed_the_window(
     (connection,) = (each for each in broker.vhosts["/"].connections if each.channels[0].consumers)
     for tag in range(1, len(said)):
         client.server.receive(method_frame(1, spec.BasicAck(tag)))
-        assert len(connection.outbox) * SIZE <= WINDOW + SIZE
+        assert len(connection.delivery_queue) * SIZE <= WINDOW + SIZE
     broker._check()

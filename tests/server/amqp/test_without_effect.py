@@ -92,7 +92,10 @@ TAKEN = [
     for kind in KINDS
     for key, each in QUEUE_ARGUMENTS.items()
     if key not in {"x-queue-type", "x-name-prefix"}
-    and (each.belongs_to(kind, V4_2) or not any(each.belongs_to(one, V4_2) for one in KINDS))
+    and (
+        each.is_supported_by(kind, V4_2)
+        or not any(each.is_supported_by(one, V4_2) for one in KINDS)
+    )
 ]
 
 

@@ -479,7 +479,7 @@ def test_a_0_9_1_request_can_be_answered_over_1_0(client: Client, channel: Chann
     client.sender(address)
     client.publish(b"answer")
     assert outcome(client) is Accepted
-    answer = channel.connection.outbox[0]
+    answer = channel.connection.delivery_queue[0]
     assert isinstance(answer, Entry)
     assert answer.message.body == b"answer"
     client.sender(f"{address}-gone", 2)
@@ -487,7 +487,7 @@ def test_a_0_9_1_request_can_be_answered_over_1_0(client: Client, channel: Chann
 
 
 def test_many_outcomes_in_one_frame_give_no_credit(broker, client, channel):
-    channel.vhost.most, many = 3, 4  # of more than that the queues would hear later
+    channel.vhost.work_batch_size, many = 3, 4  # of more than that the queues would hear later
     for _ in range(2 * many + 1):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=0)
@@ -511,7 +511,7 @@ def test_detaching_a_link_does_not_cut_short_the_drain_of_another(client, channe
     channel.publish("", "q", b"1")
     client.receiver("/queues/other", 2, credit=0, max_message_size=100)
     client.receiver("/queues/q", credit=0)
-    client.server.model.congest()  # both are served when there is room again
+    client.server.model.pause_consumers()  # both are served when there is room again
     client.ask(Flow(0, 1000, 0, 1000, 2, 0, 5), Flow(0, 1000, 0, 1000, 1, 0, 5, drain=True))
     client.look()
     assert len(client.bodies()) == 1
@@ -535,7 +535,7 @@ def test_a_drain_waits_for_a_large_release_to_be_requeued(broker, client, channe
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=4)
     client.said.clear()
-    channel.vhost.most = 3
+    channel.vhost.work_batch_size = 3
     client.ask(
         Disposition(role=True, first=0, last=3, settled=True, state=Released()),
         Flow(4, 1000, 0, 1000, 1, 4, 10, drain=True),
@@ -636,7 +636,7 @@ def test_a_drain_that_lowers_credit_limits_redelivery_after_a_large_release(clie
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=10)
     client.said.clear()
-    channel.vhost.most = 3
+    channel.vhost.work_batch_size = 3
     client.ask(
         Disposition(role=True, first=0, last=3, settled=True, state=Released()),
         Flow(4, 1000, 0, 1000, 1, 4, 1, drain=True),

@@ -81,11 +81,11 @@ class World:
         host = self.broker.vhosts["/"]
         assert len(host.connections) == 1, "a client that is gone is still connected"
         self.clock.advance(1)
-        if self.broker.model.gate.on:
-            with self.broker.model.guard:
+        if self.broker.model.flow_control.blocked:
+            with self.broker.model.lock:
                 for queue in list(host.queues.values()):
                     host.remove_queue(queue)
-            assert not self.broker.model.gate.on
+            assert not self.broker.model.flow_control.blocked
         self.witness.said()
         self.witness.declare(1, "witness", durable=False, exclusive=True)
         self.witness.publish(1, b"still here", key="witness")

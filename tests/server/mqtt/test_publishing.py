@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker, Properties
-from minibroker.model.gate import BEHIND
+from minibroker.model.flow_control import LOG_BEHIND
 from minibroker.server.mqtt.conversion import to_mqtt
 from minibroker.wire import mqtt
 from minibroker.wire.fields import type_name
@@ -283,14 +283,14 @@ def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker
     device.connect()
     woken = []
     device.outlet.woken = lambda: woken.append(True)
-    with broker.model.guard:
-        gate.shut(BEHIND, str)
+    with broker.model.lock:
+        gate.block(LOG_BEHIND, str)
         assert not device.publish("a")
-        gate.open(BEHIND)
-        gate.shut(BEHIND, str)  # by another publisher, before it is this one's turn
+        gate.unblock(LOG_BEHIND)
+        gate.block(LOG_BEHIND, str)  # by another publisher, before it is this one's turn
         assert not device.hear()
         woken.clear()
-        gate.open(BEHIND)
+        gate.unblock(LOG_BEHIND)
     assert woken
     assert [each.kind for each in device.hear()] == [mqtt.PUBACK]
 

@@ -125,7 +125,7 @@ def test_a_consumer_that_grants_no_credit_uses_bounded_memory(broker: Broker) ->
         publisher.publish(1, *[bytes(100)] * 20)
         got += len(bodies(client.said()))
     assert got == 10
-    held = len(client.server.deliveries.held) + len(client.server.model.outbox)  # type: ignore[union-attr]  # open
+    held = len(client.server.deliveries.held) + len(client.server.model.delivery_queue)  # type: ignore[union-attr]  # open
     assert held <= 20
     assert publisher.ready() + held + got == 1000
 

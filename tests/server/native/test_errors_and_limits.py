@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.errors import ConnectionForced
-from minibroker.model.gate import DISK
+from minibroker.model.flow_control import DISK
 from minibroker.server import ServerSettings
 from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING
 from minibroker.wire.amqp import spec
@@ -151,14 +151,14 @@ def test_heartbeats_go_both_ways(broker: Broker, clock: ManualClock) -> None:
 def test_a_publisher_over_the_limit_is_notified_blocked_and_later_resumed(
     native: NativeClient, broker: Broker
 ) -> None:
-    gate, guard = broker.model.gate, broker.model.guard
+    gate, guard = broker.model.flow_control, broker.model.lock
     with guard:
-        gate.shut(DISK, lambda: "")
+        gate.block(DISK, lambda: "")
     assert native.publish(1, b"1", b"2") == [[METHOD, 0, spec.ConnectionBlocked("low on disk")]]
     assert not native.server.reading
     assert native.publish(1, b"3") == []
     with guard:
-        gate.open(DISK)
+        gate.unblock(DISK)
     assert native.said() == [[METHOD, 0, spec.ConnectionUnblocked()]]
     assert native.ready() == 3
 
@@ -166,12 +166,12 @@ def test_a_publisher_over_the_limit_is_notified_blocked_and_later_resumed(
 def test_if_waiting_cannot_help_a_publish_closes_its_channel(
     native: NativeClient, broker: Broker
 ) -> None:
-    gate, guard = broker.model.gate, broker.model.guard
+    gate, guard = broker.model.flow_control, broker.model.lock
     with guard:
-        gate.shut(DISK, lambda: "")
+        gate.block(DISK, lambda: "")
     assert native.publish(1, b"1") == [[METHOD, 0, spec.ConnectionBlocked("low on disk")]]
     with guard:
-        gate.shut(DISK, lambda: "the log has ended", lasting=True)
+        gate.block(DISK, lambda: "the log has ended", permanent=True)
     unblocked, [_, channel, closed] = native.said()
     assert unblocked == [METHOD, 0, spec.ConnectionUnblocked()]
     assert (channel, closed.reply_code) == (1, 406)

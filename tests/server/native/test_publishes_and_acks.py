@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker import Broker, Properties
-from minibroker.model.gate import BEHIND
+from minibroker.model.flow_control import LOG_BEHIND
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import (
@@ -172,7 +172,7 @@ def test_properties_that_repeat_are_decoded_once(native: NativeClient, broker: B
     assert first.message.properties is second.message.properties
     assert PLAIN.packed in {None, b""}
     for entry in (first, second):
-        queue.handed += 1
+        queue.delivered_manual_ack += 1
         entry.consumer = None
         queue.acked += 1
 
@@ -218,11 +218,11 @@ def test_a_directly_read_body_is_blocked_if_flow_control_started_meanwhile(make_
     head, _ = part_frames(1, bytes(size), size)
     client.raw(head + b"xx")
     client.server.place()[:] = b"y" * (size - 2)
-    with broker.model.guard:
-        broker.model.gate.shut(BEHIND, str)  # by another thread
+    with broker.model.lock:
+        broker.model.gate.block(LOG_BEHIND, str)  # by another thread
         client.server.placed(size - 2)
         assert not client.server.reading
-        broker.model.gate.open(BEHIND)
+        broker.model.gate.unblock(LOG_BEHIND)
     assert not client.said()
     got = broker.connect().channel().get("q")
     assert got.entry.message.body == b"xx" + b"y" * (size - 2)

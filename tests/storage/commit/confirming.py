@@ -31,7 +31,7 @@ def publish(channel: Channel, *bodies: str, timeout: float | None = None) -> Non
 
 def events(channel: Channel) -> list[Any]:
     """What the connection was told, taken out."""
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     found = list(outbox)
     outbox.clear()
     return found

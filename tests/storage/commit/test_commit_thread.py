@@ -79,8 +79,8 @@ def test_confirms_arrive_without_a_draining_thread(threaded: Broker) -> None:
     channel = connection.channel()
     channel.confirm_select()
     channel.publish("", "q", b"m", PERSISTENT)
-    until(threaded, lambda: bool(connection.outbox))
-    assert list(connection.outbox) == [Confirmed(channel, 1, True, True)]
+    until(threaded, lambda: bool(connection.delivery_queue))
+    assert list(connection.delivery_queue) == [Confirmed(channel, 1, True, True)]
 
 
 def test_many_waiting_threads_all_receive_confirms(threaded: Broker) -> None:
@@ -169,7 +169,10 @@ def test_internal_error_aborts_the_log_and_stops_confirms(
         for _ in range(2):  # the first one may wait for the commit that ends by the bug
             with pytest.raises(InternalError, match="ZeroDivisionError: a bug"):
                 threaded.sync()
-    assert list(connection.outbox) == [Blocked("low on disk"), Confirmed(channel, 1, True, False)]
+    assert list(connection.delivery_queue) == [
+        Blocked("low on disk"),
+        Confirmed(channel, 1, True, False),
+    ]
     with pytest.raises(PublisherBlocked):
         channel.publish("", "q", b"m", PERSISTENT, timeout=0)
 
@@ -206,7 +209,7 @@ def test_directory_is_released_if_the_worker_cannot_start(
 def test_publisher_is_rejected_only_while_the_disk_error_persists(
     threaded: Broker, files: FaultyFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.model.broker_model.QUIET", 0)
+    monkeypatch.setattr("minibroker.model.broker_model.QUIET_PERIOD", 0)
     connection = threaded.connect()
     channel = connection.channel()
     for _ in range(2):

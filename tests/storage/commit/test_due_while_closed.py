@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker
-from minibroker.model.queues.classic import AT_ONCE
+from minibroker.model.queues.classic import EXPIRY_BATCH
 from minibroker.model.timers import Timers
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent
@@ -120,7 +120,7 @@ def test_expired_backlog_is_committed_incrementally(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=1_000))
-    body, count = bytes(8 << 10), AT_ONCE + 100
+    body, count = bytes(8 << 10), EXPIRY_BATCH + 100
     for _ in range(count):
         channel.publish("", "q", body, PERSISTENT)
     world.close()
@@ -136,8 +136,8 @@ def test_expired_backlog_is_committed_incrementally(
     "arguments", [{"x-message-ttl": 1_000}, {"x-queue-type": "stream", "x-max-age": "1s"}]
 )
 def test_dropped_backlog_is_never_fully_in_memory(clock, tmp_path, monkeypatch, arguments, fsync):
-    monkeypatch.setattr("minibroker.model.queues.classic.AT_ONCE", 4)
-    monkeypatch.setattr("minibroker.model.queues.stream.AT_ONCE", 4)
+    monkeypatch.setattr("minibroker.model.queues.classic.EXPIRY_BATCH", 4)
+    monkeypatch.setattr("minibroker.model.queues.stream.EXPIRY_BATCH", 4)
     monkeypatch.setattr("minibroker.storage.commit.writer.DROPPED", 8 << 20)
     body, count = bytes(1 << 20), 64
     with Broker(data=tmp_path, clock=clock, fsync="never", segment_size=len(body)) as broker:

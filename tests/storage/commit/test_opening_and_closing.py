@@ -269,13 +269,13 @@ def test_directory_path_may_be_bytes(tmp_path: Path, clock: ManualClock) -> None
 def test_publishers_are_blocked_while_a_fork_waits_for_a_commit(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    gate, log = world.broker.model.gate, world.committer.log
+    gate, log = world.broker.model.flow_control, world.committer.log
     waited: list[bool] = []
     sync = log.sync
-    monkeypatch.setattr(log, "sync", lambda: (waited.append(gate.on), sync()))
+    monkeypatch.setattr(log, "sync", lambda: (waited.append(gate.blocked), sync()))
     world.committer.wait_alone()
     assert waited == [True]
-    assert not gate.on
+    assert not gate.blocked
     assert not log.unsynced
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.errors import InternalError
-from minibroker.model.queues.paged import HELD, PAGE
+from minibroker.model.queues.paged import IN_MEMORY_ENTRIES, PAGE_ENTRIES
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from minibroker import ManualClock
     from minibroker.model.channel import Channel
 
-NUMBER = 2 * HELD + 2 * PAGE
+NUMBER = 2 * IN_MEMORY_ENTRIES + 2 * PAGE_ENTRIES
 """Messages of which some are in the log only."""
 KINDS = [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}]
 NAMES = ["classic", "priorities", "quorum"]
@@ -50,7 +50,7 @@ def pass_time(clock: ManualClock, seconds: float) -> None:
 
 def bodies(channel: Channel) -> list[int]:
     """What the channel's connection got."""
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     found = [int(item.message.body) for item in outbox]
     outbox.clear()
     return found
@@ -110,15 +110,15 @@ def test_ack_succeeds_and_the_next_delivery_follows_later(
 def test_get_raises_during_a_read_failure_and_then_recovers(world: Restarts) -> None:
     channel = fill(world)
     break_reading(world)
-    for each in range(PAGE):  # all that is held at the head
+    for each in range(PAGE_ENTRIES):  # all that is held at the head
         answer = channel.get("q", no_ack=True)
         assert answer is not None
         assert answer.entry.message.body == str(each).encode()
     with pytest.raises(InternalError, match="cannot be read from the data directory"):
         channel.get("q", no_ack=True)
-    assert world.count("q") == NUMBER - PAGE
+    assert world.count("q") == NUMBER - PAGE_ENTRIES
     world.files.heal()
-    assert world.drained("q") == [str(each) for each in range(PAGE, NUMBER)]
+    assert world.drained("q") == [str(each) for each in range(PAGE_ENTRIES, NUMBER)]
 
 
 def test_get_skips_expired_messages_behind_an_unreadable_page(
@@ -178,7 +178,7 @@ def test_overflow_is_deferred_until_the_oldest_messages_can_be_read(
 
 def test_requeued_message_keeps_its_position(world: Restarts, clock: ManualClock) -> None:
     channel = fill(world, {"x-message-ttl": 60_000})
-    taken = [channel.get("q") for _ in range(PAGE)]  # all that is held at the head
+    taken = [channel.get("q") for _ in range(PAGE_ENTRIES)]  # all that is held at the head
     assert all(taken)
     break_reading(world)
     channel.nack(0, multiple=True)
@@ -201,16 +201,16 @@ def test_dead_letters_wait_for_a_full_target_queue_that_cannot_be_read(
     channel = fill(world, {"x-max-length": NUMBER})
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     channel.declare_queue("first", durable=True, arguments=letters)
-    for each in range(PAGE * 2):
+    for each in range(PAGE_ENTRIES * 2):
         channel.publish("", "first", str(NUMBER + each).encode(), PERSISTENT)
     break_reading(world)
-    for _ in range(PAGE * 2):
+    for _ in range(PAGE_ENTRIES * 2):
         answer = channel.get("first")
         assert answer is not None
         channel.reject(answer.entry.tag, requeue=False)
     world.files.heal()
     clock.advance("1s")
-    assert (world.count("q"), world.count("dead")) == (NUMBER, 2 * PAGE)
+    assert (world.count("q"), world.count("dead")) == (NUMBER, 2 * PAGE_ENTRIES)
 
 
 def test_stream_consumer_misses_no_messages(world: Restarts, clock: ManualClock) -> None:

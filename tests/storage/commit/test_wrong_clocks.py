@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import ManualClock
-from minibroker.model.queues.paged import PAGE
+from minibroker.model.queues.paged import PAGE_ENTRIES
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
@@ -81,7 +81,7 @@ def test_message_expires_on_time_although_the_clock_went_back(
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-@pytest.mark.parametrize("count", [1, 3 * PAGE])
+@pytest.mark.parametrize("count", [1, 3 * PAGE_ENTRIES])
 def test_only_overdue_messages_expire_when_the_clock_is_corrected(
     world: Restarts, kind: str, count: int
 ) -> None:

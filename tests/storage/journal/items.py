@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from minibroker.model.message import Message
-from minibroker.model.queues.entry import MarkedEntry
+from minibroker.model.queues.entry import ExtendedEntry
 
 from ...broker.restarts import persistent
 
@@ -21,9 +21,9 @@ def item(
     expires: int | None = None,
     message: Message | None = None,
     **properties: Any,
-) -> MarkedEntry:
+) -> ExtendedEntry:
     """An entry of a place; of `message`, or of one with this body and these properties."""
     if message is None:
         message = Message("exchange", "key", persistent(**properties), body)
-    queue: Any = SimpleNamespace(place=SimpleNamespace(number=place))
-    return MarkedEntry(queue, message, seq, expires)
+    queue: Any = SimpleNamespace(store=SimpleNamespace(number=place))
+    return ExtendedEntry(queue, message, seq, expires)

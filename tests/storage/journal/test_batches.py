@@ -55,9 +55,9 @@ def test_each_durable_queue_has_a_store_of_its_type_with_a_unique_id(
     channel.declare_queue("transient")
     channel.declare_queue("exclusive", durable=True, exclusive=True)
     queues = world.broker.vhosts["/"].queues
-    assert [type(queues[name].place) for name in KINDS] == [QueuePlace, QuorumPlace, StreamPlace]
-    assert queues["transient"].place is None
-    assert queues["exclusive"].place is None
+    assert [type(queues[name].store) for name in KINDS] == [QueuePlace, QuorumPlace, StreamPlace]
+    assert queues["transient"].store is None
+    assert queues["exclusive"].store is None
     numbers = [number_of(queues[name]) for name in KINDS]
     assert numbers == [1, 2, 3]
     for number, end in ((4, world.crash), (5, world.restart)):
@@ -75,8 +75,8 @@ def test_delayed_exchanges_have_a_store(world: Restarts) -> None:
     channel.declare_exchange("t", "x-delayed-message", arguments=arguments)
     channel.declare_exchange("x", "direct", durable=True)
     exchanges = world.broker.vhosts["/"].exchanges
-    assert isinstance(exchanges["d"].place, HeldPlace)
-    assert exchanges["t"].place is exchanges["x"].place is None
+    assert isinstance(exchanges["d"].store, HeldPlace)
+    assert exchanges["t"].store is exchanges["x"].store is None
 
 
 def test_only_the_deletion_of_a_durable_exchange_is_recorded(

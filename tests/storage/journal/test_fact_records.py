@@ -207,7 +207,7 @@ def test_bindings_to_queues_and_exchanges_are_added_and_removed(channel: Channel
 
 
 def test_latest_users_permissions_policies_and_limits_win() -> None:
-    user = User("u", frozenset({"b", "a"}), connections=3)
+    user = User("u", frozenset({"b", "a"}), max_connections=3)
     user.permissions["/"] = Permissions("c", "w", "r")
     user.topics["/"] = [TopicPermissions("x", "tw", "tr")]
     policy = Policy("p", "^q", {"max-length": 5}, 7, "queues")

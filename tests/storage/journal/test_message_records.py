@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.model.message import Death, MarkedMessage, Message
+from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.storage.journal import messages
 from minibroker.storage.journal.messages import Encoder, SharedMessage, decode
 from minibroker.storage.segments import record
@@ -36,7 +36,7 @@ DEATHS = st.builds(
 )
 PLAIN = st.builds(Message, SHORT, SHORT, ANY, st.binary(max_size=50))
 MARKED = st.builds(
-    MarkedMessage,
+    ExtendedMessage,
     SHORT,
     SHORT,
     ANY,
@@ -62,7 +62,7 @@ def records(*items: Item, position: int = 100, threshold: int | None = None) -> 
     told = [item for item in items if type(item) is not tuple]
     places = [len(each.entries) if isinstance(each, SharedMessage) else 1 for each in told]
     assert entries == sum(places)
-    shares = [each.message.share * count for each, count in zip(told, places, strict=True)]
+    shares = [each.message.stored_size * count for each, count in zip(told, places, strict=True)]
     assert weight == sum(shares)
     return [payload for _, _, payload in scanned]
 
@@ -97,7 +97,7 @@ def test_any_message_round_trips_for_each_of_its_stores(
         assert same(read.message, message)
         assert type(read.message) is type(message)
         assert (read.seq, read.time) == (seq, time or 0)
-        assert (read.message.position, read.message.share) == (100, message.share)
+        assert (read.message.position, read.message.stored_size) == (100, message.stored_size)
 
 
 def test_messages_with_similar_prefixes_keep_their_differences() -> None:
@@ -142,7 +142,7 @@ def test_shares_of_a_message_add_up_to_its_record_size() -> None:
     message = Message("", "q", PERSISTENT, bytes(1000))
     entries = [item(place, 1, message=message) for place in (1, 2, 3)]
     (payload,) = records(SharedMessage(message, list(entries)))
-    assert message.share == (record.HEADER_SIZE + len(payload)) // 3
+    assert message.stored_size == (record.HEADER_SIZE + len(payload)) // 3
 
 
 def test_decoding_for_an_unreferenced_store_is_rejected() -> None:

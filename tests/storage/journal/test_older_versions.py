@@ -27,7 +27,7 @@ def test_version_1_without_passwords_opens(data: Path) -> None:
     for password in (None, "secret"):
         with Broker(data=data, clock=ManualClock(), segment_size=4096) as broker:
             user = broker.users.get("ann")
-            assert (set(user.tags), user.connections) == ({"administrator"}, 7)
+            assert (set(user.tags), user.max_connections) == ({"administrator"}, 7)
             assert set(user.permissions) == {"/", "mine"}
             assert broker.users.verify("ann", b"secret") == (password is not None)
             channel = broker.connect(user="ann").channel()

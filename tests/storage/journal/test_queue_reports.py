@@ -132,9 +132,9 @@ def test_persisted_transient_message_is_confirmed_by_the_commit(
     channel.confirm_select()
     for queue in ("c", "q", "s"):
         channel.publish("", queue, b"m", TRANSIENT)
-    assert list(channel.connection.outbox) == [Confirmed(channel, 1, False, True)]
+    assert list(channel.connection.delivery_queue) == [Confirmed(channel, 1, False, True)]
     world.broker.sync()
-    assert list(channel.connection.outbox)[1:] == [Confirmed(channel, 3, True, True)]
+    assert list(channel.connection.delivery_queue)[1:] == [Confirmed(channel, 3, True, True)]
 
 
 # -- quorum queues
@@ -151,7 +151,7 @@ def test_quorum_requeue_is_recorded_with_its_counts(world: Restarts, channel: Ch
     assert share > 0
     channel.ack(taken(channel, "q"))
     assert batch(world) == [(kinds.SETTLED, [2])]
-    assert place == world.broker.vhosts["/"].queues["q"].place.number  # type: ignore[union-attr]  # whatever queue it is
+    assert place == world.broker.vhosts["/"].queues["q"].store.number  # type: ignore[union-attr]  # whatever queue it is
 
 
 def test_message_delivered_before_the_commit_is_written_as_published(
@@ -161,7 +161,7 @@ def test_message_delivered_before_the_commit_is_written_as_published(
     channel.reject(taken(channel, "q"))
     taken(channel, "q")
     (kind, payload), *rest = batch(world)
-    place = world.broker.vhosts["/"].queues["q"].place
+    place = world.broker.vhosts["/"].queues["q"].store
     message = decode(payload, 1, place.number).message  # type: ignore[union-attr]  # whatever queue it is
     assert (kind, message.headers) == (kinds.MESSAGE, {})
     assert [kind for kind, _ in rest] == [kinds.RETURNED, kinds.DELIVERED]
@@ -240,7 +240,7 @@ def page_of(world: Restarts, queue: str = "c") -> tuple[Any, Page]:
     """The place of a queue, and its first page."""
     found = world.broker.vhosts["/"].queues[queue]
     pieces = found.offsets.pieces() if queue == "s" else (p for *_, p in found.ready.pieces())  # type: ignore[attr-defined]  # whatever queue it is
-    return found.place, next(piece for piece in pieces if isinstance(piece, Page))
+    return found.store, next(piece for piece in pieces if isinstance(piece, Page))
 
 
 @pytest.mark.parametrize("queue", ["c", "q", "s"])
@@ -332,5 +332,5 @@ def test_message_passing_through_queues_is_written_only_for_the_last(
     batch(world)
     channel.confirm_select()
     channel.publish("", "0", b"m", PERSISTENT)
-    assert not channel.connection.outbox  # it is confirmed when it is on the disk
+    assert not channel.connection.delivery_queue  # it is confirmed when it is on the disk
     assert [kind for kind, _ in batch(world)] == [kinds.MESSAGE]

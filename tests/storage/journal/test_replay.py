@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.model.message import MarkedMessage
+from minibroker.model.message import ExtendedMessage
 from minibroker.model.queues.paged import Page
 from minibroker.storage.journal import facts, kinds
 from minibroker.storage.journal.messages import Encoder, SharedMessage
@@ -44,7 +44,7 @@ def test_messages_are_added_to_their_stores_with_their_positions(state: State) -
     records = written(first, second)
     assert replay(state, 1000, records) == 2
     positions = [first.message.position, second.message.position]
-    shares = [first.message.share, second.message.share]
+    shares = [first.message.stored_size, second.message.stored_size]
     assert columns(state, 1) == ([5, 6], positions, shares)
     assert positions == [1000, 1000 + shares[0]]
     assert state.places[1].last_seq == 6
@@ -61,8 +61,8 @@ def test_shared_message_is_added_to_each_remaining_store(state: State) -> None:
     message = item(1, 0, b"x").message
     entries = [item(place, 10 + place, message=message) for place in (1, 9, 2)]
     assert replay(state, 50, written(SharedMessage(message, entries), position=50)) == 1
-    assert columns(state, 1) == ([11], [50], [message.share])
-    assert columns(state, 2, -1) == ([12], [50], [message.share])
+    assert columns(state, 1) == ([11], [50], [message.stored_size])
+    assert columns(state, 2, -1) == ([12], [50], [message.stored_size])
     assert 9 not in state.places
 
 
@@ -84,7 +84,7 @@ def test_stream_size_counts_uncompressed_bytes(state: State, threshold: int | No
 
 def test_marks_are_skipped(state: State) -> None:
     properties = item(1, 1, b"").message.properties
-    marked = MarkedMessage("x", "k", properties, b"body", 5, ("cc",))
+    marked = ExtendedMessage("x", "k", properties, b"body", 5, ("cc",))
     replay(state, 0, written(item(1, 3, message=marked, expires=9), item(1, 4, b"")))
     assert columns(state, 1)[0] == [3, 4]
 
@@ -106,7 +106,11 @@ def test_pages_are_restored_with_and_without_gaps(state: State) -> None:
     apply(state, kinds.PAGES, facts.NUMBER.pack(2) + facts.NUMBER.pack(4) + packed)
     first, second = state.places[2].levels[4].pages
     assert isinstance(first, Page)
-    assert (list(first.seqs), list(first.positions), first.weight) == ([1, 2, 3], [10, 20, 30], 30)
+    assert (list(first.seqs), list(first.positions), first.stored_size) == (
+        [1, 2, 3],
+        [10, 20, 30],
+        30,
+    )
     assert isinstance(first.seqs, range)
     assert (list(second.seqs), list(second.positions)) == ([5, 9], [40, 50])
 

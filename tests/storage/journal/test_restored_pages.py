@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.model.queues.paged import PAGE, PAGE_BYTES, Page
+from minibroker.model.queues.paged import PAGE_BYTES, PAGE_ENTRIES, Page
 from minibroker.storage.journal.messages import Encoder
 from minibroker.storage.journal.restore import merged, remaining
 from minibroker.storage.journal.state import Level
@@ -36,7 +36,7 @@ def written(
         for entry in entries:
             level.seqs.append(entry.seq)
             level.positions.append(entry.message.position)
-            level.shares.append(entry.message.share)
+            level.shares.append(entry.message.stored_size)
     log.sync()
     return log, level
 
@@ -64,9 +64,9 @@ def numbers(pages: list[Page]) -> list[int]:
 def check(pages: list[Page], level: Level, log: Log) -> None:
     """Each page is right, and within one segment."""
     for each in pages:
-        assert 0 < len(each) <= PAGE
+        assert 0 < len(each) <= PAGE_ENTRIES
         assert list(each.positions) == [level.positions[seq - 1] for seq in each.seqs]
-        assert each.weight == sum(level.shares[seq - 1] for seq in each.seqs)
+        assert each.stored_size == sum(level.shares[seq - 1] for seq in each.seqs)
         assert log.find(each.positions[0]) is log.find(each.positions[-1])
 
 
@@ -84,9 +84,9 @@ def test_single_entries_become_pages_that_are_full_or_end_with_their_segment() -
 
 
 def test_page_has_a_maximum_entry_count() -> None:
-    log, level = written(3 * PAGE, each=100, segment_size=1 << 20)
+    log, level = written(3 * PAGE_ENTRIES, each=100, segment_size=1 << 20)
     found = remaining(level, set(), set(), [], log)
-    assert [len(each) for each in found.pages] == [PAGE] * 3
+    assert [len(each) for each in found.pages] == [PAGE_ENTRIES] * 3
 
 
 def test_page_has_a_maximum_size_but_at_least_one_entry() -> None:

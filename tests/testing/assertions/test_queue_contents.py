@@ -86,7 +86,7 @@ def test_original_message_is_recovered_from_a_delivery(
     channel.qos(1)
     channel.consume("s")
     channel.publish("", "s", b"1")
-    (delivery,) = broker.vhosts["/"].handed_out()
+    (delivery,) = broker.vhosts["/"].unacked_entries()
     assert delivery.message.headers == {"x-stream-offset": 0}
     assert original_of(delivery).headers == {}
     channel.publish("", "s", b"2")

@@ -169,7 +169,7 @@ def test_invalid_publish_reports_the_reason(
 def test_publish_fails_immediately_while_publishers_are_blocked(
     ask: Caller, broker: TestBroker
 ) -> None:
-    broker.model.gate.shut("disk", lambda: "an example")
+    broker.model.flow_control.block("disk", lambda: "an example")
     assert "an example" in ask.refused("POST", "/publish", 409, routing_key="q", body="x")
 
 

@@ -76,7 +76,7 @@ def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Targ
     port = urlsplit(target.server.url).port
     assert port is not None
     with Wanting(port) as held:
-        target.broker.model.gate.shut("disk", lambda: "an example")
+        target.broker.model.flow_control.block("disk", lambda: "an example")
         held.send(1, spec.BasicPublish("", "q"))
         held.socket.sendall(HEADER_AND_BODY)
         target.barrier()

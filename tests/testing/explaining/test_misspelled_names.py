@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.model.explaining.hints import nearest, only_in, suggestion
+from minibroker.model.explaining.hints import closest_name, difference_hint, suggestion
 
 
 @pytest.mark.parametrize(
@@ -23,9 +23,9 @@ def test_similar_name_is_suggested(name: str, text: str) -> None:
 
 
 def test_case_or_whitespace_variant_is_preferred_to_a_similar_name() -> None:
-    assert nearest("job s", ["jobss", "jobs"]) == "jobs"
+    assert closest_name("job s", ["jobss", "jobs"]) == "jobs"
 
 
 def test_no_case_or_whitespace_hint_for_equal_or_unrelated_strings() -> None:
-    assert only_in("a", "a") == only_in("a", "b") == ""
-    assert only_in("a", "A") == "; they differ only in case"
+    assert difference_hint("a", "a") == difference_hint("a", "b") == ""
+    assert difference_hint("a", "A") == "; they differ only in case"

@@ -8,7 +8,11 @@ from hypothesis import strategies as st
 
 from minibroker.model.broker_model import BrokerModel
 from minibroker.model.exchanges import Binding, ExchangeDeclaration, TopicExchange
-from minibroker.model.explaining.topic_patterns import mismatch, wildcards, wildcards_text
+from minibroker.model.explaining.topic_patterns import (
+    describe_mismatch,
+    describe_wildcards,
+    match_wildcards,
+)
 from minibroker.model.message import Message
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN
@@ -28,10 +32,10 @@ def exchange_takes(pattern: str, key: str) -> bool:
 def test_explanation_agrees_with_the_exchange_and_covers_the_whole_key(
     pattern: str, key: str
 ) -> None:
-    found = wildcards(pattern, key)
+    found = match_wildcards(pattern, key)
     assert (found is not None) == exchange_takes(pattern, key)
     if found is None:
-        assert mismatch(pattern, key)
+        assert describe_mismatch(pattern, key)
         return
     in_pattern = iter(found)
     words: list[str] = []
@@ -53,8 +57,8 @@ def test_explanation_agrees_with_the_exchange_and_covers_the_whole_key(
     ],
 )
 def test_wildcard_matches_are_listed_in_order(pattern: str, key: str, text: str | None) -> None:
-    found = wildcards(pattern, key)
-    assert (None if found is None else wildcards_text(found)) == text
+    found = match_wildcards(pattern, key)
+    assert (None if found is None else describe_wildcards(found)) == text
 
 
 @pytest.mark.parametrize(
@@ -73,5 +77,5 @@ def test_wildcard_matches_are_listed_in_order(pattern: str, key: str, text: str 
     ],
 )
 def test_first_mismatching_word_is_named(pattern: str, key: str, text: str) -> None:
-    assert wildcards(pattern, key) is None
-    assert mismatch(pattern, key) == text
+    assert match_wildcards(pattern, key) is None
+    assert describe_mismatch(pattern, key) == text

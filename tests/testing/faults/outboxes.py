@@ -21,7 +21,7 @@ def confirms(channel: Channel) -> list[tuple[int, bool]]:
 
 def drained(channel: Channel) -> list[object]:
     """Everything that lies in the outbox of its connection."""
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     items: list[object] = []
     while outbox:
         items.append(outbox.popleft())

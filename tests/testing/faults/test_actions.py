@@ -97,7 +97,7 @@ def test_delivery_is_received_before_its_channel_or_connection_closes(
     drained(channel)
     faults.after(delivery=2).close_channel(406)
     channel.consume("q")
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     assert not channel.closed, "nothing ends before the client has it"
     outbox.popleft()
     assert not channel.closed
@@ -112,7 +112,7 @@ def test_delivery_is_received_before_its_channel_or_connection_closes(
     other.consume("q")
     outbox.popleft()
     assert channel.connection.closed
-    assert str(channel.connection.ended_by()) == "gone"
+    assert str(channel.connection.close_reason()) == "gone"
     assert bodies(broker) == [b"1", b"2", b"3"]
 
 
@@ -317,11 +317,11 @@ def test_block_notifies_publishers_and_ends_when_the_clock_advances(
 ) -> None:
     faults.after(publish=1).block("5s")
     publish(channel, b"1")
-    assert channel.gate.on
+    assert channel.flow_control.blocked
     clock.advance("4s")
-    assert channel.gate.on
+    assert channel.flow_control.blocked
     clock.advance("1s")
-    assert not channel.gate.on
+    assert not channel.flow_control.blocked
     told = [item for item in drained(channel) if isinstance(item, Blocked | Unblocked)]
     assert told == [Blocked("low on memory"), Unblocked()]
 
@@ -352,7 +352,7 @@ def test_actions_can_be_chained(broker: TestBroker, faults: Faults, channel: Cha
     with pytest.raises(PreconditionFailed):
         publish(channel, b"1")
     assert confirms(channel) == [(1, False)]
-    assert channel.gate.on
+    assert channel.flow_control.blocked
     assert [each.what for each in faults.happened] == [
         "deliver_twice", "nack", "block", "close_channel",
     ]  # fmt: skip
@@ -437,7 +437,7 @@ def test_error_at_a_delivery_closes_the_channel_or_connection_directly(channel: 
     assert not channel.closed
     Case("delivery", channel.connection, channel, error=ConnectionForced("x")).finish()
     assert channel.connection.closed
-    assert channel.connection.ended_by().reply_code == 320
+    assert channel.connection.close_reason().reply_code == 320
 
 
 def test_case_str(channel: Channel) -> None:

@@ -32,14 +32,14 @@ def test_blocking_again_restarts_the_duration(
     clock.advance("9s")
     faults.block("10s")
     clock.advance("9s")
-    assert channel.gate.on
+    assert channel.flow_control.blocked
     clock.advance("1s")
-    assert not channel.gate.on
+    assert not channel.flow_control.blocked
     faults.block()
     clock.advance("30d")
-    assert channel.gate.on, "there is no end but release"
+    assert channel.gate.blocked, "there is no end but release"
     faults.release()
-    assert not channel.gate.on
+    assert not channel.gate.blocked
     faults.release()
 
 
@@ -48,14 +48,14 @@ def test_release_does_not_clear_a_real_memory_alarm() -> None:
         channel = connection.channel()
         channel.declare_queue("q")
         channel.publish("", "q", bytes(100))
-        assert channel.gate.words == "low on memory"
+        assert channel.flow_control.blocked_reason == "low on memory"
         broker.faults.block("1s")
-        assert channel.gate.words == "low on memory & disk"
+        assert channel.flow_control.blocked_reason == "low on memory & disk"
         broker.faults.release()
-        assert channel.gate.words == "low on memory"
+        assert channel.flow_control.blocked_reason == "low on memory"
 
 
 def test_invalid_duration_does_not_block(faults: Faults, channel: Channel) -> None:
     with pytest.raises(ValueError, match="'soon' is not a duration"):
         faults.block("soon")
-    assert not channel.gate.on
+    assert not channel.flow_control.blocked

@@ -144,7 +144,7 @@ def test_delivery_fault_takes_effect_when_the_delivery_is_popped(
     faults.after(delivery=1).call(lambda case: done.append(str(case)))
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     assert isinstance(outbox, FaultyOutbox)
     assert done == []
     outbox.popleft()  # the confirm comes behind the delivery
@@ -156,7 +156,7 @@ def test_delivery_popped_twice_triggers_only_once(faults: Faults, channel: Chann
     faults.on("delivery").call(done.append)
     channel.consume("q")
     channel.publish("", "q", b"1")
-    outbox = channel.connection.outbox
+    outbox = channel.connection.delivery_queue
     outbox.appendleft(outbox.popleft())
     outbox.popleft()
     assert len(done) == 1
@@ -174,10 +174,10 @@ def test_in_process_connection_gets_the_error_at_its_next_wait(
         assert connection.drain(0).message.body == b"1"  # type: ignore[union-attr]  # an Entry
         with pytest.raises(ConnectionForced):
             connection.drain(0)
-        assert connection.ended_by().reply_code == 541
+        assert connection.close_reason().reply_code == 541
         broker.assert_queue("q", ready=1)
 
 
 def test_empty_delivery_queue_raises_index_error(channel: Channel) -> None:
     with pytest.raises(IndexError):
-        channel.connection.outbox.popleft()
+        channel.connection.delivery_queue.popleft()

@@ -200,7 +200,7 @@ def test_restart_completes_a_triggered_kill_with_a_data_directory(tmp_path: Path
 
 def test_every_connection_supports_faults(broker: TestBroker) -> None:
     for connection in (broker.connect(), broker.attach("/", "guest")):
-        assert isinstance(connection.outbox, FaultyOutbox)
+        assert isinstance(connection.delivery_queue, FaultyOutbox)
         assert isinstance(connection.channel(), FaultyChannel)
 
 

@@ -162,7 +162,7 @@ def test_clear_releases_confirms_and_publishers(faults: Faults, channel: Channel
     faults.block()
     faults.clear()
     assert confirms(channel) == [(1, True)]
-    assert not channel.gate.on
+    assert not channel.flow_control.blocked
     assert faults.clients.split is None
     channel.publish("", "q", b"1")
     assert confirms(channel) == [(2, True)]
@@ -367,7 +367,7 @@ def test_refused_user_fails_verification_with_the_correct_password() -> None:
     assert users.verify("guest", b"guest")
     assert not users.verify("guest", b"wrong")
     assert asked == ["guest", "guest", "guest"]
-    assert users.knows("guest")
+    assert users.exists("guest")
 
 
 def test_delivery_is_not_visible_until_its_faults_are_matched(

@@ -10,7 +10,7 @@ from minibroker.testing.lint import Finding, describe, lint
 
 def findings(broker: TestBroker) -> list[Finding]:
     vhost = broker.vhosts["/"]
-    with vhost.guard:
+    with vhost.lock:
         return lint(vhost, broker.recorder)
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from minibroker.model.exchanges import DelayedExchange
 from minibroker.model.queues import Queue, QuorumQueue, Stream
-from minibroker.model.queues.ready import TwoLevels
+from minibroker.model.queues.ready import TwoPriorityLevels
 
 from ...broker.described import message_values
 
@@ -68,10 +68,10 @@ def _exchange(exchange: Exchange, now: int) -> dict[str, Any]:
 def _queue(queue: BaseQueue, now: int) -> dict[str, Any]:
     found: dict[str, Any] = {
         "declaration": repr(queue.declaration),
-        "settings": (queue.declared, queue.settings),
+        "settings": (queue.declared_settings, queue.settings),
         "entries": [_entry(each, now) for each in entries(queue)],
-        "expiry": None if queue.expiry is None or queue.expiry.when is None
-        else queue.expiry.when - now,
+        "expiry": None if queue.expiry_timer is None or queue.expiry_timer.when is None
+        else queue.expiry_timer.when - now,
         "seq": queue.seq,
         "unacked": queue.unacked,
     }  # fmt: skip
@@ -79,9 +79,9 @@ def _queue(queue: BaseQueue, now: int) -> dict[str, Any]:
         found["offsets"] = queue.offsets.first, queue.offsets.next, queue.size
     if isinstance(queue, Queue):
         found["bytes"] = queue.ready_bytes
-        due = None if queue.deadline is None else queue.deadline.when
+        due = None if queue.head_timer is None else queue.head_timer.when
         found["deadline"] = None if due is None else due - now
-        found["turn"] = queue.ready.turn if isinstance(queue.ready, TwoLevels) else 0
+        found["turn"] = queue.ready.turn if isinstance(queue.ready, TwoPriorityLevels) else 0
     if isinstance(queue, QuorumQueue):
         delayed = sorted((timer.when or 0, each.seq, each) for each, timer in queue.delayed.items())
         found["delayed"] = [(when - now, _entry(each, now)) for when, _, each in delayed]
@@ -102,7 +102,7 @@ def bodies(broker: Broker, queue: str, vhost: str = "/") -> list[bytes]:
 
 
 def _entry(entry: Entry, now: int) -> tuple[Any, ...]:
-    message = message_values(entry.queue.original(entry))
+    message = message_values(entry.queue.original_message(entry))
     expires = None if entry.expires is None else entry.expires - now
     acquired = getattr(entry, "acquired", 0)
     return message, entry.seq, expires, entry.redelivered, entry.deliveries, acquired

@@ -117,8 +117,8 @@ class Driver:
     def delivered(self) -> list[tuple[Any, ...]]:
         """What arrived for the client since the last time."""
         found: list[tuple[Any, ...]] = []
-        while self.connection.outbox:
-            item = self.connection.outbox.popleft()
+        while self.connection.delivery_queue:
+            item = self.connection.delivery_queue.popleft()
             entry: Any = item
             if hasattr(item, "redelivered"):
                 values = message_values(entry.message)

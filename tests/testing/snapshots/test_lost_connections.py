@@ -187,7 +187,7 @@ def test_undrained_deliveries_are_requeued_unless_auto_ack(
     made = fork()
     assert flags(made) == [(b"1", True), (b"2", True)]
     assert flags(made, "lost") == []
-    assert sum(isinstance(each, Entry) for each in channel.connection.outbox) == 3
+    assert sum(isinstance(each, Entry) for each in channel.connection.delivery_queue) == 3
 
 
 def test_fork_equals_the_broker_after_its_connections_close(

@@ -88,7 +88,7 @@ def test_restore_replaces_the_state_and_closes_connections(
             assert contents(broker) == before
         assert other.closed
         with pytest.raises(ConnectionForced, match="restored from a snapshot"):
-            raise other.ended_by()
+            raise other.close_reason()
     assert channel.closed
     assert bodies(broker, "q") == [b"1"]
 
@@ -178,10 +178,10 @@ def test_restored_messages_count_toward_the_memory_limit(
     assert made.memory_used == 10 + 4 * 400
     full = fork(memory_limit=1000, blocked_timeout=0)
     assert full.model.alarm is not None
-    assert full.model.alarm.on
+    assert full.model.alarm.active
     apply(full, take(Broker(clock=ManualClock())))
     assert full.memory_used == 0
-    assert not full.model.alarm.on
+    assert not full.model.alarm.active
 
 
 def test_restored_deadlines_fire_with_the_system_clock(

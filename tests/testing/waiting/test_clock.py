@@ -416,7 +416,7 @@ def test_consumer_that_takes_one_message_at_a_time_is_driven_without_pauses(
         publish(broker, "jobs")
 
     def take_one() -> None:
-        if connection.outbox:
+        if connection.delivery_queue:
             channel.ack(connection.drain(0).tag)
 
     made = calls(lambda: broker.clock.advance("1s", drive=take_one))

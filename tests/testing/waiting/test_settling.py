@@ -214,10 +214,10 @@ def test_deliveries_can_be_drained_during_a_check(broker: TestBroker) -> None:
 
         @property
         def __class__(self):
-            connection.outbox.pop()
+            connection.delivery_queue.pop()
             return Meanwhile
 
-    deque.append(connection.outbox, Meanwhile())
+    deque.append(connection.delivery_queue, Meanwhile())
     channel.publish("", "q", b"1")
     broker.settle(timeout=1)
 

@@ -72,7 +72,7 @@ def test_wait_times_out_while_holding_the_broker_lock(broker: TestBroker) -> Non
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         channel = connection.channel()
         channel.queue_declare("q")
-        with broker.vhosts["/"].guard:
+        with broker.vhosts["/"].lock:
             channel.basic_publish("", "q", b"1")
             wait_until_read(broker.hosted, patience=0.05)
         broker.assert_queue("q", ready=1)

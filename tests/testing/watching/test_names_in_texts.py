@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.model.naming import (
-    exchange_name,
-    name_of_channel,
-    name_of_connection,
-    name_of_consumer,
-    queue_names,
+    describe_channel,
+    describe_connection,
+    describe_consumer,
+    describe_exchange,
+    describe_queues,
 )
 from minibroker.testing import TestBroker
 
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 
 def test_nameless_exchange_is_called_the_default_exchange() -> None:
-    assert exchange_name("") == "the default exchange"
-    assert exchange_name("orders") == "exchange 'orders'"
+    assert describe_exchange("") == "the default exchange"
+    assert describe_exchange("orders") == "exchange 'orders'"
 
 
 @pytest.mark.parametrize(
@@ -29,29 +29,29 @@ def test_nameless_exchange_is_called_the_default_exchange() -> None:
     [((), ""), (("a",), "queue 'a'"), (("a", "b c"), "queues 'a', 'b c'")],
 )
 def test_queues_are_listed_by_name(names: tuple[str, ...], text: str) -> None:
-    assert queue_names(names) == text
+    assert describe_queues(names) == text
 
 
 def test_connections_are_numbered_in_order(broker: TestBroker) -> None:
     connections = [broker.connect(), broker.connect()]
-    assert [name_of_connection(each) for each in connections] == ["connection 1", "connection 2"]
+    assert [describe_connection(each) for each in connections] == ["connection 1", "connection 2"]
 
 
 def test_unnamed_connection_is_identified_by_its_user(broker: TestBroker) -> None:
     connection = broker.connect()
     connection.name = ""
-    assert name_of_connection(connection) == "a connection of guest"
+    assert describe_connection(connection) == "a connection of guest"
 
 
 def test_channel_is_identified_by_number_and_connection(broker: TestBroker) -> None:
     connection = broker.connect()
     connection.channel()
-    assert name_of_channel(connection.channel()) == "channel 2 of connection 1"
+    assert describe_channel(connection.channel()) == "channel 2 of connection 1"
 
 
 def test_consumer_is_identified_by_tag_and_channel(channel: Channel) -> None:
     channel.declare_queue("q")
     channel.consume("q", tag="worker")
-    assert name_of_consumer(channel.consumers["worker"]) == (
+    assert describe_consumer(channel.consumers["worker"]) == (
         "consumer 'worker' on channel 1 of connection 1"
     )

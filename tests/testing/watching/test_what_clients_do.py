@@ -31,7 +31,7 @@ def whats(recorder: Recorder, index: int = 0) -> list[str]:
 
 
 def delivery(channel: Channel) -> Entry:
-    item = channel.connection.outbox.popleft()
+    item = channel.connection.delivery_queue.popleft()
     assert isinstance(item, Entry)
     return item
 
@@ -311,8 +311,8 @@ def test_direct_reply_is_published_before_it_is_delivered_in_every_profile() -> 
         with TestBroker(profile=profile) as broker:
             channel = broker.connect().channel()
             channel.consume("amq.rabbitmq.reply-to", no_ack=True)
-            assert channel.reply is not None
-            channel.publish("", channel.reply.name, b"1")
+            assert channel.reply_queue is not None
+            channel.publish("", channel.reply_queue.name, b"1")
             assert whats(broker.recorder) == ["published", "delivered"]
             assert "unroutable" not in texts(broker.recorder)[0]
 
@@ -379,14 +379,14 @@ def test_paged_out_message_keeps_its_trail(tmp_path: Path) -> None:
 
 
 def test_every_connection_has_a_recording_delivery_queue(broker: TestBroker) -> None:
-    assert isinstance(broker.connect().outbox, FaultyOutbox)
+    assert isinstance(broker.connect().delivery_queue, FaultyOutbox)
 
 
 def test_delivery_is_recorded_and_passed_on(channel: Channel, recorder: Recorder) -> None:
     channel.declare_queue("q")
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
-    item = channel.connection.outbox.popleft()
+    item = channel.connection.delivery_queue.popleft()
     assert isinstance(item, Entry)
     assert item.message.body == b"1"
     assert texts(recorder)[-1] == (
@@ -406,7 +406,7 @@ def test_auto_ack_delivery_is_marked_as_such(channel: Channel, recorder: Recorde
 
 def test_returned_mandatory_message_is_recorded(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "nowhere", b"1", mandatory=True)
-    assert type(channel.connection.outbox.popleft()) is Returned
+    assert type(channel.connection.delivery_queue.popleft()) is Returned
     assert texts(recorder)[-1] == "returned to its publisher: 312 NO_ROUTE"
 
 
@@ -415,6 +415,6 @@ def test_any_other_event_counts_as_a_change(channel: Channel, recorder: Recorder
     channel.consume("q", tag="c")
     before = recorder.changes
     channel.delete_queue("q")
-    assert len(channel.connection.outbox) == 1
+    assert len(channel.connection.delivery_queue) == 1
     assert recorder.changes > before
     assert recorder.trails == {}

@@ -48,7 +48,7 @@ class LocalShell:
         self._left = MOST
         """Events that are left of this turn of the loop."""
         self._inner.add_wake_callback(self.wake)
-        self._inner.relieve(ROOM)
+        self._inner.refill_send_budget(ROOM)
 
     @property
     def closed(self) -> bool:
@@ -91,7 +91,7 @@ class LocalShell:
         self._left -= 1
         found: bool = self._inner.dispatch_one()
         if not found and self._inner.inner.congested and not self._held:
-            self._inner.relieve(ROOM)
+            self._inner.refill_send_budget(ROOM)
         return found
 
     async def sent(self) -> None:
@@ -106,7 +106,7 @@ class LocalShell:
 
         `PublisherBlocked` when it does not within `timeout` seconds.
         """
-        while self._gate.on and (blocked := self._blocked()) is not None:
+        while self._gate.blocked and (blocked := self._blocked()) is not None:
             assert self._unblocked is not None
             try:
                 async with asyncio.timeout(timeout):

@@ -15,19 +15,19 @@ if TYPE_CHECKING:
 
 MEMORY = "memory"
 DISK = "disk"
-BEHIND = "log"
+LOG_BEHIND = "log"
 """The reason used when disk writes lag behind publishers. Connections are not notified of it."""
 ANNOUNCED = (MEMORY, DISK)
-QUIET = 2500
+QUIET_PERIOD = 2500
 """Milliseconds after `connection.unblocked` during which no `connection.blocked` is sent. Near a
 limit the state would otherwise flip with every message. RabbitMQ checks its memory at the same
 interval (`vm_memory_monitor`).
 """
-FOR_EVER = 4_000_000
+MAX_WAIT_SECONDS = 4_000_000
 """Longer timeouts, in seconds, count as infinite: on Windows a lock cannot wait much longer."""
 
 
-class Gate:
+class FlowControl:
     """A broker's flow control state, which every publish checks. Not thread-safe.
 
     `blocked` is true while publishing is not allowed. `should_wait` is true if the cause is
@@ -36,9 +36,9 @@ class Gate:
 
     def __init__(
         self,
-        changed: Callable[[str | None], None] = lambda _: None,
-        failed: Callable[[str, Exception], None] = lambda _what, _error: None,
-        waiting: Condition | None = None,
+        on_change: Callable[[str | None], None] = lambda _: None,
+        on_error: Callable[[str, Exception], None] = lambda _what, _error: None,
+        unblocked: Condition | None = None,
         timeout: float | None = None,
         make_room: Callable[[], None] = lambda: None,
     ) -> None:
@@ -53,98 +53,100 @@ class Gate:
             make_room: Called before a thread waits, because that thread may be the one that can
                 clear the block.
         """
-        self.on = self.holds = False
-        self._lasting: set[str] = set()
+        self.blocked = self.should_wait = False
+        self._permanent: set[str] = set()
         """The reasons that will not clear by themselves."""
         self._reasons: dict[str, Callable[[], str]] = {}
         self._callbacks: dict[Callable[[], None], None] = {}
-        self._changed = changed
-        self._failed = failed
-        self._waiting = waiting
+        self._on_change = on_change
+        self._on_error = on_error
+        self._unblocked = unblocked
         self._timeout = timeout
         self._make_room = make_room
 
-    def shut(self, reason: str, detail: Callable[[], str], *, lasting: bool = False) -> None:
+    def block(self, reason: str, detail: Callable[[], str], *, permanent: bool = False) -> None:
         """Block publishers for `reason`; `detail` returns a description for error messages.
 
         A `permanent` reason will not clear by itself, so publishers fail instead of waiting.
         """
-        before = self.words
+        before = self.blocked_reason
         self._reasons[reason] = detail
-        (self._lasting.add if lasting else self._lasting.discard)(reason)
-        self.on, self.holds = True, not self._lasting
-        if self.words != before:
-            self._changed(self.words)
-        if lasting:
-            self._release()
+        (self._permanent.add if permanent else self._permanent.discard)(reason)
+        self.blocked, self.should_wait = True, not self._permanent
+        if self.blocked_reason != before:
+            self._on_change(self.blocked_reason)
+        if permanent:
+            self._wake_publishers()
 
-    def open(self, reason: str) -> None:
+    def unblock(self, reason: str) -> None:
         """Clear one reason for blocking. A reason that is not set is ignored."""
         if self._reasons.pop(reason, None) is None:
             return
-        self._lasting.discard(reason)
-        self.on = bool(self._reasons)
-        self.holds = self.on and not self._lasting
+        self._permanent.discard(reason)
+        self.blocked = bool(self._reasons)
+        self.should_wait = self.blocked and not self._permanent
         if reason in ANNOUNCED:
-            self._changed(self.words)
-        if not self.on:
-            self._release()
+            self._on_change(self.blocked_reason)
+        if not self.blocked:
+            self._wake_publishers()
 
-    def _release(self) -> None:
+    def _wake_publishers(self) -> None:
         self.interrupt()
         callbacks, self._callbacks = self._callbacks, {}
         for each in callbacks:
             try:
                 each()
             except Exception as error:  # noqa: BLE001 -- reported below
-                self._failed("resuming a blocked publisher", error)
+                self._on_error("resuming a blocked publisher", error)
 
-    def wait(self, timeout: float | None, ended: Callable[[], bool]) -> None:
+    def wait(self, timeout: float | None, is_cancelled: Callable[[], bool]) -> None:
         """Block until publishing may resume or `is_cancelled` returns true.
 
         Raises:
             PublisherBlocked: `timeout` seconds elapsed first.
             PublisherRefused: Publishers are blocked for a permanent reason.
         """
-        if self._waiting is None:
+        if self._unblocked is None:
             return
         self._make_room()
         seconds = self._timeout if timeout is None else timeout
-        if seconds is not None and seconds > FOR_EVER:
+        if seconds is not None and seconds > MAX_WAIT_SECONDS:
             seconds = None
-        if not self._waiting.wait_for(lambda: not self.holds or ended(), seconds):
+        if not self._unblocked.wait_for(lambda: not self.should_wait or is_cancelled(), seconds):
             raise PublisherBlocked(
                 f"{self.detail}; publishing was still blocked after {seconds} seconds"
             )
-        if self.on and not self.holds and not ended():
+        if self.blocked and not self.should_wait and not is_cancelled():
             raise PublisherRefused(self.detail)
 
     def interrupt(self) -> None:
         """Wake the waiting threads so that they recheck their conditions."""
-        if self._waiting is not None:
-            self._waiting.notify_all()
+        if self._unblocked is not None:
+            self._unblocked.notify_all()
 
-    def when_open(self, callback: Callable[[], None]) -> None:
+    def call_when_unblocked(self, callback: Callable[[], None]) -> None:
         """Call `callback` once when the wait ends, for callers that cannot block a thread."""
         self._callbacks[callback] = None
 
-    def forget(self, callback: Callable[[], None]) -> None:
+    def remove_callback(self, callback: Callable[[], None]) -> None:
         """Remove a callback registered with `call_when_unblocked`."""
         self._callbacks.pop(callback, None)
 
     @property
-    def words(self) -> str | None:
+    def blocked_reason(self) -> str | None:
         """RabbitMQ's reason text for `connection.blocked`, or None if there is no alarm."""
-        short = [reason for reason in ANNOUNCED if reason in self._reasons]
-        return f"low on {' & '.join(short)}" if short else None
+        resources = [reason for reason in ANNOUNCED if reason in self._reasons]
+        return f"low on {' & '.join(resources)}" if resources else None
 
     @property
     def detail(self) -> str:
         """A full description of why publishers are blocked."""
-        said = "; ".join(detail() for detail in self._reasons.values())
-        return f"{self.words}: {said}" if self.words else said
+        details = "; ".join(detail() for detail in self._reasons.values())
+        return f"{self.blocked_reason}: {details}" if self.blocked_reason else details
 
     def _check(self) -> None:
-        assert self.on == bool(self._reasons), "blocked flag does not match the reasons"
-        assert self.holds == (self.on and not self._lasting), "wait flag is inconsistent"
-        assert self._lasting <= self._reasons.keys(), "a permanent reason is not set"
+        assert self.blocked == bool(self._reasons), "blocked flag does not match the reasons"
+        assert self.should_wait == (self.blocked and not self._permanent), (
+            "wait flag is inconsistent"
+        )
+        assert self._permanent <= self._reasons.keys(), "a permanent reason is not set"

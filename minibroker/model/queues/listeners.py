@@ -14,29 +14,29 @@ if TYPE_CHECKING:
     from .base import BaseQueue
 
 
-class Ledger(Protocol):
+class QueueListener(Protocol):
     """A listener that tracks a queue's entries, for example to count or persist them."""
 
-    def entered(self, entry: Entry) -> None:
+    def on_enqueue(self, entry: Entry) -> None:
         """Handle an entry that was added to the queue."""
 
-    def handed(self, entry: Entry) -> None:
+    def on_deliver(self, entry: Entry) -> None:
         """Handle an entry that was delivered and now awaits settlement."""
 
-    def left(self, entry: Entry) -> None:
+    def on_remove(self, entry: Entry) -> None:
         """Handle an entry that left the queue permanently, because it was settled or dropped."""
 
 
-class Watcher(Ledger, Protocol):
+class Observer(QueueListener, Protocol):
     """A listener that is notified of every step of every message. Only the test kit has one."""
 
-    def given_up(self, entry: Entry, reason: str) -> None:
+    def on_drop(self, entry: Entry, reason: str) -> None:
         """Handle an entry that is about to be dropped or dead-lettered for an `x-death` reason."""
 
-    def refused(self, queue: BaseQueue, message: Message) -> None:
+    def on_overflow_reject(self, queue: BaseQueue, message: Message) -> None:
         """Handle a message that a full queue rejected."""
 
-    def dead_lettered(
+    def on_dead_letter(
         self, queue: BaseQueue, message: Message, letter: Message, to: Sequence[BaseQueue]
     ) -> None:
         """Handle a message that is being routed to the queues `to` as the dead letter `letter`.
@@ -44,20 +44,20 @@ class Watcher(Ledger, Protocol):
         `to` includes queues that will be skipped to break a cycle (`dead_letter.is_cycle`).
         """
 
-    def undeliverable(self, queue: BaseQueue, message: Message, exchange: str) -> None:
+    def on_missing_dlx(self, queue: BaseQueue, message: Message, exchange: str) -> None:
         """Handle a message that is dropped because its dead-letter exchange does not exist."""
 
-    def moved(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
+    def on_move(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
         """Handle an entry that an administrator moves or copies to the queues `to` as `message`.
 
         `stays` is true for a copy. Otherwise the entry is about to be removed, and an empty `to`
         means that it is being deleted.
         """
 
-    def annotated(self, entry: Entry, message: Message) -> None:
+    def on_annotate(self, entry: Entry, message: Message) -> None:
         """Handle a consumer's annotation of an entry; `message` is the annotated replacement."""
 
-    def released(
+    def on_delay_release(
         self,
         vhost: str,
         exchange: Exchange,
@@ -70,27 +70,29 @@ class Watcher(Ledger, Protocol):
         """
 
 
-def both(first: Ledger | None, second: Ledger | None) -> Ledger | None:
+def combine_listeners(
+    first: QueueListener | None, second: QueueListener | None
+) -> QueueListener | None:
     """Return a listener that notifies both arguments, either of which may be None."""
     if first is None or second is None:
         return first or second
-    return _TwoLedgers(first, second)
+    return _ListenerPair(first, second)
 
 
 @dataclass(slots=True, eq=False)
-class _TwoLedgers:
-    first: Ledger
-    second: Ledger
+class _ListenerPair:
+    first: QueueListener
+    second: QueueListener
 
-    def entered(self, entry: Entry) -> None:
+    def on_enqueue(self, entry: Entry) -> None:
         # The store goes first, because it may replace the entry's message.
-        self.second.entered(entry)
-        self.first.entered(entry)
+        self.second.on_enqueue(entry)
+        self.first.on_enqueue(entry)
 
-    def handed(self, entry: Entry) -> None:
-        self.first.handed(entry)
-        self.second.handed(entry)
+    def on_deliver(self, entry: Entry) -> None:
+        self.first.on_deliver(entry)
+        self.second.on_deliver(entry)
 
-    def left(self, entry: Entry) -> None:
-        self.first.left(entry)
-        self.second.left(entry)
+    def on_remove(self, entry: Entry) -> None:
+        self.first.on_remove(entry)
+        self.second.on_remove(entry)

@@ -9,11 +9,11 @@ from ..errors import BrokerElsewhere
 if TYPE_CHECKING:
     from threading import RLock
 
-Guard: TypeAlias = "RLock | NoGuard"
+BrokerLock: TypeAlias = "RLock | NullLock"
 """The broker lock, which is reentrant and acquired by every client call."""
 
 
-class NoGuard:
+class NullLock:
     """A no-op lock for a model that only one thread uses."""
 
     def acquire(self, blocking: bool = True) -> bool:
@@ -30,7 +30,7 @@ class NoGuard:
         pass
 
 
-class ParentsGuard(NoGuard):
+class InheritedLock(NullLock):
     """The lock of a broker inherited across a fork, which can never be acquired.
 
     As a result, every client call raises `BrokerElsewhere` with the given text.

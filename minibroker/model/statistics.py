@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from .queues import BaseQueue
     from .vhost import VHost
 
-SIZES = (100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000, 50_000_000, 100_000_000)
+SIZE_BUCKETS = (100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000, 50_000_000, 100_000_000)
 """Upper bounds of the body size histogram's buckets, in bytes."""
 
 
-def count_size(sizes: list[int], size: int) -> None:
+def count_size(histogram: list[int], size: int) -> None:
     """Add a body size to its histogram bucket and to the total, which is the last element."""
-    sizes[bisect_left(SIZES, size)] += 1
-    sizes[-1] += size
+    histogram[bisect_left(SIZE_BUCKETS, size)] += 1
+    histogram[-1] += size
 
 
 Counts = dict[str, int]
@@ -46,32 +46,32 @@ class Churn:
     queue_deleted: int = 0
 
 
-_counted = attrgetter(
-    "handed",
-    "passed",
+_queue_counters = attrgetter(
+    "delivered_manual_ack",
+    "delivered_auto_ack",
     "gets",
-    "gets_unacked",
-    "gets_in_vain",
+    "get_no_ack",
+    "get_empty",
     "acked",
     "requeued",
-    "count_returned",
+    "requeued_ready",
 )
 
 
 def queue_counts(queues: Iterable[BaseQueue]) -> Counts:
     """Return the summed delivery statistics of some queues."""
     # With thousands of queues, most are unused. Each would cost 2 µs and add nothing.
-    used = [each for each in queues if each.seq or each.handed or each.gets_in_vain]
-    sums = list(map(sum, zip(*map(_counted, used), strict=True))) or [0] * 8
-    handed, passed, gets, gets_unacked, gets_in_vain, acked, requeued, returned = sums
+    used = [each for each in queues if each.seq or each.delivered_manual_ack or each.get_empty]
+    sums = list(map(sum, zip(*map(_queue_counters, used), strict=True))) or [0] * 8
+    manual_ack, auto_ack, gets, get_no_ack, get_empty, acked, requeued, still_ready = sums
     return {
-        "deliver": handed - gets + gets_unacked,
-        "deliver_no_ack": passed - gets_unacked,
-        "get": gets - gets_unacked,
-        "get_no_ack": gets_unacked,
-        "get_empty": gets_in_vain,
-        "deliver_get": handed + passed,
-        "redeliver": requeued - returned,
+        "deliver": manual_ack - gets + get_no_ack,
+        "deliver_no_ack": auto_ack - get_no_ack,
+        "get": gets - get_no_ack,
+        "get_no_ack": get_no_ack,
+        "get_empty": get_empty,
+        "deliver_get": manual_ack + auto_ack,
+        "redeliver": requeued - still_ready,
         "ack": acked,
     }
 
@@ -80,7 +80,7 @@ def exchange_counts(exchange: Exchange) -> Counts:
     """Return the number of messages published into and out of an exchange."""
     return {
         "publish_in": exchange.published,
-        "publish_out": exchange.published + exchange.spread,
+        "publish_out": exchange.published + exchange.extra_copies,
     }
 
 
@@ -90,22 +90,22 @@ def channel_counts(channel: Channel) -> Counts:
     `publish` is only available in confirm mode. `deliver` and `deliver_no_ack` are omitted if the
     channel has had both manual-ack and auto-ack consumers.
     """
-    sent = {"publish": channel.published} if channel.confirms else {}
-    dealt = {}
+    sent = {"publish": channel.published} if channel.confirm_mode else {}
+    delivered = {}
     if channel.had_consumers != (True, True):
         kind = "deliver" if channel.had_consumers[0] else "deliver_no_ack"
-        dealt[kind] = channel.last_tag - channel.gets
+        delivered[kind] = channel.last_tag - channel.gets
     return {
         **sent,
-        **answers(channel),
-        **dealt,
-        "get": channel.gets - channel.gets_unacked,
-        "get_no_ack": channel.gets_unacked,
+        **publish_outcomes(channel),
+        **delivered,
+        "get": channel.gets - channel.get_no_ack,
+        "get_no_ack": channel.get_no_ack,
         "deliver_get": channel.last_tag,
     }
 
 
-def answers(channel: Channel) -> Counts:
+def publish_outcomes(channel: Channel) -> Counts:
     """Return how many of a channel's publishes were confirmed, returned and dropped."""
     return {
         "confirm": channel.published,
@@ -119,12 +119,14 @@ def vhost_counts(vhost: VHost) -> Counts:
     published = sum([exchange.published for exchange in vhost.exchanges.values()])
     channels = [channel for each in vhost.connections for channel in each.channels]
     queues = queue_counts(vhost.queues.values())
-    return add_up((vhost.gone, {"publish": published}, queues, *map(answers, channels)))
+    return sum_counts(
+        (vhost.deleted_counts, {"publish": published}, queues, *map(publish_outcomes, channels))
+    )
 
 
-def add_up(several: Iterable[Counts]) -> Counts:
+def sum_counts(counts: Iterable[Counts]) -> Counts:
     """Sum several sets of counters by name."""
     total: Counter[str] = Counter()
-    for each in several:
+    for each in counts:
         total.update(each)
     return total

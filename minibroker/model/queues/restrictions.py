@@ -7,7 +7,7 @@ Queues" and "Streams and Super Streams".
 from __future__ import annotations
 
 from ...errors import AccessRefused, NotImplementedByBroker, PreconditionFailed, ResourceLocked
-from ..profile import noted
+from ..profile import with_profile_hint
 from .base import BaseQueue
 from .consumers import Consumer
 
@@ -28,7 +28,7 @@ def check_consumer(consumer: Consumer) -> None:
         if consumer.no_ack:
             named = f"stream {where}" if is_newer else f"stream queues {where}"
             raise NotImplementedByBroker(f"automatic acknowledgement not supported by {named}")
-    if queue.kind != "classic" and consumer.channel.shared.most is not None:
+    if queue.kind != "classic" and consumer.channel.global_prefetch.limit is not None:
         raise NotImplementedByBroker(f"{queue.declaration} does not support global qos")
 
 
@@ -63,7 +63,7 @@ def check_reject(queue: BaseQueue) -> None:
         error = NotImplementedByBroker(
             f"basic.nack and basic.reject not supported by stream queues {queue.declaration}"
         )
-        raise noted(error, lambda other: other.stream_rejects)
+        raise with_profile_hint(error, lambda other: other.stream_rejects)
 
 
 def check_delete(queue: BaseQueue, if_unused: bool, if_empty: bool) -> None:
@@ -73,8 +73,8 @@ def check_delete(queue: BaseQueue, if_unused: bool, if_empty: bool) -> None:
     """
     if queue.kind != "quorum":
         return
-    for flag, asked in (("if-unused", if_unused), ("if-empty", if_empty)):
-        if asked:
+    for flag, is_set in (("if-unused", if_unused), ("if-empty", if_empty)):
+        if is_set:
             raise NotImplementedByBroker(
                 f"cannot delete {queue.declaration}. queue.delete operations with {flag} flag set "
                 f"are not supported by {queue.kind} queues"
