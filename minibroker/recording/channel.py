@@ -16,7 +16,7 @@ from ..wire.properties import Properties
 from . import events
 from .events import Event, Origin, Sender
 
-ANSWERS: dict[type, type | tuple[type, ...]] = {
+REPLIES: dict[type, type | tuple[type, ...]] = {
     spec.ChannelOpen: spec.ChannelOpenOk,
     spec.ExchangeDeclare: spec.ExchangeDeclareOk,
     spec.ExchangeDelete: spec.ExchangeDeleteOk,
@@ -53,7 +53,7 @@ class ChannelRecorder:
         self._published = 0
         """The number of publishes since confirm mode was enabled."""
 
-    def take(self, sender: Sender, command: Command) -> None:
+    def handle(self, sender: Sender, command: Command) -> None:
         """Process a method that was sent on this channel."""
         method = command.method
         if isinstance(method, spec.ChannelCloseOk):
@@ -67,13 +67,13 @@ class ChannelRecorder:
             return
         elif sender == "server":
             self._emit(self._from_server(command))
-        elif type(method) in ANSWERS:
+        elif type(method) in REPLIES:
             self._waiting.append(method)
         else:
             self._emit(self._from_client(command))
         # A `nowait` request takes effect once all earlier requests have been answered.
         while self._waiting and getattr(self._waiting[0], "nowait", False):
-            self._emit(self._granted(self._waiting.popleft(), None))
+            self._emit(self._request_event(self._waiting.popleft(), None))
 
     def _emit(self, event: Event | None) -> None:
         if event is not None:
@@ -123,20 +123,20 @@ class ChannelRecorder:
             case spec.BasicCancel(consumer_tag):
                 self._consumers.pop(consumer_tag, None)
                 return events.Cancelled(*self._origin("server"), consumer_tag)
-        return self._answered(command)
+        return self._match_reply(command)
 
-    def _answered(self, command: Command) -> Event | None:
+    def _match_reply(self, command: Command) -> Event | None:
         """Return the event for the first request that matches a reply; drop earlier requests."""
         for skipped, request in enumerate(self._waiting):
-            if isinstance(command.method, ANSWERS[type(request)]):
+            if isinstance(command.method, REPLIES[type(request)]):
                 for _ in range(skipped + 1):
                     self._waiting.popleft()
                 if isinstance(request, spec.BasicGet) and command.header is not None:
                     return self._delivery(command, request.queue or self._queue, request.no_ack)
-                return self._granted(request, command.method)
+                return self._request_event(request, command.method)
         return None
 
-    def _granted(self, request: MethodRecord, answer: Any) -> Event | None:  # noqa: C901 -- a table
+    def _request_event(self, request: MethodRecord, reply: Any) -> Event | None:  # noqa: C901 -- a table
         """Return the event for a request and its reply, which is `None` with `nowait`."""
         origin = self._origin("client")
         match request:
@@ -151,15 +151,15 @@ class ChannelRecorder:
                 return events.ExchangeDeleted(*origin, exchange)
             case spec.QueueDeclare(queue, passive):
                 server_named = not queue and not passive
-                self._queue, messages, consumers = answer or (queue, 0, 0)
+                self._queue, messages, consumers = reply or (queue, 0, 0)
                 return events.QueueDeclared(
                     *origin, self._queue, request.durable, request.exclusive, request.auto_delete,
                     request.arguments, passive, server_named, messages, consumers,
                 )  # fmt: skip
             case spec.QueueDelete(queue):
-                return events.QueueDeleted(*origin, queue or self._queue, *(answer or ()))
+                return events.QueueDeleted(*origin, queue or self._queue, *(reply or ()))
             case spec.QueuePurge(queue):
-                return events.QueuePurged(*origin, queue or self._queue, *(answer or ()))
+                return events.QueuePurged(*origin, queue or self._queue, *(reply or ()))
             case spec.QueueBind(queue, exchange, key) | spec.QueueUnbind(queue, exchange, key):
                 kind = events.Bound if isinstance(request, spec.QueueBind) else events.Unbound
                 # AMQP 0-9-1, queue.bind: if queue and key are both empty, the key is the current
@@ -170,13 +170,13 @@ class ChannelRecorder:
                 kind = events.Bound if isinstance(request, spec.ExchangeBind) else events.Unbound
                 return kind(*origin, source, to, False, key, request.arguments)
             case spec.BasicConsume():
-                queue, tag = request.queue or self._queue, (answer or request).consumer_tag
+                queue, tag = request.queue or self._queue, (reply or request).consumer_tag
                 self._consumers[tag] = queue, request.no_ack
                 return events.Consuming(
                     *origin, queue, tag, request.no_ack, request.exclusive, request.arguments
                 )
             case spec.BasicCancel(consumer_tag):
-                if answer is not None:  # with nowait, deliveries may still be in flight
+                if reply is not None:  # with nowait, deliveries may still be in flight
                     self._consumers.pop(consumer_tag, None)
                 return events.Cancelled(*origin, consumer_tag)
         return None

@@ -19,13 +19,13 @@ from ..wire.amqp.spec import MethodRecord, method_name
 from .channel import ChannelRecorder, closed_event
 from .events import Blocked, Closed, Event, NotRecorded, Opened, Origin, Sender, Unblocked
 
-SECRET = {
+SECRET_METHODS = {
     (10, 21): spec.ConnectionSecureOk(),
     (10, 70): spec.ConnectionUpdateSecret(),
 }
 """Methods that contain only a secret, and the empty records that replace them."""
 START_OK = (10, 11)
-FIRST_LIMIT = 1 << 20
+INITIAL_FRAME_MAX = 1 << 20
 """The maximum frame size in bytes until `frame_max` has been negotiated."""
 Bodies: TypeAlias = Literal["all", "published", "none"]
 """Which bodies to keep: all (including deliveries and returns), only published ones, or none."""
@@ -47,10 +47,10 @@ class Stream:
         """
         self._greeting = b"" if from_client else PROTOCOL_HEADER
         self._contents = Contents(_decode_without_secrets, keep_bodies=keep_bodies)
-        self._reader = FrameReader(self._take, limit=FIRST_LIMIT)
+        self._reader = FrameReader(self._on_frame, limit=INITIAL_FRAME_MAX)
         self._commands: list[Command] = []
 
-    def limit(self, frame_max: int) -> None:
+    def set_frame_max(self, frame_max: int) -> None:
         """Set the negotiated maximum frame size in bytes; 0 means unlimited."""
         self._reader.limit = frame_max or UNLIMITED
 
@@ -80,7 +80,7 @@ class Stream:
         if failure is not None:
             raise Unreadable(failure)
 
-    def _take(self, kind: int, channel: int, payload: bytes) -> None:
+    def _on_frame(self, kind: int, channel: int, payload: bytes) -> None:
         command = self._contents.take(kind, channel, payload)
         if command is None:
             return
@@ -93,8 +93,8 @@ class Stream:
 
 def _decode_without_secrets(payload: bytes) -> MethodRecord:
     ids = _read_ids(payload)
-    if ids in SECRET:
-        return SECRET[ids]
+    if ids in SECRET_METHODS:
+        return SECRET_METHODS[ids]
     try:
         if ids == START_OK:
             return spec.ConnectionStartOk(decode_table(payload, 4)[0])
@@ -103,8 +103,8 @@ def _decode_without_secrets(payload: bytes) -> MethodRecord:
         raise _unreadable(method_name(*ids), error) from None
 
 
-def _unreadable(what: str, error: AMQPError) -> AMQPError:
-    return FrameInvalid(f"{what}: {type(error).__name__}")  # its message may quote the data
+def _unreadable(subject: str, error: AMQPError) -> AMQPError:
+    return FrameInvalid(f"{subject}: {type(error).__name__}")  # its message may quote the data
 
 
 class ConnectionRecorder:
@@ -140,7 +140,7 @@ class ConnectionRecorder:
             return
         try:
             for command in self._streams[sender].feed(data):
-                self._take(sender, command)
+                self._handle(sender, command)
         except Unreadable as error:
             self.stop()
             logger.warning("connection %d: recording stopped: %s", self.number, error)
@@ -161,7 +161,7 @@ class ConnectionRecorder:
     def _origin(self, channel: int, sender: Sender) -> Origin:
         return self.number, channel, sender, self._now(), self.vhost
 
-    def _take(self, sender: Sender, command: Command) -> None:
+    def _handle(self, sender: Sender, command: Command) -> None:
         if not command.channel:
             self._connection_method(sender, command.method)
             return
@@ -171,7 +171,7 @@ class ConnectionRecorder:
                 return
             origin = partial(self._origin, command.channel)
             channel = self._channels[command.channel] = ChannelRecorder(origin, self._emit)
-        channel.take(sender, command)
+        channel.handle(sender, command)
         if channel.closed:
             del self._channels[command.channel]
 
@@ -180,7 +180,7 @@ class ConnectionRecorder:
             self._client = _client_name(method)
         elif isinstance(method, spec.ConnectionTuneOk):
             for stream in self._streams.values():
-                stream.limit(method.frame_max)
+                stream.set_frame_max(method.frame_max)
         elif isinstance(method, spec.ConnectionOpen):
             self.vhost = method.virtual_host
         elif isinstance(method, spec.ConnectionOpenOk):

@@ -39,8 +39,8 @@ class VHostTopology:
         """Remove a queue or an exchange together with its bindings."""
         (self.queues if is_queue else self.exchanges).pop(name, None)
         for key, bound in list(self.bindings.items()):
-            leads_there = (bound.to_queue, bound.destination) == (is_queue, name)
-            if leads_there or (not is_queue and bound.source == name):
+            is_destination = (bound.to_queue, bound.destination) == (is_queue, name)
+            if is_destination or (not is_queue and bound.source == name):
                 del self.bindings[key]
 
 
@@ -67,17 +67,17 @@ class Topology:
         if isinstance(event, ExchangeDeclared | QueueDeclared):
             self._declare(event)
         elif isinstance(event, Bound):
-            self._of(event).bindings.setdefault(_key(event), event)
+            self._vhost_of(event).bindings.setdefault(_key(event), event)
         elif self._forget:
             self._remove(event)
 
-    def _of(self, event: Event) -> VHostTopology:
+    def _vhost_of(self, event: Event) -> VHostTopology:
         return self.vhosts.setdefault(event.vhost, VHostTopology())
 
     def _declare(self, event: ExchangeDeclared | QueueDeclared) -> None:
         if event.passive:
             return
-        declared = self._of(event)
+        declared = self._vhost_of(event)
         before: ExchangeDeclared | QueueDeclared
         if isinstance(event, ExchangeDeclared):
             before = declared.exchanges.setdefault(event.exchange, event)
@@ -87,7 +87,7 @@ class Topology:
             self.changed.append(event)
 
     def _remove(self, event: Event) -> None:
-        declared = self._of(event)
+        declared = self._vhost_of(event)
         if isinstance(event, Unbound):
             declared.bindings.pop(_key(event), None)
         elif isinstance(event, ExchangeDeleted):

@@ -30,13 +30,13 @@ connection.
 """
 Side: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 """The streams of the socket to a client or to the broker."""
-PIECE = 1 << 16
+READ_SIZE = 1 << 16
 """The maximum number of bytes per read."""
-GRACE = 5.0
+HALF_CLOSE_TIMEOUT = 5.0
 """Seconds to wait for one side to close its socket after the other side has closed."""
-CLOSING = 1.0
+CLOSE_TIMEOUT = 1.0
 """Seconds to wait for buffered data to be sent when a socket is closed."""
-CONNECTING = 10.0
+CONNECT_TIMEOUT = 10.0
 """Seconds after which connecting to the broker times out."""
 logger = logging.getLogger("minibroker.recording")
 
@@ -56,13 +56,13 @@ class Upstream:
     @classmethod
     def parse(cls, url: str) -> Self:
         """Parse an `amqp://` or `amqps://` URL. A `ValueError` never contains the password."""
-        wrong = "the upstream URL must have the form amqp://host or amqps://host"
+        problem = "the upstream URL must have the form amqp://host or amqps://host"
         try:
             parts = read_url(url)
         except ValueError as error:
-            raise ValueError(f"{wrong}: {error}") from None
+            raise ValueError(f"{problem}: {error}") from None
         if parts.scheme not in PORTS or not parts.host:
-            raise ValueError(f"{wrong}: got scheme {parts.scheme!r}, host {parts.host!r}")
+            raise ValueError(f"{problem}: got scheme {parts.scheme!r}, host {parts.host!r}")
         login = quote(parts.user or "", safe="")
         if parts.password:
             login += f":{quote(parts.password, safe='')}"
@@ -187,7 +187,7 @@ class RecordingProxy:
         """
         settings = self._settings
         self._server = await asyncio.start_server(
-            self._accepted, settings.host, settings.port, limit=PIECE
+            self._accepted, settings.host, settings.port, limit=READ_SIZE
         )
         self._port = self._server.sockets[0].getsockname()[1]
 
@@ -213,12 +213,12 @@ class RecordingProxy:
     async def _connect(self) -> Side:
         upstream = self.upstream
         try:
-            async with asyncio.timeout(CONNECTING):
+            async with asyncio.timeout(CONNECT_TIMEOUT):
                 return await asyncio.open_connection(
-                    upstream.host, upstream.port, limit=PIECE, ssl=self._tls
+                    upstream.host, upstream.port, limit=READ_SIZE, ssl=self._tls
                 )
         except TimeoutError:
-            raise OSError(f"{upstream.url} did not respond within {CONNECTING:g} s") from None
+            raise OSError(f"{upstream.url} did not respond within {CONNECT_TIMEOUT:g} s") from None
         except OSError as error:
             raise OSError(f"{upstream.url} cannot be reached: {error}") from error
 
@@ -245,12 +245,12 @@ class RecordingProxy:
 
     async def _relay(self, recorder: ConnectionRecorder, client: Side, server: Side) -> None:
         """Forward both directions until both sides close, or one closes and the other times out."""
-        up = asyncio.create_task(self._pass_on(recorder, "client", client, server))
-        down = asyncio.create_task(self._pass_on(recorder, "server", server, client))
+        up = asyncio.create_task(self._forward(recorder, "client", client, server))
+        down = asyncio.create_task(self._forward(recorder, "server", server, client))
         try:
             _, left = await asyncio.wait((up, down), return_when=asyncio.FIRST_COMPLETED)
             if left:
-                await asyncio.wait(left, timeout=GRACE)
+                await asyncio.wait(left, timeout=HALF_CLOSE_TIMEOUT)
         finally:
             up.cancel()
             down.cancel()
@@ -258,13 +258,13 @@ class RecordingProxy:
                 recorder.ended("server", "the proxy was closed")
             await asyncio.gather(up, down, return_exceptions=True)
 
-    async def _pass_on(
+    async def _forward(
         self, recorder: ConnectionRecorder, sender: Sender, source: Side, destination: Side
     ) -> None:
         reader, writer = source[0], destination[1]
         # A reset on either socket ends this direction, too.
         with suppress(OSError):
-            while data := await reader.read(PIECE):
+            while data := await reader.read(READ_SIZE):
                 with self._recording(recorder):
                     recorder.received(sender, data)
                 writer.write(data)
@@ -290,7 +290,7 @@ async def _close_socket(writer: asyncio.StreamWriter) -> None:
     """Close a socket, ignoring errors."""
     writer.close()
     try:
-        async with asyncio.timeout(CLOSING):
+        async with asyncio.timeout(CLOSE_TIMEOUT):
             await writer.wait_closed()
     except OSError:
         pass

@@ -83,18 +83,18 @@ class Header:
             ValueError: The line is not a trace header, or its version is unsupported.
         """
         try:
-            found = json.loads(line)
+            data = json.loads(line)
         except (ValueError, RecursionError):
-            found = None
-        if not isinstance(found, dict) or found.get("format") != FORMAT:
+            data = None
+        if not isinstance(data, dict) or data.get("format") != FORMAT:
             raise ValueError(f"not a trace: the first line is not a {FORMAT!r} header in UTF-8")
-        version = found.get("version")
+        version = data.get("version")
         if version != VERSION:
             raise ValueError(
                 f"unsupported trace version {version!r} (this MiniBroker reads version "
                 f"{VERSION}); upgrade MiniBroker to read it"
             )
-        return cls(str(found.get("upstream", "")), str(found.get("created", "")), VERSION)
+        return cls(str(data.get("upstream", "")), str(data.get("created", "")), VERSION)
 
     @classmethod
     def of_now(cls, upstream: str, now: datetime) -> Header:
@@ -110,26 +110,26 @@ class Header:
         return cls(upstream, now.isoformat(timespec="seconds"))
 
 
-def _line(found: dict[str, Json]) -> bytes:
-    return _dumps(found).encode() + b"\n"
+def _line(data: dict[str, Json]) -> bytes:
+    return _dumps(data).encode() + b"\n"
 
 
 # -- Encoding
 
 
-def line_of(event: Event, *, bodies: bool = True) -> bytes:
+def encode_event(event: Event, *, bodies: bool = True) -> bytes:
     """Encode an event as one line, with its newline. Without `bodies`, only sizes are written."""
-    found: dict[str, Json] = {"at": round(event.at, 3), "event": NAMES[type(event)]}
+    data: dict[str, Json] = {"at": round(event.at, 3), "event": NAMES[type(event)]}
     for each in fields(event):
         if each.name == "arguments":
-            found[each.name] = table_to_json(getattr(event, each.name))
+            data[each.name] = table_to_json(getattr(event, each.name))
         elif each.name not in {"at", "properties", "body"}:
-            found[each.name] = getattr(event, each.name)
+            data[each.name] = getattr(event, each.name)
     if isinstance(event, Published):
-        found["properties"] = properties_to_json(event.properties)
+        data["properties"] = properties_to_json(event.properties)
         if bodies and event.body is not None:
-            found |= _body(event.body, event.properties.content_type)
-    return _line(found)
+            data |= _body(event.body, event.properties.content_type)
+    return _line(data)
 
 
 def _body(body: bytes, content_type: str | None) -> dict[str, Json]:
@@ -147,50 +147,50 @@ def redacted(event: Event, names: frozenset[str]) -> Event:
     headers = event.properties.headers
     if not headers:
         return event
-    properties = event.properties.replace(headers=_without(headers, names))
+    properties = event.properties.replace(headers=_redact_value(headers, names))
     return replace(event, properties=properties)
 
 
-def _without(value: Any, names: frozenset[str]) -> Any:
+def _redact_value(value: Any, names: frozenset[str]) -> Any:
     if isinstance(value, Mapping):
         return {
-            name: REDACTED if name.lower() in names else _without(each, names)
+            name: REDACTED if name.lower() in names else _redact_value(each, names)
             for name, each in value.items()
         }
     if isinstance(value, list):
-        return [_without(each, names) for each in value]
+        return [_redact_value(each, names) for each in value]
     return value
 
 
 # -- Decoding
 
 
-def event_of(line: bytes) -> Event:
+def decode_event(line: bytes) -> Event:
     """Decode one line of a trace, ignoring unknown keys. Raises `ValueError` if it is invalid."""
-    found = json.loads(line)
-    if not isinstance(found, dict):
-        raise ValueError(f"expected an event object, got {found!r}")
-    name = found.get("event")
+    data = json.loads(line)
+    if not isinstance(data, dict):
+        raise ValueError(f"expected an event object, got {data!r}")
+    name = data.get("event")
     kind = KINDS.get(name) if isinstance(name, str) else None
     if kind is None:
         raise ValueError(f"unknown event {name!r}")
     try:
-        return kind(**{each.name: _field(kind, each, found) for each in fields(kind)})
+        return kind(**{each.name: _field(kind, each, data) for each in fields(kind)})
     except TypeError as error:
         raise ValueError(str(error)) from None
 
 
-def _field(kind: type[Event], field: Field[Any], found: dict[str, Json]) -> Any:
+def _field(kind: type[Event], field: Field[Any], data: dict[str, Json]) -> Any:
     name = field.name
     if name == "body":
-        return _read_body(found)
+        return _read_body(data)
     if name == "properties" and kind is not Published:
         return None
-    if name not in found:
+    if name not in data:
         if field.default is not MISSING:
             return field.default
-        raise ValueError(f"event {found['event']!r} is missing the field {name!r}")
-    value = found[name]
+        raise ValueError(f"event {data['event']!r} is missing the field {name!r}")
+    value = data[name]
     if name == "arguments":
         return table_from_json(value)
     if name == "properties":
@@ -201,10 +201,10 @@ def _field(kind: type[Event], field: Field[Any], found: dict[str, Json]) -> Any:
     return value
 
 
-def _read_body(found: dict[str, Json]) -> bytes | None:
-    if "body64" in found:
-        return bytes_from_json(found["body64"])
-    body = found.get("body")
+def _read_body(data: dict[str, Json]) -> bytes | None:
+    if "body64" in data:
+        return bytes_from_json(data["body64"])
+    body = data.get("body")
     if body is None:
         return None
     if not isinstance(body, str):
@@ -257,7 +257,7 @@ class TraceWriter:
         """
         if self._redact:
             event = redacted(event, self._redact)
-        self._lines.append(line_of(event, bodies=self._bodies))
+        self._lines.append(encode_event(event, bodies=self._bodies))
 
     def flush(self) -> None:
         """Pass the buffered events to the operating system in one write, without fsync.
@@ -332,7 +332,7 @@ class Trace:
                 if line.isspace():
                     continue
                 try:
-                    event = event_of(line)
+                    event = decode_event(line)
                 except (ValueError, RecursionError) as error:
                     if not line.endswith(b"\n"):
                         self.torn = number

@@ -192,7 +192,7 @@ def test_client_abort_is_recorded_with_code_0_and_reaches_the_broker() -> None:
 def test_waiting_for_the_broker_to_close_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(proxy, "GRACE", 0.01)
+    monkeypatch.setattr(proxy, "HALF_CLOSE_TIMEOUT", 0.01)
 
     async def main() -> None:
         async with line() as ends:
@@ -286,7 +286,7 @@ def test_client_is_disconnected_while_the_broker_is_unreachable(
 
 
 def test_connecting_to_an_unresponsive_broker_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proxy, "CONNECTING", 0.0)
+    monkeypatch.setattr(proxy, "CONNECT_TIMEOUT", 0.0)
 
     async def main() -> None:
         with pytest.raises(OSError, match="did not respond within 0 s"):

@@ -143,7 +143,7 @@ def test_frame_size_limit_is_the_negotiated_one() -> None:
     with pytest.raises(Unreadable, match="exceeds the limit"):
         list(stream.feed(data))
     stream = Stream(from_client=False)
-    stream.limit(0)
+    stream.set_frame_max(0)
     (command,) = (*stream.feed(data[:1_000_000]), *stream.feed(data[1_000_000:]))
     assert command.size == 3_000_000
 

@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.recording import events
 from minibroker.recording.events import KINDS, Delivered, Event, Published, Returned
-from minibroker.recording.trace import REDACTED, Header, event_of, line_of, redacted
+from minibroker.recording.trace import REDACTED, Header, decode_event, encode_event, redacted
 from minibroker.wire.properties import PLAIN, Properties
 
 from .samples import CLIENT, SAMPLES, published
@@ -23,10 +23,10 @@ def test_there_is_a_sample_of_each_kind() -> None:
 
 @pytest.mark.parametrize("event", SAMPLES, ids=lambda each: type(each).__name__)
 def test_event_round_trips_through_a_line(event: Event) -> None:
-    line = line_of(event)
+    line = encode_event(event)
     assert line.count(b"\n") == 1
     assert line.endswith(b"\n")
-    assert event_of(line) == event
+    assert decode_event(line) == event
 
 
 @pytest.mark.parametrize(
@@ -45,24 +45,26 @@ def test_body_is_stored_as_text_if_its_type_and_bytes_are_text(
     content_type: str | None, body: bytes, key: str
 ) -> None:
     event = published(body=body, properties=Properties(content_type=content_type))
-    line = line_of(event)
+    line = encode_event(event)
     found = json.loads(line)
     assert {"body", "body64"} & found.keys() == {key}
     assert found["size"] == len(body)
     assert line.count(b"\n") == 1
-    assert event_of(line) == event
+    assert decode_event(line) == event
 
 
 def test_text_is_searchable_in_the_file() -> None:
-    line = line_of(published(body="grün".encode(), properties=Properties("text/plain")))
+    line = encode_event(published(body="grün".encode(), properties=Properties("text/plain")))
     assert '"event":"published"' in line.decode()
     assert '"body":"grün"' in line.decode()
 
 
 def test_bodies_can_be_left_out() -> None:
-    line = line_of(published(body=b"secret", properties=Properties("text/plain")), bodies=False)
+    line = encode_event(
+        published(body=b"secret", properties=Properties("text/plain")), bodies=False
+    )
     assert b"secret" not in line
-    read = event_of(line)
+    read = decode_event(line)
     assert (read.body, read.size) == (None, 6)  # type: ignore[attr-defined]  # it was published
 
 
@@ -72,16 +74,16 @@ def test_deliveries_and_returns_only_refer_to_the_published_message() -> None:
         Delivered(*CLIENT, "q", "t", 1, False, "e", "k", 4, "m", properties, b"body"),
         Returned(*CLIENT, "e", "k", 312, "NO_ROUTE", 4, "m", properties, b"body"),
     ):
-        found = json.loads(line_of(event))
+        found = json.loads(encode_event(event))
         assert not {"properties", "body", "body64"} & found.keys()
         assert (found["exchange"], found["routing_key"], found["size"]) == ("e", "k", 4)
-        assert event_of(line_of(event)) == replace(event, properties=None, body=None)
+        assert decode_event(encode_event(event)) == replace(event, properties=None, body=None)
 
 
 def test_headers_are_redacted_at_any_depth() -> None:
     headers: Any = {"Token": "secret", "a": {"token": "secret"}, "b": [{"TOKEN": b"s"}, 1], "c": 2}
     event = published(properties=Properties(headers=headers, app_id="a"))
-    line = line_of(redacted(event, frozenset({"token"})))
+    line = encode_event(redacted(event, frozenset({"token"})))
     assert b"secret" not in line
     assert json.loads(line)["properties"] == {
         "headers": {"Token": REDACTED, "a": {"token": REDACTED}, "b": [{"TOKEN": REDACTED}, 1],
@@ -97,13 +99,13 @@ def test_events_without_headers_are_left_as_they_are() -> None:
 
 
 def test_unknown_keys_are_ignored_and_optional_keys_may_be_missing() -> None:
-    found = json.loads(line_of(SAMPLES[0]))
+    found = json.loads(encode_event(SAMPLES[0]))
     del found["client"]
     found["colour"] = "red"
-    assert event_of(json.dumps(found).encode()) == replace(SAMPLES[0], client="")  # type: ignore[call-arg]  # of Opened
+    assert decode_event(json.dumps(found).encode()) == replace(SAMPLES[0], client="")  # type: ignore[call-arg]  # of Opened
 
 
-GOOD = json.loads(line_of(published()))
+GOOD = json.loads(encode_event(published()))
 
 
 @pytest.mark.parametrize(
@@ -122,14 +124,16 @@ GOOD = json.loads(line_of(published()))
 )
 def test_invalid_line_reports_the_reason(change: dict[str, Any], said: str) -> None:
     with pytest.raises(ValueError, match=said):
-        event_of(json.dumps(GOOD | change).encode())
+        decode_event(json.dumps(GOOD | change).encode())
 
 
 def test_missing_field_is_named() -> None:
     with pytest.raises(ValueError, match="event 'published' is missing the field 'exchange'"):
-        event_of(json.dumps({**GOOD, "exchange": 1} | {}).replace('"exchange": 1, ', "").encode())
+        decode_event(
+            json.dumps({**GOOD, "exchange": 1} | {}).replace('"exchange": 1, ', "").encode()
+        )
     with pytest.raises(ValueError, match="expected an event object"):
-        event_of(b"[]")
+        decode_event(b"[]")
 
 
 def test_header_starts_with_the_format_and_version() -> None:

@@ -163,7 +163,7 @@ class ClientReader(asyncio.StreamReader):
         self._next: Callable[[int], Awaitable[bytes]] = self._greeting
         self._vhost = ""
         self._stream: Stream | None = Stream(from_client=True, keep_bodies=False)
-        self._stream.limit(0)
+        self._stream.set_frame_max(0)
 
     async def read(self, n: int = -1) -> bytes:
         """Return the next bytes for the broker: the protocol header, the login, then raw data."""
