@@ -69,9 +69,13 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         elif environment.get(variable):
             raw[option.name] = _split(option, environment[variable]), variable
     values = {name: _value(KNOWN[name], *raw[name]) for name in KNOWN if name in raw}
-    defaults: dict[str, Any] = {each.name: [] if each.several else each.default for each in OPTIONS}
+    defaults: dict[str, Any] = {
+        each.name: [] if each.repeatable else each.default for each in OPTIONS
+    }
     if values.get("test"):
-        defaults |= {each.name: each.in_tests for each in OPTIONS if each.in_tests is not None}
+        defaults |= {
+            each.name: each.test_default for each in OPTIONS if each.test_default is not None
+        }
     return defaults | values | tables | {"notes": rabbitmq_config.notes}
 
 
@@ -103,7 +107,7 @@ def _is_rabbitmq_config(path: str) -> bool:
 
 def _split(option: Option, text: str) -> str | list[str]:
     """Split the comma-separated environment value of an option that can be repeated."""
-    if not option.several:
+    if not option.repeatable:
         return text
     # A part without a colon is the rest of a password that contains a comma.
     if option.name == "user":
@@ -112,7 +116,7 @@ def _split(option: Option, text: str) -> str | list[str]:
 
 
 def _value(option: Option, raw: object, where: str) -> Any:
-    if not option.several:
+    if not option.repeatable:
         return _parsed(option, raw, where)
     return [_parsed(option, each, where) for each in (raw if isinstance(raw, list) else [raw])]
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from ..broker.broker import Broker
 from ..errors import LogCorrupt, LogError, LogLocked
 from ..server import Server
-from ..server.hosting import new_event_loop, tell_failures
+from ..server.hosting import new_event_loop, report_loop_errors
 from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
 from . import logging_setup
 from .accounts import accounts_of, apply_accounts, log_stored_users
@@ -66,7 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default = "" if value is None else f" (default: {shown})"
         parser.add_argument(
             name,
-            action="append" if option.several else "store",
+            action="append" if option.repeatable else "store",
             metavar=option.metavar,
             help=(option.help + default).replace("%", "%%"),
         )
@@ -201,7 +201,7 @@ class BrokerProcess:
     async def _serve(self, broker: Broker) -> None:
         """Open the listeners, announce readiness and wait for a stop signal."""
         loop, kit = asyncio.get_running_loop(), self._kit
-        tell_failures(loop, broker.model.on_error)
+        report_loop_errors(loop, broker.model.on_error)
         server = Server(broker, server_settings_of(self._values), own_loop=True)
         await self._listeners.open(server)
         for number in STOP_SIGNALS:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Self
 
 from ..common.forks import on_fork
 from ..common.real_time import new_event_loop
-from ..server.sockets import Listener, give_back_in_child, listening, url_of
+from ..server.sockets import Listener, listen_on_host, release_in_child, url_of
 
 if TYPE_CHECKING:
     import uvicorn
@@ -77,7 +77,7 @@ class HostedApp:
         self._make = make
         self._failed = failed
         self._beat = beat or (lambda: None)
-        self._sockets = listening(host, port)
+        self._sockets = listen_on_host(host, port)
         self.urls = [url_of(each, tls=False, protocol="http") for each in self._sockets]
         """The URLs of all addresses that the server listens on."""
         self.listeners = [Listener.of(each, protocol) for each in self._sockets]
@@ -173,7 +173,7 @@ class HostedApp:
 
     def forked(self, parent: int) -> None:
         """Release a forked child's copies of the parent's sockets. See `forks.ForkAware`."""
-        give_back_in_child(each.fileno() for each in self._sockets)
+        release_in_child(each.fileno() for each in self._sockets)
 
     def __enter__(self) -> Self:
         return self

@@ -148,7 +148,7 @@ class Connection:
         """Wake the server once. It sets `needs_wakeup` again after draining the delivery queue."""
         self.needs_wakeup = False
         if self.server_connection is not None:
-            self.server_connection.outlet.woken()
+            self.server_connection.owner.wake()
 
     def discard_pending(self, channel: Channel, only: Consumer | None = None) -> None:
         """Remove a channel's pending manual-ack deliveries from the delivery queue.

@@ -12,20 +12,20 @@ from functools import partial
 from ..common.descriptors import ensure_spare_descriptors
 from ..common.failures import Outage
 
-AT_ONCE = 100
+ACCEPT_BATCH = 100
 """Maximum number of clients accepted in one event-loop iteration."""
-RETRY = 0.5
+RETRY_DELAY = 0.5
 """Seconds to wait before accepting again after the operating system ran out of resources."""
 logger = logging.getLogger("minibroker.server")
 
 
-def new_shortage(time: Callable[[], float]) -> Outage:
+def new_accept_outage(time: Callable[[], float]) -> Outage:
     """Return an `Outage` that logs when the server stops and resumes accepting connections.
 
     `time` returns the current time in seconds.
     """
-    begins = "cannot accept new connections: %s. New clients wait until existing connections close"
-    return Outage(logger, begins, "accepting connections again after %.0f seconds", time)
+    message = "cannot accept new connections: %s. New clients wait until existing connections close"
+    return Outage(logger, message, "accepting connections again after %.0f seconds", time)
 
 
 class Acceptor:
@@ -36,12 +36,12 @@ class Acceptor:
 
     def __init__(
         self,
-        made: socket.socket,
-        connect: Callable[[], asyncio.BaseProtocol],
-        shortage: Outage,
+        sock: socket.socket,
+        protocol_factory: Callable[[], asyncio.BaseProtocol],
+        outage: Outage,
         tls: ssl.SSLContext | None = None,
         handshake_timeout: float | None = None,
-        failed: Callable[[str, Exception], None] = lambda _what, _error: None,
+        on_error: Callable[[str, Exception], None] = lambda _what, _error: None,
     ) -> None:
         """Start accepting clients.
 
@@ -49,83 +49,83 @@ class Acceptor:
         any unexpected error raised while a client is being set up.
         """
         self._loop = asyncio.get_running_loop()
-        self._made = made
-        self._connect = connect
-        self._shortage = shortage
+        self._socket = sock
+        self._protocol_factory = protocol_factory
+        self._outage = outage
         self._tls = tls
         self._handshake_timeout = handshake_timeout
-        self._failed = failed
-        self._again: asyncio.TimerHandle | None = None
-        self.greeting: set[asyncio.Task[None]] = set()
+        self._on_error = on_error
+        self._retry_timer: asyncio.TimerHandle | None = None
+        self.setup_tasks: set[asyncio.Task[None]] = set()
         """One task for each accepted client whose transport is still being set up."""
-        made.setblocking(False)
+        sock.setblocking(False)
         self._watch()
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
         """The listening socket as a tuple, which is empty after `close`."""
-        return () if self._made.fileno() < 0 else (self._made,)
+        return () if self._socket.fileno() < 0 else (self._socket,)
 
     @property
-    def is_greeting(self) -> bool:
+    def has_pending_setup(self) -> bool:
         """Whether an accepted client is still being set up. Always false for TLS listeners."""
-        return self._tls is None and bool(self.greeting)
+        return self._tls is None and bool(self.setup_tasks)
 
     def close(self) -> None:
         """Stop listening and drop clients that are still being set up. Idempotent."""
-        if self._made.fileno() >= 0:
-            self._loop.remove_reader(self._made)
-            self._made.close()
-        if self._again is not None:
-            self._again.cancel()
-        for task in self.greeting:
+        if self._socket.fileno() >= 0:
+            self._loop.remove_reader(self._socket)
+            self._socket.close()
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+        for task in self.setup_tasks:
             task.cancel()
 
     def _watch(self) -> None:
-        self._again = None
-        self._loop.add_reader(self._made, self._accept)
+        self._retry_timer = None
+        self._loop.add_reader(self._socket, self._accept)
 
-    def _watch_again(self) -> None:
+    def _retry_watch(self) -> None:
         try:
             self._watch()
         except OSError as error:  # registering the socket can also fail for lack of resources
-            self._wait(error)
+            self._schedule_retry(error)
 
-    def _wait(self, error: OSError) -> None:
-        self._shortage.begin(error)
-        self._again = self._loop.call_later(RETRY, self._watch_again)
+    def _schedule_retry(self, error: OSError) -> None:
+        self._outage.begin(error)
+        self._retry_timer = self._loop.call_later(RETRY_DELAY, self._retry_watch)
 
     def _accept(self) -> None:
-        for _ in range(AT_ONCE):
+        for _ in range(ACCEPT_BATCH):
             try:
-                ensure_spare_descriptors(self._made.fileno())
-                client, _address = self._made.accept()
+                ensure_spare_descriptors(self._socket.fileno())
+                client, _address = self._socket.accept()
             except (BlockingIOError, InterruptedError):
-                self._shortage.end()
+                self._outage.end()
                 return
             except ConnectionAbortedError:
                 continue  # the client has already disconnected
             except OSError as error:
                 # The socket stays readable, so leaving it registered would cause a busy loop.
-                self._loop.remove_reader(self._made)
-                self._wait(error)
+                self._loop.remove_reader(self._socket)
+                self._schedule_retry(error)
                 return
             client.setblocking(False)
-            task = self._loop.create_task(self._greet(client))
-            self.greeting.add(task)
-            task.add_done_callback(partial(self._greeted, client))
+            task = self._loop.create_task(self._set_up(client))
+            self.setup_tasks.add(task)
+            task.add_done_callback(partial(self._on_setup_done, client))
 
-    def _greeted(self, client: socket.socket, task: asyncio.Task[None]) -> None:
-        self.greeting.discard(task)
+    def _on_setup_done(self, client: socket.socket, task: asyncio.Task[None]) -> None:
+        self.setup_tasks.discard(task)
         if task.cancelled():
             client.close()  # the task may have been cancelled before it started
 
-    async def _greet(self, client: socket.socket) -> None:
-        made: list[asyncio.BaseProtocol] = []
+    async def _set_up(self, client: socket.socket) -> None:
+        protocols: list[asyncio.BaseProtocol] = []
 
         def connect() -> asyncio.BaseProtocol:
-            made.append(self._connect())
-            return made[0]
+            protocols.append(self._protocol_factory())
+            return protocols[0]
 
         try:
             await self._loop.connect_accepted_socket(
@@ -135,11 +135,11 @@ class Acceptor:
                 ssl_handshake_timeout=self._handshake_timeout,
             )
         except asyncio.CancelledError:
-            for protocol in made:  # uvloop closes the socket without notifying the protocol
+            for protocol in protocols:  # uvloop closes the socket without notifying the protocol
                 protocol.connection_lost(None)
             raise
         except OSError:
             pass  # the TLS handshake failed; the client has received an alert
         except Exception as error:  # noqa: BLE001 -- reported below
-            self._failed("setting up a new client connection", error)
+            self._on_error("setting up a new client connection", error)
             client.close()

@@ -28,22 +28,22 @@ from .protocol import CLOSING, OPEN, ServerConnection
 from .sasl import LoginRefused
 
 if TYPE_CHECKING:
-    from .amqp.deliveries import Deliveries
-    from .native.deliveries import NativeDeliveries
+    from .amqp.deliveries import DeliveryEncoder
+    from .native.deliveries import NativeDeliveryEncoder
 
 OPEN_CHANNEL, CLOSE, CLOSE_OK = (20, 10), (20, 40), (20, 41)
 CLOSING_IDS = {(10, 50), (10, 51)}
-REMEMBERED = 1000
+CACHE_SIZE = 1000
 """Maximum number of entries in each of a connection's encoding caches."""
-SHORT = 256
+MAX_CACHED_PROPERTIES = 256
 """Maximum size in bytes of encoded properties that are cached."""
-ABSOLUTE_MAX = 512 << 20
+MAX_BODY_SIZE = 512 << 20
 """Bodies above this size in bytes are rejected unread (RabbitMQ documentation, "Limits")."""
-FEW = 4
+BULK_ACK_THRESHOLD = 4
 """Up to this many acks are as fast one at a time as with `multiple`."""
 
 
-class PropertiesMemo:
+class PropertiesCache:
     """Decodes the properties of one connection's publishes, and caches short encodings."""
 
     __slots__ = ("_decode", "known")
@@ -58,11 +58,11 @@ class PropertiesMemo:
         if found is not None and found.checked:
             return found
         properties = self._decode(data)
-        if len(data) <= SHORT:
+        if len(data) <= MAX_CACHED_PROPERTIES:
             # The first message owns its headers. From the second on, the cached instance stays here
             # and each message gets a copy.
             properties.reused = found is not None
-            if len(self.known) >= REMEMBERED:
+            if len(self.known) >= CACHE_SIZE:
                 self.known.clear()
             self.known[data] = properties
         return properties
@@ -71,7 +71,7 @@ class PropertiesMemo:
 class MethodConnection(ServerConnection):
     """A connection whose protocol uses AMQP 0-9-1 methods. Guarded by the broker's lock."""
 
-    deliveries: Deliveries | NativeDeliveries
+    deliveries: DeliveryEncoder | NativeDeliveryEncoder
     """The encoder for outgoing messages."""
 
     def begin(self) -> None:
@@ -123,9 +123,9 @@ class MethodConnection(ServerConnection):
             else:
                 self._open_channel(number, method)
         except AMQPError as error:
-            self.refused(channel, error, *ids)
+            self.handle_error(channel, error, *ids)
 
-    def refused(
+    def handle_error(
         self, channel: ServerChannel | None, error: AMQPError, class_id: int, method_id: int
     ) -> None:
         """Close the channel for a channel error, or the connection for any other error."""
@@ -134,12 +134,12 @@ class MethodConnection(ServerConnection):
             if channel.closing:
                 return  # the broker has just closed the channel, so its frames are ignored (22)
         if channel is not None and isinstance(error, ChannelException):
-            self.outlet.told(
+            self.owner.log(
                 "channel closed", channel=channel.number, reason=error.log_text, user=self.user
             )
             self.drain()
             channel.model.close()
-            channel.ended(error, class_id, method_id)
+            channel.send_close(error, class_id, method_id)
         else:
             self.fail(error, class_id, method_id)
 
@@ -149,7 +149,7 @@ class MethodConnection(ServerConnection):
         if isinstance(method, spec.ConnectionClose):
             self.close_model()
             self.send(0, spec.ConnectionCloseOk())
-            self.part("closed by the client")
+            self.linger("closed by the client")
         elif self.state is CLOSING:
             self.hang_up("")  # connection.close-ok
         elif self.state is OPEN and isinstance(method, spec.ConnectionUpdateSecret):
@@ -183,7 +183,7 @@ class MethodConnection(ServerConnection):
         elif ids == OPEN_CHANNEL:
             self.fail(ChannelInvalid("second 'channel.open' seen"), *ids)
 
-    def logs_in(self, mechanism: str, response: bytes) -> bool:
+    def try_log_in(self, mechanism: str, response: bytes) -> bool:
         """Authenticate the client and return whether it succeeded.
 
         On failure, a client with the `authentication_failure_close` capability receives
@@ -196,7 +196,7 @@ class MethodConnection(ServerConnection):
                 self.fail(error)
             else:
                 self.state = CLOSING
-                self.wait_for(self.settings.refusal_delay, "")
+                self.set_deadline(self.settings.refusal_delay, "")
             return False
         return True
 
@@ -205,13 +205,13 @@ class MethodConnection(ServerConnection):
     def send(self, number: int, method: MethodRecord) -> None:
         """Queue a method for sending."""
         frame = self.method_frame(number, method)
-        self.weight += len(frame)
+        self.reply_bytes += len(frame)
         self.out.append(frame)
 
     def send_content(self, number: int, method: MethodRecord, message: Message) -> None:
         """Queue a method and its message for sending."""
         self.deliveries.content(number, method, message, self.out)
-        self.weight += len(message.body)
+        self.reply_bytes += len(message.body)
 
     def drain(self) -> None:
         """Encode the deliveries and events in the model's delivery queue as frames, in order."""
@@ -228,12 +228,12 @@ class MethodConnection(ServerConnection):
                 except (TypeError, ValueError) as error:
                     self.undeliverable(item, error)
             elif type(item) is not Confirmed:
-                self._tell(item)
+                self._forward_event(item)
             elif (channel := channels.get(item.channel.number)) and channel.model is item.channel:
                 confirms = channel.confirms
-                if item.ok and item.tag == confirms.up_to + 1 and not confirms.early:
+                if item.ok and item.tag == confirms.up_to + 1 and not confirms.out_of_order:
                     confirms.up_to += 1  # the common case of `add`, inlined
-                    confirms.run += 1
+                    confirms.unsent_acks += 1
                 else:
                     confirms.add(item.tag, item.multiple, item.ok)
                 confirmed[channel] = None
@@ -247,12 +247,12 @@ class MethodConnection(ServerConnection):
         Such a message can only be published in process, on a broker without a data directory. It is
         not dead-lettered, because that could route it back here indefinitely.
         """
-        self.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
+        self.owner.log("dropped", queue=entry.queue.name, reason=str(error))
         consumer = entry.consumer
         if consumer is not None and not consumer.no_ack:
             consumer.channel.ack(entry.tag)
 
-    def _tell(self, event: object) -> None:
+    def _forward_event(self, event: object) -> None:
         """Forward a model event to the client.
 
         `Unblocked` is ignored, because flow control may still be active for another reason.
@@ -263,34 +263,34 @@ class MethodConnection(ServerConnection):
             method = spec.BasicReturn(event.reply_code, event.reply_text, *route)
             self.send_content(event.channel.number, method, message)
         elif isinstance(event, Cancelled):
-            self.deliveries.forget()
+            self.deliveries.clear_cache()
             if "consumer_cancel_notify" in self.capabilities:
                 self.send(event.channel.number, spec.BasicCancel(event.consumer_tag, nowait=True))
         elif isinstance(event, Blocked):
-            self.tell_blocked()
+            self.notify_blocked()
         elif isinstance(event, ChannelClosed | Committed):
             channel = self.channels.get(event.channel.number)
             if channel is None or channel.model is not event.channel:
                 return
             if isinstance(event, ChannelClosed):
-                channel.ended(event.error, 0, 0)
+                channel.send_close(event.error, 0, 0)
             elif event.error is None:
                 self.send(channel.number, spec.TxCommitOk())
             else:
-                self.refused(channel, event.error, 90, 20)
+                self.handle_error(channel, event.error, 90, 20)
 
-    def say_blocked(self, words: str) -> bool:
+    def send_blocked(self, reason: str) -> bool:
         """Send `connection.blocked` if the client has the capability, and return whether it has."""
         if "connection.blocked" not in self.capabilities:
             return False
-        self.send(0, spec.ConnectionBlocked(words))
+        self.send(0, spec.ConnectionBlocked(reason))
         return True
 
-    def say_unblocked(self) -> None:
+    def send_unblocked(self) -> None:
         """Send `connection.unblocked`."""
         self.send(0, spec.ConnectionUnblocked())
 
-    def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
+    def send_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Send `connection.close`."""
         self.send(0, spec.ConnectionClose(error.reply_code, error.reply_text, class_id, method_id))
 
@@ -347,7 +347,7 @@ class ServerChannel:
             end = first + number - 1
             # Unacked tags are in ascending order. If the lowest `number` of them are exactly this
             # range, one `multiple` ack settles them at a third of the cost.
-            run = list(islice(model.unacked, number)) if number > FEW else []
+            run = list(islice(model.unacked, number)) if number > BULK_ACK_THRESHOLD else []
             if len(run) == number and run[0] == first and run[-1] == end:
                 model.ack(end, multiple=True)
             else:
@@ -355,11 +355,11 @@ class ServerChannel:
                     model.ack(tag)
             first = end + 1
 
-    def ended(self, error: AMQPError, class_id: int, method_id: int) -> None:
+    def send_close(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Send `channel.close` with the error, after the model channel has been closed."""
         self.closing = True
         self.content = None
-        self.connection.deliveries.forget()
+        self.connection.deliveries.clear_cache()
         self.connection.send(
             self.number, spec.ChannelClose(error.reply_code, error.reply_text, class_id, method_id)
         )
@@ -378,7 +378,7 @@ def _consume(channel: ServerChannel, method: spec.BasicConsume) -> MethodRecord 
 
 def _cancel(channel: ServerChannel, method: spec.BasicCancel) -> MethodRecord | None:
     channel.model.cancel(method.consumer_tag)
-    channel.connection.deliveries.forget()
+    channel.connection.deliveries.clear_cache()
     return None if method.nowait else spec.BasicCancelOk(method.consumer_tag)
 
 
@@ -393,7 +393,7 @@ def _get(channel: ServerChannel, method: spec.BasicGet) -> MethodRecord | None:
     try:
         channel.connection.send_content(channel.number, answer, message)
     except (TypeError, ValueError) as error:  # cannot be encoded; see `undeliverable`
-        channel.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
+        channel.connection.owner.log("dropped", queue=entry.queue.name, reason=str(error))
         if not method.no_ack:
             channel.model.ack(entry.tag)
         return spec.BasicGetEmpty()
@@ -403,7 +403,7 @@ def _get(channel: ServerChannel, method: spec.BasicGet) -> MethodRecord | None:
 def _close(channel: ServerChannel, _: spec.ChannelClose) -> MethodRecord:
     del channel.connection.channels[channel.number]
     channel.model.close()
-    channel.connection.deliveries.forget()
+    channel.connection.deliveries.clear_cache()
     return spec.ChannelCloseOk()
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from ..model.timers import Timers
 
-SILENT = 2
+MAX_SILENT_INTERVALS = 2
 """Number of intervals without input after which a client is considered dead."""
 
 
@@ -20,54 +20,56 @@ class Heartbeats:
     Use it under the broker's lock, except for setting `sent` and `received`.
     """
 
-    def __init__(self, timers: Timers, send: Callable[[], None], gone: Callable[[], None]) -> None:
-        self.heard = False
+    def __init__(
+        self, timers: Timers, send: Callable[[], None], on_timeout: Callable[[], None]
+    ) -> None:
+        self.received = False
         """Whether any bytes arrived since the last check. Set by the reading code."""
         self.sent = False
         """Whether any bytes were sent since the last check. Set by the writing code."""
-        self.excused = False
+        self.paused = False
         """Whether the timeout is suspended because the server has stopped reading from
         the client.
         """
         self.interval = 0
         """The negotiated interval in seconds; 0 disables heartbeats."""
         self._send = send
-        self._gone = gone
-        self._sending = timers.new(self._look_at_sent)
-        self._receiving = timers.new(self._look_at_heard)
-        self._half = 0
-        self._silence = 0
+        self._on_timeout = on_timeout
+        self._sending = timers.new(self._check_sent)
+        self._receiving = timers.new(self._check_received)
+        self._half_interval = 0
+        self._silent_intervals = 0
 
     def start(self, now: int, interval: int) -> None:
         """Start both timers. `now` is in milliseconds, `interval` in seconds; 0 disables them."""
         self.interval = interval
         if interval:
-            self._half = interval * 500
-            self._sending.set(now + self._half)
-            self._receiving.set(now + 2 * self._half)
+            self._half_interval = interval * 500
+            self._sending.set(now + self._half_interval)
+            self._receiving.set(now + 2 * self._half_interval)
 
-    def listen(self, now: int, interval: int) -> None:
+    def start_keep_alive(self, now: int, interval: int) -> None:
         """Monitor input only, with MQTT's timeout of one and a half intervals."""
         self.interval = interval
         if interval:
-            self._half = interval * 375
-            self._receiving.set(now + 2 * self._half)
+            self._half_interval = interval * 375
+            self._receiving.set(now + 2 * self._half_interval)
 
     def stop(self) -> None:
         """Cancel both timers."""
         self._sending.clear()
         self._receiving.clear()
 
-    def _look_at_sent(self, now: int) -> None:
+    def _check_sent(self, now: int) -> None:
         if not self.sent:
             self._send()
         self.sent = False
-        self._sending.set(now + self._half)
+        self._sending.set(now + self._half_interval)
 
-    def _look_at_heard(self, now: int) -> None:
-        self._silence = 0 if self.heard or self.excused else self._silence + 1
-        self.heard = False
-        if self._silence >= SILENT:
-            self._gone()
+    def _check_received(self, now: int) -> None:
+        self._silent_intervals = 0 if self.received or self.paused else self._silent_intervals + 1
+        self.received = False
+        if self._silent_intervals >= MAX_SILENT_INTERVALS:
+            self._on_timeout()
         else:
-            self._receiving.set(now + 2 * self._half)
+            self._receiving.set(now + 2 * self._half_interval)

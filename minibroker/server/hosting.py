@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
     from ..management import HostedApp
 
-RETRY = 0.05
+RESTART_DELAY = 0.05
 """Seconds to wait before resuming an event loop that an exception has stopped."""
 T = TypeVar("T")
-ALIVE = 0.5
+LIVENESS_INTERVAL = 0.5
 """Seconds between checks, while waiting for a result, that the server thread is still alive."""
-PATIENCE = 5.0
+CLOSE_TIMEOUT = 5.0
 """Default time in seconds that clients have to acknowledge a server shutdown."""
 logger = logging.getLogger("minibroker.server")
 
@@ -49,8 +49,8 @@ def new_event_loop(uvloop: bool | None = None) -> asyncio.AbstractEventLoop:
     return loop
 
 
-def tell_failures(
-    loop: asyncio.AbstractEventLoop, failed: Callable[[str, Exception], None]
+def report_loop_errors(
+    loop: asyncio.AbstractEventLoop, on_error: Callable[[str, Exception], None]
 ) -> None:
     """Pass exceptions from the loop's callbacks to `on_error`.
 
@@ -60,7 +60,7 @@ def tell_failures(
     def handle(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error, message = context.get("exception"), context["message"]
         if isinstance(error, Exception):
-            failed(f"a callback in the server's event loop ({message})", error)
+            on_error(f"a callback in the server's event loop ({message})", error)
         else:
             logger.warning("server event loop: %s", message)
 
@@ -70,7 +70,7 @@ def tell_failures(
 def run_to_end(
     loop: asyncio.AbstractEventLoop,
     serving: Coroutine[Any, Any, None],
-    failed: Callable[[str, BaseException], None],
+    on_error: Callable[[str, BaseException], None],
 ) -> None:
     """Run the loop in the current, dedicated thread until the coroutine finishes, then close it.
 
@@ -78,15 +78,15 @@ def run_to_end(
     It is passed to `on_error`, and the loop resumes.
     """
     asyncio.set_event_loop(loop)
-    tell_failures(loop, failed)
+    report_loop_errors(loop, on_error)
     task = loop.create_task(serving)
     try:
         while not task.done():
             try:
                 loop.run_until_complete(task)
             except BaseException as error:  # noqa: BLE001 -- reported below
-                failed("the server's event loop", error)
-                time.sleep(RETRY)
+                on_error("the server's event loop", error)
+                time.sleep(RESTART_DELAY)
     finally:
         loop.close()
 
@@ -152,7 +152,7 @@ class HostedServer:
         self._loop = new_event_loop(uvloop)
         self._stop = asyncio.Event()
         self._started: Future[Server] = Future()
-        self._patience = PATIENCE
+        self._close_timeout = CLOSE_TIMEOUT
         self.management: HostedApp | None = None
         """The HTTP API started together with this server, if any. It is closed with the server."""
         self._thread = threading.Thread(
@@ -196,7 +196,7 @@ class HostedServer:
         """The URL of the HTTP API, such as `http://127.0.0.1:15672`, or `None` without one."""
         return None if self.management is None else self.management.url
 
-    def ask(self, question: Callable[[Server], T], timeout: float = math.inf) -> T:
+    def call_in_loop(self, function: Callable[[Server], T], timeout: float = math.inf) -> T:
         """Call `function(server)` in the server's event loop and return its result.
 
         Do not call this from that loop. Exceptions from the function propagate. Raises
@@ -207,24 +207,24 @@ class HostedServer:
 
         def ask() -> None:
             try:
-                answer.set_result(question(self._server))
+                answer.set_result(function(self._server))
             except BaseException as error:  # noqa: BLE001 -- re-raised in the calling thread
                 answer.set_exception(error)
 
         self._loop.call_soon_threadsafe(ask)
-        while not wait([answer], min(ALIVE, timeout)).done:
-            timeout -= ALIVE
+        while not wait([answer], min(LIVENESS_INTERVAL, timeout)).done:
+            timeout -= LIVENESS_INTERVAL
             if timeout <= 0:
                 raise TimeoutError("timed out waiting for the server's event loop, which is busy")
             if not self._thread.is_alive() and not answer.done():
                 raise RuntimeError("the server is closed")
         return answer.result()
 
-    def tell(self, function: Callable[[Server], object]) -> None:
+    def call_soon(self, function: Callable[[Server], object]) -> None:
         """Schedule `function(server)` in the server's event loop without waiting for it."""
         self._loop.call_soon_threadsafe(function, self._server)
 
-    def close(self, timeout: float = PATIENCE) -> None:
+    def close(self, timeout: float = CLOSE_TIMEOUT) -> None:
         """Stop listening, close all client connections, and wait until they are gone.
 
         The HTTP API, if any, is closed too. Calling this again has no effect.
@@ -236,7 +236,7 @@ class HostedServer:
         if self.management is not None:
             self.management.close()
         if self._thread.is_alive():
-            self._patience = timeout
+            self._close_timeout = timeout
             with suppress(RuntimeError):  # the loop is already closed and its thread is exiting
                 self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
@@ -260,7 +260,7 @@ class HostedServer:
             return
         self._started.set_result(server)
         await self._stop.wait()
-        await server.close(self._patience)
+        await server.close(self._close_timeout)
 
     def __enter__(self) -> Self:
         return self

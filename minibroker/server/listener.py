@@ -23,7 +23,7 @@ from ..errors import ConnectionForced, InternalError
 from ..wire.amqp.frames import Piece
 from ..wire.amqp1.frames import GREETING, SASL_GREETING
 from ..wire.native import MAGIC
-from .accepting import Acceptor, new_shortage
+from .accepting import Acceptor, new_accept_outage
 from .amqp import AMQPConnection
 from .amqp1 import AMQP1Connection
 from .mqtt import MQTTConnection
@@ -34,11 +34,11 @@ from .sasl import Peer
 from .settings import ServerSettings
 from .sockets import (
     Listener,
-    give_back_in_child,
     is_loopback,
-    listening,
-    listening_at,
-    listening_unix,
+    listen_at,
+    listen_on_host,
+    listen_on_unix_socket,
+    release_in_child,
     url_of,
 )
 
@@ -49,7 +49,7 @@ READ_SIZE = 128 << 10
 """Maximum bytes per read. Publishing this much takes a few milliseconds."""
 BULK_SIZE = 512 << 10
 """Maximum bytes per read within a large body, which is read directly into its final buffer."""
-READS = 4
+MAX_READS_PER_ITERATION = 4
 """Maximum reads from one connection per event-loop iteration, so that no client starves."""
 PROTOCOLS: dict[bytes, type[AMQP1Connection | NativeConnection]] = {
     GREETING: AMQP1Connection,
@@ -61,7 +61,7 @@ WRITE_BUFFER = 256 << 10
 """Write buffer size in bytes above which a client counts as slow. Also the maximum size of one
 write, because the transport copies any part that the kernel does not accept.
 """
-Taken = TypeVar("Taken")
+Received = TypeVar("Received")
 
 
 class Server:
@@ -95,8 +95,8 @@ class Server:
         """The shared read buffer. Each read is fully handled before the next one starts."""
         self._thread = threading.get_ident()
         self._servers: list[Acceptor | asyncio.Server] = []
-        self._shortage = new_shortage(self.loop.time)
-        self._places: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
+        self._accept_outage = new_accept_outage(self.loop.time)
+        self._endpoints: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
         self._listeners: list[Listener] = []
         self._dirty: list[_Socket] = []
         self._closing = False
@@ -133,8 +133,8 @@ class Server:
             OSError: An address cannot be bound. The server then listens on none of the host's
                 addresses.
         """
-        for made in listening(host, port):
-            await self._serve(made, tls)
+        for sock in listen_on_host(host, port):
+            await self._serve(sock, tls)
 
     async def listen_mqtt(
         self, host: str = "localhost", port: int = 1883, *, tls: ssl.SSLContext | None = None
@@ -150,8 +150,8 @@ class Server:
         Raises:
             OSError: An address cannot be bound.
         """
-        for made in listening(host, port):
-            await self._serve(made, tls, mqtt=True)
+        for sock in listen_on_host(host, port):
+            await self._serve(sock, tls, mqtt=True)
 
     async def listen_unix(self, path: str) -> None:
         """Listen for AMQP and native protocol clients on a Unix socket.
@@ -162,41 +162,41 @@ class Server:
         Raises:
             OSError: The path cannot be bound, for example because another server listens on it.
         """
-        await self._serve(listening_unix(path), None)
+        await self._serve(listen_on_unix_socket(path), None)
 
     async def _serve(
-        self, made: socket.socket, tls: ssl.SSLContext | None, mqtt: bool = False
+        self, sock: socket.socket, tls: ssl.SSLContext | None, mqtt: bool = False
     ) -> None:
-        await self._accept(made, tls, mqtt)
-        self._places.append((made.getsockname(), made.family, tls, mqtt))
-        listener = Listener.of(made, "mqtt" if mqtt else "amqp", tls)
+        await self._accept(sock, tls, mqtt)
+        self._endpoints.append((sock.getsockname(), sock.family, tls, mqtt))
+        listener = Listener.of(sock, "mqtt" if mqtt else "amqp", tls)
         self._listeners.append(listener)
         self.broker.listeners.append(listener)
         if mqtt:
-            self.mqtt_urls.append(url_of(made, tls is not None, "mqtt"))
+            self.mqtt_urls.append(url_of(sock, tls is not None, "mqtt"))
             return
-        self.urls.append(url_of(made, tls is not None))
-        self.native_urls.append(url_of(made, tls is not None, "minibroker"))
+        self.urls.append(url_of(sock, tls is not None))
+        self.native_urls.append(url_of(sock, tls is not None, "minibroker"))
 
-    async def _accept(self, made: socket.socket, tls: ssl.SSLContext | None, mqtt: bool) -> None:
+    async def _accept(self, sock: socket.socket, tls: ssl.SSLContext | None, mqtt: bool) -> None:
         connect = partial(self._new_socket, mqtt)
         timeout = self.settings.handshake_timeout if tls is not None else None
         server: Acceptor | asyncio.Server
         try:
             failed = self.broker.model.on_error
-            server = Acceptor(made, connect, self._shortage, tls, timeout, failed)
+            server = Acceptor(sock, connect, self._accept_outage, tls, timeout, failed)
         except NotImplementedError:  # pragma: no cover -- Windows
             server = await self.loop.create_server(
-                connect, sock=made, ssl=tls, ssl_handshake_timeout=timeout
+                connect, sock=sock, ssl=tls, ssl_handshake_timeout=timeout
             )
         self._servers.append(server)
 
     def _new_socket(self, mqtt: bool) -> _Socket:
-        made = self.broker.new_socket(self) or _Socket(self)
-        made.is_mqtt = mqtt
-        return made
+        sock = self.broker.new_socket(self) or _Socket(self)
+        sock.is_mqtt = mqtt
+        return sock
 
-    def hang_up(self) -> None:
+    def abort_all(self) -> None:
         """Stop listening and abort all connections without notice.
 
         `listen_again` reopens the ports.
@@ -209,28 +209,28 @@ class Server:
 
     async def listen_again(self) -> None:
         """Listen on the previous addresses again after `abort_all`. Raises `OSError`."""
-        for address, family, tls, mqtt in [] if self._servers else self._places:
-            await self._accept(listening_at(address, family), tls, mqtt)
+        for address, family, tls, mqtt in [] if self._servers else self._endpoints:
+            await self._accept(listen_at(address, family), tls, mqtt)
 
     # -- Event-loop iterations
 
-    def woken(self, connection: _Socket) -> None:
+    def wake(self, connection: _Socket) -> None:
         """Schedule a flush of a connection that has output. Callable from any thread."""
         if threading.get_ident() == self._thread:
-            self.mark(connection)
+            self.mark_dirty(connection)
         else:
             with suppress(RuntimeError):  # the loop is closed, so the connection is too
-                self.loop.call_soon_threadsafe(self.mark, connection)
+                self.loop.call_soon_threadsafe(self.mark_dirty, connection)
 
-    def mark(self, connection: _Socket) -> None:
+    def mark_dirty(self, connection: _Socket) -> None:
         """Schedule a flush of the connection at the end of this event-loop iteration."""
-        if not connection.marked:
-            connection.marked = True
+        if not connection.dirty:
+            connection.dirty = True
             if not self._dirty:
-                self.loop.call_soon(self._turn)
+                self.loop.call_soon(self._flush_dirty)
             self._dirty.append(connection)
 
-    def _turn(self) -> None:
+    def _flush_dirty(self) -> None:
         dirty, self._dirty = self._dirty, []
         model = self.broker.model
         if model.journal is not None and model.journal.confirms:
@@ -239,16 +239,16 @@ class Server:
             except Exception as error:  # noqa: BLE001 -- logged; serving continues
                 model.on_error("requesting a commit of the append-only log", error)
         for connection in dirty:
-            connection.marked = False
+            connection.dirty = False
         for connection in dirty:
             try:
                 connection.flush()
             except Exception as error:  # noqa: BLE001 -- logged below
-                what = f"internal error: writing to {connection.name}"
-                model.on_error(what, error)
+                activity = f"internal error: writing to {connection.name}"
+                model.on_error(activity, error)
                 connection.transport.abort()
         if self._pacer is not None:
-            self._pacer.end_turn()
+            self._pacer.end_iteration()
 
     # -- Closing
 
@@ -282,7 +282,7 @@ class Server:
         for each in list(self.connections):
             each.transport.abort()
         # This takes an iteration or two: a transport calls `connection_lost` one iteration later.
-        while self.connections or any(getattr(each, "greeting", ()) for each in self._servers):  # noqa: ASYNC110 -- see above
+        while self.connections or any(getattr(each, "setup_tasks", ()) for each in self._servers):  # noqa: ASYNC110 -- see above
             await asyncio.sleep(0)
 
     def _fail_all(self, error: ConnectionForced) -> None:
@@ -291,13 +291,13 @@ class Server:
         for each in list(self.connections):
             try:
                 each.protocol.fail(error)
-            except Exception as wrong:  # noqa: BLE001 -- logged; the other clients are still closed
-                self.broker.model.on_error(f"closing the connection of {each.name}", wrong)
+            except Exception as failure:  # noqa: BLE001 -- logged; the other clients are still closed
+                self.broker.model.on_error(f"closing the connection of {each.name}", failure)
                 each.transport.abort()
-            self.mark(each)
+            self.mark_dirty(each)
 
     def _remove_paths(self) -> None:
-        for path, family, *_ in self._places:
+        for path, family, *_ in self._endpoints:
             if family == AF_UNIX:
                 Path(path).unlink(missing_ok=True)
 
@@ -312,12 +312,12 @@ class Server:
     def forked(self, parent: int) -> None:
         """Release the parent's sockets in a forked child. See `forks.ForkAware`."""
         self._closing = True
-        listening = [made for server in self._servers for made in server.sockets]
+        listening = [sock for server in self._servers for sock in server.sockets]
         clients = [each.transport.get_extra_info("socket") for each in self.connections]
         # uvloop returns None for a closed socket.
-        give_back_in_child(made.fileno() for made in (*listening, *clients) if made is not None)
+        release_in_child(sock.fileno() for sock in (*listening, *clients) if sock is not None)
 
-    def gone(self, connection: _Socket) -> None:
+    def remove_connection(self, connection: _Socket) -> None:
         """Unregister a connection whose socket has closed."""
         self.connections.discard(connection)
         if not self.connections:
@@ -332,15 +332,15 @@ class _Socket(asyncio.BufferedProtocol):
 
     def __init__(self, server: Server) -> None:
         self.server = server
-        self.marked = False
+        self.dirty = False
         self.is_mqtt = False
         """Whether the client connected to an MQTT listener."""
         self.name = ""
-        self._rest: deque[Piece] = deque()
+        self._unwritten: deque[Piece] = deque()
         """Output that has not been passed to the transport yet."""
-        self._slow = False
+        self._writing_paused = False
         """Whether the write buffer is full because the client reads too slowly."""
-        self._held = False
+        self._reading_paused = False
         """Whether reading from the socket is paused."""
         self._reads = 0
         """Reads in this event-loop iteration. uvloop would keep reading until the
@@ -348,9 +348,9 @@ class _Socket(asyncio.BufferedProtocol):
         """
         self._lost = True
         """True before `connection_made` and after `connection_lost`."""
-        self._placed: memoryview | None = None
+        self._direct_buffer: memoryview | None = None
         """The buffer for the next read, if it is not the server's shared buffer."""
-        self._first: bytes | None = b""
+        self._first_bytes: bytes | None = b""
         """The bytes received while the protocol is still unknown; `None` once it is detected."""
 
     # -- Callbacks from asyncio
@@ -371,7 +371,7 @@ class _Socket(asyncio.BufferedProtocol):
             own[:2] if isinstance(own, tuple) else None,
             transport.get_extra_info("cipher"),
         )
-        self._first = None if self.is_mqtt else b""
+        self._first_bytes = None if self.is_mqtt else b""
         protocol = MQTTConnection if self.is_mqtt else AMQPConnection
         self.protocol = protocol(server.broker, server.settings, client, self)
         self._lost = False
@@ -382,7 +382,7 @@ class _Socket(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
-        self._placed = place = self.protocol.place()
+        self._direct_buffer = place = self.protocol.direct_buffer()
         return self.server.buffer if place is None else place[:BULK_SIZE]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -390,37 +390,41 @@ class _Socket(asyncio.BufferedProtocol):
         peer = self.protocol.peer
         peer.received += nbytes
         peer.reads += 1
-        if self._placed is not None:
-            self._placed = None
-            self._handle(self.protocol.placed, nbytes)
+        if self._direct_buffer is not None:
+            self._direct_buffer = None
+            self._handle(self.protocol.direct_buffer_updated, nbytes)
         else:
             data = bytes(self.server.buffer[:nbytes])
-            if self._first is not None:
-                data = self._begin(self._first + data)
+            if self._first_bytes is not None:
+                data = self._detect_protocol(self._first_bytes + data)
             self._handle(self.protocol.receive, data)
         if self.server._pacer is not None:
-            self.server._pacer.note(nbytes, self.protocol.publishes, self.protocol.waits)
+            self.server._pacer.record_read(
+                nbytes, self.protocol.publishes, self.protocol.awaits_reply
+            )
         self._reads += 1
-        if self._reads >= READS or (self._slow and not self.protocol.reading):
-            self._hold_reading()
-        self.server.mark(self)
+        if self._reads >= MAX_READS_PER_ITERATION or (
+            self._writing_paused and not self.protocol.reading
+        ):
+            self._pause_reading()
+        self.server.mark_dirty(self)
 
-    def _handle(self, take: Callable[[Taken], None], taken: Taken) -> None:
+    def _handle(self, handler: Callable[[Received], None], argument: Received) -> None:
         try:
-            take(taken)
+            handler(argument)
         except Exception as error:  # noqa: BLE001 -- logged below
-            what = f"internal error: serving {self.name}"
-            self.server.broker.model.on_error(what, error)
+            activity = f"internal error: serving {self.name}"
+            self.server.broker.model.on_error(activity, error)
             self.protocol.fail(
                 InternalError("internal broker error; see the broker's log for details")
             )
 
-    def _begin(self, first: bytes) -> bytes:
+    def _detect_protocol(self, first: bytes) -> bytes:
         """Select the protocol from the first bytes; return them, or `b""` if still ambiguous."""
-        self._first = first
+        self._first_bytes = first
         if any(len(first) < len(each) and each.startswith(first) for each in PROTOCOLS):
             return b""
-        self._first = None
+        self._first_bytes = None
         for begins, protocol in PROTOCOLS.items():
             if first.startswith(begins):
                 self.protocol.end("")  # discard the unused default connection
@@ -430,12 +434,12 @@ class _Socket(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         """Stop producing output until the client has read the buffered data."""
-        self._slow = True
+        self._writing_paused = True
 
     def resume_writing(self) -> None:
         """Resume output now that the write buffer has drained."""
-        self._slow = False
-        self.server.mark(self)
+        self._writing_paused = False
+        self.server.mark_dirty(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Clean up after the socket has closed. May be called twice."""
@@ -443,13 +447,13 @@ class _Socket(asyncio.BufferedProtocol):
             return
         self._lost = True
         try:
-            if isinstance(exc, ConnectionError) and self._first is None:
+            if isinstance(exc, ConnectionError) and self._first_bytes is None:
                 self._read_rest()
             self.protocol.lost()
         except Exception as error:  # noqa: BLE001 -- logged below
             self.server.broker.model.on_error(f"cleaning up the connection of {self.name}", error)
         finally:
-            self.server.gone(self)
+            self.server.remove_connection(self)
 
     def _read_rest(self) -> None:
         """Process input that is still unread when a write to a disconnected client has failed."""
@@ -463,11 +467,11 @@ class _Socket(asyncio.BufferedProtocol):
 
     # -- Callbacks from the protocol
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """Schedule a flush. See `SocketOwner`."""
-        self.server.woken(self)
+        self.server.wake(self)
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Log a connection event. See `SocketOwner`."""
         log_event(self.name, event, fields)
 
@@ -484,17 +488,19 @@ class _Socket(asyncio.BufferedProtocol):
             transport.abort()
             return
         self._write()
-        if (self._slow or self._rest) and not (protocol.ending or protocol.discarding):
+        if (self._writing_paused or self._unwritten) and not (
+            protocol.ending or protocol.discarding
+        ):
             # Produce no more output, but keep reading: the client may read only after it has
             # finished sending.
-            protocol.notice()
+            protocol.poll_broker()
         else:
             pieces = protocol.take()
-            if protocol.bulky:
-                protocol.bulky = False
-                self._rest += pieces
+            if protocol.has_large_pieces:
+                protocol.has_large_pieces = False
+                self._unwritten += pieces
             elif pieces:
-                self._rest.append(b"".join(pieces))
+                self._unwritten.append(b"".join(pieces))
             self._write()
             if protocol.ending:
                 transport.close()
@@ -502,16 +508,16 @@ class _Socket(asyncio.BufferedProtocol):
                     self.server.loop.call_later(self.server.settings.close_timeout, transport.abort)
                 return
         if not protocol.reading:
-            self._hold_reading()
-        elif self._held:
-            self._held = False
+            self._pause_reading()
+        elif self._reading_paused:
+            self._reading_paused = False
             transport.resume_reading()
 
     def _write(self) -> None:
         """Write pending output until the transport pauses, or all of it when closing."""
-        rest, protocol = self._rest, self.protocol
+        rest, protocol = self._unwritten, self.protocol
         peer = protocol.peer
-        while rest and (not self._slow or protocol.ending or protocol.discarding):
+        while rest and (not self._writing_paused or protocol.ending or protocol.discarding):
             piece = rest.popleft()
             if len(piece) > WRITE_BUFFER:
                 view = memoryview(piece)
@@ -521,7 +527,7 @@ class _Socket(asyncio.BufferedProtocol):
             peer.writes += 1
             self.transport.write(piece)
 
-    def _hold_reading(self) -> None:
-        if not self._held:
-            self._held = True
+    def _pause_reading(self) -> None:
+        if not self._reading_paused:
+            self._reading_paused = True
             self.transport.pause_reading()

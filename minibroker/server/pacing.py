@@ -15,11 +15,11 @@ from ..common.real_time import monotonic
 
 PAUSE = 0.0004
 """Length of one pause, in seconds."""
-STREAM = 8
+STREAM_THRESHOLD = 8
 """Number of publishes in one read that indicates a streaming publisher."""
-ENOUGH = 16 << 10
+LARGE_READ_SIZE = 16 << 10
 """An iteration that reads at least this many bytes is efficient enough without a pause."""
-LASTS = 0.005
+ACTIVITY_WINDOW = 0.005
 """Seconds for which a streaming publisher, or a waiting client, affects the decision."""
 
 
@@ -36,16 +36,19 @@ class Pacer:
         self._read = 0
         self._streamed = self._waited = -inf
 
-    def note(self, size: int, publishes: int, waits: bool) -> None:
+    def record_read(self, size: int, publishes: int, waits: bool) -> None:
         """Record a read: its size, its single publishes, and whether the client is waiting."""
         self._read += size
         if waits:
             self._waited = self._now()
-        elif publishes >= STREAM:
+        elif publishes >= STREAM_THRESHOLD:
             self._streamed = self._now()
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         """Pause if a publisher is streaming and no client is waiting for a reply."""
         read, self._read = self._read, 0
-        if 0 < read < ENOUGH and self._waited < self._now() - LASTS < self._streamed:
+        if (
+            0 < read < LARGE_READ_SIZE
+            and self._waited < self._now() - ACTIVITY_WINDOW < self._streamed
+        ):
             self._sleep(PAUSE)

@@ -28,15 +28,15 @@ from .settings import ServerSettings
 if TYPE_CHECKING:
     from ..broker.broker import Broker
 
-GREETING_SIZE = 8
+PROTOCOL_HEADER_SIZE = 8
 """Size in bytes of the protocol header of AMQP and of the native protocol."""
-BACKLOG = 1 << 20
+MAX_REPLY_BACKLOG = 1 << 20
 """The server stops reading from a client when this many bytes of replies are unwritten."""
-WINDOW = 1 << 18
+DELIVERY_WINDOW = 1 << 18
 """Maximum bytes of deliveries to take from the queues before they are written."""
-EVENTS = 1000
+MAX_QUEUED_EVENTS = 1000
 """A longer delivery queue is encoded immediately, even if the frames cannot be written yet."""
-AT_HAND = 100
+BUSY_UNACKED = 100
 """A consumer with this many unacked deliveries stays busy for longer than a server pause."""
 logger = logging.getLogger("minibroker.server")
 _WARNINGS = {"login refused", "closing", "channel closed", "blocked", "dropped"}
@@ -66,16 +66,16 @@ CLOSING = State.CLOSING
 CLOSED = State.CLOSED
 
 
-class Outlet(Protocol):
+class SocketOwner(Protocol):
     """The callbacks that a `ServerConnection` requires from the owner of its socket."""
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """Schedule a call to `take`, because there is output or a state change.
 
         Called from any thread, under the broker's lock, and once until `take` is called.
         """
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Write a connection event to the server log."""
 
 
@@ -84,9 +84,9 @@ def log_event(peer: str, event: str, fields: dict[str, object]) -> None:
     level = logging.WARNING if event in _WARNINGS else logging.INFO
     if logger.isEnabledFor(level):
         known = {name: value for name, value in fields.items() if value != ""}
-        said = " ".join(f"{name}={value!r}" for name, value in known.items())
+        details = " ".join(f"{name}={value!r}" for name, value in known.items())
         extra = {"fields": {"event": event, "peer": peer, **known}}
-        logger.log(level, "%s %s %s", peer, event, said, extra=extra)
+        logger.log(level, "%s %s %s", peer, event, details, extra=extra)
 
 
 class ServerConnection(ABC):
@@ -98,14 +98,14 @@ class ServerConnection(ABC):
     """The encoded heartbeat; empty if only the client sends heartbeats."""
 
     def __init__(
-        self, broker: Broker, settings: ServerSettings, peer: Peer, outlet: Outlet
+        self, broker: Broker, settings: ServerSettings, peer: Peer, owner: SocketOwner
     ) -> None:
         self.broker = broker
         self.settings = settings
         self.peer = peer
-        self.outlet = outlet
+        self.owner = owner
         shared = broker.model
-        self.guard, self.gate, self.now = shared.lock, shared.flow_control, shared.now
+        self.guard, self.flow_control, self.now = shared.lock, shared.flow_control, shared.now
         self.publish_batch = shared.publish_batch
         self.state: State = GREETING
         self.user = ""
@@ -114,14 +114,14 @@ class ServerConnection(ABC):
         """The model connection; `None` until a virtual host is opened."""
         self.channel_max = 0
         self.frame_max = 0
-        self._begun: list[bytes] = []
+        self._partial: list[bytes] = []
         """The incomplete frame passed to `keep_partial`, and the bytes received since."""
         self._missing = 0
         self.out: list[Piece] = []
         """Pending output."""
-        self.weight = 0
+        self.reply_bytes = 0
         """Bytes of replies in `out`."""
-        self.bulky = False
+        self.has_large_pieces = False
         """Whether the pieces from `take` should be written separately rather than joined."""
         self.publishes = 0
         """Number of single publishes in the last read, if the protocol counts them."""
@@ -133,19 +133,21 @@ class ServerConnection(ABC):
         """Whether to close the socket immediately."""
         self.discarding = False
         """Whether input is read and discarded until the client closes the socket."""
-        self._deadline = shared.timers.new(lambda _: self.abort(self._late))
-        self._late = ""
-        self.heartbeats = Heartbeats(shared.timers, self._beat, self._silent)
-        self.told_blocked = False
+        self._deadline = shared.timers.new(lambda _: self.abort(self._timeout_reason))
+        self._timeout_reason = ""
+        self.heartbeats = Heartbeats(
+            shared.timers, self._send_heartbeat, self._on_heartbeat_timeout
+        )
+        self.blocked_sent = False
         self.held: bytes | None = None
         """Input postponed by flow control or by a reply backlog; `None` while reading normally."""
-        self._gated = False
+        self._blocked = False
         """Whether the input is postponed because of flow control."""
-        self._quiet = 0
+        self._quiet_until = 0
         """The time before which no further blocked notification is sent."""
-        self._later = shared.timers.new(self._tell_later)
+        self._blocked_timer = shared.timers.new(self._notify_blocked_later)
         self.begin()
-        self.wait_for(settings.handshake_timeout, "handshake timed out")
+        self.set_deadline(settings.handshake_timeout, "handshake timed out")
 
     # -- Protocol hooks
 
@@ -162,26 +164,26 @@ class ServerConnection(ABC):
         """Encode the deliveries and events in the model's delivery queue as output."""
 
     @abstractmethod
-    def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
+    def send_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Send the protocol's close frame, with the error and the method that caused it, if any."""
 
-    def say_blocked(self, words: str) -> bool:
+    def send_blocked(self, reason: str) -> bool:
         """Notify the client that it is blocked, and return whether it supports the notification."""
         return False
 
-    def say_unblocked(self) -> None:  # noqa: B027 -- optional hook
+    def send_unblocked(self) -> None:  # noqa: B027 -- optional hook
         """Notify a client that received a blocked notification that it may publish again."""
 
-    def place(self) -> memoryview | None:
+    def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         return None
 
-    def placed(self, size: int) -> None:  # noqa: B027 -- optional hook
+    def direct_buffer_updated(self, size: int) -> None:  # noqa: B027 -- optional hook
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
 
-    def room(self) -> int:
+    def delivery_capacity(self) -> int:
         """Return how many bytes of deliveries the client can accept now."""
-        return WINDOW
+        return DELIVERY_WINDOW
 
     # -- Input
 
@@ -194,32 +196,32 @@ class ServerConnection(ABC):
         """Handle bytes received from the client."""
         if self.discarding:
             return
-        self.heartbeats.heard = True
+        self.heartbeats.received = True
         with self.guard, self.publish_batch:
-            self.notice()
+            self.poll_broker()
             if self.held is not None:
                 self.held += data
                 return
-            if self._begun:
-                self._begun.append(data)
+            if self._partial:
+                self._partial.append(data)
                 self._missing -= len(data)
                 if self._missing > 0:
                     self._answered = False
                     return
-                data, self._begun = b"".join(self._begun), []
+                data, self._partial = b"".join(self._partial), []
             outbox = () if self.model is None else self.model.delivery_queue
             before, self.publishes = len(self.out) + len(outbox), 0
             self.consume(data)
             self._answered = len(self.out) + len(outbox) != before
-            if len(outbox) > EVENTS:
+            if len(outbox) > MAX_QUEUED_EVENTS:
                 self.drain()  # only encoded output counts towards the reply backlog
 
-    def keep(self, begun: bytes, missing: int) -> None:
+    def keep_partial(self, data: bytes, missing: int) -> None:
         """Buffer an incomplete frame; retry `consume` after `missing` more bytes arrive."""
-        self._begun, self._missing = [begun], missing
+        self._partial, self._missing = [data], missing
 
     @property
-    def waits(self) -> bool:
+    def awaits_reply(self) -> bool:
         """Whether the last read produced a reply that the client may be idly waiting for.
 
         A client with many unacked deliveries is not idle. Only its first few channels are checked,
@@ -227,7 +229,7 @@ class ServerConnection(ABC):
         """
         if self._answered and self.model is not None:
             for channel in self.model.channels[:4]:
-                if len(channel.unacked) >= AT_HAND:
+                if len(channel.unacked) >= BUSY_UNACKED:
                     return False
         return self._answered
 
@@ -249,44 +251,44 @@ class ServerConnection(ABC):
         try:
             self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
         except LoginRefused as error:
-            self.outlet.told("login refused", user=error.user, reason=error.reason)
+            self.owner.log("login refused", user=error.user, reason=error.reason)
             raise
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Open the model connection to a virtual host. Raises `NotAllowed`."""
         self.model = model = self.broker.attach(vhost, self.user, client_id, self)
-        model.send_budget = self.room()
-        said = self.client_properties
-        library = f"{said.get('product', 'unknown')} {said.get('version', '')}".rstrip()
-        model.name = f"{model.name} ({said.get('connection_name') or library})".lstrip()
+        model.send_budget = self.delivery_capacity()
+        properties = self.client_properties
+        library = f"{properties.get('product', 'unknown')} {properties.get('version', '')}".rstrip()
+        model.name = f"{model.name} ({properties.get('connection_name') or library})".lstrip()
         model.address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
         self._deadline.clear()
-        self.outlet.told("connected", user=self.user, vhost=vhost)
+        self.owner.log("connected", user=self.user, vhost=vhost)
 
     # -- Output
 
     def write(self, data: bytes) -> None:
         """Queue an encoded reply for sending."""
-        self.weight += len(data)
+        self.reply_bytes += len(data)
         self.out.append(data)
 
     def take(self) -> list[Piece]:
         """Return and clear the pending output. Postponed input is resumed first, if possible."""
         with self.guard:
-            self.notice()
-            if self.held is not None and not self._gated:
-                self.go_on()
+            self.poll_broker()
+            if self.held is not None and not self._blocked:
+                self.resume()
             model = self.model
             if model is not None and self.state is OPEN:
                 self.drain()
                 model.needs_wakeup = True
-                room = self.room()
+                room = self.delivery_capacity()
                 if room > 0:
                     model.refill_send_budget(room)
             out, self.out = self.out, []
             if self.full:
-                self.outlet.woken()  # reading can resume
-            self.weight = 0
+                self.owner.wake()  # reading can resume
+            self.reply_bytes = 0
             if out:
                 self.heartbeats.sent = True
             return out
@@ -294,81 +296,83 @@ class ServerConnection(ABC):
     @property
     def full(self) -> bool:
         """Whether the unwritten replies have reached the limit at which input is postponed."""
-        return self.weight >= BACKLOG
+        return self.reply_bytes >= MAX_REPLY_BACKLOG
 
     # -- Flow control
 
-    def hold(self, data: bytes, at_gate: bool = False) -> None:
+    def hold(self, data: bytes, blocked: bool = False) -> None:
         """Postpone `data` and all further input.
 
         `blocked` means that flow control is the reason.
         """
         self.held = data
-        self._gated = at_gate
-        self.heartbeats.excused = True
-        if at_gate:
-            self.gate.call_when_unblocked(self.outlet.woken)
-            self.tell_blocked()
+        self._blocked = blocked
+        self.heartbeats.paused = True
+        if blocked:
+            self.flow_control.call_when_unblocked(self.owner.wake)
+            self.notify_blocked()
 
-    def tell_blocked(self) -> None:
+    def notify_blocked(self) -> None:
         """Notify a blocked publisher of the reason (16).
 
         During the quiet period after an unblock, the notification is deferred, and is sent only if
         the client is still blocked by then.
         """
-        words = self.gate.blocked_reason
-        if not self._gated or words is None or self.told_blocked:
+        reason = self.flow_control.blocked_reason
+        if not self._blocked or reason is None or self.blocked_sent:
             return
-        if self.now() < self._quiet:
-            self._later.set(self._quiet)
+        if self.now() < self._quiet_until:
+            self._blocked_timer.set(self._quiet_until)
             return
-        self.outlet.told("blocked", reason=words, user=self.user)
-        self.told_blocked = self.say_blocked(words)
+        self.owner.log("blocked", reason=reason, user=self.user)
+        self.blocked_sent = self.send_blocked(reason)
 
-    def _tell_later(self, _: int) -> None:
-        self.tell_blocked()
-        self.outlet.woken()
+    def _notify_blocked_later(self, _: int) -> None:
+        self.notify_blocked()
+        self.owner.wake()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Handle the postponed input, first notifying the client if it was reported as blocked."""
-        data, self.held, self._gated = self.held, None, False
+        data, self.held, self._blocked = self.held, None, False
         if data is None:
             return
-        self.heartbeats.excused = False
-        self.gate.remove_callback(self.outlet.woken)
-        self._later.clear()
-        if self.told_blocked and self.state is OPEN:
-            self.say_unblocked()
-            self._quiet = self.now() + QUIET_PERIOD
-        self.told_blocked = False
+        self.heartbeats.paused = False
+        self.flow_control.remove_callback(self.owner.wake)
+        self._blocked_timer.clear()
+        if self.blocked_sent and self.state is OPEN:
+            self.send_unblocked()
+            self._quiet_until = self.now() + QUIET_PERIOD
+        self.blocked_sent = False
         self.consume(data)
 
     # -- Timers
 
-    def wait_for(self, seconds: float, late: str) -> None:
+    def set_deadline(self, seconds: float, reason: str) -> None:
         """Abort the connection after `seconds`, logging `reason`, unless cleared first."""
-        self._late = late
+        self._timeout_reason = reason
         self._deadline.set(self.now() + round(seconds * 1000))
 
-    def _beat(self) -> None:
+    def _send_heartbeat(self) -> None:
         if self.heartbeat_frame:
             self.out.append(self.heartbeat_frame)
-        self.outlet.woken()
+        self.owner.wake()
 
-    def _silent(self) -> None:
+    def _on_heartbeat_timeout(self) -> None:
         self.abort("missed heartbeats")
 
     # -- Closing
 
-    def notice(self) -> None:
+    def poll_broker(self) -> None:
         """Check whether the broker has closed this connection or lifted flow control, and react."""
         with self.guard:
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model.close_reason())
-            if self._gated and self.gate.should_wait:
-                self.gate.call_when_unblocked(self.outlet.woken)  # it may have been lifted briefly
-            elif self._gated:
-                self.go_on()
+            if self._blocked and self.flow_control.should_wait:
+                self.flow_control.call_when_unblocked(
+                    self.owner.wake
+                )  # it may have been lifted briefly
+            elif self._blocked:
+                self.resume()
 
     def fail(self, error: AMQPError, class_id: int = 0, method_id: int = 0) -> None:
         """Close the connection because of an error, and send the error to the client."""
@@ -379,14 +383,14 @@ class ServerConnection(ABC):
                 self.hang_up(error.reply_text)
                 return
             self.close_model()
-            self.outlet.told("closing", reason=error.log_text, user=self.user)
+            self.owner.log("closing", reason=error.log_text, user=self.user)
             self.state = CLOSING
-            self.wait_for(
+            self.set_deadline(
                 self.settings.close_timeout, "timed out waiting for the reply to connection.close"
             )
-            self.say_closing(error, class_id, method_id)
-            self.go_on()
-            self.outlet.woken()
+            self.send_closing(error, class_id, method_id)
+            self.resume()
+            self.owner.wake()
 
     def close_model(self) -> None:
         """Encode the remaining deliveries and events, then close the model connection."""
@@ -399,9 +403,9 @@ class ServerConnection(ABC):
         """Stop reading, and close the socket once all output is written."""
         self.end(reason)
         self.ending = True
-        self.outlet.woken()
+        self.owner.wake()
 
-    def part(self, reason: str) -> None:
+    def linger(self, reason: str) -> None:
         """Discard further input until the client closes the socket, after a client-initiated close.
 
         If the server closed first, data still in flight from the client would cause a TCP reset,
@@ -409,8 +413,8 @@ class ServerConnection(ABC):
         """
         self.end(reason)
         self.discarding = True
-        self.wait_for(self.settings.close_timeout, "")
-        self.outlet.woken()
+        self.set_deadline(self.settings.close_timeout, "")
+        self.owner.wake()
 
     def abort(self, reason: str) -> None:
         """Close the socket immediately, discarding pending output."""
@@ -418,7 +422,7 @@ class ServerConnection(ABC):
             self.close_model()
             self.end(reason)
             self.ending = self.aborted = True
-            self.outlet.woken()
+            self.owner.wake()
 
     def lost(self) -> None:
         """Clean up after the socket has closed."""
@@ -429,11 +433,11 @@ class ServerConnection(ABC):
     def end(self, reason: str) -> None:
         """Enter the `CLOSED` state: stop the timers, and discard unhandled and future input."""
         if reason and self.state is not CLOSED:
-            self.outlet.told("closed", reason=reason, user=self.user)
+            self.owner.log("closed", reason=reason, user=self.user)
         self.state = CLOSED
-        self.gate.remove_callback(self.outlet.woken)
+        self.flow_control.remove_callback(self.owner.wake)
         self._deadline.clear()
         self.heartbeats.stop()
-        self.held, self._gated = None, False
-        self._later.clear()
-        self._begun = []
+        self.held, self._blocked = None, False
+        self._blocked_timer.clear()
+        self._partial = []

@@ -99,12 +99,12 @@ def _verified_user(
                 mechanism, name, "the certificate's common name does not match any user"
             )
     elif (read := _READERS.get(mechanism)) is not None:
-        said = read(response)
-        if said is None:
+        credentials = read(response)
+        if credentials is None:
             raise LoginRefused(mechanism, "", "malformed SASL response")
-        name, password = said
+        name, password = credentials
         if not users.verify(name, password):
-            raise LoginRefused(mechanism, name, _why_not(users, name))
+            raise LoginRefused(mechanism, name, _failure_reason(users, name))
     else:
         raise CommandInvalid(f"unknown authentication mechanism '{mechanism}'")
     if name in users.loopback and not peer.loopback:
@@ -112,7 +112,7 @@ def _verified_user(
     return name
 
 
-def _why_not(users: Users, name: str) -> str:
+def _failure_reason(users: Users, name: str) -> str:
     if not users.exists(name):
         return "no such user"
     if name in users.by_name and users.by_name[name].password is None:

@@ -24,11 +24,11 @@ RANGES = {
 }
 """The minimum and maximum of each value that is negotiated with clients."""
 UNITS = {"": 1, "k": 1000, "m": 1000**2, "g": 1000**3, "ki": 1024, "mi": 1024**2, "gi": 1024**3}
-WORDS = {"yes": True, "true": True, "on": True, "1": True,
+BOOLEANS = {"yes": True, "true": True, "on": True, "1": True,
          "no": False, "false": False, "off": False, "0": False}  # fmt: skip
-LOCAL = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::1"}
+LOOPBACK_HOSTS = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::1"}
 """Loopback host names, and the address that each maps to."""
-CENTURIES = 10.0**9
+NO_TIMEOUT = 10.0**9
 """A timeout in seconds so long that advancing a test clock never triggers it."""
 
 
@@ -74,10 +74,10 @@ class ServerSettings:
     """The user for AMQP clients that log in with SASL ANONYMOUS; empty disables such logins."""
 
     def __post_init__(self) -> None:
-        for name, (least, most) in RANGES.items():
+        for name, (minimum, maximum) in RANGES.items():
             value = getattr(self, name)
-            if not least <= value <= most and (name != "frame_max" or value):
-                raise ValueError(f"{name} must be between {least} and {most}, not {value}")
+            if not minimum <= value <= maximum and (name != "frame_max" or value):
+                raise ValueError(f"{name} must be between {minimum} and {maximum}, not {value}")
         for name in ("handshake_timeout", "close_timeout"):
             if getattr(self, name) <= 0:
                 raise ValueError(f"{name} must be more than 0 seconds, not {getattr(self, name)}")
@@ -96,9 +96,9 @@ class Option:
     metavar: str
     help: str
     default: Any = None
-    several: bool = False
+    repeatable: bool = False
     """Whether the option may be given more than once."""
-    in_tests: Any = None
+    test_default: Any = None
     """The default with `--test`, if it differs."""
     flag: bool = False
     """Whether the option is a flag on the command line. Elsewhere its value is yes or no."""
@@ -109,10 +109,10 @@ class Option:
         return self.name.replace("-", "_")
 
 
-def _number(least: int, most: int) -> Callable[[str], int]:
+def _number(minimum: int, maximum: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
-        if not re.fullmatch(r"[0-9]+", text) or not least <= int(text) <= most:
-            raise ValueError(f"expected a number from {least} to {most}")
+        if not re.fullmatch(r"[0-9]+", text) or not minimum <= int(text) <= maximum:
+            raise ValueError(f"expected a number from {minimum} to {maximum}")
         return int(text)
 
     return parse
@@ -124,10 +124,10 @@ def _seconds(text: str) -> float:
     return float(text)
 
 
-def _one_of(*words: str) -> Callable[[str], str]:
+def _one_of(*choices: str) -> Callable[[str], str]:
     def parse(text: str) -> str:
-        if text not in words:
-            raise ValueError(f"expected one of {', '.join(words)}")
+        if text not in choices:
+            raise ValueError(f"expected one of {', '.join(choices)}")
         return text
 
     return parse
@@ -157,7 +157,7 @@ def _user(text: str) -> tuple[str, str]:
     return parse_name(name), password
 
 
-def _text(text: str) -> str:
+def _non_empty(text: str) -> str:
     if not text:
         raise ValueError("must not be empty")
     if "\0" in text:
@@ -166,7 +166,7 @@ def _text(text: str) -> str:
 
 
 def _path(text: str) -> str:
-    return expand_home(_text(text))
+    return expand_home(_non_empty(text))
 
 
 def parse_name(text: str) -> str:
@@ -185,16 +185,16 @@ def _names(text: str) -> frozenset[str]:
     return frozenset() if names == ["none"] else frozenset(map(parse_name, names))
 
 
-def _process(text: str) -> int:
+def _pid(text: str) -> int:
     if not re.fullmatch(r"[0-9]+", text) or not 1 < int(text) < 1 << 31:
         raise ValueError("expected a process ID greater than 1 (processes 0 and 1 never exit)")
     return int(text)
 
 
-def _yes(text: str) -> bool:
-    if text.lower() not in WORDS:
+def _boolean(text: str) -> bool:
+    if text.lower() not in BOOLEANS:
         raise ValueError("expected yes or no")
-    return WORDS[text.lower()]
+    return BOOLEANS[text.lower()]
 
 
 def _address(text: str) -> tuple[str, int]:
@@ -203,11 +203,11 @@ def _address(text: str) -> tuple[str, int]:
     host = host.strip("[]") if colon else "localhost"
     if not host:
         raise ValueError("expected [HOST:]PORT")
-    return LOCAL.get(host, host), _PORT(port)
+    return LOOPBACK_HOSTS.get(host, host), _PORT(port)
 
 
 def _loopback(text: str) -> tuple[str, int]:
-    if text.startswith(":") or (address := _address(text))[0] not in LOCAL.values():
+    if text.startswith(":") or (address := _address(text))[0] not in LOOPBACK_HOSTS.values():
         raise ValueError(
             "expected [HOST:]PORT, where HOST is 127.0.0.1, [::1] or localhost: any client "
             "that reaches this port has full control of the broker"
@@ -216,9 +216,9 @@ def _loopback(text: str) -> tuple[str, int]:
 
 
 _PORT = _number(0, 65535)
-_OFFERED = ServerSettings()
+_DEFAULTS = ServerSettings()
 OPTIONS = (
-    Option("host", _text, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, "*" '
+    Option("host", _non_empty, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, "*" '
            "means all interfaces", "localhost"),
     Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one", 5672),
     Option("unix", _path, "PATH", "also listen on this Unix socket"),
@@ -232,16 +232,16 @@ OPTIONS = (
            + ", ".join(PROFILES), DEFAULT),
     Option("management", _address, "[HOST:]PORT", "address of the web UI and the "
            "RabbitMQ-compatible HTTP API; by default the same host, at --port plus 10000"),
-    Option("management-prefix", _text, "PATH", "URL path prefix for the web UI and the HTTP API, "
+    Option("management-prefix", _non_empty, "PATH", "URL path prefix for the web UI and the HTTP API, "
            "such as /rabbitmq"),
     Option("metrics", _address, "[HOST:]PORT", "address of the Prometheus metrics endpoint; by "
            "default the same host, at --port plus 10020"),
-    Option("no-management", _yes, "YES", "disable the web UI, the HTTP API and the metrics",
+    Option("no-management", _boolean, "YES", "disable the web UI, the HTTP API and the metrics",
            default=False, flag=True),
     Option("user", _user, "NAME:PASSWORD", "create a user with full permissions; repeatable. "
-           "Without any user, guest:guest can log in from this machine only", several=True),
+           "Without any user, guest:guest can log in from this machine only", repeatable=True),
     Option("vhost", parse_name, "NAME", "create a virtual host in addition to /; repeatable",
-           several=True),
+           repeatable=True),
     Option("definitions", _path, "FILE", "import a definitions file exported by RabbitMQ or by "
            "`minibroker definitions export`"),
     Option("default-queue-type", _one_of(*KINDS), "TYPE", "queue type to use if neither the "
@@ -262,13 +262,13 @@ OPTIONS = (
     Option("tls-verify", _one_of("required", "optional"), "HOW", "with --tls-ca: whether a client "
            "certificate is required or optional", "required"),
     Option("heartbeat", _number(*RANGES["heartbeat"]), "S", "heartbeat timeout proposed to "
-           "clients, in seconds; 0 for none", _OFFERED.heartbeat, in_tests=0),
+           "clients, in seconds; 0 for none", _DEFAULTS.heartbeat, test_default=0),
     Option("handshake-timeout", _seconds, "S", "seconds within which a client must log in",
-           _OFFERED.handshake_timeout, in_tests=CENTURIES),
+           _DEFAULTS.handshake_timeout, test_default=NO_TIMEOUT),
     Option("channel-max", _number(*RANGES["channel_max"]), "N", "maximum number of channels per "
-           "connection; 0 for no limit", _OFFERED.channel_max),
+           "connection; 0 for no limit", _DEFAULTS.channel_max),
     Option("frame-max", _number(*RANGES["frame_max"]), "BYTES", "maximum AMQP frame size",
-           _OFFERED.frame_max),
+           _DEFAULTS.frame_max),
     Option("max-connections", _number(1, 1 << 31), "N", "maximum number of open connections"),
     Option("max-queues", _number(1, 1 << 31), "N", "maximum number of queues across all virtual "
            "hosts"),
@@ -280,16 +280,16 @@ OPTIONS = (
            "object per line", "text"),
     Option("ready-file", _path, "FILE", "write the server's addresses to this file as JSON once "
            "it accepts connections; the file is removed on exit"),
-    Option("parent-pid", _process, "PID", "shut down, as on SIGTERM, when the process with this "
+    Option("parent-pid", _pid, "PID", "shut down, as on SIGTERM, when the process with this "
            "ID exits"),
-    Option("test", _yes, "YES", "run a test broker, which records events, uses a manual clock "
+    Option("test", _boolean, "YES", "run a test broker, which records events, uses a manual clock "
            "and is controlled over HTTP", default=False, flag=True),
     Option("clock", _one_of("system", "manual"), "CLOCK", "with --test: manual, which advances "
-           "only on request, or system", "system", in_tests="manual"),
+           "only on request, or system", "system", test_default="manual"),
     Option("control", _loopback, "[HOST:]PORT", "with --test: loopback address of the HTTP "
-           "control API; a free port by default", in_tests=("127.0.0.1", 0)),
+           "control API; a free port by default", test_default=("127.0.0.1", 0)),
 )  # fmt: skip
-OF_PROFILE = ("consumer_timeout", "max_message_size")
+PROFILE_SETTINGS = ("consumer_timeout", "max_message_size")
 """The options that override a value of the profile."""
 LISTEN = ("host", "port", "unix", "tls-cert", "tls-key", "tls-ca", "tls-verify")
 """The keys of a `[[listen]]` table, which adds a listener."""
@@ -304,7 +304,7 @@ def _given(values: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
 
 def profile_of(values: Mapping[str, Any]) -> Profile:
     """Return the profile selected by the option values, with their overrides applied."""
-    return replace(get_profile(values["profile"]), **_given(values, OF_PROFILE))
+    return replace(get_profile(values["profile"]), **_given(values, PROFILE_SETTINGS))
 
 
 def server_settings_of(values: Mapping[str, Any]) -> ServerSettings:

@@ -22,11 +22,11 @@ BACKLOG = 4096
 """The `listen` backlog: connections that may wait to be accepted."""
 ATTEMPTS = 20
 """Number of ephemeral ports to try in order to find one that is free on all addresses."""
-_SHARING: int = getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEADDR)
+_REUSE_OPTION: int = getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEADDR)
 """The socket option that allows rebinding a port immediately. On Windows, `SO_REUSEADDR` would let
 any process take over a port in use, so `SO_EXCLUSIVEADDRUSE` is used there.
 """
-MISSING = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT}
+FAMILY_UNAVAILABLE = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT}
 """Error codes that mean that the machine does not support an address family."""
 
 
@@ -43,15 +43,15 @@ class Listener:
 
     @classmethod
     def of(
-        cls, made: socket.socket, protocol: str, context: ssl.SSLContext | None = None
+        cls, sock: socket.socket, protocol: str, context: ssl.SSLContext | None = None
     ) -> Listener:
         """Describe a listening socket. Pass `context` if it uses TLS."""
-        name = made.getsockname()
-        address, port = (name, 0) if made.family == AF_UNIX else name[:2]
+        name = sock.getsockname()
+        address, port = (name, 0) if sock.family == AF_UNIX else name[:2]
         return cls(protocol if context is None else f"{protocol}/ssl", address, port, context)
 
 
-def listening(host: str, port: int) -> list[socket.socket]:
+def listen_on_host(host: str, port: int) -> list[socket.socket]:
     """Return listening sockets for all addresses of a host, on one port. Raises `OSError`.
 
     Port 0 picks a free port. Address families that the machine does not support are skipped.
@@ -70,13 +70,13 @@ def _listen_everywhere(host: str, port: int) -> list[socket.socket]:
     try:
         for family, address in _addresses(host):
             try:
-                made = _listen(family, address, port)
+                sock = _listen(family, address, port)
             except OSError as error:
-                if sockets and error.errno in MISSING:
+                if sockets and error.errno in FAMILY_UNAVAILABLE:
                     continue
                 raise
-            sockets.append(made)
-            port = made.getsockname()[1]
+            sockets.append(sock)
+            port = sock.getsockname()[1]
     except OSError:
         for each in sockets:
             each.close()
@@ -96,40 +96,40 @@ def _addresses(host: str) -> list[tuple[int, str]]:
 def _listen(family: int, address: str, port: int) -> socket.socket:
     # asyncio sets TCP_NODELAY only on sockets created with an explicit protocol. Without it, a
     # second small write waits 40 ms for the client's delayed ACK.
-    made = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
-        made.setsockopt(socket.SOL_SOCKET, _SHARING, 1)
+        sock.setsockopt(socket.SOL_SOCKET, _REUSE_OPTION, 1)
         if family == socket.AF_INET6:
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        made.bind((address, port))
-        made.listen(BACKLOG)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind((address, port))
+        sock.listen(BACKLOG)
     except OSError:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
-def listening_at(address: Any, family: socket.AddressFamily) -> socket.socket:
+def listen_at(address: Any, family: socket.AddressFamily) -> socket.socket:
     """Return a listening socket for an address from `getsockname`. Raises `OSError`."""
     if family == AF_UNIX:
-        return listening_unix(address)
+        return listen_on_unix_socket(address)
     return _listen(family, *address[:2])
 
 
-def listening_unix(path: str) -> socket.socket:
+def listen_on_unix_socket(path: str) -> socket.socket:
     """Return a Unix socket listening at `path`, replacing a stale socket file.
 
     Raises `OSError`, with `EADDRINUSE` if another server is listening there.
     """
-    made = unix_socket()
+    sock = unix_socket()
     try:
         _remove_stale(path)
-        made.bind(path)
-        made.listen(BACKLOG)
+        sock.bind(path)
+        sock.listen(BACKLOG)
     except OSError:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
 def _remove_stale(path: str) -> None:
@@ -143,7 +143,7 @@ def _remove_stale(path: str) -> None:
                 Path(path).unlink()
 
 
-def give_back_in_child(numbers: Iterable[int]) -> None:
+def release_in_child(descriptors: Iterable[int]) -> None:
     """In a forked child, release the sockets that belong to the parent's event loop.
 
     While the child holds them, the port stays in use and clients do not see their connections
@@ -151,24 +151,24 @@ def give_back_in_child(numbers: Iterable[int]) -> None:
     shared with the parent. Each descriptor is therefore redirected to the null device, which keeps
     its number reserved.
     """
-    nothing = os.open(os.devnull, os.O_RDWR)
-    for number in numbers:
+    devnull = os.open(os.devnull, os.O_RDWR)
+    for number in descriptors:
         if number >= 0:
-            os.dup2(nothing, number, inheritable=False)
-    os.close(nothing)
+            os.dup2(devnull, number, inheritable=False)
+    os.close(devnull)
 
 
-def url_of(made: socket.socket, tls: bool, protocol: str = "amqp") -> str:
+def url_of(sock: socket.socket, tls: bool, protocol: str = "amqp") -> str:
     """Return the URL at which clients of `protocol` reach a listening socket.
 
     The URL has no trailing slash, because many clients would read that as the virtual host with an
     empty name (RabbitMQ URI Specification).
     """
     scheme = f"{protocol}s" if tls else protocol
-    if made.family == AF_UNIX:
-        return f"{scheme}+unix://{made.getsockname()}"
-    host, port = made.getsockname()[:2]
-    if made.family == socket.AF_INET6:
+    if sock.family == AF_UNIX:
+        return f"{scheme}+unix://{sock.getsockname()}"
+    host, port = sock.getsockname()[:2]
+    if sock.family == socket.AF_INET6:
         host = f"[{'::1' if host == '::' else host}]"
     elif host == "0.0.0.0":
         host = "127.0.0.1"

@@ -273,7 +273,7 @@ class TestBroker(Broker, VHostInspector):
         server = super().listen(
             host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt
         )
-        server.tell(keep_beating)
+        server.call_soon(keep_beating)
         self.hosted.append(server)
         return server
 

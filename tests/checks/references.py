@@ -18,7 +18,7 @@ from minibroker.cli.rabbitmq_conf import EQUIVALENT_SETTINGS
 from minibroker.model.arguments import KINDS
 from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS, Argument
 from minibroker.model.policy import KEYS_WITHOUT_EFFECT
-from minibroker.server.settings import CENTURIES, LISTEN, OPTIONS, USER, Option
+from minibroker.server.settings import LISTEN, NO_TIMEOUT, OPTIONS, USER, Option
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.settings.options import ALL, IGNORED_KOMBU_OPTIONS
 from minibroker_client.settings.options import OPTIONS as OPTIONS_OF_TRANSPORTS
@@ -160,10 +160,10 @@ def settings() -> str:
 def _option(option: Option) -> tuple[str, str, str]:
     value = option.default
     default = ", ".join(value) if isinstance(value, frozenset) else _shown(value)
-    if option.in_tests == CENTURIES:
+    if option.test_default == NO_TIMEOUT:
         default += "; unlimited with `--test`"
-    elif isinstance(option.in_tests, int | str):
-        default += f"; {option.in_tests} with `--test`"
+    elif isinstance(option.test_default, int | str):
+        default += f"; {option.test_default} with `--test`"
     name = option.name if option.flag else f"{option.name} {option.metavar}"
     return f"`--{name}`", cell(option.help), default
 
@@ -241,9 +241,9 @@ INTERNAL = {
     "returned settle transaction unacked tracks_deliveries",
     "minibroker.model.message.Message": "extra_keys deaths position stored_size spilled ttl",
     "minibroker.model.queues.entry.Entry": "deliveries expires seq",
-    "minibroker.server.hosting.HostedServer": "ask management tell",
-    "minibroker.server.listener.Server": "buffer close_soon forked gone hang_up listen_again mark "
-    "woken",
+    "minibroker.server.hosting.HostedServer": "call_in_loop management call_soon",
+    "minibroker.server.listener.Server": "buffer close_soon forked remove_connection abort_all listen_again mark_dirty "
+    "wake",
     "minibroker.testing.faults.faults.Faults": "died forget hit note opened refuses take_unused",
     "minibroker.testing.kit_broker.TestBroker": "check_stock excuses hosted killed log_is_open "
     "report_unused",

@@ -14,7 +14,7 @@ import pytest
 from minibroker.common import descriptors
 from minibroker.common.descriptors import TooManyFiles, ensure_spare_descriptors, explain_error
 from minibroker.server import accepting
-from minibroker.server.accepting import Acceptor, new_shortage
+from minibroker.server.accepting import Acceptor, new_accept_outage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -54,7 +54,7 @@ async def until(condition: Callable[[], bool]) -> None:
 def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
     listening: Scarce, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(accepting, "RETRY", 0.001)
+    monkeypatch.setattr(accepting, "RETRY_DELAY", 0.001)
     listening.left = ATTEMPTS
     protocols: list[asyncio.Protocol] = []
 
@@ -63,7 +63,7 @@ def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
         return protocols[-1]
 
     async def run() -> None:
-        acceptor = Acceptor(listening, connect, new_shortage(asyncio.get_running_loop().time))
+        acceptor = Acceptor(listening, connect, new_accept_outage(asyncio.get_running_loop().time))
         clients = [socket.create_connection(listening.getsockname()) for _ in range(3)]
         await until(lambda: len(protocols) == len(clients))
         await until(lambda: len(caplog.records) > 1)
@@ -85,7 +85,7 @@ def test_accept_backs_off_between_attempts(listening: Scarce) -> None:
     listening.left = 1000
 
     async def run() -> None:
-        acceptor = Acceptor(listening, asyncio.Protocol, new_shortage(lambda: 0.0))
+        acceptor = Acceptor(listening, asyncio.Protocol, new_accept_outage(lambda: 0.0))
         with socket.create_connection(listening.getsockname()):
             await until(lambda: listening.asked > 0)
             for _ in range(100):
@@ -100,7 +100,7 @@ def test_a_recurring_outage_is_logged_once_a_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 1000.0
-    shortage = new_shortage(lambda: now)
+    shortage = new_accept_outage(lambda: now)
     for _ in range(120):
         shortage.begin(TooManyFiles())
         shortage.begin(TooManyFiles())
@@ -147,7 +147,7 @@ def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
         told.append(f"{what}: {error}")
 
     async def run() -> None:
-        acceptor = Acceptor(listening, connect, new_shortage(lambda: 0.0), failed=failed)
+        acceptor = Acceptor(listening, connect, new_accept_outage(lambda: 0.0), on_error=failed)
         with socket.create_connection(listening.getsockname()) as first:
             await until(lambda: bool(told))
             first.settimeout(10)
@@ -164,7 +164,7 @@ def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
 def test_a_failed_socket_registration_is_retried(
     listening: Scarce, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(accepting, "RETRY", 0.001)
+    monkeypatch.setattr(accepting, "RETRY_DELAY", 0.001)
     listening.left = 1
     protocols: list[asyncio.Protocol] = []
 
@@ -174,7 +174,7 @@ def test_a_failed_socket_registration_is_retried(
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
-        acceptor = Acceptor(listening, connect, new_shortage(loop.time))
+        acceptor = Acceptor(listening, connect, new_accept_outage(loop.time))
         watch, failures = loop.add_reader, [OSError(errno.ENOSPC, "no more watches")] * 2
 
         def add_reader(descriptor: object, *args: object) -> None:

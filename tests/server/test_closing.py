@@ -71,7 +71,7 @@ def test_closing_completes_while_a_client_is_being_set_up(
 
 def test_abort_all_drops_clients_that_are_still_being_set_up(running: Broker) -> None:
     async def hang_up(server: Server) -> None:
-        server.hang_up()
+        server.abort_all()
         for _ in range(10):
             await asyncio.sleep(0)
         assert not server.connections
@@ -115,7 +115,7 @@ def test_an_error_from_a_call_in_the_loop_propagates_even_if_it_is_a_timeout(
         raise TimeoutError("on purpose")
 
     with pytest.raises(TimeoutError, match="on purpose"):
-        serve(running).ask(late)
+        serve(running).call_in_loop(late)
 
 
 def test_a_server_that_starts_while_its_broker_closes_is_closed_too(

@@ -262,8 +262,8 @@ def test_a_server_continues_after_a_callback_stops_its_loop(
         with Caller(server.url) as before:
             before.open(1)
             for _ in range(3):
-                server.tell(leave)
-                server.tell(fail)
+                server.call_soon(leave)
+                server.call_soon(fail)
             before.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
             before.goodbye()
         working(server.url)

@@ -64,6 +64,6 @@ def test_a_delivery_does_not_wait_for_the_tcp_ack_of_earlier_output(uvloop: bool
         Connection(hosted.url) as connection,
     ):
         connection.connect()
-        [client] = hosted.ask(lambda server: list(server.connections))
+        [client] = hosted.call_in_loop(lambda server: list(server.connections))
         made = client.transport.get_extra_info("socket")
         assert made.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)

@@ -6,8 +6,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.server.pacing import ENOUGH, LASTS, PAUSE, STREAM, Pacer
-from minibroker.server.protocol import AT_HAND
+from minibroker.server.pacing import (
+    ACTIVITY_WINDOW,
+    LARGE_READ_SIZE,
+    PAUSE,
+    STREAM_THRESHOLD,
+    Pacer,
+)
+from minibroker.server.protocol import BUSY_UNACKED
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import ACK, PUBLISH
 
@@ -28,20 +34,20 @@ class Turns:
     def pauses_after(self, *reads: tuple[int, int, bool]) -> bool:
         self.pauses.clear()
         for read in reads:
-            self.pacer.note(*read)
-        self.pacer.end_turn()
+            self.pacer.record_read(*read)
+        self.pacer.end_iteration()
         return self.pauses == [PAUSE]
 
 
-STREAMING, ONE, WAITING = (1000, STREAM, False), (100, 1, False), (100, 0, True)
+STREAMING, ONE, WAITING = (1000, STREAM_THRESHOLD, False), (100, 1, False), (100, 0, True)
 
 
 def test_the_server_pauses_during_a_stream_and_stops_soon_after() -> None:
     turns = Turns()
-    assert not turns.pauses_after((1000, STREAM - 1, False))
+    assert not turns.pauses_after((1000, STREAM_THRESHOLD - 1, False))
     assert turns.pauses_after(STREAMING)
     assert turns.pauses_after(ONE)
-    turns.now += 2 * LASTS
+    turns.now += 2 * ACTIVITY_WINDOW
     assert not turns.pauses_after(ONE)
 
 
@@ -49,13 +55,13 @@ def test_a_waiting_client_suspends_the_pauses() -> None:
     turns = Turns()
     assert not turns.pauses_after(STREAMING, WAITING)
     assert not turns.pauses_after(STREAMING)
-    turns.now += 2 * LASTS
+    turns.now += 2 * ACTIVITY_WINDOW
     assert turns.pauses_after(STREAMING)
 
 
 def test_there_is_no_pause_after_a_large_read_or_none() -> None:
     turns = Turns()
-    assert not turns.pauses_after((ENOUGH, 100, False))
+    assert not turns.pauses_after((LARGE_READ_SIZE, 100, False))
     assert not turns.pauses_after()
 
 
@@ -69,17 +75,17 @@ def client(broker: Broker) -> NativeClient:
 def test_single_publishes_are_counted_for_each_read(client: NativeClient) -> None:
     for count in (3, 20, 1):
         client.send(*[SINGLE] * count)
-        assert (client.server.publishes, client.server.waits) == (count, False)
+        assert (client.server.publishes, client.server.awaits_reply) == (count, False)
 
 
 def test_a_client_that_gets_a_reply_or_a_confirm_counts_as_waiting(client: NativeClient) -> None:
     client.ask(1, spec.ConfirmSelect())
-    assert client.server.waits
-    client.send(*[SINGLE] * STREAM)
-    assert client.server.waits
+    assert client.server.awaits_reply
+    client.send(*[SINGLE] * STREAM_THRESHOLD)
+    assert client.server.awaits_reply
 
 
-@pytest.mark.parametrize(("prefetch", "waits"), [(1, True), (10, True), (AT_HAND, False)])
+@pytest.mark.parametrize(("prefetch", "waits"), [(1, True), (10, True), (BUSY_UNACKED, False)])
 def test_a_consumer_whose_ack_releases_a_delivery_waits_unless_it_has_many_unacked(
     client: NativeClient, prefetch: int, waits: bool
 ) -> None:
@@ -87,4 +93,4 @@ def test_a_consumer_whose_ack_releases_a_delivery_waits_unless_it_has_many_unack
     client.ask(1, spec.BasicQos(0, prefetch, False))
     client.tell(1, spec.BasicConsume("q", "me"))
     assert client.send([ACK, 1, [1, 1]])
-    assert client.server.waits is waits
+    assert client.server.awaits_reply is waits

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.errors import SyntaxInvalid
-from minibroker.server.channels import REMEMBERED, SHORT, PropertiesMemo
+from minibroker.server.channels import CACHE_SIZE, MAX_CACHED_PROPERTIES, PropertiesCache
 from minibroker.wire.native import pack_properties, unpack_properties
 from minibroker_client import Connection
 
@@ -19,22 +19,22 @@ if TYPE_CHECKING:
 
 
 def test_the_same_bytes_are_the_same_properties() -> None:
-    memo, data = PropertiesMemo(unpack_properties), pack_properties(Properties(type="x"))
+    memo, data = PropertiesCache(unpack_properties), pack_properties(Properties(type="x"))
     assert memo.get(data) is memo.get(bytes(bytearray(data)))
 
 
 def test_long_properties_are_not_cached_and_a_full_cache_is_cleared() -> None:
-    memo = PropertiesMemo(unpack_properties)
-    memo.get(pack_properties(Properties(headers={"h": "x" * SHORT})))
+    memo = PropertiesCache(unpack_properties)
+    memo.get(pack_properties(Properties(headers={"h": "x" * MAX_CACHED_PROPERTIES})))
     assert not memo.known
-    for number in range(2 * REMEMBERED + 10):
+    for number in range(2 * CACHE_SIZE + 10):
         memo.get(pack_properties(Properties(type=str(number))))
-    assert 0 < len(memo.known) <= REMEMBERED
+    assert 0 < len(memo.known) <= CACHE_SIZE
 
 
 def test_malformed_properties_are_rejected() -> None:
     with pytest.raises(SyntaxInvalid):
-        PropertiesMemo(unpack_properties).get(b"\xc1")
+        PropertiesCache(unpack_properties).get(b"\xc1")
 
 
 @pytest.mark.parametrize(("url", "carried"), [("url", "encoded"), ("native_url", "packed")])

@@ -11,7 +11,7 @@ import pytest
 from minibroker.model.flow_control import LOG_BEHIND
 from minibroker.server import ServerSettings
 from minibroker.server.listener import WRITE_BUFFER
-from minibroker.server.protocol import WINDOW
+from minibroker.server.protocol import DELIVERY_WINDOW
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
@@ -47,7 +47,7 @@ def test_a_slow_reader_of_a_large_backlog_holds_a_window_and_no_more(
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
         for _ in range(30):  # each of which is a turn of the server at least
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
-            assert inside(server, waiting) <= WRITE_BUFFER + 2 * WINDOW + 2 * MIB
+            assert inside(server, waiting) <= WRITE_BUFFER + 2 * DELIVERY_WINDOW + 2 * MIB
         passive = spec.QueueDeclare("q", passive=True)
         ready = other.ask(1, passive, spec.QueueDeclareOk).message_count
         assert ready >= count - 16  # what the kernel's buffers hold is out of reach
@@ -103,7 +103,7 @@ def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
         slow.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
         (served,) = inside(server, lambda inner: list(inner.connections))
-        while not inside(server, lambda _: served._slow):
+        while not inside(server, lambda _: served._writing_paused):
             pass
         if waited:
             with model.lock:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from minibroker.server import sockets
-from minibroker.server.sockets import is_loopback, listening, listening_unix, url_of
+from minibroker.server.sockets import is_loopback, listen_on_host, listen_on_unix_socket, url_of
 
 
 def close_all(made: list[socket.socket]) -> None:
@@ -30,7 +30,7 @@ def has_ipv6() -> bool:
 
 
 def test_localhost_is_both_addresses_with_one_port() -> None:
-    made = listening("localhost", 0)
+    made = listen_on_host("localhost", 0)
     addresses = [each.getsockname()[0] for each in made]
     ports = {each.getsockname()[1] for each in made}
     close_all(made)
@@ -40,7 +40,7 @@ def test_localhost_is_both_addresses_with_one_port() -> None:
 
 def test_a_star_is_every_address() -> None:
     for host in ("*", ""):
-        made = listening(host, 0)
+        made = listen_on_host(host, 0)
         urls = [url_of(each, tls=False) for each in made]
         close_all(made)
         assert urls[0].startswith("amqp://127.0.0.1:")
@@ -48,33 +48,33 @@ def test_a_star_is_every_address() -> None:
 
 
 def test_a_name_or_an_address_is_looked_up() -> None:
-    made = listening("127.0.0.1", 0)
+    made = listen_on_host("127.0.0.1", 0)
     assert [each.getsockname()[0] for each in made] == ["127.0.0.1"]
     close_all(made)
     with pytest.raises(OSError, match="."):
-        listening("no such host!", 0)
+        listen_on_host("no such host!", 0)
 
 
 def test_a_port_in_use_is_an_error_and_no_socket_stays_open() -> None:
-    first = listening("localhost", 0)
+    first = listen_on_host("localhost", 0)
     port = first[0].getsockname()[1]
     with pytest.raises(OSError, match=".") as caught:
-        listening("localhost", port)
+        listen_on_host("localhost", port)
     assert caught.value.errno == errno.EADDRINUSE
     close_all(first)
-    close_all(listening("localhost", port))
+    close_all(listen_on_host("localhost", port))
 
 
 def test_a_port_in_use_on_only_the_second_address_is_an_error_too() -> None:
     if not has_ipv6():
         pytest.skip("this machine has no ::1")
     for _ in range(10):
-        taken = listening("::1", 0)
+        taken = listen_on_host("::1", 0)
         port = taken[0].getsockname()[1]
         with pytest.raises(OSError, match="."):
-            listening("localhost", port)
+            listen_on_host("localhost", port)
         try:
-            close_all(listening("127.0.0.1", port))
+            close_all(listen_on_host("127.0.0.1", port))
         except OSError:  # a client of another test has it
             continue
         finally:
@@ -103,22 +103,22 @@ def test_another_free_port_is_tried_when_one_is_not_free_everywhere(
     if not has_ipv6():
         pytest.skip("this machine has no ::1")
     monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRINUSE, 3, socket.AF_INET6))
-    made = listening("localhost", 0)
+    made = listen_on_host("localhost", 0)
     assert len(made) == 2
     close_all(made)
     monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRINUSE, 1000, socket.AF_INET6))
     with pytest.raises(OSError, match="refused"):
-        listening("localhost", 0)
+        listen_on_host("localhost", 0)
 
 
 def test_an_unavailable_address_family_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRNOTAVAIL, 1, socket.AF_INET6))
-    made = listening("localhost", 0)
+    made = listen_on_host("localhost", 0)
     assert [each.family for each in made] == [socket.AF_INET]
     close_all(made)
     monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRNOTAVAIL, 1, socket.AF_INET))
     with pytest.raises(OSError, match="refused"):
-        listening("localhost", 0)
+        listen_on_host("localhost", 0)
 
 
 # -- Unix sockets
@@ -126,31 +126,34 @@ def test_an_unavailable_address_family_is_skipped(monkeypatch: pytest.MonkeyPatc
 
 def test_a_unix_socket_listens_at_its_path(tmp_path: Path) -> None:
     path = tmp_path / "s"
-    with closing(listening_unix(str(path))) as made, closing(socket.socket(socket.AF_UNIX)) as peer:
+    with (
+        closing(listen_on_unix_socket(str(path))) as made,
+        closing(socket.socket(socket.AF_UNIX)) as peer,
+    ):
         peer.connect(str(path))
         assert url_of(made, tls=False) == f"amqp+unix://{path}"
 
 
 def test_a_socket_path_in_use_is_an_error(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
-    with closing(listening_unix(path)):
+    with closing(listen_on_unix_socket(path)):
         with pytest.raises(OSError, match=".") as caught:
-            listening_unix(path)
+            listen_on_unix_socket(path)
         assert caught.value.errno == errno.EADDRINUSE
 
 
 def test_a_stale_socket_path_is_taken_over(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
-    listening_unix(path).close()
+    listen_on_unix_socket(path).close()
     assert Path(path).is_socket()
-    listening_unix(path).close()
+    listen_on_unix_socket(path).close()
 
 
 def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "s"
     path.write_text("mine")
     with pytest.raises(OSError, match="."):
-        listening_unix(str(path))
+        listen_on_unix_socket(str(path))
     assert path.read_text() == "mine"
 
 
@@ -158,7 +161,7 @@ def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None:
 
 
 def test_a_url_says_whether_it_is_encrypted() -> None:
-    (made,) = listening("127.0.0.1", 0)
+    (made,) = listen_on_host("127.0.0.1", 0)
     port = made.getsockname()[1]
     assert url_of(made, tls=False) == f"amqp://127.0.0.1:{port}"
     assert url_of(made, tls=True) == f"amqps://127.0.0.1:{port}"
@@ -194,9 +197,9 @@ def test_without_unix_socket_support_tcp_works_and_unix_sockets_fail(
     monkeypatch.setattr(sockets, "AF_UNIX", None)
     monkeypatch.setattr("minibroker.common.unix_sockets.AF_UNIX", None)
     monkeypatch.delattr(socket, "AF_UNIX")
-    [made] = listening("127.0.0.1", 0)
+    [made] = listen_on_host("127.0.0.1", 0)
     with closing(made):
         assert sockets.Listener.of(made, "amqp").address == "127.0.0.1"
         assert url_of(made, tls=False) == f"amqp://127.0.0.1:{made.getsockname()[1]}"
     with pytest.raises(OSError, match="Python does not support Unix sockets on this system"):
-        listening_unix(str(tmp_path / "s"))
+        listen_on_unix_socket(str(tmp_path / "s"))

@@ -272,7 +272,7 @@ def test_waking_a_connection_after_the_loop_is_closed_is_harmless(running: Broke
             return server
 
     server = asyncio.run(application())
-    gone = threading.Thread(target=server.woken, args=(_Socket(server),))
+    gone = threading.Thread(target=server.wake, args=(_Socket(server),))
     gone.start()
     gone.join()
     server.close_soon()
@@ -300,8 +300,8 @@ def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
 def test_input_from_a_killed_client_is_read_after_a_write_to_it_fails() -> None:
     ours, theirs = socket.socketpair()
     heard: list[bytes] = []
-    made = _Socket(cast("Any", SimpleNamespace(gone=lambda _: None)))
-    made._first, made._lost = None, False
+    made = _Socket(cast("Any", SimpleNamespace(remove_connection=lambda _: None)))
+    made._first_bytes, made._lost = None, False
     made.protocol = cast("Any", SimpleNamespace(receive=heard.append, lost=lambda: None))
     made.transport = cast(
         "Any", SimpleNamespace(get_extra_info={"socket": ours, "ssl_object": None}.get)

@@ -136,7 +136,7 @@ class MQTTWebSocket:
 
     def _on_wakeup(self) -> None:
         self._write_pending.set()
-        self._connection.notice()  # needed even while the client is not reading
+        self._connection.poll_broker()  # needed even while the client is not reading
         if self._connection.aborted:
             self._aborted.set()
         elif self._connection.ending:

@@ -14,11 +14,11 @@ from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, shown
 from ...wire.amqp.spec import MethodRecord
-from ..channels import MethodConnection, PropertiesMemo
-from ..protocol import CLOSED, CLOSING, GREETING, GREETING_SIZE
-from .deliveries import Deliveries
-from .handshake import STEPS, greet
-from .publishing import HEADER_SIZE, PUBLISH, FramedChannel, Publisher, decoded
+from ..channels import MethodConnection, PropertiesCache
+from ..protocol import CLOSED, CLOSING, GREETING, PROTOCOL_HEADER_SIZE
+from .deliveries import DeliveryEncoder
+from .handshake import STEPS, handle_protocol_header
+from .publishing import HEADER_SIZE, PUBLISH, FramedChannel, PublishReader, decode_header_properties
 
 ACK = 60 << 16 | 80
 ACK_SIZE = 13
@@ -27,23 +27,23 @@ _read_ids = struct.Struct(">HH").unpack_from
 _read_head = struct.Struct(">II").unpack_from
 _read_ack = struct.Struct(">QB").unpack_from
 _pack_ack = struct.Struct(">QBB").pack
-HIGHEST = (1 << 64) - 1
+MAX_DELIVERY_TAG = (1 << 64) - 1
 
 
 class AMQPConnection(MethodConnection):
     """The server side of an AMQP 0-9-1 connection. Guarded by the broker's lock."""
 
     heartbeat_frame = HEARTBEAT_FRAME
-    deliveries: Deliveries
+    deliveries: DeliveryEncoder
 
     def begin(self) -> None:
         """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
         super().begin()
-        least = self.broker.profile.frame_min
-        self.deliveries = Deliveries(least)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
-        self.properties = PropertiesMemo(decoded)
-        self.publisher = Publisher(self.properties)
-        self.reader = FrameReader(self._frame, self._hot, least)
+        frame_min = self.broker.profile.frame_min
+        self.deliveries = DeliveryEncoder(frame_min)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
+        self.properties = PropertiesCache(decode_header_properties)
+        self.publisher = PublishReader(self.properties)
+        self.reader = FrameReader(self._handle_frame, self._fast_path, frame_min)
         self.speaks_0_8 = False
         """Whether the client uses AMQP 0-8."""
 
@@ -52,11 +52,11 @@ class AMQPConnection(MethodConnection):
     def consume(self, data: bytes) -> None:
         """Parse and handle the next bytes from the client."""
         if self.state is GREETING:
-            if len(data) < GREETING_SIZE:
-                self.keep(data, GREETING_SIZE - len(data))
+            if len(data) < PROTOCOL_HEADER_SIZE:
+                self.keep_partial(data, PROTOCOL_HEADER_SIZE - len(data))
                 return
-            greet(self, data[:GREETING_SIZE])
-            data = data[GREETING_SIZE:]
+            handle_protocol_header(self, data[:PROTOCOL_HEADER_SIZE])
+            data = data[PROTOCOL_HEADER_SIZE:]
             if self.state is CLOSED:
                 return
         try:
@@ -65,9 +65,9 @@ class AMQPConnection(MethodConnection):
             self.fail(error)
             return
         if rest and self.state is not CLOSED:
-            self.hold(rest, self._gated)
+            self.hold(rest, self._blocked)
 
-    def _hot(self, number: int, data: bytes, at: int) -> int:
+    def _fast_path(self, number: int, data: bytes, at: int) -> int:
         """Handle the publishes or acks that start at offset `at`, if any.
 
         Returns the offset after the handled frames, or `at` if the fast path does not apply.
@@ -79,15 +79,15 @@ class AMQPConnection(MethodConnection):
         after = at
         if code == PUBLISH:
             try:
-                after = self.publisher.run(channel, data, at, self.deliveries.most)
+                after = self.publisher.run(channel, data, at, self.deliveries.max_body_per_frame)
             except AMQPError as error:
-                self.refused(channel, error, 60, 40)
+                self.handle_error(channel, error, 60, 40)
                 after = self.publisher.at
         elif code == ACK and size == ACK_SIZE and data[at + 20] == FRAME_END:
-            after = self._settle(channel, data, at)
+            after = self._handle_acks(channel, data, at)
         return after if self.state is not CLOSED else len(data)
 
-    def _settle(self, channel: FramedChannel, data: bytes, at: int) -> int:
+    def _handle_acks(self, channel: FramedChannel, data: bytes, at: int) -> int:
         """Handle an ack and any directly following acks of consecutive tags.
 
         Returns the offset after the last ack handled.
@@ -98,37 +98,39 @@ class AMQPConnection(MethodConnection):
             if bits & 1:
                 channel.model.ack(first, multiple=True)
                 return at
-            while last < HIGHEST and data.startswith(begin + _pack_ack(last + 1, 0, FRAME_END), at):
+            while last < MAX_DELIVERY_TAG and data.startswith(
+                begin + _pack_ack(last + 1, 0, FRAME_END), at
+            ):
                 last, at = last + 1, at + 21
             channel.ack_range(first, last)
         except AMQPError as error:
-            self.refused(channel, error, 60, 80)
+            self.handle_error(channel, error, 60, 80)
         return at
 
-    def _frame(self, kind: int, number: int, payload: bytes) -> str | None:
+    def _handle_frame(self, kind: int, number: int, payload: bytes) -> str | None:
         """Handle one frame, or return `LATER` if flow control blocks it."""
-        if self.gate.should_wait and self._has_to_wait(kind, number, payload):
-            self._gated = True
+        if self.flow_control.should_wait and self._is_publish_frame(kind, number, payload):
+            self._blocked = True
             return LATER
         if kind == METHOD and len(payload) >= 4:
             method = version_0_8.to_0_9_1(payload) if self.speaks_0_8 else payload
             self.dispatch(number, _read_ids(method), lambda: decode_method(method))
         elif kind == BODY or (kind == HEADER and len(payload) >= HEADER_SIZE):
-            self._content(kind, number, payload)
+            self._handle_content(kind, number, payload)
         elif kind != HEARTBEAT or payload:
             raise FrameInvalid(shown(kind, payload, "unknown_frame"))
         elif number:
             raise UnexpectedFrame(shown(kind, payload))
         return STOP if self.state is CLOSED or self.full else None
 
-    def _has_to_wait(self, kind: int, number: int, payload: bytes) -> bool:
+    def _is_publish_frame(self, kind: int, number: int, payload: bytes) -> bool:
         """Return whether a frame is part of a publish on an open channel."""
         channel = self.channels.get(number)
         if channel is None or channel.closing:
             return False
         return kind in {HEADER, BODY} or (kind == METHOD and payload[:4] == PUBLISH_IDS)
 
-    def _content(self, kind: int, number: int, payload: bytes) -> None:
+    def _handle_content(self, kind: int, number: int, payload: bytes) -> None:
         """Handle a content header or body frame.
 
         Raises `UnexpectedFrame` for an unknown channel.
@@ -144,9 +146,9 @@ class AMQPConnection(MethodConnection):
             )
         ids = (60, 40) if channel.content is not None else (0, 0)
         try:
-            channel.take_content(kind, payload)
+            channel.handle_content(kind, payload)
         except AMQPError as error:
-            self.refused(channel, error, *ids)
+            self.handle_error(channel, error, *ids)
 
     def new_channel(self, number: int, model: Channel) -> FramedChannel:
         """Create a channel that assembles content from header and body frames."""

@@ -16,7 +16,7 @@ from ...wire.amqp.constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
 from ...wire.amqp.frames import BASIC, Piece, body_frames, content_frames
 from ...wire.amqp.layout import encode_short_text
 from ...wire.amqp.spec import MethodRecord
-from ..channels import REMEMBERED
+from ..channels import CACHE_SIZE
 
 DELIVER = b"\x00\x3c\x00\x3c"
 _pack_frame = struct.Struct(">BHI").pack
@@ -24,20 +24,22 @@ _pack_body = struct.Struct(">BBHI").pack
 _END = b"\xce"
 
 
-class Deliveries:
+class DeliveryEncoder:
     """Encodes the deliveries of one connection. Not thread-safe."""
 
-    __slots__ = ("_begun", "frame_max", "most")
+    __slots__ = ("_templates", "frame_max", "max_body_per_frame")
 
     def __init__(self, frame_max: int) -> None:
         self.frame_max = frame_max
-        self.most = frame_max - FRAME_OVERHEAD if frame_max else 1 << 62
+        self.max_body_per_frame = frame_max - FRAME_OVERHEAD if frame_max else 1 << 62
         """Maximum number of body bytes in one frame."""
-        self._begun: dict[tuple[Consumer, str, str], tuple[Callable[..., bytes], bytes, bytes]] = {}
+        self._templates: dict[
+            tuple[Consumer, str, str], tuple[Callable[..., bytes], bytes, bytes]
+        ] = {}
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Drop the cached templates. Called when consumers are cancelled."""
-        self._begun.clear()
+        self._templates.clear()
 
     def deliver(self, entry: Entry, out: list[Piece]) -> None:
         """Append the frames of a `basic.deliver` to `out`.
@@ -49,19 +51,19 @@ class Deliveries:
         assert consumer is not None
         number = consumer.channel.number
         key = (consumer, message.exchange, message.routing_key)
-        pack, head, route = self._begun.get(key) or self._begin(key, number)
+        pack, head, route = self._templates.get(key) or self._build_template(key, number)
         header = message.properties.encoded
         if header is None:
             header = encoded_once(message.properties)
         body = message.body
         size = len(body)
         begin = pack(head, entry.tag, entry.redelivered, route, 12 + len(header), BASIC, 0, size)
-        if 0 < size <= self.most:
+        if 0 < size <= self.max_body_per_frame:
             out += (begin, header, _pack_body(0xCE, BODY, number, size), body, _END)
         else:
             out += (begin, header, _END, *body_frames(number, body, self.frame_max))
 
-    def _begin(
+    def _build_template(
         self, key: tuple[Consumer, str, str], number: int
     ) -> tuple[Callable[..., bytes], bytes, bytes]:
         """Build and cache the template for one consumer, exchange and routing key.
@@ -75,11 +77,11 @@ class Deliveries:
         size = len(DELIVER) + len(tag) + 9 + len(route)
         head = _pack_frame(METHOD, number, size) + DELIVER + tag
         route += _END + bytes((HEADER, number >> 8, number & 0xFF))
-        if len(self._begun) >= REMEMBERED:
-            self._begun.clear()
+        if len(self._templates) >= CACHE_SIZE:
+            self._templates.clear()
         pack = struct.Struct(f">{len(head)}sQ?{len(route)}sIHHQ").pack
-        begun = self._begun[key] = pack, head, route
-        return begun
+        template = self._templates[key] = pack, head, route
+        return template
 
     def content(
         self, number: int, method: MethodRecord, message: Message, out: list[Piece]

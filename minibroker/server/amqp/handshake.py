@@ -19,7 +19,7 @@ from ...wire.amqp.constants import LAST_CHANNEL, PROTOCOL_HEADER
 from ...wire.fields import Table
 from ..protocol import OPEN, OPENING, STARTING, TUNING, State
 from ..sasl import mechanisms
-from .deliveries import Deliveries
+from .deliveries import DeliveryEncoder
 
 if TYPE_CHECKING:
     from .amqp_connection import AMQPConnection
@@ -56,7 +56,7 @@ def server_properties(profile: Profile) -> Table:
     }
 
 
-def greet(connection: AMQPConnection, header: bytes) -> None:
+def handle_protocol_header(connection: AMQPConnection, header: bytes) -> None:
     """Start the handshake, or answer an unsupported protocol header with 0-9-1's and close (1).
 
     RabbitMQ 4 answers with the AMQP 1.0 header instead, which clients of older AMQP versions do not
@@ -71,9 +71,9 @@ def greet(connection: AMQPConnection, header: bytes) -> None:
         _start(connection, (8, 0), {**server_properties(profile), "capabilities": {}})
         return
     connection.write(PROTOCOL_HEADER)
-    spoken = "AMQP 1.0" if header in AMQP_1 else "an unsupported protocol"
+    protocol_name = "AMQP 1.0" if header in AMQP_1 else "an unsupported protocol"
     note = profile_hint(lambda other: header in HEADERS_0_8 and other.amqp_0_8)
-    connection.hang_up(f"the client uses {spoken}: {header!r}" + (note and f"; {note}"))
+    connection.hang_up(f"the client uses {protocol_name}: {header!r}" + (note and f"; {note}"))
 
 
 def _start(connection: AMQPConnection, version: tuple[int, int], properties: Table) -> None:
@@ -87,7 +87,7 @@ def _start_ok(connection: AMQPConnection, method: spec.ConnectionStartOk) -> Non
     capabilities = method.client_properties.get("capabilities")
     if isinstance(capabilities, dict) and not connection.speaks_0_8:
         connection.capabilities = frozenset(name for name, on in capabilities.items() if on is True)
-    if connection.logs_in(method.mechanism, method.response):
+    if connection.try_log_in(method.mechanism, method.response):
         settings = connection.settings
         tune = spec.ConnectionTune(settings.channel_max, settings.frame_max, settings.heartbeat)
         connection.state = TUNING
@@ -96,26 +96,26 @@ def _start_ok(connection: AMQPConnection, method: spec.ConnectionStartOk) -> Non
 
 def _tune_ok(connection: AMQPConnection, method: spec.ConnectionTuneOk) -> None:
     settings = connection.settings
-    least = connection.broker.profile.frame_min
+    minimum = connection.broker.profile.frame_min
     try:
-        _negotiated("frame_max", least, settings.frame_max, method.frame_max)
+        _check_negotiated("frame_max", minimum, settings.frame_max, method.frame_max)
     except NotAllowed as error:
         # This affects celery-node, and amqplib for Node before 0.10.7.
-        with_profile_hint(error, lambda profile: least > method.frame_max >= profile.frame_min)
+        with_profile_hint(error, lambda profile: minimum > method.frame_max >= profile.frame_min)
         raise
-    _negotiated("channel_max", 1, settings.channel_max, method.channel_max)
+    _check_negotiated("channel_max", 1, settings.channel_max, method.channel_max)
     connection.channel_max = method.channel_max or LAST_CHANNEL
     connection.frame_max = method.frame_max
     connection.reader.limit = method.frame_max or 1 << 31
-    connection.deliveries = Deliveries(method.frame_max)
+    connection.deliveries = DeliveryEncoder(method.frame_max)
     connection.heartbeats.start(connection.now(), method.heartbeat)
     connection.state = OPENING
 
 
-def _negotiated(name: str, least: int, offered: int, value: int) -> None:
-    if value and value < least:
+def _check_negotiated(name: str, minimum: int, offered: int, value: int) -> None:
+    if value and value < minimum:
         raise NotAllowed(
-            f"negotiated {name} = {value} is lower than the minimum allowed value ({least})"
+            f"negotiated {name} = {value} is lower than the minimum allowed value ({minimum})"
         )
     if offered and (value == 0 or value > offered):
         raise NotAllowed(

@@ -21,7 +21,7 @@ from ...wire.amqp.constants import FRAME_END, HEADER
 from ...wire.amqp.frames import BASIC
 from ...wire.amqp.spec import BasicPublish, MethodRecord
 from ...wire.properties import Properties
-from ..channels import ABSOLUTE_MAX, REMEMBERED, PropertiesMemo, ServerChannel
+from ..channels import CACHE_SIZE, MAX_BODY_SIZE, PropertiesCache, ServerChannel
 
 if TYPE_CHECKING:
     from .amqp_connection import AMQPConnection
@@ -30,9 +30,9 @@ PUBLISH = BASIC << 16 | 40
 CLASS_AND_WEIGHT = BASIC << 16
 HEADER_SIZE = 12
 """Size in bytes of a content header, excluding the properties."""
-SHORTEST = 39
+MIN_PUBLISH_SIZE = 39
 """Size in bytes of the smallest possible publish."""
-BEHIND_METHOD = 24
+LOOKAHEAD_AFTER_METHOD = 24
 """Number of bytes that the fast path reads after the end of the method payload."""
 _read_method = struct.Struct(">II").unpack_from
 _read_header = struct.Struct(">HHQ").unpack_from
@@ -41,7 +41,7 @@ _read_size = struct.Struct(">I").unpack_from
 
 
 @dataclass(slots=True)
-class Content:
+class PartialPublish:
     """A publish whose content header or body has not fully arrived."""
 
     method: BasicPublish
@@ -49,7 +49,7 @@ class Content:
     """`None` until the content header arrives."""
     size: int = 0
     """Body size in bytes."""
-    waiting: int = 0
+    remaining: int = 0
     """Body bytes not yet received."""
     parts: list[bytes] = field(default_factory=list)
 
@@ -65,15 +65,15 @@ class Content:
 class FramedChannel(ServerChannel):
     """A channel that assembles published messages from AMQP 0-9-1 frames."""
 
-    __slots__ = ("marks",)
+    __slots__ = ("frame_prefixes",)
 
     connection: AMQPConnection
-    content: Content | None
+    content: PartialPublish | None
 
     def __init__(self, connection: AMQPConnection, number: int, model: Channel) -> None:
         super().__init__(connection, number, model)
         own = number.to_bytes(2, "big")
-        self.marks = b"\x01" + own, b"\xce\x02" + own, b"\xce\x03" + own
+        self.frame_prefixes = b"\x01" + own, b"\xce\x02" + own, b"\xce\x03" + own
         """The first bytes of a method, header and body frame on this channel.
 
         The header and body prefixes include the end octet of the preceding frame.
@@ -82,11 +82,11 @@ class FramedChannel(ServerChannel):
     def method(self, method: MethodRecord) -> None:
         """Handle a method. For `basic.publish`, start collecting its content."""
         if type(method) is BasicPublish:
-            self.content = Content(method)
+            self.content = PartialPublish(method)
         else:
             super().method(method)
 
-    def take_content(self, kind: int, payload: bytes) -> None:
+    def handle_content(self, kind: int, payload: bytes) -> None:
         """Handle a content header or body frame, and publish when complete. Raises `AMQPError`."""
         content = self.content
         if content is None:
@@ -98,23 +98,23 @@ class FramedChannel(ServerChannel):
             if class_id != BASIC:
                 text = f"expected content header for class {BASIC}, got one for class {class_id}"
                 raise UnexpectedFrame(f"{text} instead")
-            if size > ABSOLUTE_MAX:
+            if size > MAX_BODY_SIZE:
                 raise FrameInvalid(
-                    f"body size of {size} bytes exceeds the maximum of {ABSOLUTE_MAX}"
+                    f"body size of {size} bytes exceeds the maximum of {MAX_BODY_SIZE}"
                 )
             content.properties = self.connection.properties.get(payload[HEADER_SIZE:])
-            content.size = content.waiting = size
+            content.size = content.remaining = size
         else:
-            content.waiting -= len(payload)
-            if content.waiting < 0:
-                raise FrameInvalid(f"body is {-content.waiting} bytes longer than announced")
+            content.remaining -= len(payload)
+            if content.remaining < 0:
+                raise FrameInvalid(f"body is {-content.remaining} bytes longer than announced")
             # oversized: count, do not store
             if payload and content.size <= self.model.max_message_size:
                 content.parts.append(payload)
-        if not content.waiting:
+        if not content.remaining:
             self._complete(content)
 
-    def _complete(self, content: Content) -> None:
+    def _complete(self, content: PartialPublish) -> None:
         self.content = None
         check_size(content.size, self.model.max_message_size)
         method, properties = content.method, content.properties
@@ -130,7 +130,7 @@ class FramedChannel(ServerChannel):
         )
 
 
-def decoded(payload: bytes) -> Properties:
+def decode_header_properties(payload: bytes) -> Properties:
     """Decode the properties of a content header and cache the encoded bytes on them."""
     properties, end = decode_properties(payload)
     if end != len(payload):
@@ -140,7 +140,7 @@ def decoded(payload: bytes) -> Properties:
     return properties
 
 
-class _Kind:
+class _PublishTemplate:
     """The constant bytes of publishes on one channel that differ only in their bodies.
 
     A matching publish is recognized by comparing bytes, without decoding it.
@@ -165,22 +165,22 @@ class _Kind:
         self.size = layout.size
 
 
-class Publisher:
+class PublishReader:
     """The publish fast path of one connection. Caches repeated parts. Not thread-safe."""
 
-    __slots__ = ("_kind", "_last", "_methods", "_properties", "at")
+    __slots__ = ("_last", "_methods", "_properties", "_template", "at")
 
-    def __init__(self, properties: PropertiesMemo) -> None:
+    def __init__(self, properties: PropertiesCache) -> None:
         self._methods: dict[bytes, tuple[str, str, bool]] = {}
         self._properties = properties
         self._last = b"", b""
         """The encoded method and properties of the previous message."""
-        self._kind: _Kind | None = None
+        self._template: _PublishTemplate | None = None
         """The template of the last two messages, if they differed only in their bodies."""
         self.at = 0
         """The offset just past the message currently being published."""
 
-    def _method(self, payload: bytes) -> tuple[str, str, bool] | None:
+    def _decode_target(self, payload: bytes) -> tuple[str, str, bool] | None:
         """Decode and cache the exchange, routing key and `mandatory` flag of a `basic.publish`.
 
         Returns `None` if `immediate` is set, which only the general path handles.
@@ -189,40 +189,51 @@ class Publisher:
         assert isinstance(method, BasicPublish)
         if method.immediate:
             return None
-        if len(self._methods) >= REMEMBERED:
+        if len(self._methods) >= CACHE_SIZE:
             self._methods.clear()
         known = self._methods[payload] = (method.exchange, method.routing_key, method.mandatory)
         return known
 
-    def run(self, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
+    def run(self, channel: FramedChannel, data: bytes, at: int, max_body: int) -> int:
         """Publish consecutive messages starting at offset `at`, and return the offset after them.
 
         `max_body` is the maximum body size per frame. Raises `AMQPError` if the broker rejects a
         message; `self.at` is then the offset after that message.
         """
-        gate = channel.connection.gate
+        gate = channel.connection.flow_control
         while not gate.blocked:
-            if self._kind is not None:
-                at = self._alike(self._kind, channel, data, at, most)
+            if self._template is not None:
+                at = self._publish_matching(self._template, channel, data, at, max_body)
                 if gate.blocked:
                     break
-            after = self._one(channel, data, at, most)
+            after = self._publish_one(channel, data, at, max_body)
             if after == at:
                 break
             at = after
         return at
 
-    def _alike(self, kind: _Kind, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
+    def _publish_matching(
+        self,
+        template: _PublishTemplate,
+        channel: FramedChannel,
+        data: bytes,
+        at: int,
+        max_body: int,
+    ) -> int:
         """Publish messages for as long as they match the template; return the offset after them."""
-        gate, publish = channel.connection.gate, channel.model.publish
+        gate, publish = channel.connection.flow_control, channel.model.publish
         sizes = channel.model.vhost.broker.size_histogram
-        exchange, routing_key, mandatory = kind.target
-        properties, read, size = kind.properties, kind.read, kind.size
+        exchange, routing_key, mandatory = template.target
+        properties, read, size = template.properties, template.read, template.size
         end = len(data)
         while end - at > size and not gate.blocked:
-            begin, length, middle, again = read(data, at)
-            if begin != kind.begin or middle != kind.middle or not 0 < length == again <= most:
-                self._kind = None
+            begin, length, middle, frame_size = read(data, at)
+            if (
+                begin != template.begin
+                or middle != template.middle
+                or not 0 < length == frame_size <= max_body
+            ):
+                self._template = None
                 break
             start = at + size
             last = start + length
@@ -234,15 +245,19 @@ class Publisher:
             publish(exchange, routing_key, data[start:last], properties, mandatory)
         return at
 
-    def _one(self, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
+    def _publish_one(self, channel: FramedChannel, data: bytes, at: int, max_body: int) -> int:
         """Publish one message; return the offset after it, or `at` if incomplete or unusual."""
         end = len(data)
-        method_mark, header_mark, body_mark = channel.marks
-        if end - at < SHORTEST or data[at : at + 3] != method_mark:
+        method_mark, header_mark, body_mark = channel.frame_prefixes
+        if end - at < MIN_PUBLISH_SIZE or data[at : at + 3] != method_mark:
             return at
         size, code = _read_method(data, at + 3)
         stop = at + 7 + size
-        if code != PUBLISH or end - stop < BEHIND_METHOD or data[stop : stop + 4] != header_mark:
+        if (
+            code != PUBLISH
+            or end - stop < LOOKAHEAD_AFTER_METHOD
+            or data[stop : stop + 4] != header_mark
+        ):
             return at
         size, code, length = _read_header_frame(data, stop + 4)
         header_stop: int = stop + 8 + size
@@ -251,7 +266,7 @@ class Publisher:
             last += 8 + length
         if last >= end or data[last] != FRAME_END or code != CLASS_AND_WEIGHT:
             return at
-        if size < 14 or size - 8 > most or length > most:
+        if size < 14 or size - 8 > max_body or length > max_body:
             return at
         if length and (
             data[header_stop : header_stop + 4] != body_mark
@@ -260,14 +275,14 @@ class Publisher:
             return at
         self.at = last + 1  # set first, in case decoding raises
         key = data[at + 11 : stop]
-        target = self._methods.get(key) or self._method(key)
+        target = self._methods.get(key) or self._decode_target(key)
         if target is None:
             return at
         encoded = data[stop + 20 : header_stop]
         properties = self._properties.get(encoded)
         if length and (key, encoded) == self._last:
             begin, middle = data[at : stop + 12], data[stop + 20 : header_stop + 4]
-            self._kind = _Kind(target, properties, begin, middle)
+            self._template = _PublishTemplate(target, properties, begin, middle)
         self._last = key, encoded
         body = data[header_stop + 8 : last] if length else b""
         count_size(channel.model.vhost.broker.size_histogram, length)

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote_to_bytes
 from ...errors import NotFound
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
-from .conditions import INVALID_FIELD, Refusal
+from .conditions import INVALID_FIELD, ConditionError
 
 MANAGEMENT = "/management"
 QUEUES = "/queues/"
@@ -21,7 +21,7 @@ _SEGMENT = re.compile(r"(?:[\w!$&'()*+,\-.:;=@~]|%[0-9A-Fa-f]{2})*", re.ASCII)
 """A URI path segment (RFC 3986, 3.3)."""
 
 
-class Place(NamedTuple):
+class PublishTarget(NamedTuple):
     """The exchange and routing key that a message is published to."""
 
     exchange: str
@@ -30,44 +30,44 @@ class Place(NamedTuple):
 
 def _unquoted(encoded: str) -> str:
     if not _SEGMENT.fullmatch(encoded):
-        raise Refusal(INVALID_FIELD, f"bad address: {encoded!r:.300} is not percent-encoded")
+        raise ConditionError(INVALID_FIELD, f"bad address: {encoded!r:.300} is not percent-encoded")
     try:
         return unquote_to_bytes(encoded).decode()
     except UnicodeDecodeError:
-        raise Refusal(
+        raise ConditionError(
             INVALID_FIELD, f"bad address: '{encoded}' does not decode to valid UTF-8"
         ) from None
 
 
-def queue_in(address: object) -> str:
+def parse_queue_address(address: object) -> str:
     """Return the queue name in a `/queues/NAME` address. Raises `ConditionError`."""
     if isinstance(address, str) and address.startswith(QUEUES):
         name = address[len(QUEUES) :]
         if name and "/" not in name:
             return _unquoted(name)
-    raise Refusal(
+    raise ConditionError(
         INVALID_FIELD,
         f"bad address {address!r:.300}: a source must be {QUEUES}NAME, percent-encoded",
     )
 
 
-def queue_named(vhost: VHost, name: str) -> BaseQueue:
+def find_queue(vhost: VHost, name: str) -> BaseQueue:
     """Look up a queue, even if it is exclusive to another connection. Raises `NotFound`."""
     if name not in vhost.queues:
         raise NotFound(f"no queue '{name}' in vhost '{vhost.name}'")
     return vhost.queues[name]
 
 
-def place_in(address: str) -> Place:
+def parse_target_address(address: str) -> PublishTarget:
     """Return the exchange and routing key of a target address. Raises `ConditionError`."""
     if address.startswith(EXCHANGES):
         name, *keys = address[len(EXCHANGES) :].split("/")
         exchange = _unquoted(name)
         if exchange not in {"", "amq.default"} and len(keys) < 2:
-            return Place(exchange, _unquoted(keys[0]) if keys else "")
+            return PublishTarget(exchange, _unquoted(keys[0]) if keys else "")
     elif address.startswith(QUEUES):
-        return Place("", queue_in(address))
-    raise Refusal(
+        return PublishTarget("", parse_queue_address(address))
+    raise ConditionError(
         INVALID_FIELD,
         f"bad address {address!r:.300}: a target must be {QUEUES}NAME, {EXCHANGES}NAME or "
         f"{EXCHANGES}NAME/KEY, percent-encoded",

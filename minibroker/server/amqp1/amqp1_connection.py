@@ -17,24 +17,32 @@ from ...wire.amqp1.frames import AMQP, SASL, SMALLEST_MAX, Frame
 from ...wire.amqp1.records import Close, End, Open, Record, Transfer, decoded, transfer_in
 from ...wire.amqp1.values import Array, Symbol
 from ..amqp.handshake import server_properties
-from ..protocol import CLOSED, CLOSING, GREETING_SIZE, OPEN, STARTING, ServerConnection, State
+from ..protocol import (
+    CLOSED,
+    CLOSING,
+    OPEN,
+    PROTOCOL_HEADER_SIZE,
+    STARTING,
+    ServerConnection,
+    State,
+)
 from ..sasl import LoginRefused, mechanisms
 from .attaching import attach
-from .conditions import NOT_ALLOWED, Refusal, error_record
+from .conditions import NOT_ALLOWED, ConditionError, error_record
 from .conversion import to_field
 from .management import NODE
 from .session import Session
 
-LARGEST_FRAME = 1 << 20
+DEFAULT_MAX_FRAME_SIZE = 1 << 20
 """Maximum frame size in bytes if the settings have no limit. Larger messages span
 several frames.
 """
-SESSIONS = 64
+MAX_SESSIONS = 64
 """Maximum number of sessions per connection (RabbitMQ's `session_max_per_connection`)."""
 CAPABILITIES = ("LINK_PAIR_V1_0", "ANONYMOUS-RELAY")
 VHOST = "vhost:"
-LOGGED_IN, WRONG_LOGIN = 0, 1
-LARGEST_IDLE = 0xFFFF
+SASL_OK, SASL_AUTH_FAILED = 0, 1
+NO_IDLE_TIMEOUT = 0xFFFF
 AWAITING_HEADER = {State.GREETING, State.TUNING}
 """The states that expect a protocol header rather than a frame: before and after SASL."""
 
@@ -67,9 +75,9 @@ class AMQP1Connection(ServerConnection):
         self.peer.protocol = "amqp10"
         self.sessions: dict[int, Session] = {}
         """Sessions by channel number, which is the same in both directions."""
-        self._largest_frame = self.settings.frame_max or LARGEST_FRAME
+        self._max_incoming_frame = self.settings.frame_max or DEFAULT_MAX_FRAME_SIZE
         """Maximum size of an incoming frame, in bytes. `frame_max` limits outgoing frames."""
-        self._opened = False
+        self._open_sent = False
         """Whether the server has sent `open`."""
 
     # -- Input
@@ -79,19 +87,19 @@ class AMQP1Connection(ServerConnection):
         at = after = 0
         while self.state is not CLOSED:
             if self.state in AWAITING_HEADER:
-                if len(data) - at < GREETING_SIZE:
+                if len(data) - at < PROTOCOL_HEADER_SIZE:
                     break
-                header, at = data[at : at + GREETING_SIZE], at + GREETING_SIZE
-                self._greet(header)
+                header, at = data[at : at + PROTOCOL_HEADER_SIZE], at + PROTOCOL_HEADER_SIZE
+                self._handle_protocol_header(header)
                 continue
-            found, after = self._next(data, at)
+            found, after = self._read_frame(data, at)
             if found is None:
                 break
             try:
-                if self.gate.should_wait and self._is_message(found.body):
-                    self.hold(data[at:], at_gate=True)
+                if self.flow_control.should_wait and self._is_transfer(found.body):
+                    self.hold(data[at:], blocked=True)
                     return
-                self._frame(found)
+                self._handle_frame(found)
             except AMQPError as error:
                 self.fail(error)
             at = after
@@ -99,21 +107,21 @@ class AMQP1Connection(ServerConnection):
                 self.hold(data[at:])
                 return
         if self.state is not CLOSED and at < len(data):
-            self.keep(data[at:], after - len(data))
+            self.keep_partial(data[at:], after - len(data))
 
-    def _is_message(self, body: bytes) -> bool:
+    def _is_transfer(self, body: bytes) -> bool:
         return self.state is OPEN and bool(body) and isinstance(decoded(body)[0], Transfer)
 
-    def _next(self, data: bytes, at: int) -> tuple[Frame | None, int]:
+    def _read_frame(self, data: bytes, at: int) -> tuple[Frame | None, int]:
         """Read the next frame. On a framing error, send the error and close the connection."""
         try:
-            return frames.read(data, at, self._largest_frame)
+            return frames.read(data, at, self._max_incoming_frame)
         except FrameInvalid as error:
             self.fail(error)
             self.hang_up("")
             return None, at
 
-    def _frame(self, found: Frame) -> None:
+    def _handle_frame(self, found: Frame) -> None:
         expected = SASL if self.state is STARTING else AMQP
         if found.kind != expected:
             raise FrameInvalid(f"unexpected frame type {found.kind} (expected {expected})")
@@ -123,7 +131,7 @@ class AMQP1Connection(ServerConnection):
         if isinstance(record, Close):
             self._close()
         elif self.state is OPEN:
-            self._in_session(found.channel, record, found.body[end:])
+            self._handle_session_record(found.channel, record, found.body[end:])
         elif self.state is STARTING and isinstance(record, records.SaslInit):
             self._log_in(record)
         elif self.state is State.OPENING and isinstance(record, Open):
@@ -134,7 +142,7 @@ class AMQP1Connection(ServerConnection):
 
     # -- Handshake
 
-    def _greet(self, header: bytes) -> None:
+    def _handle_protocol_header(self, header: bytes) -> None:
         """Handle a protocol header. The first must select SASL, the second AMQP 1.0."""
         if self.state is State.TUNING and header == frames.GREETING:
             self.write(frames.GREETING)
@@ -153,7 +161,7 @@ class AMQP1Connection(ServerConnection):
             self.write(frames.SASL_GREETING)
             offered = mechanisms(self.peer, self.anonymous).split()
             names = Array(Symbol(each) for each in offered if each != "AMQPLAIN")
-            self._say(records.SaslMechanisms(names), SASL)
+            self._send_record(records.SaslMechanisms(names), SASL)
             self.state = STARTING
 
     def _log_in(self, init: records.SaslInit) -> None:
@@ -161,52 +169,58 @@ class AMQP1Connection(ServerConnection):
             self.log_in(init.mechanism or "", init.initial_response or b"")
         except (LoginRefused, CommandInvalid) as error:
             if isinstance(error, CommandInvalid):
-                self.outlet.told("login refused", user="", reason=str(error))
-            self._say(records.SaslOutcome(WRONG_LOGIN), SASL)
+                self.owner.log("login refused", user="", reason=str(error))
+            self._send_record(records.SaslOutcome(SASL_AUTH_FAILED), SASL)
             self.hang_up("")
         else:
-            self._say(records.SaslOutcome(LOGGED_IN), SASL)
+            self._send_record(records.SaslOutcome(SASL_OK), SASL)
             self.state = State.TUNING
 
-    def _open(self, asked: Open) -> None:
-        most, idle = asked.max_frame_size, asked.idle_time_out or 0
-        if most is not None and most < SMALLEST_MAX:
-            text = f"max_frame_size ({most}) < minimum maximum frame size ({SMALLEST_MAX})"
-            raise Refusal("amqp:frame-size-too-small", text)
+    def _open(self, request: Open) -> None:
+        max_frame_size, idle = request.max_frame_size, request.idle_time_out or 0
+        if max_frame_size is not None and max_frame_size < SMALLEST_MAX:
+            text = (
+                f"max_frame_size ({max_frame_size}) < minimum maximum frame size ({SMALLEST_MAX})"
+            )
+            raise ConditionError("amqp:frame-size-too-small", text)
         if 0 < idle < 1000:
             text = f"idle-time-out ({idle} ms) < minimum idle-time-out (1000 ms)"
-            raise Refusal(NOT_ALLOWED, text)
-        said = {str(key): to_field(value) for key, value in (asked.properties or {}).items()}
-        self.client_properties = {"connection_name": asked.container_id or "", **said}
-        host = asked.hostname or ""
+            raise ConditionError(NOT_ALLOWED, text)
+        properties = {
+            str(key): to_field(value) for key, value in (request.properties or {}).items()
+        }
+        self.client_properties = {"connection_name": request.container_id or "", **properties}
+        host = request.hostname or ""
         self.attach(host.removeprefix(VHOST) if host.startswith(VHOST) else "/")
-        self.frame_max = int(most or 0)
+        self.frame_max = int(max_frame_size or 0)
         highest = (
-            SESSIONS - 1 if asked.channel_max is None else min(asked.channel_max, SESSIONS - 1)
+            MAX_SESSIONS - 1
+            if request.channel_max is None
+            else min(request.channel_max, MAX_SESSIONS - 1)
         )
         self.channel_max = highest + 1
-        interval = min(idle // 1000 or LARGEST_IDLE, self.settings.heartbeat or LARGEST_IDLE)
-        interval = 0 if interval == LARGEST_IDLE else interval
+        interval = min(idle // 1000 or NO_IDLE_TIMEOUT, self.settings.heartbeat or NO_IDLE_TIMEOUT)
+        interval = 0 if interval == NO_IDLE_TIMEOUT else interval
         self.heartbeats.start(self.now(), interval)
         self.state = OPEN
-        self._say_open(highest, interval * 1000)
+        self._send_open(highest, interval * 1000)
 
-    def _say_open(self, highest_channel: int, idle: int) -> None:
+    def _send_open(self, highest_channel: int, idle: int) -> None:
         properties = {**server_properties(self.broker.profile), "node": NODE}.items()
         answer = Open(
             container_id=NODE,
-            max_frame_size=self._largest_frame,
+            max_frame_size=self._max_incoming_frame,
             channel_max=highest_channel,
             idle_time_out=idle or None,
             offered_capabilities=Array(map(Symbol, CAPABILITIES)),
             properties={Symbol(name): each for name, each in properties if isinstance(each, str)},
         )
-        self._opened = True
-        self._say(answer)
+        self._open_sent = True
+        self._send_record(answer)
 
     # -- Sessions
 
-    def _in_session(self, number: int, record: Record, payload: bytes) -> None:
+    def _handle_session_record(self, number: int, record: Record, payload: bytes) -> None:
         session = self.sessions.get(number)
         if session is None:
             self._begin_session(number, record)
@@ -220,7 +234,9 @@ class AMQP1Connection(ServerConnection):
                 elif type(record) in _SESSION_RECORDS:
                     _SESSION_RECORDS[type(record)](session, record)
                 else:
-                    raise Refusal(NOT_ALLOWED, f"Unexpected frame {type(record).__name__.lower()}")
+                    raise ConditionError(
+                        NOT_ALLOWED, f"Unexpected frame {type(record).__name__.lower()}"
+                    )
             except ConnectionForced:
                 raise
             except AMQPError as error:
@@ -239,7 +255,7 @@ class AMQP1Connection(ServerConnection):
 
     # -- Output
 
-    def _say(self, record: Record, kind: int = AMQP) -> None:
+    def _send_record(self, record: Record, kind: int = AMQP) -> None:
         self.write(frames.frame(0, record.encoded(), kind))
 
     def drain(self) -> None:
@@ -259,9 +275,9 @@ class AMQP1Connection(ServerConnection):
                 if session is not None and session.model is item.channel:
                     _SESSION_EVENTS[type(item)](session, item)
             elif isinstance(item, Blocked):
-                self.tell_blocked()
+                self.notify_blocked()
         for session in self.sessions.values():
-            session.settle_up()
+            session.flush()
 
     # -- Closing
 
@@ -269,18 +285,18 @@ class AMQP1Connection(ServerConnection):
         """Handle `close`, sent either on the client's initiative or in reply to the server's."""
         if self.state is not CLOSING:
             self.close_model()
-            if self._opened:
-                self._say(Close())
+            if self._open_sent:
+                self._send_record(Close())
         self.hang_up("closed by the client" if self.state is not CLOSING else "")
 
-    def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
+    def send_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Send `close` with the error. An unauthenticated client is disconnected without it."""
         if not self.user:
             self.hang_up("")
             return
-        if not self._opened:  # the protocol requires `open` before `close`
-            self._say_open(0, 0)
-        self._say(Close(error_record(error)))
+        if not self._open_sent:  # the protocol requires `open` before `close`
+            self._send_open(0, 0)
+        self._send_record(Close(error_record(error)))
 
     def close_model(self) -> None:
         """Close the model connection and all sessions."""

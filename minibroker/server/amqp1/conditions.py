@@ -32,7 +32,7 @@ CONDITIONS: dict[type, str] = {
 """Conditions by the model's exception type. Any other error is an internal error."""
 
 
-class Refusal(errors.FrameInvalid):
+class ConditionError(errors.FrameInvalid):
     """An error with an explicit AMQP 1.0 condition, for cases that have no 0-9-1 reply code."""
 
     def __init__(self, condition: str, text: str, info: dict[str, Any] | None = None) -> None:
@@ -42,15 +42,15 @@ class Refusal(errors.FrameInvalid):
         """The `info` map of the error sent to the client."""
 
 
-def too_large(size: int, most: int) -> Refusal:
+def too_large(size: int, max_size: int) -> ConditionError:
     """Return the error for a message of `size` bytes that exceeds the maximum size."""
-    text = f"message size ({size} bytes) > maximum message size ({most} bytes)"
-    return Refusal("amqp:link:message-size-exceeded", text)
+    text = f"message size ({size} bytes) > maximum message size ({max_size} bytes)"
+    return ConditionError("amqp:link:message-size-exceeded", text)
 
 
 def error_record(error: errors.AMQPError) -> Error:
     """Convert an exception to the AMQP 1.0 `error` record sent to the client."""
-    if isinstance(error, Refusal):
+    if isinstance(error, ConditionError):
         return Error(error.condition, str(error), error.info)
     if isinstance(error, errors.ConnectionForced):
         return Error(INTERNAL_ERROR, f"Connection forced: {error}")

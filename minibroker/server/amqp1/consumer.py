@@ -14,75 +14,77 @@ from ...wire.amqp.table import FAILURES
 from ...wire.amqp1.records import Attach, Flow
 from ...wire.amqp1.sections import read
 from .conditions import too_large
-from .conversion import DeliverySections, wrapping
+from .conversion import DeliverySections, delivery_sections
 from .filters import Matches
-from .session import NUMBERS, SETTLED, Link, Session
+from .session import SERIAL_MODULUS, SETTLED, Link, Session
 
-HALF = NUMBERS // 2
+SERIAL_HALF = SERIAL_MODULUS // 2
 
 
 class OutgoingLink(Link):
     """A link on which the server sends, limited by the credit that the client grants."""
 
-    def take_credit(self, said: Flow) -> None:
+    def update_credit(self, record: Flow) -> None:
         """Update the link credit from a `flow` frame, allowing for deliveries still in flight."""
-        on_the_way = (self._count - (said.delivery_count or 0) + HALF) % NUMBERS - HALF
-        self._credit = min(max((said.link_credit or 0) - on_the_way, 0), NUMBERS - 1)
+        in_flight = (
+            self._count - (record.delivery_count or 0) + SERIAL_HALF
+        ) % SERIAL_MODULUS - SERIAL_HALF
+        self._credit = min(max((record.link_credit or 0) - in_flight, 0), SERIAL_MODULUS - 1)
 
-    def use_up(self) -> None:
+    def exhaust_credit(self) -> None:
         """Advance the delivery count by the remaining credit, as required at the end of a drain."""
-        self._count, self._credit = (self._count + self._credit) % NUMBERS, 0
+        self._count, self._credit = (self._count + self._credit) % SERIAL_MODULUS, 0
 
-    def report(self, available: int, drain: bool = False) -> None:
+    def report_flow(self, available: int, drain: bool = False) -> None:
         """Send a `flow` frame with the link's credit and the number of available messages."""
         flow = Flow(handle=self.handle, delivery_count=self._count, link_credit=self._credit)
-        flow.available, flow.drain = min(available, NUMBERS - 1), drain
-        self.session.report(flow)
+        flow.available, flow.drain = min(available, SERIAL_MODULUS - 1), drain
+        self.session.enqueue_flow(flow)
 
 
 class ConsumerLink(OutgoingLink):
     """A link backed by a model consumer, whose credit follows the link credit."""
 
     def __init__(
-        self, session: Session, asked: Attach, consumer: Consumer, filters: Sequence[Matches] = ()
+        self, session: Session, request: Attach, consumer: Consumer, filters: Sequence[Matches] = ()
     ) -> None:
-        super().__init__(session, asked)
+        super().__init__(session, request)
         self.consumer = consumer
-        self.settled = consumer.no_ack or asked.snd_settle_mode == SETTLED
-        self._most = asked.max_message_size or 0
+        self.settled = consumer.no_ack or request.snd_settle_mode == SETTLED
+        self._max_message_size = request.max_message_size or 0
         """The client's maximum message size in bytes; 0 means unlimited."""
         self._draining = False
         self._filters = filters
-        self._passed = False
+        self._skipped = False
         """Whether messages were skipped, so that the consumer needs credit to replace them."""
-        self._sent: list[int] = []
+        self._pending_acks: list[int] = []
         """Delivery tags of pre-settled or skipped messages that are still to be acked
         in the model.
         """
         self._last: Entry | None = None
-        self._wrapping = DeliverySections(b"", b"")
+        self._sections = DeliverySections(b"", b"")
 
     # -- Credit
 
-    def flow(self, said: Flow) -> None:
+    def flow(self, record: Flow) -> None:
         """Handle a `flow` frame: pass the granted credit on to the consumer."""
         drains = self._draining
-        if said.link_credit is not None:
-            self.take_credit(said)
-            self._draining = drains = bool(said.drain)
+        if record.link_credit is not None:
+            self.update_credit(record)
+            self._draining = drains = bool(record.drain)
             if not self.consumer.no_ack:
                 credit.grant(self.consumer, self._credit)
             self.session.connection.drain()
-        if said.echo and not drains:  # a drain sends its own `flow` reply
-            self.report(credit.available(self.consumer))
+        if record.echo and not drains:  # a drain sends its own `flow` reply
+            self.report_flow(credit.available(self.consumer))
 
-    def settle_up(self) -> None:
+    def flush(self) -> None:
         """Ack pre-settled and skipped deliveries, and complete a pending drain if possible."""
-        if self._sent:
-            sent, self._sent = self._sent, []
+        if self._pending_acks:
+            sent, self._pending_acks = self._pending_acks, []
             credit.settle(self.session.model, sent, "ack")
-        if self._passed:
-            self._passed = False
+        if self._skipped:
+            self._skipped = False
             credit.grant(self.consumer, self._credit)
         elif not self._draining:
             return
@@ -91,13 +93,13 @@ class ConsumerLink(OutgoingLink):
         # it.
         is_returning = self._draining and self._credit and model.vhost.settlement_backlog.step()
         if is_returning or model.connection.delivery_queue:
-            self.session.connection.outlet.woken()
+            self.session.connection.owner.wake()
         elif self._draining and (not self._credit or credit.is_drained(self.consumer)):
             self._draining = False
-            self.use_up()
+            self.exhaust_credit()
             if not self.consumer.no_ack:
                 credit.grant(self.consumer, 0)
-            self.report(credit.available(self.consumer), drain=True)
+            self.report_flow(credit.available(self.consumer), drain=True)
 
     # -- Deliveries
 
@@ -110,32 +112,32 @@ class ConsumerLink(OutgoingLink):
         try:
             message = self._encoded(entry)
         except FAILURES as error:  # published in process; see `undeliverable`
-            session.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
-            self._pass_over(entry)
+            session.connection.owner.log("dropped", queue=entry.queue.name, reason=str(error))
+            self._skip(entry)
             return
-        if self._filters and not self._is_wanted(message):
-            self._pass_over(entry)
+        if self._filters and not self._passes_filters(message):
+            self._skip(entry)
             return
-        if self._most and len(message) > self._most:
-            session.detach(self, too_large(len(message), self._most))
+        if self._max_message_size and len(message) > self._max_message_size:
+            session.detach(self, too_large(len(message), self._max_message_size))
             return
         self._credit -= 1
-        self._count = (self._count + 1) % NUMBERS
+        self._count = (self._count + 1) % SERIAL_MODULUS
         session.send(self, entry.tag, self.settled, message)
 
-    def _pass_over(self, entry: Entry) -> None:
+    def _skip(self, entry: Entry) -> None:
         if not self.consumer.no_ack:  # a direct reply's tag belongs to another delivery
-            self._sent.append(entry.tag)
-            self._passed = True
+            self._pending_acks.append(entry.tag)
+            self._skipped = True
 
-    def sent(self, delivery: int, tag: int) -> None:
+    def on_sent(self, delivery: int, tag: int) -> None:
         """Track a delivery until the client settles it, or schedule its ack if pre-settled."""
         if not self.settled:
             self.session.unsettled[delivery] = self, tag
         elif not self.consumer.no_ack:
-            self._sent.append(tag)
+            self._pending_acks.append(tag)
 
-    def _is_wanted(self, message: bytes) -> bool:
+    def _passes_filters(self, message: bytes) -> bool:
         try:
             sections = read(message, stored=True)
         # an AMQP 0-9-1 publisher labelled an invalid body as encoded sections
@@ -156,9 +158,9 @@ class ConsumerLink(OutgoingLink):
             or entry.deliveries
             or last.deliveries
         ):
-            self._wrapping = wrapping(entry)
+            self._sections = delivery_sections(entry)
             self._last = entry
-        before, after, holds_body = self._wrapping
+        before, after, holds_body = self._sections
         return before + after if holds_body else before + message.body + after
 
     def close(self) -> None:
@@ -167,7 +169,7 @@ class ConsumerLink(OutgoingLink):
         for delivery in [each for each, (link, _) in unsettled.items() if link is self]:
             del unsettled[delivery]
         model, consumer = self.session.model, self.consumer
-        credit.settle(model, self._sent, "ack")
+        credit.settle(model, self._pending_acks, "ack")
         model.connection.discard_pending(model, consumer)
         if not model.closed:
             model.cancel(consumer.tag)

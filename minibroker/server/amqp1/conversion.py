@@ -41,13 +41,13 @@ from ...wire.lettered import Long, OddText, UnsignedInt
 from ...wire.properties import FIELDS, MAX_TEXT, PERSISTENT, Properties
 from .addresses import QUEUES, address_of
 
-MEMO = 1000
+CACHE_SIZE = 1000
 """Number of header sections and route annotations to cache."""
-LONGEST = (1 << 32) - 1
+MAX_TTL = (1 << 32) - 1
 """The maximum `ttl`, in milliseconds."""
 ENCODED = "amqp-1.0"
 """The `type` property of a message whose body consists of encoded AMQP 1.0 sections."""
-BY_BROKER = (
+BROKER_HEADER_PREFIXES = (
     "x-acquired-count",
     "x-death",
     "x-delivery-count",
@@ -56,10 +56,10 @@ BY_BROKER = (
     "x-stream-offset",
 )
 """Name prefixes of the headers that the broker sets."""
-NO_HEADERS = ("x-death", "x-exchange", "x-routing-key")
+SKIPPED_ANNOTATIONS = ("x-death", "x-exchange", "x-routing-key")
 """Annotations that are not converted to headers."""
 NO_PROPERTIES = MessageProperties()
-LONGEST_TEXT = 4096
+MAX_STRING_SIZE = 4096
 """Maximum size in bytes of a header value that becomes a string; longer ones become binary."""
 
 
@@ -68,56 +68,58 @@ LONGEST_TEXT = 4096
 
 def to_properties(message: Sections) -> Properties:
     """Convert a received message to 0-9-1 properties that also hold its original sections."""
-    given, header, notes = message.properties, message.header, message.annotations
-    headers = _headers(notes) if notes else {}
+    given, header, annotations_map = message.properties, message.header, message.annotations
+    headers = _headers(annotations_map) if annotations_map else {}
     for key, value in message.application.items():
         if type(key) is str and key not in {"CC", "BCC"}:  # as headers, these would route copies
             headers[key] = to_field(value)
     message_id = _id(given.message_id, "x-message-id", headers)
     correlation_id = _id(given.correlation_id, "x-correlation-id", headers)
-    kind = notes.get("x-basic-type") if message.is_data else ENCODED
+    kind = annotations_map.get("x-basic-type") if message.is_data else ENCODED
     created = given.creation_time
     user = given.user_id
     properties = Properties(
-        content_type=_short(given.content_type),
-        content_encoding=_short(given.content_encoding),
+        content_type=_short_string(given.content_type),
+        content_encoding=_short_string(given.content_encoding),
         headers=_fields(headers) or None,
         delivery_mode=PERSISTENT if header.durable else None,
         priority=header.priority,
         correlation_id=correlation_id,
-        reply_to=_short(_queue_of(given.reply_to)),
+        reply_to=_short_string(_queue_of(given.reply_to)),
         expiration=None if header.ttl is None else str(int(header.ttl)),
         message_id=message_id,
         timestamp=None if created is None or created < 0 else timestamp_of(created // 1000),
-        type=_short(kind),
-        user_id=None if user is None else _short(user.decode(errors="replace")),
-        app_id=_short(given.group_id),
+        type=_short_string(kind),
+        user_id=None if user is None else _short_string(user.decode(errors="replace")),
+        app_id=_short_string(given.group_id),
     )
     properties.checked = True
     return KeptProperties.of(properties, message.kept.packed())
 
 
-def _headers(notes: dict[str, Any]) -> dict[str, Any]:
+def _headers(annotations_map: dict[str, Any]) -> dict[str, Any]:
     """Convert message annotations to 0-9-1 headers."""
     headers: dict[str, Any] = {}
-    for key, value in notes.items():
+    for key, value in annotations_map.items():
         if key == "x-opt-deaths" and isinstance(value, Array):
-            headers["x-death"] = [_row(each) for each in to_field(value) if isinstance(each, dict)]
+            headers["x-death"] = [
+                _x_death_row(each) for each in to_field(value) if isinstance(each, dict)
+            ]
         elif key == "x-opt-rabbitmq-received-time" and isinstance(value, Timestamp):
             headers["timestamp_in_ms"] = Long(value)
-        elif key not in NO_HEADERS and not key.startswith("x-basic-"):
+        elif key not in SKIPPED_ANNOTATIONS and not key.startswith("x-basic-"):
             headers["CC" if key == "x-cc" else str(key)] = to_field(value)
     return headers
 
 
-def _row(death: dict[str, Any]) -> dict[str, Any]:
+def _x_death_row(death: dict[str, Any]) -> dict[str, Any]:
     """Convert one element of `x-opt-deaths` to an element of `x-death`."""
     names = "count", "reason", "queue", "exchange", "routing-keys"
     row = {name: death.get(name) for name in names} | {"time": death.get("first-time")}
     return row | ({"original-expiration": str(death["ttl"])} if "ttl" in death else {})
 
 
-class CarriedProperties(KeptProperties):
+class LazyProperties(KeptProperties):
     """Properties of an AMQP 1.0 message that are decoded only on first access.
 
     AMQP 1.0 consumers receive the original bytes, so only readers such as an AMQP 0-9-1 consumer or
@@ -140,14 +142,14 @@ class CarriedProperties(KeptProperties):
         return getattr(self, name)
 
 
-@lru_cache(MEMO)
-def _header_in(data: bytes) -> Header:
+@lru_cache(CACHE_SIZE)
+def _decode_header(data: bytes) -> Header:
     header = decoded(data)[0] if data else Header()
     assert isinstance(header, Header)
     return header
 
 
-def carried_properties(data: bytes, start: int) -> Properties | None:
+def lazy_properties(data: bytes, start: int) -> Properties | None:
     """Return lazily decoded properties for a message whose body begins at offset `start`.
 
     Returns `None` if the broker has to inspect the properties when it publishes the message.
@@ -155,10 +157,10 @@ def carried_properties(data: bytes, start: int) -> Properties | None:
     first = sections.only_carried(data)
     if first < 0:
         return None
-    header = _header_in(data[:first])
+    header = _decode_header(data[:first])
     if header.ttl is not None:
         return None
-    made = CarriedProperties.__new__(CarriedProperties)
+    made = LazyProperties.__new__(LazyProperties)
     made.header = header
     made.headers = made.expiration = made.reply_to = made.user_id = None
     made.delivery_mode = PERSISTENT if header.durable else None
@@ -202,7 +204,7 @@ def _fields(table: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in table.items() if len(name.encode()) <= MAX_KEY}
 
 
-def _short(text: object) -> str | None:
+def _short_string(text: object) -> str | None:
     """Return the value if it is a string that fits a short string, otherwise `None`."""
     return str(text) if isinstance(text, str) and len(text.encode()) <= MAX_TEXT else None
 
@@ -213,7 +215,7 @@ def _id(value: Any, header: str, headers: dict[str, Any]) -> str | None:
         return value.urn
     if isinstance(value, int):
         return str(int(value))
-    short = _short(value)
+    short = _short_string(value)
     if value is not None and short is None:
         headers[header] = value if type(value) is bytes else to_field(value)
     return short
@@ -238,7 +240,7 @@ class DeliverySections(NamedTuple):
     """Whether `before` already contains the body."""
 
 
-def wrapping(entry: Entry) -> DeliverySections:
+def delivery_sections(entry: Entry) -> DeliverySections:
     """Encode a delivery as an AMQP 1.0 message, except for its body."""
     message = entry.message
     properties = message.properties
@@ -246,24 +248,28 @@ def wrapping(entry: Entry) -> DeliverySections:
     header = _header(
         properties.delivery_mode == PERSISTENT,
         properties.priority,
-        None if expiration is None else min(int(expiration), LONGEST),
+        None if expiration is None else min(int(expiration), MAX_TTL),
         not entry.redelivered and not message.deaths,
         entry.failed if isinstance(entry, QuorumEntry) else 0,
     )
-    kept, notes = _kept_sections(message)
-    written = properties.headers
-    if written:
-        own = {name: written[name] for name in written if name.startswith(BY_BROKER)}
-        notes.update(_annotations(own))
-    if notes:
+    stored, annotations_map = _stored_sections(message)
+    message_headers = properties.headers
+    if message_headers:
+        own = {
+            name: message_headers[name]
+            for name in message_headers
+            if name.startswith(BROKER_HEADER_PREFIXES)
+        }
+        annotations_map.update(_annotations(own))
+    if annotations_map:
         route = _route(message.exchange, message.routing_key)
-        annotations = sections.section(sections.ANNOTATIONS, notes | route)
+        annotations = sections.section(sections.ANNOTATIONS, annotations_map | route)
     else:
-        annotations = _only_route(message.exchange, message.routing_key)
-    return DeliverySections(header + annotations + kept.before, kept.after, kept.holds_body)
+        annotations = _route_annotations(message.exchange, message.routing_key)
+    return DeliverySections(header + annotations + stored.before, stored.after, stored.holds_body)
 
 
-@lru_cache(MEMO)
+@lru_cache(CACHE_SIZE)
 def _header(
     durable: bool, priority: int | None, ttl: int | None, is_first: bool, deliveries: int
 ) -> bytes:
@@ -274,31 +280,37 @@ def _route(exchange: str, routing_key: str) -> dict[Symbol, str]:
     return {Symbol("x-exchange"): exchange, Symbol("x-routing-key"): routing_key}
 
 
-@lru_cache(MEMO)
-def _only_route(exchange: str, routing_key: str) -> bytes:
+@lru_cache(CACHE_SIZE)
+def _route_annotations(exchange: str, routing_key: str) -> bytes:
     """Encode annotations that contain only the exchange and routing key: the usual case."""
     return sections.section(sections.ANNOTATIONS, _route(exchange, routing_key))
 
 
-def _kept_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
+def _stored_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
     """Return a message's AMQP 1.0 sections, and its annotations without the broker's own."""
     properties = message.properties
     if properties.sections:
-        kept = KeptSections.unpacked(properties.sections)
-        return kept, decode(kept.annotations)[0] if kept.annotations else {}
-    written = properties.headers or {}
-    notes = _annotations(
-        {name: written[name] for name in written if not name.startswith(BY_BROKER)}
+        stored = KeptSections.unpacked(properties.sections)
+        return stored, decode(stored.annotations)[0] if stored.annotations else {}
+    message_headers = properties.headers or {}
+    annotations_map = _annotations(
+        {
+            name: message_headers[name]
+            for name in message_headers
+            if not name.startswith(BROKER_HEADER_PREFIXES)
+        }
     )
     if properties.type is not None:
-        notes[Symbol("x-basic-type")] = properties.type
-    return KeptSections(before=_sections_before_body(properties, len(message.body))), notes
+        annotations_map[Symbol("x-basic-type")] = properties.type
+    return KeptSections(
+        before=_sections_before_body(properties, len(message.body))
+    ), annotations_map
 
 
 def annotated(message: Message, added: dict[Any, Any]) -> Message:
     """Return a copy of the message with added annotations. Simple values also become headers."""
-    kept, notes = _kept_sections(message)
-    kept.annotations = encode({**notes, **added})
+    stored, annotations_map = _stored_sections(message)
+    stored.annotations = encode({**annotations_map, **added})
     headers = dict(message.properties.headers or {})
     for name, value in added.items():
         if not isinstance(value, list | dict | Described):
@@ -306,22 +318,22 @@ def annotated(message: Message, added: dict[Any, Any]) -> Message:
     properties = message.properties.with_headers(_fields(headers))
     properties.checked = True
     made = copy_message(message)
-    made.properties = KeptProperties.of(properties, kept.packed())
+    made.properties = KeptProperties.of(properties, stored.packed())
     encoded_once(made.properties)
     return made
 
 
 def _annotations(headers: Mapping[str, Any]) -> dict[Symbol, Any]:
     """Convert the `CC` header and all `x-` headers to annotations."""
-    notes: dict[Symbol, Any] = {}
+    annotations_map: dict[Symbol, Any] = {}
     for name, value in headers.items():
         if name == "x-death" and isinstance(value, list | tuple) and all(map(_is_death, value)):
-            notes[Symbol("x-opt-deaths")] = Array(map(_death, value))
+            annotations_map[Symbol("x-opt-deaths")] = Array(map(_death, value))
         elif name == "CC":
-            notes[Symbol("x-cc")] = from_field(value)
+            annotations_map[Symbol("x-cc")] = from_field(value)
         elif name.startswith("x-") and name.isascii():
-            notes[Symbol(name)] = from_field(value)
-    return notes
+            annotations_map[Symbol(name)] = from_field(value)
+    return annotations_map
 
 
 def _is_death(row: object) -> bool:
@@ -340,7 +352,7 @@ def _is_death(row: object) -> bool:
 def _death(row: Mapping[str, Any]) -> dict[Symbol, Any]:
     time = from_field(row.get("time"))
     expiration = row.get("original-expiration")
-    made = {} if expiration is None else {Symbol("ttl"): UnsignedInt(min(int(expiration), LONGEST))}
+    made = {} if expiration is None else {Symbol("ttl"): UnsignedInt(min(int(expiration), MAX_TTL))}
     return made | {
         Symbol("queue"): row.get("queue"),
         Symbol("reason"): Symbol(row.get("reason")),
@@ -402,7 +414,7 @@ def from_field(value: Any) -> Any:
         return str(value)
     if isinstance(value, str):
         data = value.encode()
-        return value if len(data) <= LONGEST_TEXT and "\0" not in value else data
+        return value if len(data) <= MAX_STRING_SIZE and "\0" not in value else data
     if isinstance(value, bytes | bytearray):
         return bytes(value)
     if isinstance(value, Mapping):

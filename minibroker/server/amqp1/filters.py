@@ -14,7 +14,7 @@ from ...wire.amqp1.records import MessageProperties
 from ...wire.amqp1.sections import Sections
 from ...wire.amqp1.values import Described, Symbol, UnsignedLong
 from .conversion import to_field
-from .sql import BadExpression, compiled
+from .sql import BadExpression, compile_filter
 
 Matches: TypeAlias = Callable[[Sections], bool]
 PROPERTIES, APPLICATION, SQL = "properties", "application-properties", "sql"
@@ -28,7 +28,7 @@ EXPRESSIONS: dict[object, str] = {
 }
 SQL_NAME = "sql-filter"
 """The name that an SQL filter must have."""
-MOST = 16
+MAX_FILTER_FIELDS = 16
 """Maximum number of fields in one property filter."""
 FIELDS: dict[str, tuple[object, ...]] = {
     **{name.replace("_", "-"): (kind,) for name, _, kind in MessageProperties.layout},
@@ -56,7 +56,7 @@ ARGUMENTS: dict[object, tuple[str, Callable[[Any], bool]]] = {
 class Filters(NamedTuple):
     """The supported subset of the filters that a client requested."""
 
-    taken: dict[Any, Any]
+    accepted: dict[Any, Any]
     """The filters echoed in the `attach` reply. Omitting one marks it as not in effect (3.5.3)."""
     arguments: dict[str, Any]
     """The consumer arguments that implement the offset and filter-value filters."""
@@ -65,7 +65,7 @@ class Filters(NamedTuple):
 
 
 def choose_filters(
-    wanted: dict[Any, Any], is_stream: bool, now: Callable[[], int], log: Callable[[str], None]
+    requested: dict[Any, Any], is_stream: bool, now: Callable[[], int], log: Callable[[str], None]
 ) -> Filters:
     """Select the filters that apply to a link. `log` receives the error of an invalid SQL filter.
 
@@ -74,55 +74,60 @@ def choose_filters(
     """
     names, arguments = set(), {}
     matches: dict[str, Matches] = {}
-    for name, value in reversed(wanted.items()):
-        kind, asked = value if isinstance(value, Described) else (name, value)
+    for name, value in reversed(requested.items()):
+        kind, filter_value = value if isinstance(value, Described) else (name, value)
         if not is_stream or not isinstance(kind, str | int):
             continue
         if kind in ARGUMENTS:
             argument, fits = ARGUMENTS[kind]
-            if fits(asked):
-                arguments[argument] = to_field(asked)
+            if fits(filter_value):
+                arguments[argument] = to_field(filter_value)
                 names.add(name)
             continue
         section = EXPRESSIONS.get(kind, "") if isinstance(value, Described) else ""
         if section in matches or SQL in matches or (section == SQL and matches):
             continue
-        found = _sql(str(name), asked, now, log) if section == SQL else _fields(section, asked)
+        found = (
+            _sql(str(name), filter_value, now, log)
+            if section == SQL
+            else _fields(section, filter_value)
+        )
         if found is not None:
             matches[section] = found
             names.add(name)
-    taken = {name: value for name, value in wanted.items() if name in names}
-    return Filters(taken, arguments, tuple(matches.values()))
+    accepted = {name: value for name, value in requested.items() if name in names}
+    return Filters(accepted, arguments, tuple(matches.values()))
 
 
 def _sql(
-    name: str, asked: Any, now: Callable[[], int], log: Callable[[str], None]
+    name: str, filter_value: Any, now: Callable[[], int], log: Callable[[str], None]
 ) -> Matches | None:
     """Compile an SQL filter to a predicate, or return `None` if it is invalid."""
-    if name != SQL_NAME or not isinstance(asked, str):
+    if name != SQL_NAME or not isinstance(filter_value, str):
         return None
     try:
-        return compiled(asked, now)
+        return compile_filter(filter_value, now)
     except BadExpression as error:
         log(str(error))
         return None
 
 
-def _fields(section: str, wanted: Any) -> Matches | None:
+def _fields(section: str, requested: Any) -> Matches | None:
     """Build a predicate that compares a section's fields; `None` for an invalid filter."""
-    if not isinstance(wanted, dict) or not 0 < len(wanted) <= MOST:
+    if not isinstance(requested, dict) or not 0 < len(requested) <= MAX_FILTER_FIELDS:
         return None
-    if any(type(each) is str and _has_unknown_modifier(each) for each in wanted.values()):
+    if any(type(each) is str and _has_unknown_modifier(each) for each in requested.values()):
         return None
-    if section == APPLICATION and all(type(name) is str for name in wanted):
+    if section == APPLICATION and all(type(name) is str for name in requested):
         return lambda message: all(
             name in message.application and _matches(each, message.application[name])
-            for name, each in wanted.items()
+            for name, each in requested.items()
         )
     if section == PROPERTIES and all(
-        type(name) is Symbol and type(each) in FIELDS.get(name, ()) for name, each in wanted.items()
+        type(name) is Symbol and type(each) in FIELDS.get(name, ())
+        for name, each in requested.items()
     ):
-        fields = {name.replace("-", "_"): each for name, each in wanted.items()}
+        fields = {name.replace("-", "_"): each for name, each in requested.items()}
         return lambda message: all(
             _matches(each, getattr(message.properties, name)) for name, each in fields.items()
         )
@@ -133,17 +138,17 @@ def _has_unknown_modifier(text: str) -> bool:
     return text.startswith("&") and not text.startswith(("&&", "&p:", "&s:"))
 
 
-def _matches(wanted: Any, found: Any) -> bool:
-    if wanted is None:
+def _matches(requested: Any, found: Any) -> bool:
+    if requested is None:
         return True
-    if not isinstance(wanted, str):
-        return isinstance(wanted, bool) is isinstance(found, bool) and bool(wanted == found)
+    if not isinstance(requested, str):
+        return isinstance(requested, bool) is isinstance(found, bool) and bool(requested == found)
     if not isinstance(found, str):
         return False
-    if isinstance(wanted, Symbol):
-        return found == wanted
-    if wanted.startswith("&p:"):
-        return found.startswith(wanted[3:])
-    if wanted.startswith("&s:"):
-        return found.endswith(wanted[3:])
-    return found == (wanted[1:] if wanted.startswith("&&") else wanted)
+    if isinstance(requested, Symbol):
+        return found == requested
+    if requested.startswith("&p:"):
+        return found.startswith(requested[3:])
+    if requested.startswith("&s:"):
+        return found.endswith(requested[3:])
+    return found == (requested[1:] if requested.startswith("&&") else requested)

@@ -21,12 +21,12 @@ from ...wire.amqp1.records import Attach, Flow, MessageProperties
 from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
 from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
 from ...wire.lettered import UnsignedInt
-from .addresses import queue_named
-from .conditions import INVALID_FIELD, PRECONDITION_FAILED, Refusal
+from .addresses import find_queue
+from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError
 from .consumer import OutgoingLink
 from .conversion import from_field, to_field
 from .publisher import IncomingLink
-from .session import NUMBERS, SETTLED, Session
+from .session import SERIAL_MODULUS, SETTLED, Session
 
 NODE = "rabbit@localhost"
 """The node name that this broker reports wherever RabbitMQ names a cluster node."""
@@ -38,7 +38,9 @@ _BINDING = re.compile(
 
 def _check_paired(asked: Attach) -> None:
     if (asked.properties or {}).get("paired") is not True:
-        raise Refusal(INVALID_FIELD, "Link property 'paired' is not set to boolean value 'true'")
+        raise ConditionError(
+            INVALID_FIELD, "Link property 'paired' is not set to boolean value 'true'"
+        )
 
 
 class ResponseLink(OutgoingLink):
@@ -48,23 +50,23 @@ class ResponseLink(OutgoingLink):
         _check_paired(asked)
         super().__init__(session, asked)
 
-    def flow(self, said: Flow) -> None:
+    def flow(self, record: Flow) -> None:
         """Handle a `flow` frame: update the credit for responses."""
-        if said.link_credit is not None:
-            self.take_credit(said)
-        if said.drain:
-            self.use_up()
-        if said.drain or said.echo:
-            self.report(0, bool(said.drain))
+        if record.link_credit is not None:
+            self.update_credit(record)
+        if record.drain:
+            self.exhaust_credit()
+        if record.drain or record.echo:
+            self.report_flow(0, bool(record.drain))
 
-    def spend(self) -> None:
+    def spend_credit(self) -> None:
         """Use one credit for a response before its request runs, or raise `ConditionError`."""
         if not self._credit:
-            raise Refusal(
+            raise ConditionError(
                 PRECONDITION_FAILED, "insufficient credit on the response link for this request"
             )
         self._credit -= 1
-        self._count = (self._count + 1) % NUMBERS
+        self._count = (self._count + 1) % SERIAL_MODULUS
 
 
 class RequestLink(IncomingLink):
@@ -75,25 +77,31 @@ class RequestLink(IncomingLink):
     def __init__(self, session: Session, asked: Attach) -> None:
         _check_paired(asked)
         if asked.snd_settle_mode != SETTLED:
-            raise Refusal(INVALID_FIELD, "the request link must use snd-settle-mode 'settled'")
+            raise ConditionError(
+                INVALID_FIELD, "the request link must use snd-settle-mode 'settled'"
+            )
         super().__init__(session, asked)
 
-    def message(self, data: bytes, delivery: int, settled: bool) -> None:
+    def handle_message(self, data: bytes, delivery: int, settled: bool) -> None:
         """Execute a request and send the response on the paired link."""
         same_name = (each for each in self.session.links.values() if each.name == self.name)
         pair = next((each for each in same_name if isinstance(each, ResponseLink)), None)
         if pair is None:
             text = "received transfer on half open management link pair"
-            raise Refusal(PRECONDITION_FAILED, text)
+            raise ConditionError(PRECONDITION_FAILED, text)
         request = read(data)
-        asked = request.properties
+        request_properties = request.properties
         body = None if request.is_data else decode(request.body)[0]
         value = body.value if isinstance(body, Described) else request.body or None
-        pair.spend()
-        status, answer = _carry_out(self.session.model, asked.subject or "", asked.to or "", value)
-        said = MessageProperties(subject=str(status), correlation_id=asked.message_id)
+        pair.spend_credit()
+        status, answer = _execute(
+            self.session.model, request_properties.subject or "", request_properties.to or "", value
+        )
+        response_properties = MessageProperties(
+            subject=str(status), correlation_id=request_properties.message_id
+        )
         rest = section(APPLICATION, {"http:response": "1.1"}) + section(VALUE, answer)
-        self.session.send(pair, 0, True, said.encoded() + rest)
+        self.session.send(pair, 0, True, response_properties.encoded() + rest)
 
 
 class Request(NamedTuple):
@@ -106,7 +114,7 @@ class Request(NamedTuple):
     body: Any
 
 
-def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[int, Any]:
+def _execute(channel: Channel, method: str, target: str, body: Any) -> tuple[int, Any]:
     """Run a request and return the status code and body of its response."""
     path, _, query = target.partition("?")
     kind, _, rest = path.lstrip("/").partition("/")
@@ -126,15 +134,15 @@ def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[i
         return (403 if error.reply_code == 403 else 400), str(error)
 
 
-def _fields(request: Request, what: str, known: dict[str, Any]) -> dict[str, Any]:
+def _fields(request: Request, resource: str, defaults: dict[str, Any]) -> dict[str, Any]:
     """Validate a request body and fill in defaults, whose types are the required field types."""
     if not isinstance(request.body, dict):
-        raise CommandInvalid(f"bad {what}: the request body must be a map")
-    fields = dict(known)
+        raise CommandInvalid(f"bad {resource}: the request body must be a map")
+    fields = dict(defaults)
     for name, value in request.body.items():
-        kind = type(known[name]) if name in known else None
+        kind = type(defaults[name]) if name in defaults else None
         if kind is None or not isinstance(value, kind):
-            raise CommandInvalid(f"bad {what} property {name}: {value!r:.100}")
+            raise CommandInvalid(f"bad {resource} property {name}: {value!r:.100}")
         fields[str(name)] = to_field(value)
     return fields
 
@@ -145,7 +153,7 @@ def _fields(request: Request, what: str, known: dict[str, Any]) -> dict[str, Any
 def _get_queue(request: Request) -> tuple[int, Any]:
     vhost = request.channel.vhost
     name = request.name
-    queue = vhost.replies[name] if name in vhost.replies else queue_named(vhost, name)
+    queue = vhost.replies[name] if name in vhost.replies else find_queue(vhost, name)
     declared, kind = queue.declaration, queue.kind
     arguments = {"x-queue-type": kind, **declared.arguments}
     return 200, {
@@ -167,9 +175,9 @@ def _put_queue(request: Request) -> tuple[int, Any]:
     _check_name(request.name, "queue")
     known = {"durable": True, "exclusive": False, "auto_delete": False, "arguments": {}}
     fields = _fields(request, "queue", known)
-    there = request.name in request.channel.vhost.queues
+    existed = request.name in request.channel.vhost.queues
     request.channel.declare_queue(request.name, **fields)
-    return (200 if there else 201), _get_queue(request)[1]
+    return (200 if existed else 201), _get_queue(request)[1]
 
 
 def _delete_queue(request: Request) -> tuple[int, Any]:
@@ -182,9 +190,9 @@ def _purge_queue(request: Request) -> tuple[int, Any]:
     return 200, {"message_count": UnsignedLong(request.channel.purge_queue(request.name))}
 
 
-def _check_name(name: str, what: str) -> None:
+def _check_name(name: str, resource: str) -> None:
     """Reject names that AMQP 0-9-1 would reinterpret: an empty queue name, or one with CR or LF."""
-    if not name and what == "queue":
+    if not name and resource == "queue":
         raise CommandInvalid("queue with empty name not allowed")
     if "\n" in name or "\r" in name:
         raise CommandInvalid(

@@ -15,13 +15,13 @@ from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released,
 from ...wire.amqp1.sections import Sections, plain_body, read
 from ...wire.amqp1.values import Symbol
 from ...wire.properties import Properties
-from .addresses import Place, place_in
-from .conditions import INVALID_FIELD, PRECONDITION_FAILED, Refusal, error_record, too_large
-from .conversion import carried_properties, to_properties
-from .session import NUMBERS, SETTLED, UNSETTLED, Link, Session
+from .addresses import PublishTarget, parse_target_address
+from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError, error_record, too_large
+from .conversion import lazy_properties, to_properties
+from .session import SERIAL_MODULUS, SETTLED, UNSETTLED, Link, Session
 
-REMEMBERED = 100
-SHORT = 256
+CACHE_SIZE = 100
+MAX_CACHED_PREFIX = 256
 """Maximum size in bytes of the sections before a body for their decoded form to be cached."""
 
 
@@ -30,39 +30,41 @@ class IncomingLink(Link, ABC):
 
     credit_max = 1000
 
-    def __init__(self, session: Session, asked: Attach) -> None:
-        super().__init__(session, asked)
-        self._count = asked.initial_delivery_count or 0
+    def __init__(self, session: Session, request: Attach) -> None:
+        super().__init__(session, request)
+        self._count = request.initial_delivery_count or 0
         self._parts: list[bytes] = []
         self._size = 0
-        self._never = {UNSETTLED: True, SETTLED: False, None: None}.get(asked.snd_settle_mode)
+        self._forbidden_settled = {UNSETTLED: True, SETTLED: False, None: None}.get(
+            request.snd_settle_mode
+        )
         """The value of `settled` that the link's `snd-settle-mode` rules out; `None` in
         mixed mode.
         """
-        self.first = Transfer()
+        self.first_transfer = Transfer()
         """The first `transfer` of the current message, the only one that identifies
         the delivery.
         """
 
-    def renew(self) -> None:
+    def renew_credit(self) -> None:
         """Replenish the credit once half is used, unless too many messages await an outcome."""
         if self._credit <= self.credit_max // 2 and self.pending < self.credit_max:
             self._credit = self.credit_max
-            self.session.flow(
+            self.session.send_flow(
                 Flow(handle=self.handle, delivery_count=self._count, link_credit=self._credit)
             )
 
     def transfer(self, record: Transfer, payload: bytes) -> None:
         """Collect the frames of a message, and call `handle_message` once it is complete."""
         if not self._parts:
-            self.first = record
+            self.first_transfer = record
             if self._credit <= 0:
                 text = "message received without link credit"
-                raise Refusal("amqp:link:transfer-limit-exceeded", text)
+                raise ConditionError("amqp:link:transfer-limit-exceeded", text)
         self._size += len(payload)
-        most = self.session.model.max_message_size
-        if self._size > most:
-            raise too_large(self._size, most)
+        max_size = self.session.model.max_message_size
+        if self._size > max_size:
+            raise too_large(self._size, max_size)
         self._parts.append(payload)
         if record.more and not record.aborted:
             return
@@ -70,21 +72,21 @@ class IncomingLink(Link, ABC):
         self._parts.clear()
         self._size = 0
         self._credit -= 1
-        self._count = (self._count + 1) % NUMBERS
+        self._count = (self._count + 1) % SERIAL_MODULUS
         if not record.aborted:
-            settled = bool(self.first.settled or record.settled)
-            if settled is self._never:
+            settled = bool(self.first_transfer.settled or record.settled)
+            if settled is self._forbidden_settled:
                 text = f"a message with settled={settled} violates the link's snd-settle-mode"
-                raise Refusal(INVALID_FIELD, text)
-            self.message(data, self.first.delivery_id or 0, settled)
-        self.renew()
+                raise ConditionError(INVALID_FIELD, text)
+            self.handle_message(data, self.first_transfer.delivery_id or 0, settled)
+        self.renew_credit()
 
     def close(self) -> None:
         """Prevent later confirms from granting credit on the detached link."""
         self._credit = self.credit_max
 
     @abstractmethod
-    def message(self, data: bytes, delivery: int, settled: bool) -> None:
+    def handle_message(self, data: bytes, delivery: int, settled: bool) -> None:
         """Process a complete message."""
 
 
@@ -94,8 +96,8 @@ class PublisherLink(IncomingLink):
     def __init__(
         self,
         session: Session,
-        asked: Attach,
-        place: Place | None = None,
+        request: Attach,
+        target: PublishTarget | None = None,
         queue: BaseQueue | None = None,
     ) -> None:
         """Create the link.
@@ -104,43 +106,43 @@ class PublisherLink(IncomingLink):
         address. `queue` is set if the target is a single queue, so that deleting the queue detaches
         the link.
         """
-        super().__init__(session, asked)
-        self._place = place
-        self._queue_is_gone = False
+        super().__init__(session, request)
+        self._target = target
+        self._queue_was_deleted = False
         """Whether the target queue was deleted and the client has not been notified yet."""
         if queue is not None:
             session.model.vhost.add_deletion_listener(queue, self)
-        self._known: dict[bytes, tuple[Place, Properties]] = {}
+        self._prefix_cache: dict[bytes, tuple[PublishTarget, Properties]] = {}
         """Decoded targets and properties, keyed by the bytes before the body, which
         often repeat.
         """
 
     def queue_deleted(self) -> None:
         """Record that the target queue was deleted. The next `flush` detaches the link."""
-        self._queue_is_gone = True
-        self.session.connection.outlet.woken()
+        self._queue_was_deleted = True
+        self.session.connection.owner.wake()
 
-    def settle_up(self) -> None:
+    def flush(self) -> None:
         """Detach the link if its target queue was deleted."""
-        if self._queue_is_gone:
-            self._queue_is_gone = False
+        if self._queue_was_deleted:
+            self._queue_was_deleted = False
             self.session.queue_deleted(self)
 
-    def message(self, data: bytes, delivery: int, settled: bool) -> None:
+    def handle_message(self, data: bytes, delivery: int, settled: bool) -> None:
         """Publish a complete message."""
         session = self.session
         start = plain_body(data)
-        known = self._known.get(data[:start]) if start else None
+        known = self._prefix_cache.get(data[:start]) if start else None
         if known is None:
             try:
                 known, body = self._read(data, start)
-            except Refusal as refusal:
+            except ConditionError as refusal:
                 self._undeliverable(refusal, delivery, settled)
                 return
-            if 0 < start <= SHORT:
-                if len(self._known) >= REMEMBERED:
-                    self._known.clear()
-                self._known[data[:start]] = known
+            if 0 < start <= MAX_CACHED_PREFIX:
+                if len(self._prefix_cache) >= CACHE_SIZE:
+                    self._prefix_cache.clear()
+                self._prefix_cache[data[:start]] = known
         else:
             body = data[start:]
         (exchange, key), properties = known
@@ -154,42 +156,46 @@ class PublisherLink(IncomingLink):
             self.pending += 1
             session.unconfirmed[tag] = self, delivery
 
-    def _read(self, data: bytes, start: int) -> tuple[tuple[Place, Properties], bytes]:
+    def _read(self, data: bytes, start: int) -> tuple[tuple[PublishTarget, Properties], bytes]:
         """Decode a message into its target, properties and body.
 
         Raises `ConditionError` if the message cannot be routed, and any other `AMQPError` for an
         error that detaches the link.
         """
-        if start and self._place is not None:
-            properties = carried_properties(data, start)
+        if start and self._target is not None:
+            properties = lazy_properties(data, start)
             if properties is not None:
-                return (self._place, properties), data[start:]
+                return (self._target, properties), data[start:]
         message = read(data)
-        place, copies = self._where(message), message.annotations.get("x-cc", [])
+        target, copies = self._target_of(message), message.annotations.get("x-cc", [])
         if type(copies) is not list or any(type(each) is not str for each in copies):
             text = (
                 f"bad value for 'x-cc' message-annotation: {copies!r:.100} is not a list of strings"
             )
-            raise Refusal(INVALID_FIELD, text)
+            raise ConditionError(INVALID_FIELD, text)
         user, connection = message.properties.user_id, self.session.model.connection
         if user not in {None, connection.user.encode()} and not connection.may_impersonate:
             raise AccessRefused(
                 f"user_id property set to {user!r:.300} but authenticated user was "
                 f"'{connection.user}'"
             )
-        return (place, to_properties(message)), message.body
+        return (target, to_properties(message)), message.body
 
-    def _where(self, message: Sections) -> Place:
+    def _target_of(self, message: Sections) -> PublishTarget:
         """Return the link's target, or else the message's `to` address. Raises `ConditionError`."""
-        if self._place is not None:
-            return self._place
+        if self._target is not None:
+            return self._target
         to = message.properties.to
         if to is None:
-            raise Refusal(PRECONDITION_FAILED, "anonymous terminus requires 'to' address to be set")
+            raise ConditionError(
+                PRECONDITION_FAILED, "anonymous terminus requires 'to' address to be set"
+            )
         try:
-            return place_in(to)
-        except Refusal as refusal:
-            raise Refusal(PRECONDITION_FAILED, f"bad 'to' address string: {refusal}") from None
+            return parse_target_address(to)
+        except ConditionError as refusal:
+            raise ConditionError(
+                PRECONDITION_FAILED, f"bad 'to' address string: {refusal}"
+            ) from None
 
     def _undeliverable(self, error: AMQPError, delivery: int, settled: bool) -> None:
         """Handle a message whose target is invalid or does not exist.
@@ -199,11 +205,13 @@ class PublisherLink(IncomingLink):
         which detaches the link.
         """
         record = error_record(error)
-        if self._place is not None:
+        if self._target is not None:
             if not settled:
-                self.session.say(Disposition(True, delivery, settled=True, state=Released()))
+                self.session.send_record(
+                    Disposition(True, delivery, settled=True, state=Released())
+                )
             raise error
         if settled:
-            info: dict[str, Any] = {Symbol("delivery-tag"): self.first.delivery_tag}
-            raise Refusal(record.condition or "", str(error), info)
-        self.session.say(Disposition(True, delivery, settled=True, state=Rejected(record)))
+            info: dict[str, Any] = {Symbol("delivery-tag"): self.first_transfer.delivery_tag}
+            raise ConditionError(record.condition or "", str(error), info)
+        self.session.send_record(Disposition(True, delivery, settled=True, state=Rejected(record)))

@@ -21,17 +21,17 @@ from ...wire.amqp1.records import Begin, Detach, Disposition, End, Flow, Record,
 from ...wire.amqp1.sections import reserved
 from ...wire.amqp1.values import Described
 from ..protocol import ServerConnection
-from .conditions import INVALID_FIELD, NOT_ALLOWED, Refusal, error_record
+from .conditions import INVALID_FIELD, NOT_ALLOWED, ConditionError, error_record
 from .conversion import annotated
 
 ACCEPTED, REJECTED, RELEASED = records.Accepted(), records.Rejected(), records.Released()
 WINDOW = 4000
 """The server's incoming window: transfers that a client may send before the next `flow`."""
-LINKS = 256
+MAX_LINKS = 256
 """Maximum number of links per session (RabbitMQ's `link_max_per_session`)."""
-NUMBERS = 1 << 32
+SERIAL_MODULUS = 1 << 32
 """Delivery IDs and transfer IDs wrap around at this value."""
-UNLIMITED = NUMBERS - 1
+UNLIMITED = SERIAL_MODULUS - 1
 UNSETTLED, SETTLED = 0, 1
 """`snd-settle-mode`: every delivery on the link is sent unsettled, or every one is pre-settled."""
 
@@ -39,37 +39,39 @@ UNSETTLED, SETTLED = 0, 1
 class Link:
     """The interface between a session and its links. Subclasses override the hooks they need."""
 
-    def __init__(self, session: Session, asked: records.Attach) -> None:
+    def __init__(self, session: Session, request: records.Attach) -> None:
         self.session = session
-        self.name = asked.name
-        self.handle = asked.handle or 0
+        self.name = request.name
+        self.handle = request.handle or 0
         self._count = 0
         """The link's `delivery-count`: deliveries so far, plus credit used up by drains."""
         self._credit = 0
         self.pending = 0
         """Number of messages from the client that have no outcome yet."""
-        self.own_queue: BaseQueue | None = None
+        self.dynamic_queue: BaseQueue | None = None
         """The temporary queue or direct reply-to address created for this link and
         deleted with it.
         """
 
-    def renew(self) -> None:
+    def renew_credit(self) -> None:
         """Grant the client more credit if it is running low."""
 
     def transfer(self, record: Transfer, payload: bytes) -> None:
         """Handle a `transfer` frame. Raises `AMQPError`, which detaches the link."""
-        raise Refusal(NOT_ALLOWED, "transfer received on a link where the client is the receiver")
+        raise ConditionError(
+            NOT_ALLOWED, "transfer received on a link where the client is the receiver"
+        )
 
-    def flow(self, said: Flow) -> None:
+    def flow(self, record: Flow) -> None:
         """Handle a `flow` frame addressed to this link."""
 
     def deliver(self, entry: Entry) -> None:
         """Send a queue entry to the client."""
 
-    def sent(self, delivery: int, tag: int) -> None:
+    def on_sent(self, delivery: int, tag: int) -> None:
         """Record that the model's delivery `tag` is being sent with the ID `delivery`."""
 
-    def settle_up(self) -> None:
+    def flush(self) -> None:
         """Finish deferred work. Called after the connection's delivery queue has been processed."""
 
     def close(self) -> None:
@@ -77,7 +79,7 @@ class Link:
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingTransfer:
     """An outgoing message that is waiting for space in the client's session window."""
 
     link: Link
@@ -104,19 +106,19 @@ class Session:
         model.confirm_select()
         self.links: dict[int, Link] = {}
         """Links by handle. The server uses the client's handles in both directions."""
-        self.left: set[int] = set()
+        self.detached_handles: set[int] = set()
         """Handles of links that the server has detached and the client has not yet."""
         self.ended = False
         """Whether the server has sent `end`. Frames are then ignored until the client's `end`."""
-        self._coming = begin.next_outgoing_id or 0
+        self._next_incoming_id = begin.next_outgoing_id or 0
         """The ID of the next incoming transfer."""
-        self._window = WINDOW
+        self._incoming_window = WINDOW
         """Number of further transfers that the client may send."""
-        self._going = 0
+        self._next_outgoing_id = 0
         """The ID of the next outgoing transfer."""
-        self._room = begin.incoming_window or 0
+        self._remote_window = begin.incoming_window or 0
         """Number of further transfers that the client accepts."""
-        self._waiting: deque[_Waiting | Flow] = deque()
+        self._waiting: deque[_PendingTransfer | Flow] = deque()
         """Messages waiting for the client's window, and `flow` frames that must follow them."""
         self._next_delivery = 0
         self.unsettled: dict[int, tuple[Link, int]] = {}
@@ -134,23 +136,23 @@ class Session:
             next_outgoing_id=0,
             incoming_window=WINDOW,
             outgoing_window=UNLIMITED,
-            handle_max=LINKS - 1,
+            handle_max=MAX_LINKS - 1,
         )
-        self.say(answer)
+        self.send_record(answer)
 
     # -- Input
 
     def on_transfer(self, record: Transfer, payload: bytes) -> None:
         """Handle a `transfer` frame. An error in the message detaches only its link."""
-        self._coming = (self._coming + 1) % NUMBERS
-        self._window -= 1
-        if self._window <= WINDOW // 2:
-            self._window = WINDOW
-            self.flow(Flow())
+        self._next_incoming_id = (self._next_incoming_id + 1) % SERIAL_MODULUS
+        self._incoming_window -= 1
+        if self._incoming_window <= WINDOW // 2:
+            self._incoming_window = WINDOW
+            self.send_flow(Flow())
         handle = record.handle
         link = None if handle is None else self.links.get(handle)
         if link is None:
-            self._check_left(handle)
+            self._check_detached(handle)
             return
         try:
             link.transfer(record, payload)
@@ -159,40 +161,42 @@ class Session:
         except AMQPError as error:
             self.detach(link, error)
 
-    def _check_left(self, handle: int | None) -> None:
+    def _check_detached(self, handle: int | None) -> None:
         """Raise for an unknown handle, unless the server's `detach` may still be in flight."""
-        if handle not in self.left:
-            raise Refusal("amqp:session:unattached-handle", f"Unattached link handle: {handle}")
+        if handle not in self.detached_handles:
+            raise ConditionError(
+                "amqp:session:unattached-handle", f"Unattached link handle: {handle}"
+            )
 
-    def on_flow(self, said: Flow) -> None:
+    def on_flow(self, record: Flow) -> None:
         """Handle a `flow` frame: update the session window and, if it has a handle, the link."""
         self.connection.drain()  # count deliveries already dispatched
-        ahead = (self._going - (said.next_incoming_id or 0)) % NUMBERS
-        self._room = max((said.incoming_window or 0) - ahead, 0)
-        if said.next_outgoing_id is not None:
-            self._coming = said.next_outgoing_id
+        ahead = (self._next_outgoing_id - (record.next_incoming_id or 0)) % SERIAL_MODULUS
+        self._remote_window = max((record.incoming_window or 0) - ahead, 0)
+        if record.next_outgoing_id is not None:
+            self._next_incoming_id = record.next_outgoing_id
         self._send_waiting()
-        if said.handle is None:
-            if said.echo:
-                self.flow(Flow())
-        elif said.handle in self.links:
-            self.links[said.handle].flow(said)
+        if record.handle is None:
+            if record.echo:
+                self.send_flow(Flow())
+        elif record.handle in self.links:
+            self.links[record.handle].flow(record)
         else:
-            self._check_left(said.handle)
+            self._check_detached(record.handle)
 
-    def on_disposition(self, said: Disposition) -> None:
+    def on_disposition(self, record: Disposition) -> None:
         """Handle a `disposition` frame: settle a range of deliveries with the client's outcome."""
-        if not said.role or not self.unsettled:
+        if not record.role or not self.unsettled:
             return  # the server settles incoming messages as soon as their outcome is known
-        first = said.first or 0
-        last = first if said.last is None else said.last
-        count = (last - first) % NUMBERS + 1
+        first = record.first or 0
+        last = first if record.last is None else record.last
+        count = (last - first) % SERIAL_MODULUS + 1
         if count <= len(self.unsettled):
-            numbers: Iterable[int] = [(first + each) % NUMBERS for each in range(count)]
+            numbers: Iterable[int] = [(first + each) % SERIAL_MODULUS for each in range(count)]
         else:
-            numbers = [each for each in self.unsettled if (each - first) % NUMBERS < count]
+            numbers = [each for each in self.unsettled if (each - first) % SERIAL_MODULUS < count]
         tags = [self.unsettled.pop(each)[1] for each in numbers if each in self.unsettled]
-        outcome = records.record_of(said.state) if isinstance(said.state, Described) else None
+        outcome = records.record_of(record.state) if isinstance(record.state, Described) else None
         cause, requeue = _settlement(outcome)
         if isinstance(outcome, records.Modified) and outcome.message_annotations:
             self._annotate(tags, outcome.message_annotations)
@@ -200,28 +204,28 @@ class Session:
             self.model.accept(tags)
         else:
             credit.settle(self.model, tags, cause, requeue)
-        if not said.settled:
-            self.say(Disposition(False, first, said.last, True, said.state))
+        if not record.settled:
+            self.send_record(Disposition(False, first, record.last, True, record.state))
 
     def _annotate(self, tags: list[int], added: dict[Any, Any]) -> None:
         if reason := reserved(added):
-            raise Refusal(INVALID_FIELD, reason)
+            raise ConditionError(INVALID_FIELD, reason)
         credit.annotate(self.model, tags, lambda message: annotated(message, added))
 
-    def on_detach(self, said: Detach) -> None:
+    def on_detach(self, record: Detach) -> None:
         """Handle `detach`, sent either on the client's initiative or in reply to the server's."""
-        if said.handle in self.links:
-            self._remove(self.links[said.handle])
-            self.say(Detach(said.handle, said.closed))
+        if record.handle in self.links:
+            self._remove(self.links[record.handle])
+            self.send_record(Detach(record.handle, record.closed))
         else:
-            self.left.discard(said.handle)
+            self.detached_handles.discard(record.handle)
 
     def on_end(self) -> None:
         """Handle `end`, sent either on the client's initiative or in reply to the server's."""
         if not self.ended:
             self.connection.drain()
             self.close()
-            self.say(End())
+            self.send_record(End())
 
     # -- Events from the model
 
@@ -240,7 +244,7 @@ class Session:
 
     def queue_deleted(self, link: Link) -> None:
         """Detach a link whose queue was deleted."""
-        self.detach(link, Refusal("amqp:resource-deleted", "the link's queue was deleted"))
+        self.detach(link, ConditionError("amqp:resource-deleted", "the link's queue was deleted"))
 
     def returned(self, _: Returned) -> None:
         """Record that the next message to be confirmed was unroutable."""
@@ -265,46 +269,46 @@ class Session:
                 outcomes.append(Disposition(True, delivery, settled=True, state=outcome))
             self._last_confirmed = delivery
             link.pending -= 1
-            link.renew()
+            link.renew_credit()
 
-    def settle_up(self) -> None:
+    def flush(self) -> None:
         """Send the queued dispositions, then flush every link."""
-        self._say_outcomes()
+        self._send_outcomes()
         for link in tuple(self.links.values()):
-            link.settle_up()
+            link.flush()
 
-    def _say_outcomes(self) -> None:
+    def _send_outcomes(self) -> None:
         outcomes, self._outcomes = self._outcomes, []
         for outcome in outcomes:
-            self.say(outcome)
+            self.send_record(outcome)
 
     # -- Output
 
-    def say(self, record: Record) -> None:
+    def send_record(self, record: Record) -> None:
         """Send a performative to the client, unless the session has ended."""
         if not self.ended:
             data = frame(self.number, record.encoded())
-            self.connection.weight += len(data)
+            self.connection.reply_bytes += len(data)
             self.connection.out.append(data)
 
     def log(self, event: str, reason: str | None) -> None:
         """Write an event to the server log."""
-        self.connection.outlet.told(event, reason=reason, user=self.connection.user)
+        self.connection.owner.log(event, reason=reason, user=self.connection.user)
 
-    def report(self, flow: Flow) -> None:
+    def enqueue_flow(self, flow: Flow) -> None:
         """Send a link's `flow` frame after the deliveries that are already waiting."""
         self._waiting.append(flow)
         self._send_waiting()
 
-    def flow(self, flow: Flow) -> None:
+    def send_flow(self, flow: Flow) -> None:
         """Fill in the session's window fields and send a `flow` frame immediately."""
-        flow.next_incoming_id, flow.incoming_window = self._coming, self._window
-        flow.next_outgoing_id, flow.outgoing_window = self._going, UNLIMITED
-        self.say(flow)
+        flow.next_incoming_id, flow.incoming_window = self._next_incoming_id, self._incoming_window
+        flow.next_outgoing_id, flow.outgoing_window = self._next_outgoing_id, UNLIMITED
+        self.send_record(flow)
 
     def send(self, link: Link, tag: int, settled: bool, message: bytes) -> None:
         """Send a message as the client's window allows. `tag` is the model's delivery tag, or 0."""
-        self._waiting.append(_Waiting(link, tag, settled, message))
+        self._waiting.append(_PendingTransfer(link, tag, settled, message))
         self._send_waiting()
 
     def _send_waiting(self) -> None:
@@ -312,29 +316,33 @@ class Session:
         while waiting:
             first = waiting[0]
             if isinstance(first, Flow):
-                self.flow(first)
-            elif not self._room:
+                self.send_flow(first)
+            elif not self._remote_window:
                 return
             elif self._transfer(first):
                 continue
             waiting.popleft()
 
-    def _transfer(self, it: _Waiting) -> bool:
+    def _transfer(self, pending: _PendingTransfer) -> bool:
         """Send the next frame of a message, and return whether more frames follow."""
-        if not it.at:  # assigned this late because IDs must have no gaps (2.6.12)
-            it.delivery = self._next_delivery
-            self._next_delivery = (it.delivery + 1) % NUMBERS
-            it.link.sent(it.delivery, it.tag)
-        tag = it.tag.to_bytes(4 if it.tag < NUMBERS else 8, "big")
-        head = records.transfer_head(it.link.handle, it.delivery, tag, it.settled, more=False)
-        start = it.at
-        it.at += (self.connection.frame_max or UNLIMITED) - len(head) - 8
-        more = it.at < len(it.message)
+        if not pending.at:  # assigned this late because IDs must have no gaps (2.6.12)
+            pending.delivery = self._next_delivery
+            self._next_delivery = (pending.delivery + 1) % SERIAL_MODULUS
+            pending.link.on_sent(pending.delivery, pending.tag)
+        tag = pending.tag.to_bytes(4 if pending.tag < SERIAL_MODULUS else 8, "big")
+        head = records.transfer_head(
+            pending.link.handle, pending.delivery, tag, pending.settled, more=False
+        )
+        start = pending.at
+        pending.at += (self.connection.frame_max or UNLIMITED) - len(head) - 8
+        more = pending.at < len(pending.message)
         if more:
-            head = records.transfer_head(it.link.handle, it.delivery, tag, it.settled, more)
-        self._going = (self._going + 1) % NUMBERS
-        self._room -= 1
-        self.connection.out.append(frame(self.number, head + it.message[start : it.at]))
+            head = records.transfer_head(
+                pending.link.handle, pending.delivery, tag, pending.settled, more
+            )
+        self._next_outgoing_id = (self._next_outgoing_id + 1) % SERIAL_MODULUS
+        self._remote_window -= 1
+        self.connection.out.append(frame(self.number, head + pending.message[start : pending.at]))
         return more
 
     # -- Closing
@@ -343,16 +351,16 @@ class Session:
         """Detach a link with an error."""
         record = error_record(error)
         self.log("link closed", record.description)
-        self.left.add(link.handle)
+        self.detached_handles.add(link.handle)
         self._remove(link)
-        self._say_outcomes()
-        self.say(Detach(link.handle, closed=True, error=record))
+        self._send_outcomes()
+        self.send_record(Detach(link.handle, closed=True, error=record))
 
     def _remove(self, link: Link) -> None:
         """Remove a link, delete its dynamic queue and drop its unsent frames."""
         del self.links[link.handle]
         link.close()
-        self.delete_dynamic(link.own_queue)
+        self.delete_dynamic(link.dynamic_queue)
         self._waiting = deque(
             each
             for each in self._waiting
@@ -366,8 +374,8 @@ class Session:
             return
         record = error_record(error)
         self.log("session closed", record.description)
-        self.settle_up()
-        self.say(End(record))
+        self.flush()
+        self.send_record(End(record))
         self.ended = True
         self.close()
 
@@ -386,7 +394,7 @@ class Session:
         """Close the model channel and release all links, without notifying the client."""
         self.model.close()
         for link in self.links.values():
-            self.delete_dynamic(link.own_queue)
+            self.delete_dynamic(link.dynamic_queue)
         self.links.clear()
         self.unsettled.clear()
         self.unconfirmed.clear()
@@ -404,4 +412,4 @@ def _settlement(outcome: Record | None) -> tuple[str, bool]:
     if isinstance(outcome, records.Modified):
         failed = "reject" if outcome.delivery_failed else "nack"
         return failed, not outcome.undeliverable_here
-    raise Refusal(INVALID_FIELD, f"Unrecognised state: {outcome} in DISPOSITION")
+    raise ConditionError(INVALID_FIELD, f"Unrecognised state: {outcome} in DISPOSITION")

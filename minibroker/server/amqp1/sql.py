@@ -24,13 +24,13 @@ from ...wire.amqp1.sections import Sections
 Term: TypeAlias = Callable[[Sections], Any]
 """Evaluates a subexpression for a message. Strings evaluate to bytes, and unknown to `None`."""
 
-LONGEST = 4096
+MAX_LENGTH = 4096
 """Maximum length of an expression, in characters."""
-MOST = 200
+MAX_TOKENS = 200
 """Maximum number of tokens, and of `%` signs: a pattern with many takes seconds to compile."""
-PRIORITY = 4
+DEFAULT_PRIORITY = 4
 """The priority of a message that has none."""
-_WORD = re.compile(
+_TOKEN = re.compile(
     r"""[ \t\f\n\r]*(?:
     (?P<text>'(?:[^']|'')*'|"(?:[^"]|"")*")
     |(?P<binary>0x(?:[0-9A-F]{2})+)
@@ -64,32 +64,32 @@ class BadExpression(Exception):
     """The expression is invalid or unsupported. The message gives the reason."""
 
 
-class _Word(NamedTuple):
+class _Token(NamedTuple):
     kind: str
     text: str
 
 
-def compiled(expression: str, now: Callable[[], int]) -> Callable[[Sections], bool]:
+def compile_filter(expression: str, now: Callable[[], int]) -> Callable[[Sections], bool]:
     """Compile an SQL expression to a predicate on messages.
 
     `now` supplies the value of `UTC()`, in milliseconds. Raises `BadExpression`.
     """
-    if len(expression) > LONGEST:
+    if len(expression) > MAX_LENGTH:
         raise BadExpression(
-            f"expression has {len(expression)} characters; the maximum is {LONGEST}"
+            f"expression has {len(expression)} characters; the maximum is {MAX_LENGTH}"
         )
-    if expression.count("%") > MOST:
-        raise BadExpression(f"expression has more than {MOST} '%' signs")
-    parser = _Parser(_words(expression), now)
+    if expression.count("%") > MAX_TOKENS:
+        raise BadExpression(f"expression has more than {MAX_TOKENS} '%' signs")
+    parser = _Parser(_tokenize(expression), now)
     term = parser.expression(OR)
     parser.expect("")
     return lambda message: term(message) is True
 
 
-def _words(expression: str) -> list[_Word]:
-    words, at = [], 0
+def _tokenize(expression: str) -> list[_Token]:
+    tokens, at = [], 0
     while True:
-        found = _WORD.match(expression, at)
+        found = _TOKEN.match(expression, at)
         if found is None:
             raise BadExpression(f"invalid syntax at {expression[at : at + 20]!r}")
         kind, text = found.lastgroup or "", found[found.lastgroup or 0]
@@ -99,60 +99,60 @@ def _words(expression: str) -> list[_Word]:
                     f"{text!r} is a reserved word; write [{text}] to use it as a name"
                 )
             kind = "sign"
-        words.append(_Word(kind, text))
+        tokens.append(_Token(kind, text))
         if kind == "end":
             break
         at = found.end()
-    if len(words) - 1 > MOST:
-        raise BadExpression(f"expression has {len(words) - 1} tokens; the maximum is {MOST}")
-    return words
+    if len(tokens) - 1 > MAX_TOKENS:
+        raise BadExpression(f"expression has {len(tokens) - 1} tokens; the maximum is {MAX_TOKENS}")
+    return tokens
 
 
 class _Parser:
     """A precedence-climbing parser that turns tokens into a `Term`."""
 
-    def __init__(self, words: list[_Word], now: Callable[[], int]) -> None:
-        self._words = words
+    def __init__(self, tokens: list[_Token], now: Callable[[], int]) -> None:
+        self._tokens = tokens
         self._at = 0
         self._now = now
 
-    def _next(self) -> _Word:
-        word = self._words[self._at]
+    def _next(self) -> _Token:
+        token = self._tokens[self._at]
         self._at += 1
-        return word
+        return token
 
-    def _take(self, text: str) -> bool:
+    def _accept(self, text: str) -> bool:
         """Consume the next token if it is this operator or keyword; return whether it was."""
-        word = self._words[self._at]
-        there = word.kind in {"sign", "end"} and word.text == text
-        self._at += there
-        return there
+        token = self._tokens[self._at]
+        matches = token.kind in {"sign", "end"} and token.text == text
+        self._at += matches
+        return matches
 
     def expect(self, text: str) -> None:
         """Consume the given token ("" for the end of input), or raise `BadExpression`."""
-        if not self._take(text):
-            found = self._words[self._at].text or "end of expression"
+        if not self._accept(text):
+            found = self._tokens[self._at].text or "end of expression"
             raise BadExpression(f"expected {text or 'end of expression'!r}, found {found!r}")
 
-    def expression(self, least: int) -> Term:
+    def expression(self, min_level: int) -> Term:
         """Parse an expression whose operators have a precedence of at least `min_level`."""
         left: Term
-        most = PRODUCT
-        if least <= NOT and self._take("NOT"):
-            left, most = partial(_negation, self.expression(NOT)), AND
+        max_level = PRODUCT
+        if min_level <= NOT and self._accept("NOT"):
+            left, max_level = partial(_negation, self.expression(NOT)), AND
         else:
             left = self._operand()
         while True:
-            word = self._words[self._at]
-            level = _LEVELS.get(word.text, 0) if word.kind == "sign" else 0
-            if not least <= level <= most:
+            token = self._tokens[self._at]
+            level = _LEVELS.get(token.text, 0) if token.kind == "sign" else 0
+            if not min_level <= level <= max_level:
                 return left
             self._at += 1
             if level == COMPARISON:
-                left, most = self._comparison(left, word.text), AND
+                left, max_level = self._comparison(left, token.text), AND
             else:
-                left = partial(_OPERATORS[word.text], left, self.expression(level + 1))
-                most = min(most, level)
+                left = partial(_OPERATORS[token.text], left, self.expression(level + 1))
+                max_level = min(max_level, level)
 
     def _comparison(self, left: Term, sign: str) -> Term:
         if sign == "NOT":
@@ -161,45 +161,47 @@ class _Parser:
                 raise BadExpression(f"expected LIKE or IN after NOT, found {follows!r}")
             return partial(_negation, self._comparison(left, follows))
         if sign == "LIKE":
-            pattern = _pattern(self._text(), self._text() if self._take("ESCAPE") else None)
+            pattern = _pattern(
+                self._string_literal(), self._string_literal() if self._accept("ESCAPE") else None
+            )
             return partial(_like, left, pattern)
         if sign == "IN":
-            return self._among(left)
+            return self._in_list(left)
         if sign == "IS":
             return self._is_null(left)
         return partial(_comparison, sign, left, self.expression(SUM))
 
-    def _text(self) -> str:
+    def _string_literal(self) -> str:
         kind, text = self._next()
         if kind != "text":
             raise BadExpression(f"expected a string literal, found {text!r}")
         return _unquoted(text)
 
-    def _among(self, left: Term) -> Term:
+    def _in_list(self, left: Term) -> Term:
         self.expect("(")
         values = [self.expression(SUM)]
-        while self._take(","):
+        while self._accept(","):
             values.append(self.expression(SUM))
         self.expect(")")
-        return partial(_is_among, left, values)
+        return partial(_is_in, left, values)
 
     def _is_null(self, left: Term) -> Term:
-        if self._words[self._at - 2].kind not in {"field", "name", "delimited"}:
+        if self._tokens[self._at - 2].kind not in {"field", "name", "delimited"}:
             raise BadExpression("IS must follow a field name")
-        is_not = self._take("NOT")
+        is_not = self._accept("NOT")
         self.expect("NULL")
         return lambda message: (left(message) is None) is not is_not
 
     def _operand(self) -> Term:
         for sign, apply in (("+", operator.pos), ("-", operator.neg)):
-            if self._take(sign):
+            if self._accept(sign):
                 return partial(_signed, apply, self._primary())
         return self._primary()
 
     def _primary(self) -> Term:
         kind, text = self._next()
         if kind in {"name", "delimited", "field"}:
-            return _named(kind, text)
+            return _field_term(kind, text)
         if text == "(":
             term = self.expression(OR)
             self.expect(")")
@@ -230,22 +232,22 @@ def _unquoted(text: str) -> str:
     return text[1:-1].replace(2 * text[0], text[0])
 
 
-def _named(kind: str, text: str) -> Term:
+def _field_term(kind: str, text: str) -> Term:
     """Return a term that reads the named field of a message. Raises `BadExpression`."""
     section, name = text.split(".") if kind == "field" else ("a", text)
     if kind == "delimited":
         _check_printable(text)
         name = text.replace("[[", "[").replace("]]", "]")
     if section in APPLICATION:
-        return lambda message: _plain(message.application.get(name))
+        return lambda message: _term_value(message.application.get(name))
     if section in {"p", "properties"} and name in FIELDS:
-        return lambda message: _plain(getattr(message.properties, name))
+        return lambda message: _term_value(getattr(message.properties, name))
     if section in {"h", "header"} and name == "priority":
-        return lambda m: PRIORITY if m.header.priority is None else m.header.priority
+        return lambda m: DEFAULT_PRIORITY if m.header.priority is None else m.header.priority
     raise BadExpression(f"unknown field {text}")
 
 
-def _plain(value: Any) -> Any:
+def _term_value(value: Any) -> Any:
     """Convert a message field to its form in a term: strings and UUIDs become bytes."""
     if isinstance(value, str):
         return value.encode(errors="surrogatepass")
@@ -278,7 +280,7 @@ def _is_number(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
-def _are_alike(left: Any, right: Any) -> bool:
+def _are_comparable(left: Any, right: Any) -> bool:
     """Return whether two values can be ordered: both are strings or both are numbers."""
     if isinstance(left, bytes):
         return isinstance(right, bytes)
@@ -299,11 +301,11 @@ def _comparison(sign: str, left: Term, right: Term, message: Sections) -> bool |
     if first is None or second is None:
         return None
     if sign in _ORDERS:
-        return _are_alike(first, second) and bool(_ORDERS[sign](first, second))
+        return _are_comparable(first, second) and bool(_ORDERS[sign](first, second))
     return _is_same(first, second) is (sign == "=")
 
 
-def _is_among(left: Term, terms: list[Term], message: Sections) -> bool | None:
+def _is_in(left: Term, terms: list[Term], message: Sections) -> bool | None:
     value = left(message)
     return None if value is None else any(_is_same(value, each(message)) for each in terms)
 
@@ -316,7 +318,7 @@ def _remainder(left: Any, right: Any) -> int | None:
     return rest if left >= 0 else -rest
 
 
-def _calculation(
+def _arithmetic(
     apply: Callable[[Any, Any], Any], left: Term, right: Term, message: Sections
 ) -> Any:
     first, second = left(message), right(message)
@@ -336,11 +338,11 @@ def _signed(apply: Callable[[Any], Any], term: Term, message: Sections) -> Any:
 _OPERATORS: dict[str, Callable[[Term, Term, Sections], Any]] = {
     "OR": partial(_junction, True),
     "AND": partial(_junction, False),
-    "+": partial(_calculation, operator.add),
-    "-": partial(_calculation, operator.sub),
-    "*": partial(_calculation, operator.mul),
-    "/": partial(_calculation, operator.truediv),
-    "%": partial(_calculation, _remainder),
+    "+": partial(_arithmetic, operator.add),
+    "-": partial(_arithmetic, operator.sub),
+    "*": partial(_arithmetic, operator.mul),
+    "/": partial(_arithmetic, operator.truediv),
+    "%": partial(_arithmetic, _remainder),
 }
 
 

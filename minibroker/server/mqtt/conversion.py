@@ -22,7 +22,7 @@ from ...wire.properties import MAX_TEXT, PERSISTENT, Properties
 Shape = tuple[str, ...]
 
 TRANSIENT = 1
-LONGEST = 65_535
+MAX_STRING_SIZE = 65_535
 """Maximum size of an MQTT string, in bytes."""
 REPLY, CORRELATION = "x-reply-to-topic", "x-correlation-id"
 """RabbitMQ's headers for the response topic and for correlation data that is not a short string."""
@@ -39,10 +39,10 @@ EXACT = "x-mqtt-properties"
 _ROUTING = {"CC", "BCC"}
 """Headers that AMQP treats as additional routing keys."""
 _HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE, EXACT, *_ROUTING}
-DEATH = ("x-first-death-", "x-last-death-")
+DEATH_HEADER_PREFIXES = ("x-first-death-", "x-last-death-")
 """Name prefixes of the dead-letter headers, which a delayed will acquires."""
 _TO_KEY = str.maketrans("/+", ".*")
-_USUAL = Properties(delivery_mode=TRANSIENT), Properties(delivery_mode=PERSISTENT)
+_DEFAULT_PROPERTIES = Properties(delivery_mode=TRANSIENT), Properties(delivery_mode=PERSISTENT)
 """Properties of a message without any, by QoS. Shared, so they are validated and encoded once."""
 
 
@@ -89,7 +89,7 @@ def filters_for(topic: str, shapes: Iterable[Shape]) -> list[str]:
 def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Properties:
     """Convert the QoS, properties and retain flag of a PUBLISH to AMQP. Raises `MQTTError`."""
     if not values and not retain:
-        return _USUAL[qos]
+        return _DEFAULT_PROPERTIES[qos]
     if "subscription_id" in values:
         raise MQTTError(
             Reason.PROTOCOL_ERROR, "a client's PUBLISH must not have a subscription identifier"
@@ -106,9 +106,9 @@ def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Propertie
     if retain:
         headers[RETAIN] = True
     data = values.get("correlation_data")
-    correlation = None if data is None else _short_text(data)
+    correlation = None if data is None else _short_string(data)
     if data is not None and correlation is None:
-        headers[CORRELATION] = _text(data) or OddText(data)  # always a long string
+        headers[CORRELATION] = _header_string(data) or OddText(data)  # always a long string
     kind = values.get("content_type")
     if kind is not None and not (kind.isascii() and len(kind) <= MAX_TEXT):
         exact["content_type"], kind = kind, None
@@ -147,7 +147,7 @@ def _keep_exact(exact: dict[str, Any], headers: dict[str, Any]) -> None:
         headers[EXACT] = mqtt.properties(exact)
 
 
-def _short_text(value: bytes) -> str | None:
+def _short_string(value: bytes) -> str | None:
     """Decode bytes as an AMQP short string; `None` if too long, not UTF-8 or containing NUL."""
     if len(value) > MAX_TEXT or 0 in value:
         return None
@@ -171,11 +171,11 @@ def to_mqtt(properties: Properties) -> dict[str, Any]:
 
 def _add_headers(headers: Table, values: dict[str, Any]) -> None:
     reply, correlation = headers.get(REPLY), headers.get(CORRELATION)
-    if isinstance(reply, str) and _text(reply) is not None:
+    if isinstance(reply, str) and _header_string(reply) is not None:
         values["response_topic"] = topic_of(reply)
     if isinstance(correlation, str):
         correlation = correlation.encode()
-    if isinstance(correlation, bytes) and len(correlation) <= LONGEST:
+    if isinstance(correlation, bytes) and len(correlation) <= MAX_STRING_SIZE:
         values.setdefault("correlation_data", correlation)
     if headers.get(FORMAT) == 1:
         values["payload_format"] = 1
@@ -203,13 +203,13 @@ def _user_properties(headers: Table) -> list[tuple[str, str]]:
     return [
         (name, text)
         for name, value in headers.items()
-        if name not in _HIDDEN and not name.startswith(DEATH) and "\0" not in name
+        if name not in _HIDDEN and not name.startswith(DEATH_HEADER_PREFIXES) and "\0" not in name
         for each in (value if isinstance(value, list) else (value,))
-        if (text := _text(each)) is not None
+        if (text := _header_string(each)) is not None
     ]
 
 
-def _text(value: object) -> str | None:
+def _header_string(value: object) -> str | None:
     """Format a header value as an MQTT string, or return `None` if that is not possible."""
     if isinstance(value, bool):
         return str(value).lower()
@@ -222,6 +222,6 @@ def _text(value: object) -> str | None:
             value = value.decode()
         except UnicodeDecodeError:
             return None
-    if not isinstance(value, str) or "\0" in value or len(value.encode()) > LONGEST:
+    if not isinstance(value, str) or "\0" in value or len(value.encode()) > MAX_STRING_SIZE:
         return "" if value is None else None
     return value

@@ -18,15 +18,15 @@ from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
 from ..sasl import LoginRefused
 from .clients import clients_of
 from .conversion import is_valid_filter, to_amqp
-from .session import LONGEST_SESSION, QUEUES, Session, Subscription
+from .session import MAX_SESSION_EXPIRY, QUEUES, Session, Subscription
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """The supported protocol levels, and RabbitMQ's display name for each."""
-LARGEST_LOGIN = 65_536
+MAX_CONNECT_SIZE = 65_536
 """Maximum packet size in bytes before login, and the lower bound of the limit after login."""
-ALIASES = 16
+MAX_TOPIC_ALIASES = 16
 """Maximum number of topic aliases that a client may define."""
-LONGEST_NAME = 255
+MAX_NAME_SIZE = 255
 SHARED = "$share/"
 _OLD_CODES = {
     Reason.UNSUPPORTED_VERSION: 1, Reason.CLIENT_ID_NOT_VALID: 2,
@@ -56,7 +56,7 @@ class MQTTConnection(ServerConnection):
         """Initialize the state that is specific to MQTT."""
         self.version = 0
         self.session: Session | None = None
-        self._largest = LARGEST_LOGIN
+        self._max_packet_size = MAX_CONNECT_SIZE
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
 
@@ -67,24 +67,24 @@ class MQTTConnection(ServerConnection):
         at = 0
         try:
             while at < len(data) and self.state is not CLOSED:
-                place = mqtt.split(data, at, self._largest)
-                if place is None or place[1] > len(data):
-                    self.keep(data[at:], 1 if place is None else place[1] - len(data))
+                bounds = mqtt.split(data, at, self._max_packet_size)
+                if bounds is None or bounds[1] > len(data):
+                    self.keep_partial(data[at:], 1 if bounds is None else bounds[1] - len(data))
                     return
                 kind = data[at] >> 4
-                if self.full or (kind == mqtt.PUBLISH and self.gate.should_wait):
+                if self.full or (kind == mqtt.PUBLISH and self.flow_control.should_wait):
                     self.hold(data[at:], not self.full)
                     return
                 if (self.state is GREETING) is not (kind == mqtt.CONNECT):
-                    words = f"unexpected packet type {kind} in connection state {self.state.value}"
-                    raise MQTTError(Reason.PROTOCOL_ERROR, words)
+                    detail = f"unexpected packet type {kind} in connection state {self.state.value}"
+                    raise MQTTError(Reason.PROTOCOL_ERROR, detail)
                 handler = _HANDLERS.get(kind)
                 if handler is None:
                     raise MQTTError(
                         Reason.MALFORMED_PACKET, f"packet type {kind} is not valid from a client"
                     )
-                handler(self, Reader(data, *place), data[at] & 15)
-                at = place[1]
+                handler(self, Reader(data, *bounds), data[at] & 15)
+                at = bounds[1]
         except AMQPError as error:
             self.fail(error)
 
@@ -92,26 +92,26 @@ class MQTTConnection(ServerConnection):
         """Handle CONNECT: authenticate, then resume the session or start a new one."""
         self.state = OPENING
         try:
-            said = mqtt.read_connect(reader)
-            self.version, self.protocol = said.version, VERSIONS[said.version]
-            is_nameless = not said.client_id
-            present = self._open(said, self._log_in(said))
+            packet = mqtt.read_connect(reader)
+            self.version, self.protocol = packet.version, VERSIONS[packet.version]
+            id_was_assigned = not packet.client_id
+            present = self._open(packet, self._log_in(packet))
         except MQTTError as error:
-            self._refuse(error.reason, str(error))
+            self._reject_connect(error.reason, str(error))
         except LoginRefused:
-            self._refuse(Reason.BAD_USER_NAME_OR_PASSWORD, "")
+            self._reject_connect(Reason.BAD_USER_NAME_OR_PASSWORD, "")
         except AMQPError as error:
-            self._refuse(_reason_of(error), error.log_text)
+            self._reject_connect(_reason_of(error), error.log_text)
         else:
-            self._accept(said, present, is_nameless)
+            self._accept(packet, present, id_was_assigned)
 
-    def _log_in(self, said: Connect) -> str:
+    def _log_in(self, packet: Connect) -> str:
         """Authenticate the client and return the name of its virtual host. Raises `AMQPError`."""
-        if "authentication_method" in said.properties:
+        if "authentication_method" in packet.properties:
             raise MQTTError(
                 Reason.BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"
             )
-        mechanism, name, password = "PLAIN", said.user, said.password
+        mechanism, name, password = "PLAIN", packet.user, packet.password
         if name is None and password is None:
             name, password = "guest", b"guest"
             mechanism = "EXTERNAL" if self.peer.certificate else "PLAIN"
@@ -121,76 +121,78 @@ class MQTTConnection(ServerConnection):
         self.log_in(mechanism, response)
         vhost = vhost if colon else "/"
         if vhost not in self.broker.vhosts:
-            words = f"virtual host {vhost!r} does not exist"
-            raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, words)
+            detail = f"virtual host {vhost!r} does not exist"
+            raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, detail)
         return vhost
 
-    def _open(self, said: Connect, vhost: str) -> bool:
+    def _open(self, packet: Connect, vhost: str) -> bool:
         """Open the session, and return whether an existing one was resumed."""
-        if not said.client_id:
-            if not said.clean and said.version < MQTT5:
+        if not packet.client_id:
+            if not packet.clean and packet.version < MQTT5:
                 raise MQTTError(
                     Reason.CLIENT_ID_NOT_VALID, "a persistent session requires a client identifier"
                 )
-            said.client_id = self.broker.model.unique_name()
-        client_id = said.client_id
-        if len(QUEUES[0].format(client_id).encode()) > LONGEST_NAME:
+            packet.client_id = self.broker.model.unique_name()
+        client_id = packet.client_id
+        if len(QUEUES[0].format(client_id).encode()) > MAX_NAME_SIZE:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")
-        self._check_will_and_limits(said)
+        self._check_will_and_limits(packet)
         self.client_properties = {"client_id": client_id, "connection_name": client_id}
         self.attach(vhost, client_id)
         shared = clients_of(self.broker.vhosts[vhost])
         before = shared.sessions.get(client_id)
         if before is not None:
-            if said.clean:
+            if packet.clean:
                 before.expiry = 0  # the old session ends now, so a delayed will is due
-            words = "another connection with the same client identifier took over the session"
-            before.connection.fail(MQTTError(Reason.SESSION_TAKEN_OVER, words))
-        self.session = Session(self, shared.retained, said)
-        present = self.session.begin(said.clean)
+            detail = "another connection with the same client identifier took over the session"
+            before.connection.fail(MQTTError(Reason.SESSION_TAKEN_OVER, detail))
+        self.session = Session(self, shared.retained, packet)
+        present = self.session.begin(packet.clean)
         shared.sessions[client_id] = self.session
         return present
 
-    def _check_will_and_limits(self, said: Connect) -> None:
+    def _check_will_and_limits(self, packet: Connect) -> None:
         """Raise `MQTTError` for an invalid will, or a client limit of 0."""
-        if said.will is not None:
-            if said.will.qos > 1 and said.version == MQTT5:
+        if packet.will is not None:
+            if packet.will.qos > 1 and packet.version == MQTT5:
                 raise MQTTError(
                     Reason.QOS_NOT_SUPPORTED, "QoS 2 is not supported for an MQTT 5 will"
                 )
-            self._topic(said.will.topic, {})
-            to_amqp(0, said.will.properties)
+            self._topic(packet.will.topic, {})
+            to_amqp(0, packet.will.properties)
         for name in ("receive_maximum", "maximum_packet_size"):
-            if said.properties.get(name) == 0:
+            if packet.properties.get(name) == 0:
                 raise MQTTError(Reason.PROTOCOL_ERROR, f"property {name} must not be 0")
 
-    def _accept(self, said: Connect, present: bool, is_nameless: bool) -> None:
+    def _accept(self, packet: Connect, present: bool, id_was_assigned: bool) -> None:
         self.state = OPEN
-        self._will = said.will
-        self._largest = min(max(self.broker.profile.max_message_size, LARGEST_LOGIN), mqtt.LARGEST)
-        self.heartbeats.listen(self.now(), said.keep_alive)
+        self._will = packet.will
+        self._max_packet_size = min(
+            max(self.broker.profile.max_message_size, MAX_CONNECT_SIZE), mqtt.LARGEST
+        )
+        self.heartbeats.start_keep_alive(self.now(), packet.keep_alive)
         more = b""
-        if said.version == MQTT5:
+        if packet.version == MQTT5:
             values: dict[str, Any] = {
                 "session_expiry": self._session.expiry,
                 "maximum_qos": 1,
-                "maximum_packet_size": self._largest,
-                "topic_alias_maximum": ALIASES,
+                "maximum_packet_size": self._max_packet_size,
+                "topic_alias_maximum": MAX_TOPIC_ALIASES,
                 "shared_available": 0,
             }
-            if is_nameless:
-                values["assigned_client_id"] = said.client_id
+            if id_was_assigned:
+                values["assigned_client_id"] = packet.client_id
             more = mqtt.properties(values)
         self.write(mqtt.packet(mqtt.CONNACK, bytes((present, 0)) + more))
 
-    def _refuse(self, reason: Reason, words: str) -> None:
+    def _reject_connect(self, reason: Reason, detail: str) -> None:
         """Send a CONNACK with a failure code and close the connection."""
         is_5 = self.version == MQTT5
         answer = bytes((0, reason, 0)) if is_5 else bytes((0, _OLD_CODES.get(reason, 3)))
         self.write(mqtt.packet(mqtt.CONNACK, answer))
         self._will = None
         self.close_model()
-        self.hang_up(words)
+        self.hang_up(detail)
 
     def publish(self, reader: Reader, flags: int) -> None:
         """Handle PUBLISH: validate the packet and publish its message."""
@@ -208,7 +210,7 @@ class MQTTConnection(ServerConnection):
     def _topic(self, topic: str, values: dict[str, Any]) -> str:
         alias = values.pop("topic_alias", None)
         if alias is not None:
-            if not 0 < alias <= ALIASES:
+            if not 0 < alias <= MAX_TOPIC_ALIASES:
                 raise MQTTError(Reason.TOPIC_ALIAS_INVALID, f"topic alias {alias} is out of range")
             topic = topic or self._aliases.get(alias, "")
             self._aliases[alias] = topic
@@ -216,9 +218,9 @@ class MQTTConnection(ServerConnection):
             raise MQTTError(
                 Reason.PROTOCOL_ERROR, "message has an empty topic or an unknown topic alias"
             )
-        if "+" in topic or "#" in topic or len(topic.encode()) > LONGEST_NAME:
-            words = f"topic {topic[:60]!r} contains a wildcard or exceeds {LONGEST_NAME} bytes"
-            raise MQTTError(Reason.TOPIC_NAME_INVALID, words)
+        if "+" in topic or "#" in topic or len(topic.encode()) > MAX_NAME_SIZE:
+            detail = f"topic {topic[:60]!r} contains a wildcard or exceeds {MAX_NAME_SIZE} bytes"
+            raise MQTTError(Reason.TOPIC_NAME_INVALID, detail)
         return topic
 
     def acked(self, reader: Reader, _: int) -> None:
@@ -238,7 +240,7 @@ class MQTTConnection(ServerConnection):
         If the broker rejects a subscription, the remaining filters are not tried and the connection
         is closed.
         """
-        session, identifier, values = self._session, reader.number(), self._values(reader)
+        session, identifier, values = self._session, reader.number(), self._read_properties(reader)
         if flags != 2 or not reader.left:
             raise MQTTError(
                 Reason.MALFORMED_PACKET, "SUBSCRIBE has invalid flags or no topic filter"
@@ -246,25 +248,28 @@ class MQTTConnection(ServerConnection):
         codes, retained = bytearray(), []
         refusal: AMQPError | None = None
         while reader.left:
-            topic_filter, wanted = reader.text(), self._wanted(reader.byte(), values)
-            reason = self._filter_refused(topic_filter)
+            topic_filter, subscription = (
+                reader.text(),
+                self._parse_subscription(reader.byte(), values),
+            )
+            reason = self._filter_error(topic_filter)
             if reason is None and refusal is None:
                 try:
-                    if session.subscribe(topic_filter, wanted):
-                        retained.append((topic_filter, wanted))
+                    if session.subscribe(topic_filter, subscription):
+                        retained.append((topic_filter, subscription))
                 except AMQPError as error:
                     refusal = error
             if refusal is not None:
                 reason = _reason_of(refusal)
             refused = Reason.UNSPECIFIED if self.version < MQTT5 else reason
-            codes.append(wanted.qos if reason is None else refused or 0)
+            codes.append(subscription.qos if reason is None else refused or 0)
         self._reply(mqtt.SUBACK, identifier, codes)
         if refusal is not None:
             raise refusal
-        for topic_filter, wanted in retained:
-            session.send_retained(topic_filter, wanted)
+        for topic_filter, subscription in retained:
+            session.send_retained(topic_filter, subscription)
 
-    def _wanted(self, options: int, values: PropertyValues) -> Subscription:
+    def _parse_subscription(self, options: int, values: PropertyValues) -> Subscription:
         qos, handling = options & 3, options >> 4 & 3
         if max(qos, handling) > 2:
             raise MQTTError(Reason.MALFORMED_PACKET, f"invalid subscription options {options:#x}")
@@ -273,20 +278,20 @@ class MQTTConnection(ServerConnection):
         identifier = values.get("subscription_id", [None])[0]
         return Subscription(min(qos, 1), bool(options & 4), bool(options & 8), handling, identifier)
 
-    def _filter_refused(self, topic_filter: str) -> Reason | None:
+    def _filter_error(self, topic_filter: str) -> Reason | None:
         if topic_filter.startswith(SHARED):
             return Reason.SHARED_SUBSCRIPTIONS_NOT_SUPPORTED
-        if not is_valid_filter(topic_filter) or len(topic_filter.encode()) > LONGEST_NAME:
+        if not is_valid_filter(topic_filter) or len(topic_filter.encode()) > MAX_NAME_SIZE:
             return Reason.TOPIC_FILTER_INVALID
         return None
 
     def unsubscribe(self, reader: Reader, _: int) -> None:
         """Handle UNSUBSCRIBE: remove the subscriptions and send UNSUBACK."""
         identifier, codes = reader.number(), bytearray()
-        self._values(reader)
+        self._read_properties(reader)
         while reader.left:
-            there = self._session.unsubscribe(reader.text())
-            codes.append(Reason.SUCCESS if there else Reason.NO_SUBSCRIPTION_EXISTED)
+            existed = self._session.unsubscribe(reader.text())
+            codes.append(Reason.SUCCESS if existed else Reason.NO_SUBSCRIPTION_EXISTED)
         self._reply(mqtt.UNSUBACK, identifier, codes if self.version == MQTT5 else b"")
 
     def ping(self, _: Reader, __: int) -> None:
@@ -302,7 +307,7 @@ class MQTTConnection(ServerConnection):
         session = self._session
         if session.expiry:
             wanted = values.get("session_expiry", session.expiry)
-            session.expiry = min(wanted, LONGEST_SESSION)
+            session.expiry = min(wanted, MAX_SESSION_EXPIRY)
         self.close_model()
         self.hang_up("closed by the client")
 
@@ -313,7 +318,7 @@ class MQTTConnection(ServerConnection):
         assert self.session is not None
         return self.session
 
-    def _values(self, reader: Reader) -> PropertyValues:
+    def _read_properties(self, reader: Reader) -> PropertyValues:
         return reader.properties() if self.version == MQTT5 else {}
 
     def _reply(self, kind: int, identifier: int, codes: bytes | bytearray) -> None:
@@ -330,10 +335,10 @@ class MQTTConnection(ServerConnection):
 
     # -- Closing
 
-    def _silent(self) -> None:
+    def _on_heartbeat_timeout(self) -> None:
         self.fail(MQTTError(Reason.KEEP_ALIVE_TIMEOUT, "missed heartbeats"))
 
-    def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
+    def send_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Close the connection, first sending DISCONNECT if the client uses MQTT 5."""
         if self.version == MQTT5:
             self.write(mqtt.packet(mqtt.DISCONNECT, bytes((_reason_of(error), 0))))
@@ -346,12 +351,12 @@ class MQTTConnection(ServerConnection):
         if session is not None and self.model is not None:
             will, self._will = self._will, None
             vhost = self.model.vhost
-            is_there = not self.broker.closed and self.broker.vhosts.get(vhost.name) is vhost
+            vhost_exists = not self.broker.closed and self.broker.vhosts.get(vhost.name) is vhost
             sessions = clients_of(vhost).sessions
             if sessions.get(session.client_id) is session:
                 del sessions[session.client_id]
             with suppress(AMQPError):  # the client may no longer have the permissions
-                if will is not None and is_there:
+                if will is not None and vhost_exists:
                     session.publish_will(will)
             with suppress(AMQPError):
                 session.end()

@@ -25,7 +25,7 @@ from ...wire.properties import Properties
 from .conversion import DUE, TOPIC, filter_of, filters_for, key_of, shape_of, topic_of
 
 QUEUE = "mqtt-retained"
-PATIENT = ConsumerSettings(timeout=1 << 53)
+NO_CONSUMER_TIMEOUT = ConsumerSettings(timeout=1 << 53)
 """Consumer settings that effectively disable the consumer timeout."""
 
 
@@ -52,19 +52,21 @@ class RetainedMessages:
         self._channel = channel = connection.channel()
         vhost, arguments = self._vhost, {"x-queue-type": "classic"}
         if QUEUE not in vhost.queues:  # bypasses `max-queues`: RabbitMQ needs no queue here
-            wanted = QueueDeclaration(QUEUE, durable=True, arguments=arguments, vhost=vhost.name)
-            vhost.add_queue(wanted, parse_queue(wanted, vhost.profile))
+            declaration = QueueDeclaration(
+                QUEUE, durable=True, arguments=arguments, vhost=vhost.name
+            )
+            vhost.add_queue(declaration, parse_queue(declaration, vhost.profile))
         channel.declare_queue(QUEUE, durable=True, arguments=arguments)
         tag = channel.consume(QUEUE)
-        channel.consumers[tag].settings = PATIENT
+        channel.consumers[tag].settings = NO_CONSUMER_TIMEOUT
 
-    def keep(self, publisher: Channel, topic: str, body: bytes, properties: Properties) -> int:
+    def store(self, publisher: Channel, topic: str, body: bytes, properties: Properties) -> int:
         """Replace the retained message of a topic. An empty body clears it.
 
         Returns the publish sequence number, like `Channel.publish`. In confirm mode the message is
         confirmed once it is in the append-only log.
         """
-        tag = enqueue(publisher, self.queue(), self.as_kept(topic, properties), body)
+        tag = enqueue(publisher, self.queue(), self.stored_properties(topic, properties), body)
         self._catch_up()  # remove the old message from storage now: the new one may be transient
         return tag
 
@@ -75,14 +77,14 @@ class RetainedMessages:
             self._open()
         return QUEUE
 
-    def as_kept(self, topic: str, properties: Properties, later: int = 0) -> Properties:
+    def stored_properties(self, topic: str, properties: Properties, delay: int = 0) -> Properties:
         """Return the properties to store for a message that is published in `delay` milliseconds.
 
         The topic and the absolute expiry time become headers, and `expiration` is removed.
         """
         headers = {**(properties.headers or {}), TOPIC: topic_of(topic)}
         if properties.expiration is not None:
-            headers[DUE] = self._vhost.now() + later + int(properties.expiration)
+            headers[DUE] = self._vhost.now() + delay + int(properties.expiration)
         return properties.replace(headers=headers, expiration=None)
 
     def find(self, topic_filter: str) -> Iterator[tuple[str, Message]]:
@@ -122,9 +124,9 @@ class RetainedMessages:
         while outbox:
             item = outbox.popleft()
             if isinstance(item, Entry):
-                self._enter(item)
+                self._index(item)
 
-    def _enter(self, entry: Entry) -> None:
+    def _index(self, entry: Entry) -> None:
         """Make an entry the retained message of its topic, acking the previous one."""
         topic = str(entry.message.headers.get(TOPIC, ""))
         self._drop(topic)

@@ -36,21 +36,21 @@ from .conversion import (
     to_mqtt,
     topic_of,
 )
-from .retained import PATIENT, RetainedMessages, enqueue, expiry_of
+from .retained import NO_CONSUMER_TIMEOUT, RetainedMessages, enqueue, expiry_of
 
 EXCHANGE = "amq.topic"
 QUEUES = ("mqtt-subscription-{}qos0", "mqtt-subscription-{}qos1")
 """Name templates of a client's subscription queues, by QoS."""
 WILL_QUEUES = ("mqtt-will-{}", "mqtt-retained-will-{}")
 """Name templates of the queues that hold a delayed will and its retained copy."""
-LONGEST_SESSION = 86_400
+MAX_SESSION_EXPIRY = 86_400
 """Maximum session expiry in seconds (RabbitMQ's default)."""
 PREFETCH = 10
 """Maximum number of unacked QoS 1 messages per client (RabbitMQ's `mqtt.prefetch`)."""
 LAST_IDENTIFIER = 0xFFFF
-REMEMBERED = 1000
+TOPIC_CACHE_SIZE = 1000
 """Maximum number of cached conversions from routing key to topic."""
-SPARE = 60_000
+WILL_QUEUE_GRACE = 60_000
 """Milliseconds for which a will's queue is kept after the will is due."""
 OPTIONS, KEY = "x-mqtt-subscription-opts", "x-binding-key"
 
@@ -71,7 +71,7 @@ class Subscription:
     """The arguments of the binding."""
 
     @property
-    def is_special(self) -> bool:
+    def has_options(self) -> bool:
         """Whether the subscription has an option that affects how each message is sent."""
         return self.no_local or self.as_published or self.identifier is not None
 
@@ -90,8 +90,8 @@ class Subscription:
     @classmethod
     def of(cls, qos: int, arguments: Table) -> Subscription:
         """Rebuild a subscription from the arguments of its binding."""
-        said = arguments.get(OPTIONS)
-        options: dict[str, Any] = said if isinstance(said, dict) else {}
+        stored = arguments.get(OPTIONS)
+        options: dict[str, Any] = stored if isinstance(stored, dict) else {}
         return cls(
             qos,
             options.get("no-local", False),
@@ -109,21 +109,21 @@ class Session:
     """
 
     def __init__(
-        self, connection: ServerConnection, retained: RetainedMessages, said: Connect
+        self, connection: ServerConnection, retained: RetainedMessages, packet: Connect
     ) -> None:
         assert connection.model is not None
         self.connection = connection
-        self.client_id = said.client_id
-        self._is_5 = said.version == MQTT5
-        self.expiry = 0 if said.clean else LONGEST_SESSION
+        self.client_id = packet.client_id
+        self._is_5 = packet.version == MQTT5
+        self.expiry = 0 if packet.clean else MAX_SESSION_EXPIRY
         """Seconds for which the session is kept after the client disconnects."""
         if self._is_5:
-            self.expiry = min(said.properties.get("session_expiry", 0), LONGEST_SESSION)
-        self._window = said.properties.get("receive_maximum", 0xFFFF)
+            self.expiry = min(packet.properties.get("session_expiry", 0), MAX_SESSION_EXPIRY)
+        self._window = packet.properties.get("receive_maximum", 0xFFFF)
         """The client's receive maximum: how many unacked QoS 1 messages it accepts."""
-        self._largest_packet = said.properties.get("maximum_packet_size", mqtt.LARGEST)
+        self._max_packet_size = packet.properties.get("maximum_packet_size", mqtt.LARGEST)
         self.subscriptions: dict[str, Subscription] = {}
-        self._special: set[str] = set()
+        self._with_options: set[str] = set()
         """The filters whose subscription options require inspecting each message."""
         self._no_local: set[str] = set()
         self._shapes: dict[Shape, None] = {}
@@ -168,7 +168,7 @@ class Session:
             present = True
             for binding in self._vhost.exchanges[EXCHANGE].bindings_to(queue):
                 known = Subscription.of(qos, binding.arguments)
-                self._enter(filter_of(binding.routing_key), known)
+                self._register(filter_of(binding.routing_key), known)
             self._consume(qos)
             self._vhost.set_expiry(queue, 1000 * self.expiry or 1)  # in case the broker crashes
         return present
@@ -177,7 +177,7 @@ class Session:
         name = self._names[qos]
         if name not in self._channel.consumers:
             self._channel.consume(name, tag=name, no_ack=not qos)
-            self._channel.consumers[name].settings = PATIENT
+            self._channel.consumers[name].settings = NO_CONSUMER_TIMEOUT
 
     def end(self) -> None:
         """Start the session expiry after a disconnect, or delete the queues if the expiry is 0."""
@@ -190,27 +190,30 @@ class Session:
             else:
                 self._channel.delete_queue(name)
 
-    def subscribe(self, topic_filter: str, wanted: Subscription) -> bool:
+    def subscribe(self, topic_filter: str, subscription: Subscription) -> bool:
         """Add or change a subscription, and return whether to send retained messages for it."""
-        key, name = key_of(topic_filter), self._names[wanted.qos]
+        key, name = key_of(topic_filter), self._names[subscription.qos]
         topic_filter = filter_of(key)
         known = self.subscriptions.get(topic_filter)
-        if known == wanted:
-            return wanted.retain_handling == 0
+        if known == subscription:
+            return subscription.retain_handling == 0
         if name not in self._vhost.queues:
-            lasting = {"x-expires": 1000 * self.expiry} if self.expiry else {}
-            arguments: Table = {"x-queue-type": "classic", **lasting}
+            expiry_argument = {"x-expires": 1000 * self.expiry} if self.expiry else {}
+            arguments: Table = {"x-queue-type": "classic", **expiry_argument}
             self._channel.declare_queue(
                 name, durable=True, exclusive=not self.expiry, arguments=arguments
             )
         if self._is_5:
-            wanted.arguments = wanted.as_arguments(key)
-        self._channel.bind_queue(name, EXCHANGE, key, wanted.arguments)
-        if known is not None and (known.qos, known.arguments) != (wanted.qos, wanted.arguments):
+            subscription.arguments = subscription.as_arguments(key)
+        self._channel.bind_queue(name, EXCHANGE, key, subscription.arguments)
+        if known is not None and (known.qos, known.arguments) != (
+            subscription.qos,
+            subscription.arguments,
+        ):
             self._unbind(key, known)
-        self._enter(topic_filter, wanted)
-        self._consume(wanted.qos)
-        return wanted.retain_handling < 2 - (known is not None)
+        self._register(topic_filter, subscription)
+        self._consume(subscription.qos)
+        return subscription.retain_handling < 2 - (known is not None)
 
     def unsubscribe(self, topic_filter: str) -> bool:
         """Remove a subscription, and return whether it existed."""
@@ -219,14 +222,17 @@ class Session:
         if known is not None:
             self._unbind(key_of(topic_filter), known)
             del self.subscriptions[topic_filter]
-            self._special.discard(topic_filter)
+            self._with_options.discard(topic_filter)
             self._no_local.discard(topic_filter)
         return known is not None
 
-    def _enter(self, topic_filter: str, wanted: Subscription) -> None:
-        self.subscriptions[topic_filter] = wanted
+    def _register(self, topic_filter: str, subscription: Subscription) -> None:
+        self.subscriptions[topic_filter] = subscription
         self._shapes[shape_of(topic_filter)] = None
-        for group, is_in in (self._special, wanted.is_special), (self._no_local, wanted.no_local):
+        for group, is_in in (
+            (self._with_options, subscription.has_options),
+            (self._no_local, subscription.no_local),
+        ):
             (group.add if self._is_5 and is_in else group.discard)(topic_filter)
 
     def _unbind(self, key: str, known: Subscription) -> None:
@@ -238,7 +244,7 @@ class Session:
         """Publish a message. With QoS 1 or 2 it is acknowledged once the broker confirms it."""
         if message.qos == 2:
             if message.identifier in self.unreleased:  # a retransmission
-                self._answer(message.identifier, Reason.SUCCESS)
+                self._acknowledge(message.identifier, Reason.SUCCESS)
                 return
             self.unreleased.add(message.identifier)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
@@ -253,7 +259,7 @@ class Session:
         count_size(self._vhost.broker.size_histogram, len(message.body))
         tag = channel.publish(EXCHANGE, key, message.body, values, self._is_5 and message.qos > 0)
         if message.retain:
-            tag = self._retained.keep(channel, message.topic, message.body, values)
+            tag = self._retained.store(channel, message.topic, message.body, values)
         if message.qos:
             self._awaited[tag] = message.identifier
 
@@ -271,38 +277,40 @@ class Session:
         if delay:
             due = 1000 * delay
             topic, retained = (name.format(self.client_id) for name in WILL_QUEUES)
-            kept = self._retained.as_kept(message.topic, values, due)
-            self._delay(topic, EXCHANGE, key_of(message.topic), kept, message.body, due)
+            kept = self._retained.stored_properties(message.topic, values, due)
+            self._delay_will(topic, EXCHANGE, key_of(message.topic), kept, message.body, due)
             if message.retain:
-                self._delay(retained, "", self._retained.queue(), kept, message.body, due)
+                self._delay_will(retained, "", self._retained.queue(), kept, message.body, due)
             return
         queues = self._vhost.router.route(self._vhost.exchanges[EXCHANGE], published)
         channel.enqueue(published, queues, False)
         if message.retain:
-            self._retained.keep(channel, message.topic, message.body, values)
+            self._retained.store(channel, message.topic, message.body, values)
 
-    def _delay(
+    def _delay_will(
         self, name: str, exchange: str, key: str, values: Properties, body: bytes, milliseconds: int
     ) -> None:
         arguments: Table = {
             "x-queue-type": "classic",
             "x-message-ttl": milliseconds,
-            "x-expires": milliseconds + SPARE,
+            "x-expires": milliseconds + WILL_QUEUE_GRACE,
             "x-dead-letter-exchange": exchange,
             "x-dead-letter-routing-key": key,
         }
-        wanted = QueueDeclaration(name, durable=True, arguments=arguments, vhost=self._vhost.name)
+        declaration = QueueDeclaration(
+            name, durable=True, arguments=arguments, vhost=self._vhost.name
+        )
         # the channel may be closed
-        self._vhost.declarations.declare_queue(wanted, self._model, False)
+        self._vhost.declarations.declare_queue(declaration, self._model, False)
         enqueue(self._channel, name, values.replace(delivery_mode=PERSISTENT), body)
 
-    def ack(self, identifier: int, refused: bool) -> None:
+    def ack(self, identifier: int, rejected: bool) -> None:
         """Ack or reject the delivery with this packet identifier.
 
         Unknown identifiers are ignored.
         """
         tag = self._unacked.pop(identifier, 0)
-        if tag and refused:
+        if tag and rejected:
             self._channel.reject(tag, requeue=False)
         elif tag:
             self._channel.ack(tag)
@@ -319,7 +327,7 @@ class Session:
         while outbox:
             item = outbox.popleft()
             if isinstance(item, Entry):
-                if (self._held or len(self._unacked) >= self._window) and _is_to_ack(item):
+                if (self._held or len(self._unacked) >= self._window) and _needs_ack(item):
                     self._held.append(item)
                 else:
                     self._deliver(item)
@@ -347,9 +355,11 @@ class Session:
             if tag in self._unrouted:
                 self._unrouted.remove(tag)
                 reason = Reason.NO_MATCHING_SUBSCRIBERS
-            self._answer(awaited.pop(tag), reason if event.ok else Reason.IMPLEMENTATION_SPECIFIC)
+            self._acknowledge(
+                awaited.pop(tag), reason if event.ok else Reason.IMPLEMENTATION_SPECIFIC
+            )
 
-    def _answer(self, identifier: int, reason: Reason) -> None:
+    def _acknowledge(self, identifier: int, reason: Reason) -> None:
         """Send PUBACK or PUBREC with the result of a publish."""
         if reason >= Reason.UNSPECIFIED and not self._is_5:
             self.unreleased.discard(identifier)
@@ -359,13 +369,13 @@ class Session:
         self.connection.write(mqtt.packet(kind, mqtt.number(identifier) + more))
 
     def _deliver(self, entry: Entry) -> None:
-        message, to_ack = entry.message, _is_to_ack(entry)
+        message, to_ack = entry.message, _needs_ack(entry)
         qos = int(to_ack and message.persistent)
         topic = self._topic(message.routing_key)
         sent = False
         if topic is not None and (qos or not (to_ack and entry.redelivered)):
             tag = entry.tag if qos else 0
-            if self._special or message.properties.headers or entry.expires is not None:
+            if self._with_options or message.properties.headers or entry.expires is not None:
                 sent = self._send_with_options(entry, topic, qos, tag)
             else:
                 sent = self._send(topic, message, qos, tag, None, (), dup=entry.redelivered)
@@ -376,9 +386,9 @@ class Session:
         """Send a message that has headers or an expiry, or that subscription options may affect."""
         message, now = entry.message, self._vhost.now()
         matched: list[Subscription] = []
-        if self._special:
+        if self._with_options:
             is_own = message.headers.get(CLIENT) == self.client_id
-            queue = int(_is_to_ack(entry))  # the queue of the other QoS has its own copy
+            queue = int(_needs_ack(entry))  # the queue of the other QoS has its own copy
             found = map(self.subscriptions.get, filters_for(topic.decode(), self._shapes))
             matched = [each for each in found if each is not None and each.qos == queue]
             if is_own and not (matched := [each for each in matched if not each.no_local]):
@@ -399,7 +409,7 @@ class Session:
         try:
             return self._topics[key]
         except KeyError:
-            if len(self._topics) >= REMEMBERED:
+            if len(self._topics) >= TOPIC_CACHE_SIZE:
                 self._topics.clear()
             topic = topic_of(key)
             is_one = bool(topic) and not {"+", "#", "\0"} & {*topic}
@@ -429,7 +439,7 @@ class Session:
             more = mqtt.properties(values)
         identifier = self._next_identifier() if qos else 0
         packet = mqtt.publish(topic, message.body, identifier, more, dup and qos > 0, retain)
-        if len(packet) > self._largest_packet:
+        if len(packet) > self._max_packet_size:
             return False
         if qos:
             self._unacked[identifier] = tag
@@ -442,18 +452,21 @@ class Session:
             if self._identifier not in self._unacked:
                 return self._identifier
 
-    def send_retained(self, topic_filter: str, wanted: Subscription) -> None:
+    def send_retained(self, topic_filter: str, subscription: Subscription) -> None:
         """Send the retained messages that match a subscription."""
         for topic, message in self._retained.find(topic_filter):
-            if wanted.qos:
-                self._held.append((topic, message, wanted))
+            if subscription.qos:
+                self._held.append((topic, message, subscription))
             else:  # QoS 0 is sent immediately, so that live messages cannot overtake it
-                self._send_retained(topic, message, wanted)
+                self._send_retained(topic, message, subscription)
         self._send_held()
 
-    def _send_retained(self, topic: str, message: Message, wanted: Subscription) -> None:
-        qos, expiry = wanted.qos and int(message.persistent), expiry_of(message, self._vhost.now())
-        ids = [] if wanted.identifier is None else [wanted.identifier]
+    def _send_retained(self, topic: str, message: Message, subscription: Subscription) -> None:
+        qos, expiry = (
+            subscription.qos and int(message.persistent),
+            expiry_of(message, self._vhost.now()),
+        )
+        ids = [] if subscription.identifier is None else [subscription.identifier]
         self._send(topic.encode(), message, qos, 0, expiry, ids, retain=True)
 
     def _send_held(self) -> None:
@@ -465,6 +478,6 @@ class Session:
                 self._send_retained(*item)
 
 
-def _is_to_ack(entry: Entry) -> bool:
+def _needs_ack(entry: Entry) -> bool:
     """Return whether the broker expects an ack for a delivery."""
     return entry.consumer is not None and not entry.consumer.no_ack

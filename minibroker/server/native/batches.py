@@ -11,13 +11,13 @@ from ...model.limits import check_size
 from ...wire.fields import short
 from ...wire.native import ACK, PUBLISH, SIZE, LongBody, frame, pack
 from ...wire.properties import Properties
-from ..channels import ABSOLUTE_MAX, ServerChannel
+from ..channels import MAX_BODY_SIZE, ServerChannel
 from ..protocol import OPEN
 
 if TYPE_CHECKING:
     from .native_connection import NativeConnection
 
-HIGHEST = (1 << 64) - 1
+MAX_DELIVERY_TAG = (1 << 64) - 1
 _read_size = struct.Struct(">I").unpack_from
 UINT64 = 0xCF
 WIDTHS = {b"\xc4": 1, b"\xc5": 2}
@@ -48,7 +48,7 @@ class NativeChannel(ServerChannel):
     content: LargePublish | None
 
     @property
-    def is_free(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the channel is open and not in the middle of a multi-part body."""
         return not (self.closing or self.model.closed or self.content is not None)
 
@@ -61,13 +61,13 @@ class NativeChannel(ServerChannel):
         items = payload[2] if len(payload) == 3 else None
         if type(items) is not list:
             raise SyntaxInvalid("PUBLISH must contain exactly one array")
-        gate, publish = self.connection.gate, self.model.publish
+        gate, publish = self.connection.flow_control, self.model.publish
         route: Route | None = None
         exchange = routing_key = properties = mandatory = None
         for index, item in enumerate(items):
             if item.__class__ is bytes and route is not None:
                 if gate.should_wait:
-                    self._wait(payload, route, index)
+                    self._defer_rest(payload, route, index)
                     return
                 try:
                     publish(exchange, routing_key, item, properties, mandatory)  # type: ignore[arg-type]  # set by the preceding route
@@ -79,7 +79,7 @@ class NativeChannel(ServerChannel):
                     self.connection.publishes += 1
                     self.connection.repeated.published(self, item, route)
             else:
-                self._begin(items, index, route)
+                self._begin_large_body(items, index, route)
 
     def _route(self, item: list[Any]) -> Route:
         if len(item) != 4:
@@ -91,16 +91,16 @@ class NativeChannel(ServerChannel):
             or type(properties) is not bytes
             or type(mandatory) is not bool
         ):
-            said = short.repr(item)
+            shown = short.repr(item)
             raise SyntaxInvalid(
-                f"a route must be [exchange, routing key, properties, mandatory], not {said}"
+                f"a route must be [exchange, routing key, properties, mandatory], not {shown}"
             )
         for name in (exchange, routing_key):
             if len(name) > 63 and len(name.encode()) > 255:
                 raise SyntaxInvalid(f"{short.repr(name)} is longer than 255 bytes")
         return exchange, routing_key, self.connection.properties.get(properties), mandatory
 
-    def _wait(self, payload: list[Any], route: Route, index: int) -> None:
+    def _defer_rest(self, payload: list[Any], route: Route, index: int) -> None:
         """Put the rest of a batch back into the input queue, because flow control is active."""
         exchange, routing_key, properties, mandatory = route
         packed = properties.packed or b""
@@ -109,12 +109,12 @@ class NativeChannel(ServerChannel):
 
     # -- Multi-part bodies
 
-    def _begin(self, items: list[Any], index: int, route: Route | None) -> None:
+    def _begin_large_body(self, items: list[Any], index: int, route: Route | None) -> None:
         size = items[index]
         if route is None or type(size) is not int or size < 0 or index != len(items) - 1:
             raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: {short.repr(size)}")
-        if size > ABSOLUTE_MAX:
-            raise FrameInvalid(f"body size of {size} bytes exceeds the maximum of {ABSOLUTE_MAX}")
+        if size > MAX_BODY_SIZE:
+            raise FrameInvalid(f"body size of {size} bytes exceeds the maximum of {MAX_BODY_SIZE}")
         check_size(size, self.model.max_message_size)
         self.content = LargePublish(route, LongBody(size))
         if not size:
@@ -135,7 +135,7 @@ class NativeChannel(ServerChannel):
         if not large.body.waiting:
             self._complete(large)
 
-    def place(self, size: int) -> memoryview | None:
+    def body_buffer(self, size: int) -> memoryview | None:
         """Return the buffer for the next `size` body bytes, or `None` to use `part`."""
         large = self.content
         if large is None or self.closing or self.model.closed or size > large.body.waiting:
@@ -162,8 +162,8 @@ class NativeChannel(ServerChannel):
         for index in range(0, len(ranges), 2):
             first, last = ranges[index], ranges[index + 1]
             if type(first) is not int or type(last) is not int or not 0 < first <= last:
-                said = f"{short.repr(first)} to {short.repr(last)}"
-                raise SyntaxInvalid(f"{said} is not a valid range of delivery tags")
+                shown = f"{short.repr(first)} to {short.repr(last)}"
+                raise SyntaxInvalid(f"{shown} is not a valid range of delivery tags")
             self.ack_range(first, last)
         if len(ranges) == 2:
             self.connection.repeated.acked(self)
@@ -183,13 +183,13 @@ class RepeatedFrames:
         self._item: list[Any] = []
         self._route: Route | None = None
         """The decoded form of the repeated route; `_item` is its raw form."""
-        self._begin = b""
+        self._publish_prefix = b""
         """The bytes that such a publish starts with, after the frame size."""
         self._head = b""
         """The bytes of the last such publish from the frame size through the body size."""
         self._acking: NativeChannel | None = None
         """The channel that sent the last single ack."""
-        self._ack = b""
+        self._ack_prefix = b""
         """The bytes that an ACK frame on that channel starts with."""
 
     def published(self, channel: NativeChannel, item: list[Any], route: Route) -> None:
@@ -198,14 +198,16 @@ class RepeatedFrames:
             self._publishing, self._item = None, item
         elif channel is not self._publishing:
             self._publishing, self._route = channel, route
-            self._begin = pack([PUBLISH, channel.number, [item, b""]])[:-2]
+            self._publish_prefix = pack([PUBLISH, channel.number, [item, b""]])[:-2]
             self._head = b""
 
     def acked(self, channel: NativeChannel) -> None:
         """Record a decoded single ack, which enables the fast path for its channel."""
         if channel is not self._acking:
             self._acking = channel
-            self._ack = frame([ACK, channel.number, [HIGHEST, HIGHEST]])[: -TAGS.size]
+            self._ack_prefix = frame([ACK, channel.number, [MAX_DELIVERY_TAG, MAX_DELIVERY_TAG]])[
+                : -TAGS.size
+            ]
 
     def run(self, data: bytes) -> int:
         """Handle repeated frames at the start of `data`, and return the offset after them."""
@@ -213,10 +215,10 @@ class RepeatedFrames:
         at, before = 0, -1
         while before < at < len(data) and connection.state is OPEN and not connection.full:
             before = at
-            if self._publishing is not None and self._publishing.is_free:
+            if self._publishing is not None and self._publishing.is_idle:
                 at = self._publish(self._publishing, data, at)
-            if self._acking is not None and self._acking.is_free:
-                at = self._settle(self._acking, data, at)
+            if self._acking is not None and self._acking.is_idle:
+                at = self._handle_acks(self._acking, data, at)
         return at
 
     def _publish(self, channel: NativeChannel, data: bytes, at: int) -> int:
@@ -224,7 +226,7 @@ class RepeatedFrames:
         assert self._route is not None
         exchange, routing_key, properties, mandatory = self._route
         connection, publish, head = self._connection, channel.model.publish, self._head
-        gate = connection.gate
+        gate = connection.flow_control
         try:
             while not gate.blocked:
                 if not (head and data.startswith(head, at)):
@@ -238,30 +240,30 @@ class RepeatedFrames:
                 connection.publishes += 1
                 publish(exchange, routing_key, body, properties, mandatory)
         except AMQPError as error:
-            connection.refused(channel, error, 60, 40)
+            connection.handle_error(channel, error, 60, 40)
         except (TypeError, ValueError) as error:
-            connection.refused(channel, SyntaxInvalid(str(error)), 60, 40)
+            connection.handle_error(channel, SyntaxInvalid(str(error)), 60, 40)
         return at
 
     def _head_at(self, data: bytes, at: int) -> bytes:
         """Return the bytes before a matching publish's body; `b""` if truncated or different."""
-        kind = at + SIZE + len(self._begin)
+        kind = at + SIZE + len(self._publish_prefix)
         body = kind + 1 + WIDTHS.get(data[kind : kind + 1], len(data))
-        if body > len(data) or not data.startswith(self._begin, at + SIZE):
+        if body > len(data) or not data.startswith(self._publish_prefix, at + SIZE):
             return b""
         size = int.from_bytes(data[kind + 1 : body], "big")
         return data[at:body] if body + size == at + SIZE + _read_size(data, at)[0] else b""
 
-    def _settle(self, channel: NativeChannel, data: bytes, at: int) -> int:
+    def _handle_acks(self, channel: NativeChannel, data: bytes, at: int) -> int:
         """Handle a run of acks of consecutive tags, and return the offset after it."""
-        begin, size = self._ack, len(self._ack) + TAGS.size
+        begin, size = self._ack_prefix, len(self._ack_prefix) + TAGS.size
         if at + size > len(data) or not data.startswith(begin, at):
             return at
         mark, first, again, last = TAGS.unpack_from(data, at + len(begin))
         if not (mark == again == UINT64 and 0 < first == last):
             return at
         at += size
-        while last < HIGHEST:
+        while last < MAX_DELIVERY_TAG:
             tag = last + 1
             if not data.startswith(begin + TAGS.pack(UINT64, tag, UINT64, tag), at):
                 break
@@ -269,5 +271,5 @@ class RepeatedFrames:
         try:
             channel.ack_range(first, last)
         except AMQPError as error:
-            self._connection.refused(channel, error, 60, 80)
+            self._connection.handle_error(channel, error, 60, 80)
         return at

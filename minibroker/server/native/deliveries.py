@@ -17,24 +17,24 @@ from ...wire.amqp.frames import Piece
 from ...wire.amqp.spec import BasicGetOk, BasicReturn, MethodRecord
 from ...wire.native import BULK, DELIVER, GOT, RETURN, frame, pack_properties, part_frames
 
-BOUNDLESS = 1 << 62
-NAMES = 1024
+UNLIMITED_CREDIT = 1 << 62
+FRAME_RESERVE = 1024
 """Bytes per frame reserved for everything other than bodies and properties."""
-PER_BODY = 5
+BODY_OVERHEAD = 5
 """Maximum size in bytes of the msgpack header of a body."""
 
 
-class NativeDeliveries:
+class NativeDeliveryEncoder:
     """Encodes the deliveries of one native protocol connection. Not thread-safe."""
 
     def __init__(self, frame_max: int, credit: int = 0) -> None:
-        self.most = frame_max - NAMES
+        self.max_content_per_frame = frame_max - FRAME_RESERVE
         """Maximum total size in bytes of the bodies and properties in one frame."""
-        self.bulk = min(self.most + 1, BULK)
+        self.large_body_size = min(self.max_content_per_frame + 1, BULK)
         """Bodies of at least this many bytes are sent in PART frames."""
-        self.bulky = False
+        self.has_large_pieces = False
         """Whether the output contains a large piece. The connection resets the flag."""
-        self.credit = credit or BOUNDLESS
+        self.credit = credit or UNLIMITED_CREDIT
         self.held: deque[Entry] = deque()
         """Deliveries waiting for credit, in order."""
         self._consumer: Consumer | None = None
@@ -44,7 +44,7 @@ class NativeDeliveries:
         self._last: tuple[Any, ...] = ()
         """The exchange, routing key, properties and `redelivered` flag of the last route."""
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Do nothing: this encoder caches nothing per consumer."""
 
     def deliver(self, entry: Entry, out: list[Piece]) -> None:
@@ -56,7 +56,11 @@ class NativeDeliveries:
         body = message.body
         size = len(body)
         consumer, tag = entry.consumer, entry.tag
-        if consumer is not self._consumer or tag != self._next or self._size + size > self.most:
+        if (
+            consumer is not self._consumer
+            or tag != self._next
+            or self._size + size > self.max_content_per_frame
+        ):
             self.finish(out)
             self._consumer = consumer
             self._first = tag
@@ -70,11 +74,11 @@ class NativeDeliveries:
         ):
             self._route(entry, out)
         self.credit -= size
-        if size >= self.bulk:
+        if size >= self.large_body_size:
             self._large(body, out)
             return
         self._items.append(body)
-        self._size += size + PER_BODY
+        self._size += size + BODY_OVERHEAD
         self._next = tag + 1
 
     def _route(self, entry: Entry, out: list[Piece]) -> None:
@@ -87,7 +91,10 @@ class NativeDeliveries:
                 if not self._items:
                     self._consumer = None  # the frame is still empty
                 raise
-        if self._items and self._size + len(packed) + len(message.body) > self.most:
+        if (
+            self._items
+            and self._size + len(packed) + len(message.body) > self.max_content_per_frame
+        ):
             consumer = self._consumer
             self.finish(out)
             self._consumer, self._first = consumer, entry.tag
@@ -106,8 +113,8 @@ class NativeDeliveries:
         self._parts(number, body, out)
 
     def _parts(self, number: int, body: bytes, out: list[Piece]) -> None:
-        out += part_frames(number, body, self.most)
-        self.bulky = True
+        out += part_frames(number, body, self.max_content_per_frame)
+        self.has_large_pieces = True
 
     def finish(self, out: list[Piece]) -> None:
         """Append the current DELIVER frame, if any, to `out`."""
@@ -123,7 +130,7 @@ class NativeDeliveries:
 
     def grant(self, size: int) -> None:
         """Add `size` bytes of credit."""
-        self.credit = min(self.credit + size, BOUNDLESS)
+        self.credit = min(self.credit + size, UNLIMITED_CREDIT)
 
     def release(self, out: list[Piece], drop: Callable[[Entry, Exception], None]) -> None:
         """Send waiting deliveries as far as the credit allows, skipping those already requeued.
@@ -133,7 +140,7 @@ class NativeDeliveries:
         waiting, self.held = self.held, deque()
         while waiting and self.credit > 0:
             entry = waiting.popleft()
-            if _is_wanted(entry):
+            if _is_still_deliverable(entry):
                 try:
                     self.deliver(entry, out)
                 except (TypeError, ValueError) as error:
@@ -154,13 +161,16 @@ class NativeDeliveries:
         else:
             assert isinstance(method, BasicReturn)
             head = [RETURN, number, method.reply_code, method.reply_text, route]
-        fits = len(body) < self.bulk and len(body) + len(packed) <= self.most
+        fits = (
+            len(body) < self.large_body_size
+            and len(body) + len(packed) <= self.max_content_per_frame
+        )
         out.append(frame([*head, body if fits else len(body)]))
         if not fits:
             self._parts(number, body, out)
 
 
-def _is_wanted(entry: Entry) -> bool:
+def _is_still_deliverable(entry: Entry) -> bool:
     """Return whether a waiting delivery's channel is still open and has not requeued it."""
     consumer = entry.consumer
     if consumer is None or consumer.channel.closed:

@@ -10,7 +10,7 @@ from ...wire.native import FRAME_MIN, HELLO, MAGIC, OPEN, frame
 from ..amqp.handshake import server_properties
 from ..protocol import STARTING, State
 from ..sasl import mechanisms
-from .deliveries import NativeDeliveries
+from .deliveries import NativeDeliveryEncoder
 
 if TYPE_CHECKING:
     from .native_connection import NativeConnection
@@ -29,10 +29,10 @@ FIELDS: dict[str, tuple[type, Any]] = {
     "properties": (dict, None),
 }
 """The type and default of each LOGIN field."""
-MOST_HEARTBEAT = 0xFFFF
+MAX_HEARTBEAT = 0xFFFF
 
 
-def greet(connection: NativeConnection, header: bytes) -> None:
+def handle_protocol_header(connection: NativeConnection, header: bytes) -> None:
     """Send the server's protocol header, then HELLO, or close if the client's version differs."""
     connection.write(MAGIC)
     if header != MAGIC:
@@ -57,40 +57,40 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     """
     if connection.state is not STARTING:
         raise CommandInvalid("LOGIN is only allowed once, as the first frame")
-    said = _fields(payload)
-    connection.client_properties = said["properties"] or {}
-    if not connection.logs_in(said["mechanism"], said["response"]):
+    fields = _fields(payload)
+    connection.client_properties = fields["properties"] or {}
+    if not connection.try_log_in(fields["mechanism"], fields["response"]):
         return
-    most = connection.settings.native_frame_max
-    frame_max = min(said["frame_max"] or most, most)
+    server_frame_max = connection.settings.native_frame_max
+    frame_max = min(fields["frame_max"] or server_frame_max, server_frame_max)
     if frame_max < FRAME_MIN:
         raise NotAllowed(f"frame_max = {frame_max} is lower than the minimum ({FRAME_MIN})")
     connection.frame_max = connection.reader.limit = frame_max
     connection.channel_max = connection.settings.channel_max or 0xFFFF
-    connection.deliveries = NativeDeliveries(frame_max, said["credit"])
-    connection.heartbeats.start(connection.now(), said["heartbeat"])
-    connection.attach(said["vhost"])
+    connection.deliveries = NativeDeliveryEncoder(frame_max, fields["credit"])
+    connection.heartbeats.start(connection.now(), fields["heartbeat"])
+    connection.attach(fields["vhost"])
     connection.state = State.OPEN
-    connection.write(frame([OPEN, 0, {"frame_max": frame_max, "heartbeat": said["heartbeat"]}]))
+    connection.write(frame([OPEN, 0, {"frame_max": frame_max, "heartbeat": fields["heartbeat"]}]))
 
 
 def _fields(payload: list[Any]) -> dict[str, Any]:
     if len(payload) != 3 or type(payload[2]) is not dict:
         raise SyntaxInvalid("LOGIN must contain exactly one map")
     given = payload[2]
-    said: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for name, (kind, default) in FIELDS.items():
         value = given.get(name, default)
         if value is not default and type(value) is not kind:
             raise SyntaxInvalid(
                 f"LOGIN field {name} must be {kind.__name__}, not {short.repr(value)}"
             )
-        said[name] = value
+        fields[name] = value
     for name in ("frame_max", "heartbeat", "credit"):
-        if said[name] < 0:
-            raise SyntaxInvalid(f"LOGIN field {name} must be at least 0, not {said[name]}")
-    if said["heartbeat"] > MOST_HEARTBEAT:
+        if fields[name] < 0:
+            raise SyntaxInvalid(f"LOGIN field {name} must be at least 0, not {fields[name]}")
+    if fields["heartbeat"] > MAX_HEARTBEAT:
         raise SyntaxInvalid(
-            f"LOGIN field heartbeat must be at most {MOST_HEARTBEAT}, not {said['heartbeat']}"
+            f"LOGIN field heartbeat must be at most {MAX_HEARTBEAT}, not {fields['heartbeat']}"
         )
-    return said
+    return fields

@@ -32,13 +32,13 @@ from ...wire.native import (
     method_of,
     unpack_properties,
 )
-from ..channels import MethodConnection, PropertiesMemo
-from ..protocol import CLOSED, CLOSING, GREETING, GREETING_SIZE, OPEN, WINDOW
+from ..channels import MethodConnection, PropertiesCache
+from ..protocol import CLOSED, CLOSING, DELIVERY_WINDOW, GREETING, OPEN, PROTOCOL_HEADER_SIZE
 from .batches import NativeChannel, RepeatedFrames
-from .deliveries import NativeDeliveries
-from .handshake import CAPABILITIES, greet, login
+from .deliveries import NativeDeliveryEncoder
+from .handshake import CAPABILITIES, handle_protocol_header, login
 
-LONG = 64 << 10
+DIRECT_READ_SIZE = 64 << 10
 """A PART with at least this many bytes outstanding is read directly into the body's buffer."""
 
 
@@ -47,16 +47,16 @@ class NativeConnection(MethodConnection):
 
     protocol: str = "MiniBroker"
     heartbeat_frame = HEARTBEAT_FRAME
-    deliveries: NativeDeliveries
+    deliveries: NativeDeliveryEncoder
 
     def begin(self) -> None:
         """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
         super().begin()
-        self.deliveries = NativeDeliveries(FRAME_MIN)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
+        self.deliveries = NativeDeliveryEncoder(FRAME_MIN)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
         self.capabilities = CAPABILITIES
         self.frame_max = self.settings.native_frame_max
         self.reader = Reader(FRAME_MIN)
-        self.properties = PropertiesMemo(unpack_properties)
+        self.properties = PropertiesCache(unpack_properties)
         self.repeated = RepeatedFrames(self)
         self.payloads: deque[list[Any]] = deque()
         """Decoded frames that have not been handled yet."""
@@ -66,11 +66,11 @@ class NativeConnection(MethodConnection):
     def consume(self, data: bytes) -> None:
         """Parse and handle the next bytes from the client."""
         if self.state is GREETING:
-            if len(data) < GREETING_SIZE:
-                self.keep(data, GREETING_SIZE - len(data))
+            if len(data) < PROTOCOL_HEADER_SIZE:
+                self.keep_partial(data, PROTOCOL_HEADER_SIZE - len(data))
                 return
-            greet(self, data[:GREETING_SIZE])
-            data = data[GREETING_SIZE:]
+            handle_protocol_header(self, data[:PROTOCOL_HEADER_SIZE])
+            data = data[PROTOCOL_HEADER_SIZE:]
             if self.state is CLOSED:
                 return
         try:
@@ -92,9 +92,9 @@ class NativeConnection(MethodConnection):
             handle = HANDLERS.get(kind) if type(kind) is int else None
             if handle is None:
                 raise CommandInvalid(f"frame of unknown kind {short.repr(kind)}")
-            if self.gate.should_wait and kind in _CONTENT and self._publishes(number):
+            if self.flow_control.should_wait and kind in _CONTENT and self._can_publish(number):
                 payloads.appendleft(payload)
-                self.hold(b"", at_gate=True)
+                self.hold(b"", blocked=True)
                 return
             handle(self, number, payload)
             if self.full and payloads:
@@ -103,7 +103,7 @@ class NativeConnection(MethodConnection):
         if self.reader.failure is not None and self.state is not CLOSED:
             raise self.reader.failure
 
-    def _publishes(self, number: int) -> bool:
+    def _can_publish(self, number: int) -> bool:
         channel = self.channels.get(number)
         return channel is not None and not channel.closing
 
@@ -116,21 +116,21 @@ class NativeConnection(MethodConnection):
         """Create a channel that accepts batched publishes."""
         return NativeChannel(self, number, model)
 
-    def place(self) -> memoryview | None:
+    def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         number, left = self.reader.part
-        if left < LONG or self.state is not OPEN or self.discarding:
+        if left < DIRECT_READ_SIZE or self.state is not OPEN or self.discarding:
             return None
-        if self.held is not None or self.payloads or self.gate.should_wait:
+        if self.held is not None or self.payloads or self.flow_control.should_wait:
             return None
         channel: NativeChannel | None = self.channels.get(number)
-        return None if channel is None else channel.place(left)
+        return None if channel is None else channel.body_buffer(left)
 
-    def placed(self, size: int) -> None:
+    def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
-        self.heartbeats.heard = True
+        self.heartbeats.received = True
         with self.guard, self.publish_batch:
-            self.notice()
+            self.poll_broker()
             number, _ = self.reader.part
             self.reader.passed(size)
             channel: NativeChannel | None = self.channels.get(number)
@@ -142,18 +142,18 @@ class NativeConnection(MethodConnection):
                 self.payloads.append([PART, number, b""])
                 self.consume(b"")
 
-    def room(self) -> int:
+    def delivery_capacity(self) -> int:
         """Return the client's remaining credit in bytes, capped at one delivery window."""
-        return min(WINDOW, self.deliveries.credit)
+        return min(DELIVERY_WINDOW, self.deliveries.credit)
 
     # -- Output
 
     def take(self) -> list[Piece]:
         """Return and clear the pending output, without copying large bodies."""
         pieces = super().take()
-        if self.deliveries.bulky:
-            self.deliveries.bulky = False
-            self.bulky = True
+        if self.deliveries.has_large_pieces:
+            self.deliveries.has_large_pieces = False
+            self.has_large_pieces = True
             return list(grouped(pieces))
         return pieces
 
@@ -161,7 +161,7 @@ class NativeConnection(MethodConnection):
         """Queue a method for sending, after the deliveries batched so far."""
         self.deliveries.finish(self.out)
         frame = method_frame(number, method)
-        self.weight += len(frame)
+        self.reply_bytes += len(frame)
         self.out.append(frame)
 
     def drain(self) -> None:
@@ -175,7 +175,7 @@ class NativeConnection(MethodConnection):
 # -- Frame handlers
 
 _CONTENT = frozenset({PUBLISH, PART})
-BY_FRAMES = (
+REPLACED_METHODS = (
     spec.BasicPublish, spec.BasicDeliver, spec.BasicReturn, spec.BasicGetOk, spec.ConnectionStartOk,
     spec.ConnectionTuneOk, spec.ConnectionOpen, spec.ConnectionSecureOk,
 )  # fmt: skip
@@ -191,7 +191,7 @@ def _method(connection: NativeConnection, number: int, payload: list[Any]) -> No
 
     def decode() -> MethodRecord:
         method = method_of(code, payload[3:])
-        if isinstance(method, BY_FRAMES):
+        if isinstance(method, REPLACED_METHODS):
             raise CommandInvalid("unimplemented method")
         return method
 
@@ -217,7 +217,7 @@ def _content(connection: NativeConnection, number: int, payload: list[Any]) -> N
         else:
             channel.ack(payload)
     except AMQPError as error:
-        connection.refused(channel, error, 60, 80 if kind == ACK else 40)
+        connection.handle_error(channel, error, 60, 80 if kind == ACK else 40)
 
 
 def _heartbeat(_: NativeConnection, number: int, payload: list[Any]) -> None:
@@ -229,7 +229,7 @@ def _credit(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     if len(payload) != 3 or type(payload[2]) is not int or payload[2] < 0:
         raise SyntaxInvalid(f"CREDIT must contain a number of bytes, not {short.repr(payload[2:])}")
     connection.deliveries.grant(payload[2])
-    connection.outlet.woken()
+    connection.owner.wake()
 
 
 HANDLERS: dict[int, Callable[[NativeConnection, int, list[Any]], None]] = {

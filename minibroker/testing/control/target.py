@@ -17,7 +17,7 @@ from ...model.queues import BaseQueue
 from ...model.users import GUEST, User
 from ...model.vhost import VHost
 from ...server import HostedServer, Server
-from ...server.hosting import PATIENCE
+from ...server.hosting import CLOSE_TIMEOUT
 from ..kit_broker import TestBroker
 from ..kit_vhost import TestVHost
 from ..snapshots import Snapshot
@@ -106,7 +106,7 @@ class Target:
         This covers one event-loop iteration, which reads up to half a megabyte per connection.
         """
         for _ in range(2):  # within an iteration, scheduled calls run before sockets are read
-            self.server.ask(lambda _: None, PATIENCE)
+            self.server.call_in_loop(lambda _: None, CLOSE_TIMEOUT)
 
     # -- Virtual hosts
 
@@ -190,5 +190,5 @@ class BorrowedServer(HostedServer):
         self._loop = asyncio.get_running_loop()
         self._thread = threading.current_thread()
 
-    def close(self, timeout: float = PATIENCE) -> None:
+    def close(self, timeout: float = CLOSE_TIMEOUT) -> None:
         """Do nothing, because the caller owns the event loop and the server."""

@@ -343,4 +343,4 @@ class FaultyOutbox(deque["Entry | Event"]):
                 entry.queue.push(again)
             case.finish()
             if case.connection.closed and (socket := socket_of(case.connection)) is not None:
-                socket.woken()  # the server was already handling this socket's wake-up
+                socket.wake()  # the server was already handling this socket's wake-up

@@ -187,7 +187,7 @@ class FaultySocket(_Socket):
         if clients.down:  # accepted just before the broker was killed
             self.wire.abort()
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Handle a protocol event, recording it if an error closed a channel or connection."""
         connection, reason = self.protocol.model, str(fields.get("reason"))
         errors = self._errors
@@ -204,7 +204,7 @@ class FaultySocket(_Socket):
                 errors.told(None, reason, f"a client of user {fields['user']!r}")
         elif event == "closed" and connection is not None and reason == SILENT:
             errors.lost(connection, reason, by_test=self.half_open)
-        super().told(event, **fields)
+        super().log(event, **fields)
 
     def buffer_updated(self, nbytes: int) -> None:
         """Process received bytes, unless the socket is half-open."""
@@ -214,7 +214,7 @@ class FaultySocket(_Socket):
 
 def socket_of(connection: Connection) -> FaultySocket | None:
     """Return a connection's socket, or `None` for an in-process connection."""
-    outlet = None if connection.server_connection is None else connection.server_connection.outlet
+    outlet = None if connection.server_connection is None else connection.server_connection.owner
     return outlet if isinstance(outlet, FaultySocket) else None
 
 

@@ -41,9 +41,9 @@ def kill(broker: TestBroker, keep: bool) -> None:
     die(broker, keep)
     for server in list(broker.hosted):
         with suppress(RuntimeError):  # the server is closed
-            while server.ask(lambda asked: bool(asked.connections), ANSWER):
+            while server.call_in_loop(lambda asked: bool(asked.connections), ANSWER):
                 pass  # a transport reports its closure one loop iteration later
-            broker.kept_ports += server.ask(_keep_ports, ANSWER)
+            broker.kept_ports += server.call_in_loop(_keep_ports, ANSWER)
     if broker.log_is_open:
         _reopen(broker)
 
@@ -70,7 +70,7 @@ def die(broker: TestBroker, keep: bool) -> None:
         broker.log_is_open = logged
         for server in broker.hosted:
             with suppress(RuntimeError):  # the server is closed
-                server.tell(lambda asked: asked.hang_up())
+                server.call_soon(lambda asked: asked.abort_all())
 
 
 def restart(broker: TestBroker) -> None:
@@ -90,7 +90,7 @@ def restart(broker: TestBroker) -> None:
 
 def _listen_again(hosted: HostedServer) -> None:
     with suppress(RuntimeError):  # the server is closed
-        server = hosted.ask(lambda asked: asked, ANSWER)
+        server = hosted.call_in_loop(lambda asked: asked, ANSWER)
         asyncio.run_coroutine_threadsafe(server.listen_again(), server.loop).result(ANSWER)
 
 
@@ -115,7 +115,7 @@ def _keep_ports(server: Server) -> list[socket.socket]:
     Connections are then refused, and no other program can take a port before the restart.
     """
     kept: list[socket.socket] = []
-    for address, family, *_ in server._places:
+    for address, family, *_ in server._endpoints:
         if family != AF_UNIX:
             made = socket.socket(family, socket.SOCK_STREAM)
             kept.append(made)

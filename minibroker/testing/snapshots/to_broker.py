@@ -233,4 +233,4 @@ def close_all(model: BrokerModel, gone: ConnectionForced) -> None:
     for connection in model.stop_deliveries(model.connections()):
         connection.close(gone)
         if connection.server_connection is not None:
-            connection.server_connection.notice()
+            connection.server_connection.poll_broker()

@@ -30,8 +30,8 @@ def keep_beating(server: Server, every: float = EVERY) -> None:
     """
     with server.broker.model.lock:
         for each in server.connections:
-            if each.protocol.heartbeats._half and each.protocol.model is not None:
-                each.protocol._beat()
+            if each.protocol.heartbeats._half_interval and each.protocol.model is not None:
+                each.protocol._send_heartbeat()
     server.loop.call_later(every, keep_beating, server, every)
 
 
@@ -39,20 +39,20 @@ def hear_all(server: HostedServer) -> None:
     """Treat all clients, except half-open ones, as having just sent a heartbeat. Thread-safe."""
     for each in clients_of([server]):
         if not is_half_open(each):
-            each.protocol.heartbeats.heard = True
+            each.protocol.heartbeats.received = True
 
 
 @contextmanager
 def excused(server: HostedServer) -> Iterator[None]:
     """Suspend heartbeat timeouts within a `with` block. Do not call in the server's event loop."""
-    connections = server.ask(lambda asked: list(asked.connections), ANSWER)
+    connections = server.call_in_loop(lambda asked: list(asked.connections), ANSWER)
     protocols = [each.protocol for each in connections if not is_half_open(each)]
-    those = [each for each in protocols if not each.heartbeats.excused]
+    those = [each for each in protocols if not each.heartbeats.paused]
     for each in those:
-        each.heartbeats.excused = True
+        each.heartbeats.paused = True
     try:
         yield
     finally:
         for each in those:
             # A connection stays exempt while the server is not reading from it.
-            each.heartbeats.excused = each.held is not None
+            each.heartbeats.paused = each.held is not None

@@ -66,7 +66,7 @@ def wait_until_read(
         turns = 0
         with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
             while turns < quiet and (left := end - monotonic()) > 0:
-                turns = 0 if server.ask(has_unread, left) else turns + 1
+                turns = 0 if server.call_in_loop(has_unread, left) else turns + 1
 
 
 def take_in(servers: Iterable[HostedServer]) -> None:
@@ -79,15 +79,15 @@ def take_in(servers: Iterable[HostedServer]) -> None:
     for server in servers:
         with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
             for _ in range(0 if server._thread is threading.current_thread() else QUIET):
-                if not server.ask(has_unread, ANSWER):
+                if not server.call_in_loop(has_unread, ANSWER):
                     break
 
 
 def has_unread(server: Server) -> bool:
     """Return whether a server has unread data, an unflushed write or a client to accept."""
-    if any(each.marked for each in server.connections):
+    if any(each.dirty for each in server.connections):
         return True
-    if any(getattr(each, "is_greeting", False) for each in server._servers):
+    if any(getattr(each, "has_pending_setup", False) for each in server._servers):
         return True
     numbers = [made.fileno() for each in server._servers for made in each.sockets]
     for transport in [each.transport for each in server.connections]:
@@ -170,7 +170,7 @@ def unread_by(servers: Iterable[HostedServer]) -> list[str]:
     for server in servers:
         with suppress(RuntimeError):  # the server is closed
             try:
-                found += server.ask(_unread, ANSWER)
+                found += server.call_in_loop(_unread, ANSWER)
             except TimeoutError:
                 found.append(
                     f"the server on {server.url} is not responding: it may be waiting for a lock"
@@ -187,7 +187,7 @@ def _unread(server: Server) -> list[str]:
         made = each.transport.get_extra_info("socket")
         if made is not None and made.fileno() >= 0:
             sockets[made.fileno()] = each
-        if each.marked:
+        if each.dirty:
             found.append(f"the server is about to write to {each.name}")
         waiting = each.transport.get_write_buffer_size()
         if waiting:

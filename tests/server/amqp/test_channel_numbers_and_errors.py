@@ -9,7 +9,7 @@ import pytest
 
 from minibroker.errors import ConnectionForced
 from minibroker.server import ServerSettings
-from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING
+from minibroker.server.protocol import CLOSED, CLOSING, MAX_REPLY_BACKLOG
 from minibroker.wire.amqp import encode_method, spec
 from minibroker.wire.amqp.constants import BODY, HEADER
 from minibroker.wire.amqp.frames import header_frame, method_frame
@@ -228,7 +228,7 @@ def test_a_client_with_a_reply_backlog_is_not_read_until_it_is_written(client: C
     body = bytes(100_000)
     client.publish(1, body, key="q")
     get = method_frame(1, spec.BasicGet("q")) + method_frame(1, spec.BasicRecoverAsync(True))
-    for _ in range(BACKLOG // len(body) + 1):
+    for _ in range(MAX_REPLY_BACKLOG // len(body) + 1):
         assert client.server.reading
         client.server.receive(get)
     assert not client.server.reading
@@ -251,7 +251,7 @@ def test_replies_to_one_read_are_bounded_and_all_arrive(client: Client) -> None:
     while client.outlet.woken_times > woken:
         woken = client.outlet.woken_times
         answers = client.said()
-        assert sum(len(each.body) for each in answers) <= BACKLOG + 2 * size
+        assert sum(len(each.body) for each in answers) <= MAX_REPLY_BACKLOG + 2 * size
         said += answers
     assert len(said) == count + 1
     assert said[-1] == Said(1, spec.BasicQosOk())
@@ -263,18 +263,18 @@ def test_a_client_with_a_reply_backlog_does_not_miss_heartbeats(
 ) -> None:
     client = Client(broker).open(1, heartbeat=10)
     client.declare(1, "q")
-    client.publish(1, bytes(BACKLOG), key="q")
+    client.publish(1, bytes(MAX_REPLY_BACKLOG), key="q")
     client.server.receive(method_frame(1, spec.BasicGet("q")) * 2)
     clock.advance("1m")
     assert not client.server.ending
-    assert [len(each.body) for each in client.said()] == [BACKLOG, 0]
+    assert [len(each.body) for each in client.said()] == [MAX_REPLY_BACKLOG, 0]
     clock.advance("1m")
     assert client.server.aborted
 
 
 def test_a_client_with_a_reply_backlog_can_be_closed(client: Client) -> None:
     client.declare(1, "q")
-    client.publish(1, bytes(BACKLOG), key="q")
+    client.publish(1, bytes(MAX_REPLY_BACKLOG), key="q")
     client.server.receive(method_frame(1, spec.BasicGet("q")) * 3)
     client.server.fail(ConnectionForced("shutdown"))
     kinds = [type(each.method).__name__ for each in (*client.said(), *client.said())]

@@ -44,7 +44,7 @@ def test_the_broker_closes_a_connection_and_waits_for_close_ok(
 def test_a_connection_is_closed_only_once_despite_further_errors(client: Client) -> None:
     client.server.fail(SHUTDOWN)
     client.server.fail(NotFound("again"), 1, 2)
-    client.server.notice()
+    client.server.poll_broker()
     assert client.said() == [CLOSE]
     client.server.lost()
     client.server.lost()
@@ -92,11 +92,11 @@ def test_a_client_is_notified_when_the_broker_closes_its_model_connection(
 def test_a_closed_model_is_noticed_without_taking_the_output(
     broker: Broker, client: Client
 ) -> None:
-    client.server.notice()
+    client.server.poll_broker()
     assert client.server.state is OPEN
     for connection in list(broker.vhosts["/"].connections):
         connection.close(ConnectionForced("by an operator"))
-    client.server.notice()
+    client.server.poll_broker()
     assert client.server.state is CLOSING
     (said,) = client.said()
     text = "CONNECTION_FORCED - by an operator"

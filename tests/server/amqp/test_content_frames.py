@@ -10,7 +10,7 @@ import pytest
 from minibroker import Properties
 from minibroker.errors import FrameInvalid
 from minibroker.model.profile import get_profile
-from minibroker.server.amqp.publishing import decoded
+from minibroker.server.amqp.publishing import decode_header_properties
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.constants import BODY, HEADER
 from minibroker.wire.amqp.frames import header_frame, method_frame
@@ -174,13 +174,13 @@ def test_malformed_properties_close_the_connection(client: Client, header: bytes
 
 def test_bytes_after_the_properties_are_rejected() -> None:
     with pytest.raises(FrameInvalid, match="1 unexpected bytes after the properties"):
-        decoded(b"\x00\x00x")
+        decode_header_properties(b"\x00\x00x")
 
 
 def test_properties_cache_their_encoding() -> None:
     encoded = encode_properties(Properties(content_type="text/plain"))
-    assert decoded(encoded).encoded == encoded
-    assert decoded(b"\x00\x04\x02id").encoded is not None
+    assert decode_header_properties(encoded).encoded == encoded
+    assert decode_header_properties(b"\x00\x04\x02id").encoded is not None
 
 
 # -- limits

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from minibroker import Broker, ManualClock, Properties
 from minibroker.model.queues import Entry
-from minibroker.server.amqp.deliveries import REMEMBERED, Deliveries
+from minibroker.server.amqp.deliveries import CACHE_SIZE, DeliveryEncoder
 from minibroker.wire.amqp import encode_properties, encoded_once, spec
 from minibroker.wire.amqp.frames import content_frames
 
@@ -45,7 +45,7 @@ def test_a_delivery_has_the_bytes_of_the_generic_codec(
         first, second = entries(broker)
         channel.reject(first.tag)
         (again,) = entries(broker)
-        deliveries = Deliveries(frame_max)
+        deliveries = DeliveryEncoder(frame_max)
         for entry in (first, second, again):
             out: list[Piece] = []
             deliveries.deliver(entry, out)
@@ -66,7 +66,7 @@ def test_bodies_are_split_at_the_negotiated_frame_size(
     channel.publish("", "q", bytes(size))
     out: list[Piece] = []
     (entry,) = entries(broker)
-    Deliveries(frame_max).deliver(entry, out)
+    DeliveryEncoder(frame_max).deliver(entry, out)
     frames = Frames()
     frames.frame_max = frame_max
     (said,) = frames.read(b"".join(out))
@@ -97,15 +97,15 @@ def test_the_template_cache_is_bounded(client: Client) -> None:
     client.declare(1, "q")
     client.ask(1, spec.QueueBind("q", "amq.fanout"), spec.QueueBindOk)
     client.ask(1, spec.BasicConsume("q", "t", no_ack=True), spec.BasicConsumeOk)
-    count = REMEMBERED + 100
+    count = CACHE_SIZE + 100
     data = b"".join(
         publishing(1, b"", exchange="amq.fanout", key=str(number)) for number in range(count)
     )
     said = client.feed(data)
     keys = [each.method.routing_key for each in said]  # type: ignore[attr-defined]  # deliveries
     assert keys == list(map(str, range(count)))
-    assert isinstance(client.server.deliveries, Deliveries)
-    assert len(client.server.deliveries._begun) <= REMEMBERED
+    assert isinstance(client.server.deliveries, DeliveryEncoder)
+    assert len(client.server.deliveries._templates) <= CACHE_SIZE
 
 
 def test_one_body_is_sent_to_all_consumers_without_copying(broker: Broker) -> None:

@@ -57,10 +57,10 @@ def test_a_heartbeat_is_sent_after_half_an_interval_without_output() -> None:
 def test_two_silent_intervals_time_out_and_one_does_not() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
-    beating.heartbeats.heard = True
+    beating.heartbeats.received = True
     beating.advance(29_999)  # heard in the first interval, silent in the second one
     assert beating.gone == []
-    beating.heartbeats.heard = True
+    beating.heartbeats.received = True
     beating.advance(20_001)
     assert beating.gone == [50_000]
 
@@ -79,10 +79,10 @@ def test_a_client_that_never_sends_times_out_after_two_intervals() -> None:
 def test_a_client_does_not_time_out_while_reading_is_paused() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
-    beating.heartbeats.excused = True
+    beating.heartbeats.paused = True
     beating.advance(100_000)
     assert beating.gone == []
-    beating.heartbeats.excused = False
+    beating.heartbeats.paused = False
     beating.advance(20_000)
     assert beating.gone == [120_000]
 

@@ -9,7 +9,7 @@ import pytest
 from minibroker import Properties
 from minibroker.errors import NotFound
 from minibroker.events import ChannelClosed, Confirmed
-from minibroker.server.protocol import WINDOW
+from minibroker.server.protocol import DELIVERY_WINDOW
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
@@ -244,7 +244,7 @@ def filled(broker: Broker, count: int, size: int) -> None:
 
 
 SIZE = 10_000
-MANY = 4 * WINDOW // SIZE
+MANY = 4 * DELIVERY_WINDOW // SIZE
 """Messages of four windows."""
 
 
@@ -261,7 +261,7 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
     client.server.receive(method_frame(1, spec.BasicConsume("q", "t", no_ack=no_ack)))
     (connection,) = (each for each in broker.vhosts["/"].connections if each.channels[0].consumers)
     held = len(connection.delivery_queue) * SIZE
-    assert 0.9 * WINDOW <= held <= WINDOW + SIZE
+    assert 0.9 * DELIVERY_WINDOW <= held <= DELIVERY_WINDOW + SIZE
     assert connection.congested
     queue = broker.vhosts["/"].queues["q"]
     assert queue.message_count == MANY - held // SIZE
@@ -271,7 +271,7 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
     while len(seen) < MANY:
         seen += taken(client.said())
         rounds += 1
-        assert len(connection.delivery_queue) * SIZE <= WINDOW + SIZE
+        assert len(connection.delivery_queue) * SIZE <= DELIVERY_WINDOW + SIZE
         broker._check()
     assert seen == list(range(MANY))
     assert rounds in {4, 5}
@@ -289,7 +289,7 @@ def test_other_consumers_get_the_messages_when_one_does_not_read(broker: Broker)
         got += len(taken(quick.said()))
     left = len(taken_all(slow))
     assert got + left == MANY
-    assert left * SIZE <= WINDOW + SIZE
+    assert left * SIZE <= DELIVERY_WINDOW + SIZE
     assert broker.vhosts["/"].queues["q"].message_count == 0
 
 
@@ -303,11 +303,11 @@ def taken_all(client: Client) -> list[Said]:
 
 @pytest.mark.semantics(134)
 def test_a_message_larger_than_the_window_is_delivered(broker: Broker) -> None:
-    filled(broker, 3, 2 * WINDOW)
+    filled(broker, 3, 2 * DELIVERY_WINDOW)
     client = Client(broker).open(1)
     first = client.send(1, spec.BasicConsume("q", "t"))
     assert kinds(first) == ["BasicConsumeOk", "BasicDeliver"]
-    assert [len(each.body) for each in taken_all(client)] == [2 * WINDOW] * 2
+    assert [len(each.body) for each in taken_all(client)] == [2 * DELIVERY_WINDOW] * 2
 
 
 def test_a_congested_consumer_may_be_cancelled_and_its_channel_closed(broker: Broker) -> None:
@@ -332,11 +332,11 @@ def test_acks_on_a_congested_connection_do_not_exceed_the_window(
 ) -> None:
     filled(broker, MANY, SIZE)
     client = Client(broker).open(1)
-    client.ask(1, spec.BasicQos(0, 2 * WINDOW // SIZE), spec.BasicQosOk)
+    client.ask(1, spec.BasicQos(0, 2 * DELIVERY_WINDOW // SIZE), spec.BasicQosOk)
     said = client.send(1, spec.BasicConsume("q", "t"))
     assert len(said) > 1
     (connection,) = (each for each in broker.vhosts["/"].connections if each.channels[0].consumers)
     for tag in range(1, len(said)):
         client.server.receive(method_frame(1, spec.BasicAck(tag)))
-        assert len(connection.delivery_queue) * SIZE <= WINDOW + SIZE
+        assert len(connection.delivery_queue) * SIZE <= DELIVERY_WINDOW + SIZE
     broker._check()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Properties
-from minibroker.server.amqp.publishing import REMEMBERED
+from minibroker.server.amqp.publishing import CACHE_SIZE
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import header_frame, method_frame
@@ -175,12 +175,12 @@ def test_names_may_contain_any_utf_8_byte(client: Client) -> None:
 
 def test_the_caches_are_bounded(client: Client) -> None:
     client.declare(1, "q")
-    for number in range(2 * REMEMBERED + 10):
+    for number in range(2 * CACHE_SIZE + 10):
         properties = Properties(message_id=str(number))
         client.server.receive(publishing(1, b"", key=f"k{number}", properties=properties))
     publisher = client.server.publisher
-    assert len(publisher._methods) <= REMEMBERED
-    assert len(client.server.properties.known) <= REMEMBERED
+    assert len(publisher._methods) <= CACHE_SIZE
+    assert len(client.server.properties.known) <= CACHE_SIZE
     assert client.said() == []
 
 

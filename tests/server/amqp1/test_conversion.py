@@ -13,8 +13,8 @@ import pytest
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import SyntaxInvalid
 from minibroker.server.amqp1.conversion import (
-    carried_properties,
     from_field,
+    lazy_properties,
     to_field,
     to_properties,
 )
@@ -328,7 +328,7 @@ def test_lazily_decoded_properties_equal_eagerly_decoded_ones(seed: int) -> None
     for _ in range(100):
         head = dice.choice(headers) + some_properties(dice).encoded()
         data = head + section(DATA, b"body")
-        found = carried_properties(data, plain_body(data)) if plain_body(data) else None
+        found = lazy_properties(data, plain_body(data)) if plain_body(data) else None
         if found is not None:
             taken += 1
             expected = to_properties(read(data))
@@ -347,6 +347,6 @@ def test_lazy_decoding_never_accepts_invalid_bytes() -> None:
             data[dice.randrange(len(data))] = dice.randrange(256)
         start = plain_body(bytes(data))
         with suppress(SyntaxInvalid):
-            found = carried_properties(bytes(data), start) if start else None
+            found = lazy_properties(bytes(data), start) if start else None
             if found is not None:
                 assert found.as_dict() == to_properties(read(bytes(data))).as_dict()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.server.amqp1.sql import MOST, BadExpression, compiled
+from minibroker.server.amqp1.sql import MAX_TOKENS, BadExpression, compile_filter
 from minibroker.wire.amqp1.records import Header, MessageProperties
 from minibroker.wire.amqp1.sections import Sections
 from minibroker.wire.amqp1.values import Symbol
@@ -23,7 +23,7 @@ MESSAGE = Sections(
 
 
 def fulfils(expression: str, message: Sections = MESSAGE) -> bool:
-    return compiled(expression, lambda: NOW)(message)
+    return compile_filter(expression, lambda: NOW)(message)
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_an_escape_character_makes_a_wildcard_literal() -> None:
 
 
 def test_a_long_near_match_fails_without_backtracking() -> None:
-    pattern = "%a" * MOST
+    pattern = "%a" * MAX_TOKENS
     assert not fulfils(f"t LIKE '{pattern[:-2]}b'", Sections(application={"t": "a" * 100_000}))
 
 
@@ -146,12 +146,12 @@ def test_an_explicit_priority_overrides_the_default() -> None:
         "m.a = 1", "p.colour = 'red'", "h.ttl = 1", "_a", "1a", "a$b", "a = 5.", "a = .5",
         "a = 5E2", "a = 1.0E999", "a = 0x1", "a = 0xab", "a = 'b", "UTC", "UTC(1)", "[\n]",
         "a LIKE '\n'", "a LIKE '%!' ESCAPE '!'", "a LIKE 'b' ESCAPE 'ab'", "é",
-        "a" * 4097, "a LIKE '" + "%" * (MOST + 1) + "'", "a" + " OR a" * 100,
+        "a" * 4097, "a LIKE '" + "%" * (MAX_TOKENS + 1) + "'", "a" + " OR a" * 100,
     ],
 )  # fmt: skip
 def test_an_invalid_expression_is_rejected(expression: str) -> None:
     with pytest.raises(BadExpression):
-        compiled(expression, lambda: NOW)
+        compile_filter(expression, lambda: NOW)
 
 
 def test_the_most_deeply_nested_expression_is_accepted() -> None:

@@ -15,8 +15,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.server import ServerSettings
-from minibroker.server.channels import REMEMBERED
-from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING
+from minibroker.server.channels import CACHE_SIZE
+from minibroker.server.protocol import CLOSED, CLOSING, MAX_REPLY_BACKLOG
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import METHOD, frame
 
@@ -82,9 +82,9 @@ def check(client: NativeClient, piece: bytes) -> None:
     server = client.server
     buffered = sum(map(len, server.reader._parts))
     assert buffered <= server.reader.limit + 4 + len(piece)
-    assert server.weight <= BACKLOG
+    assert server.reply_bytes <= MAX_REPLY_BACKLOG
     assert server.out == []
-    assert len(server.properties.known) <= REMEMBERED
+    assert len(server.properties.known) <= CACHE_SIZE
     assert len(server.deliveries.held) <= 1000
 
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.server import ServerSettings
-from minibroker.server.amqp.publishing import REMEMBERED
-from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING, OPEN
+from minibroker.server.amqp.publishing import CACHE_SIZE
+from minibroker.server.protocol import CLOSED, CLOSING, MAX_REPLY_BACKLOG, OPEN
 from minibroker.wire.amqp import spec
 
 from ..pair import Client, Said
@@ -120,11 +120,11 @@ def check_size(client: Client, piece: bytes) -> None:
     server = client.server
     buffered = sum(map(len, server.reader._parts))
     assert buffered <= server.reader.limit + 8 + len(piece), "too much is buffered"
-    assert server.weight <= BACKLOG
+    assert server.reply_bytes <= MAX_REPLY_BACKLOG
     assert server.out == []
     assert len(server.channels) <= max(server.channel_max, 0)
-    assert len(server.publisher._methods) <= REMEMBERED
-    assert len(server.properties.known) <= REMEMBERED
+    assert len(server.publisher._methods) <= CACHE_SIZE
+    assert len(server.properties.known) <= CACHE_SIZE
     if server.model is not None:
         assert not server.model.closed or not server.channels
 

@@ -9,7 +9,7 @@ import pytest
 from minibroker.errors import ConnectionForced
 from minibroker.model.flow_control import DISK
 from minibroker.server import ServerSettings
-from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING
+from minibroker.server.protocol import CLOSED, CLOSING, MAX_REPLY_BACKLOG
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import (
     ACK,
@@ -197,13 +197,13 @@ def test_a_batch_stops_at_the_limit_and_resumes_later(
 
 
 def test_a_reply_backlog_postpones_further_requests(native: NativeClient) -> None:
-    native.publish(1, bytes(BACKLOG // 2))
+    native.publish(1, bytes(MAX_REPLY_BACKLOG // 2))
     get = frame([METHOD, 1, 60 << 16 | 70, "q", False])
     reject = frame([METHOD, 1, 60 << 16 | 90, 1, True])
     native.server.receive((get + reject) * 1)
     native.server.receive(get * 6)
     native.server.receive(b"")
-    assert native.server.weight < 2 * BACKLOG + 1000
+    assert native.server.reply_bytes < 2 * MAX_REPLY_BACKLOG + 1000
     while not native.server.reading:
         native.said()
 

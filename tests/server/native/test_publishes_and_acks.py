@@ -217,10 +217,10 @@ def test_a_directly_read_body_is_blocked_if_flow_control_started_meanwhile(make_
     client.send([PUBLISH, 1, [["", "q", b"", False], size]])
     head, _ = part_frames(1, bytes(size), size)
     client.raw(head + b"xx")
-    client.server.place()[:] = b"y" * (size - 2)
+    client.server.direct_buffer()[:] = b"y" * (size - 2)
     with broker.model.lock:
         broker.model.gate.block(LOG_BEHIND, str)  # by another thread
-        client.server.placed(size - 2)
+        client.server.direct_buffer_updated(size - 2)
         assert not client.server.reading
         broker.model.gate.unblock(LOG_BEHIND)
     assert not client.said()

@@ -39,7 +39,9 @@ def test_query_sees_data_that_a_client_has_just_sent(
     ):
         channel = connection.channel()
         channel.queue_declare("q", arguments=dead)
-        broker.server.tell(lambda _: threading.Event().wait(0.05))  # it is busy, and reads later
+        broker.server.call_soon(
+            lambda _: threading.Event().wait(0.05)
+        )  # it is busy, and reads later
         channel.basic_publish("", "q", b"1", pika.BasicProperties(message_id="7"))
         assert ask(broker) is not False
 

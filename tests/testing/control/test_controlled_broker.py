@@ -109,7 +109,9 @@ def test_borrowed_server_runs_calls_in_its_loop_and_is_not_closed() -> None:
             asked = BorrowedServer(server)
             broker.hosted.append(asked)
             assert broker.url == f"amqp://guest:guest@{server.url[7:]}/%2F"
-            found = await asyncio.to_thread(asked.ask, lambda each: (each, threading.get_ident()))
+            found = await asyncio.to_thread(
+                asked.call_in_loop, lambda each: (each, threading.get_ident())
+            )
             assert found == (server, threading.get_ident())
             await asyncio.to_thread(broker.settle, 1.0)
             broker.close()  # which closes what it hosts

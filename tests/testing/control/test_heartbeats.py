@@ -39,7 +39,7 @@ def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> No
     port = urlsplit(target.server.url).port
     assert port is not None
     with Client(port) as other, Wanting(port) as wanting:
-        target.server.ask(lambda server: keep_beating(server, 0.001))
+        target.server.call_in_loop(lambda server: keep_beating(server, 0.001))
         heard = b""
         while len(heard) < 3 * len(HEARTBEAT):
             heard += wanting.socket.recv(len(HEARTBEAT))
@@ -59,7 +59,7 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
         def send(self, channel: int, method: MethodRecord) -> None:
             if isinstance(method, spec.ConnectionOpen):
                 target.barrier()  # the broker knows by now what it wants
-                target.server.ask(lambda server: keep_beating(server, 3600))
+                target.server.call_in_loop(lambda server: keep_beating(server, 3600))
                 target.barrier()  # and has written all that it has to
                 self.socket.setblocking(False)
                 with pytest.raises(BlockingIOError):
@@ -82,8 +82,8 @@ def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Targ
         target.barrier()
         with excused(target.server):
             pass
-        (excuses,) = target.server.ask(
-            lambda server: [each.protocol.heartbeats.excused for each in server.connections]
+        (excuses,) = target.server.call_in_loop(
+            lambda server: [each.protocol.heartbeats.paused for each in server.connections]
         )
         assert excuses
 

@@ -114,7 +114,7 @@ def test_wait_for_a_server_times_out_while_holding_the_broker_lock(monkeypatch) 
     with TestBroker() as broker:
         server = broker.server
         with broker.model.lock:
-            server.tell(lambda _: broker.published())  # it needs the lock
+            server.call_soon(lambda _: broker.published())  # it needs the lock
             began = time.monotonic()
             with pytest.raises(AssertionError, match="is not responding"):
                 broker.settle(0.01)

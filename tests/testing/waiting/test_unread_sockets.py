@@ -38,7 +38,7 @@ def test_client_disconnect_is_processed(broker: TestBroker) -> None:
         assert client.recv(1)
         client.close()
         wait_until_read(broker.hosted)
-        assert broker.server.ask(lambda server: len(server.connections)) == 0
+        assert broker.server.call_in_loop(lambda server: len(server.connections)) == 0
 
 
 def test_an_unacked_delivery_is_not_waited_for(broker: TestBroker) -> None:
@@ -89,10 +89,10 @@ def test_client_that_is_not_yet_accepted_is_waited_for(broker: TestBroker) -> No
         return has_unread(server)
 
     clients: list[socket.socket] = []
-    assert not broker.server.ask(has_unread)
-    assert broker.server.ask(connect)
+    assert not broker.server.call_in_loop(has_unread)
+    assert broker.server.call_in_loop(connect)
     wait_until_read(broker.hosted)
-    assert broker.server.ask(lambda server: len(server.connections)) == 1
+    assert broker.server.call_in_loop(lambda server: len(server.connections)) == 1
     clients[0].close()
 
 
@@ -100,8 +100,8 @@ def test_client_that_is_not_yet_accepted_is_waited_for(broker: TestBroker) -> No
 def publish_unread(broker: TestBroker, monkeypatch: pytest.MonkeyPatch) -> Iterator[Publish]:
     """Publishes what lies in its socket until somebody asks the server, as on a busy machine."""
     server, asked = broker.server, threading.Event()
-    ask = server.ask
-    monkeypatch.setattr(server, "ask", lambda *question: (asked.set(), ask(*question))[1])
+    ask = server.call_in_loop
+    monkeypatch.setattr(server, "call_in_loop", lambda *question: (asked.set(), ask(*question))[1])
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     channel = connection.channel()
     channel.queue_declare("q", durable=True)
@@ -110,7 +110,7 @@ def publish_unread(broker: TestBroker, monkeypatch: pytest.MonkeyPatch) -> Itera
         stands = threading.Event()
         asked.set()
         asked.clear()
-        server.tell(lambda _: (stands.set(), asked.wait()))
+        server.call_soon(lambda _: (stands.set(), asked.wait()))
         stands.wait()
         channel.basic_publish("", "q", body, pika.BasicProperties(delivery_mode=2))
 

@@ -118,7 +118,7 @@ def test_blocked_publisher_is_notified(
     faults.after(publish=1).block("5s")
     client.publish(b"1")
     thread, seen = start(lambda: client.publish(b"2"))
-    while not broker.server.ask(is_blocked):
+    while not broker.server.call_in_loop(is_blocked):
         pass  # each question is a turn of its loop
     clock.advance("4s")
     assert (bodies(broker), seen) == ([b"1"], [])
