@@ -215,4 +215,4 @@ def _live_bytes(broker: Broker) -> int:
     """Return the total size of the live messages' records, in bytes."""
     durability = broker._durability
     assert durability is not None
-    return durability.committer.log.weight
+    return durability.committer.log.live_bytes

@@ -40,8 +40,8 @@ from ..model.timers import Timer, Timers
 from ..model.users import DUMMY_HASH, GUEST, User
 from ..model.vhost import VHost
 from ..storage.commit import Durability, DurabilityOptions
-from ..storage.journal import facts, kinds
-from ..storage.journal.facts import Fact
+from ..storage.journal import journal_records, kinds
+from ..storage.journal.journal_records import JournalRecord
 from ..storage.segments.filesystem import FileSystem
 from ..storage.segments.log import SEGMENT_SIZE
 from ..wire.fields import FieldValue, copy_table
@@ -203,7 +203,7 @@ class Broker:
             with self._lock:
                 durability = Durability(data, options, self.model, self._lock)
                 self._clock_offset = durability.clock.ahead
-                durability.catch_up()
+                durability.run_overdue_timers()
         except BaseException:
             self._stop_clock()
             self.closed = True
@@ -450,7 +450,7 @@ class Broker:
             check_name("virtual host name", name)
             if name not in self.vhosts:
                 self.model.add_vhost(name)
-                self._persist(facts.fact(kinds.VHOST_ADDED, name))
+                self._persist(journal_records.make_record(kinds.VHOST_ADDED, name))
 
     def describe_vhost(
         self,
@@ -522,7 +522,7 @@ class Broker:
                 self.model.remove_vhost(
                     host, error
                 )  # Also removes objects created in the meantime.
-                self._persist(facts.fact(kinds.VHOST_REMOVED, name))
+                self._persist(journal_records.make_record(kinds.VHOST_REMOVED, name))
 
     def set_limits(
         self,
@@ -555,9 +555,9 @@ class Broker:
             self._ensure_open()
             limits = self.model.limits if vhost is None else self.model.vhost(vhost).limits
             limits.queues, limits.exchanges, limits.connections = queues, exchanges, connections
-            self._persist(facts.limits_set(vhost, limits))
+            self._persist(journal_records.limits_set(vhost, limits))
 
-    def _persist(self, record: Fact) -> None:
+    def _persist(self, record: JournalRecord) -> None:
         """Append a record to the journal, if the broker has a data directory."""
         if self.model.journal is not None:
             self.model.journal.append(record)
@@ -608,7 +608,7 @@ class Broker:
         with self._lock:
             self._ensure_open()
             self.users.add(name, tags, connections)
-            self._persist(facts.user_added(self.users.get(name)))
+            self._persist(journal_records.user_added(self.users.get(name)))
             limits = None if channels is None else {"max-channels": channels}
             if limits != self.model.parameters.get((None, USER_LIMITS, name)):
                 self._set_parameter(None, USER_LIMITS, name, limits)
@@ -672,7 +672,7 @@ class Broker:
 
     def _set_password(self, name: str, hashed: str | None) -> None:
         self.users.get(name).password = hashed
-        self._persist(facts.fact(kinds.PASSWORD_SET, name, hashed))
+        self._persist(journal_records.make_record(kinds.PASSWORD_SET, name, hashed))
 
     def delete_user(self, name: str) -> None:
         """Delete a user and close its connections.
@@ -689,7 +689,7 @@ class Broker:
         with self._lock:
             self._ensure_open()
             self.users.remove(name)
-            self._persist(facts.fact(kinds.USER_REMOVED, name))
+            self._persist(journal_records.make_record(kinds.USER_REMOVED, name))
             if (None, USER_LIMITS, name) in self.model.parameters:
                 self._set_parameter(None, USER_LIMITS, name, None)
             connections = [each for each in self.model.connections() if each.user == name]
@@ -728,7 +728,7 @@ class Broker:
             encode_utf8(f"the {verb} permission", pattern)
         permissions = Permissions(configure, write, read)
         allowed = [_copy_topic_permissions(each) for each in topics]
-        record = facts.permissions_set(user, vhost, permissions, allowed)
+        record = journal_records.permissions_set(user, vhost, permissions, allowed)
         with self._lock:
             self._ensure_open()
             self.model.vhost(vhost)
@@ -788,7 +788,9 @@ class Broker:
         self._ensure_open()
         self.model.vhost(vhost)
         account = self.users.get(user)
-        record = facts.permissions_set(user, vhost, account.permissions.get(vhost), topics)
+        record = journal_records.permissions_set(
+            user, vhost, account.permissions.get(vhost), topics
+        )
         account.topics[vhost] = topics
         self._persist(record)
 
@@ -808,7 +810,7 @@ class Broker:
             account = self.users.get(user)
             account.permissions.pop(vhost, None)
             account.topics.pop(vhost, None)
-            self._persist(facts.fact(kinds.PERMISSIONS_CLEARED, user, vhost))
+            self._persist(journal_records.make_record(kinds.PERMISSIONS_CLEARED, user, vhost))
 
     # -- Policies
 
@@ -851,7 +853,7 @@ class Broker:
             )
         # Copy the definition, because the caller may modify it later.
         policy = Policy(name, pattern, copy_table(definition), priority, apply_to)
-        record = facts.policy_set(vhost, policy, operator)
+        record = journal_records.policy_set(vhost, policy, operator)
         with self._lock:
             self._ensure_open()
             host = self.model.vhost(vhost)
@@ -883,7 +885,7 @@ class Broker:
             policy = host.policies.delete(name, operator)
             if policy is None:
                 return False
-            self._persist(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
+            self._persist(journal_records.make_record(kinds.POLICY_REMOVED, vhost, name, operator))
         run_in_slices(self._lock, partial(next, host.apply_policies(policy), False))
         return True
 
@@ -935,11 +937,13 @@ class Broker:
             }
 
     def _set_parameter(self, vhost: str | None, component: str, name: str, value: object) -> None:
-        record = facts.fact(kinds.PARAMETER_SET, vhost, component, name, value)
+        record = journal_records.make_record(kinds.PARAMETER_SET, vhost, component, name, value)
         if value is None:
             self.model.parameters.pop((vhost, component, name), None)
         else:  # Decode the record: this copies the value, or raises the error that a restart would.
-            self.model.parameters[vhost, component, name] = facts.values_of(*record)[-1]
+            self.model.parameters[vhost, component, name] = journal_records.decode_values(*record)[
+                -1
+            ]
         self._persist(record)
 
     # -- Flow control
@@ -992,7 +996,7 @@ class Broker:
     def _commit_if_backlogged(self) -> None:
         """Commit between two time slices of a long operation, if it has produced many changes."""
         if self._durability is not None:
-            self._durability.committer.keep_up()
+            self._durability.committer.commit_if_backlogged()
 
     def _timer_failed(self, timer: Timer, error: Exception) -> None:
         self.model.on_error(f"timer {timer.description} (will be retried)", error)

@@ -124,7 +124,7 @@ class LocalConnection(Connection):
         """
         journal = self.vhost.broker.journal
         if journal is not None:
-            journal.committer.assist()
+            journal.committer.commit_pending_confirms()
 
     def _wait(self, timeout: float | None) -> None:
         with self.vhost.lock:

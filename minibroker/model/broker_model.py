@@ -212,13 +212,13 @@ class BrokerModel:
                 MEMORY, lambda: f"the queues hold {alarm.used} bytes, the limit is {alarm.limit}"
             )
             if self.journal is not None:
-                self.journal.committer.has_work()  # a commit may free memory
+                self.journal.committer.notify_work()  # a commit may free memory
         else:
             self.flow_control.unblock(MEMORY)
 
     def _make_room(self) -> None:
         if self.journal is not None:
-            self.journal.committer.make_room()
+            self.journal.committer.commit_to_unblock()
 
     def _announce_blocked(self, reason: str | None) -> None:
         """Send `Blocked(reason)` to all connections, or `Unblocked` if `reason` is None.

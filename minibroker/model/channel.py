@@ -569,7 +569,7 @@ class Channel:
             first = not journal.confirms
             journal.confirms[self] = tag
             if first:
-                journal.committer.has_work()
+                journal.committer.notify_work()
         else:
             connection = self.connection  # `Connection.send`, inlined to save a call per message
             connection.delivery_queue.append(Confirmed(self, tag, False, accepted))
@@ -1402,7 +1402,7 @@ class Channel:
 
 def _any_stores_transient(queues: tuple[BaseQueue, ...]) -> bool:
     """Return whether any of the queues also writes transient messages to disk."""
-    return any(queue.store is not None and queue.store.keeps_all for queue in queues)
+    return any(queue.store is not None and queue.store.stores_transient for queue in queues)
 
 
 # -- Publish validation, in the order of RabbitMQ's `rabbit_channel`

@@ -132,7 +132,7 @@ class Commit(AtomicJob):
     def _raise_journal_allowance(self, messages: list[Message]) -> None:
         """Raise the journal's write allowance, so that a large commit blocks no other publisher."""
         if self.channel.journal is not None:
-            self.channel.journal.room += sum(
+            self.channel.journal.bytes_left += sum(
                 [len(each.body) + RECORD_OVERHEAD for each in messages]
             )
 
@@ -155,7 +155,7 @@ class Commit(AtomicJob):
             self.on_written(0, ok=False)
         else:
             journal.confirms[self] = 0
-            journal.committer.has_work()
+            journal.committer.notify_work()
 
     def on_written(self, _: int, ok: bool) -> None:
         """Send the `Committed` event after the disk write.

@@ -34,7 +34,7 @@ from .statistics import queue_counts
 if TYPE_CHECKING:
     from ..server.mqtt.clients import VHostClients
     from ..storage.journal.journal import Journal
-    from ..storage.journal.places import QueuePlace
+    from ..storage.journal.stores import QueueStore
     from .broker_model import BrokerModel
 
 PREDECLARED = {
@@ -199,7 +199,7 @@ class VHost:
         """Create and journal a queue. `settings` come from its arguments, without policies."""
         store = None
         if self.journal is not None and declaration.survives_restart:
-            store = self.journal.new_place(declaration)
+            store = self.journal.new_store(declaration)
         queue = self.install_queue(declaration, settings, owner, store)
         self.broker.churn.queue_created += 1
         if self.journal is not None and store is not None:
@@ -211,7 +211,7 @@ class VHost:
         declaration: QueueDeclaration,
         settings: QueueSettings,
         owner: Connection | None,
-        store: QueuePlace[Any] | None,
+        store: QueueStore[Any] | None,
     ) -> BaseQueue:
         """Create and register a queue without journaling it, applying the matching policies."""
         expires = self.broker.parameters.get((self.name, QUEUE_EXPIRY, declaration.name))

@@ -235,7 +235,7 @@ class Server:
         model = self.broker.model
         if model.journal is not None and model.journal.confirms:
             try:
-                model.journal.committer.hasten()
+                model.journal.committer.request_commit()
             except Exception as error:  # noqa: BLE001 -- logged; serving continues
                 model.on_error("requesting a commit of the append-only log", error)
         for connection in dirty:

@@ -162,7 +162,7 @@ def accounted(broker: Broker) -> None:
         if position < 0:
             continue  # spilled, to be written with the next commit
         counted[log.find(position).base] += 1
-    told = {each.base: each.entries for each in log.segments if each.entries}
+    told = {each.base: each.live_entries for each in log.segments if each.live_entries}
     assert told == dict(counted), f"told {told}, counted {dict(counted)}"
     log._check()
 

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties
-from minibroker.storage.segments.reclaim import worth_rewriting
+from minibroker.storage.segments.rewrite import select_for_rewrite
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.storage.commit.committer import Committer
-    from minibroker.storage.commit.upkeep import Upkeep
+    from minibroker.storage.commit.compaction import Compactor
     from minibroker.storage.commit.writer import LogWriter
 
 __all__ = ["PERSISTENT", "Restarts", "persistent"]
@@ -61,10 +61,10 @@ class Restarts:
         return self.committer.writer
 
     @property
-    def upkeep(self) -> Upkeep:
+    def upkeep(self) -> Compactor:
         """Who makes checkpoints and rewrites."""
         assert self.broker._durability is not None
-        return self.broker._durability.committer.upkeep
+        return self.broker._durability.committer.compactor
 
     def channel(self, vhost: str = "/", user: str = "guest") -> Channel:
         """A channel of a new connection."""
@@ -97,18 +97,18 @@ class Restarts:
 
     def checkpoint(self) -> None:
         """Commit, and write a checkpoint."""
-        with self.writer.exclusively():
+        with self.writer.exclusive_commit():
             self.upkeep.make_checkpoint()
 
     def tidy(self) -> None:
         """Delete and rewrite all that can be, without a look at the clock or a checkpoint."""
         upkeep = self.upkeep
-        with self.writer.exclusively():
+        with self.writer.exclusive_commit():
             self.writer.write(sync=True)
             for _ in range(1000):
                 upkeep._next_step = 0
-                upkeep.tidy()
-                if not upkeep._rewrite and not worth_rewriting(upkeep.log, upkeep.checkpoint):
+                upkeep.compact()
+                if not upkeep._rewrite and not select_for_rewrite(upkeep.log, upkeep.checkpoint):
                     return
         raise AssertionError("tidying does not end")
 

@@ -165,7 +165,7 @@ def test_commit_makes_no_call_per_message(
     make_broker: Callable[..., Broker], tmp_path: Path
 ) -> None:
     broker = make_broker(data=tmp_path)
-    broker._durability.committer.upkeep.now = lambda: (
+    broker._durability.committer.compactor.now = lambda: (
         0.0
     )  # the first commit alone looks at the segments
     channel = broker.connect().channel()

@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 BREAKS = """
 from minibroker.storage.journal import Journal
-take = Journal.take
+take = Journal.take_batch
 def broken(journal):
     queues = [q for vhost in journal.clock.model.vhosts.values() for q in vhost.queues.values()]
     if any(queue.enqueued > 3 for queue in queues):
         raise ZeroDivisionError("on purpose")
     return take(journal)
-Journal.take = broken
+Journal.take_batch = broken
 """
 REASON = "ZeroDivisionError: on purpose"
 

@@ -72,11 +72,11 @@ def test_a_working_broker_passes_the_health_checks(ask, path):
 
 def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
     with broker.model.lock:
-        broker.model.gate.block("memory", lambda: "full")
+        broker.model.flow_control.block("memory", lambda: "full")
     answer = ask("GET", "/health/checks/alarms")
     assert (answer.status, answer.json["status"]) == (503, "failed")
     with broker.model.lock:
-        broker.model.gate.unblock("memory")
+        broker.model.flow_control.unblock("memory")
     port = int(ask.url.rpartition(":")[2])
     assert ask("GET", f"/health/checks/port-listener/{port}").status == 200
     assert ask("GET", "/health/checks/port-listener/1").json["missing"] == 1
@@ -85,7 +85,7 @@ def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
 
 def test_the_aliveness_test_fails_while_publishers_are_blocked(ask, broker):
     with broker.model.lock:
-        broker.model.gate.block("memory", lambda: "full")
+        broker.model.flow_control.block("memory", lambda: "full")
     answer = ask("GET", "/aliveness-test/%2F")
     assert (answer.status, answer.json["status"]) == (503, "failed")
 

@@ -198,11 +198,11 @@ class Teller:
         """What the worker does besides commits."""
         durability = self.broker._durability
         assert durability is not None
-        with durability.committer.writer.exclusively():
+        with durability.committer.writer.exclusive_commit():
             if checkpoint:
-                durability.committer.upkeep.make_checkpoint()
-            durability.committer.upkeep._next_step = 0.0
-            durability.committer.upkeep.tidy()
+                durability.committer.compactor.make_checkpoint()
+            durability.committer.compactor._next_step = 0.0
+            durability.committer.compactor.compact()
         assert not durability.committer.failed
 
 

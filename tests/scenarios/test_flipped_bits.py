@@ -44,8 +44,8 @@ def small_log(closed: bool) -> tuple[FaultyFiles, dict[str, list[int] | None]]:
                 channel.ack(got.entry.tag)
             durability = broker._durability
             assert durability is not None
-            with durability.committer.writer.exclusively():
-                durability.committer.upkeep.make_checkpoint()
+            with durability.committer.writer.exclusive_commit():
+                durability.committer.compactor.make_checkpoint()
     channel.publish("", "plain", b"25 " + b"x" * 175, PERSISTENT)
     broker.sync()
     if closed:

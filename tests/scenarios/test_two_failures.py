@@ -86,7 +86,7 @@ class Life:
     def tidy(self) -> None:
         """What the worker does between commits."""
         assert self.broker._durability is not None
-        self.broker._durability.committer.upkeep._next_step = 0
+        self.broker._durability.committer.compactor._next_step = 0
         self.broker._durability.committer.commit()
 
     def live(self) -> None:

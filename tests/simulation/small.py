@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from minibroker.broker import broker
 from minibroker.model.queues import offsets, paged
-from minibroker.storage.journal import journal, places, restore, state
+from minibroker.storage.journal import journal, restore, state, stores
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,15 +19,15 @@ SIZES = (
     (broker, "WORK_BATCH_SIZE", 3),
     (paged, "IN_MEMORY_ENTRIES", 6),
     (offsets, "IN_MEMORY_ENTRIES", 6),
-    (places, "IN_MEMORY_ENTRIES", 6),
-    (places, "OFTEN", 3),
+    (stores, "IN_MEMORY_ENTRIES", 6),
+    (stores, "TRANSIENT_CHECK_MASK", 3),
     (paged, "PAGE_ENTRIES", 3),
     (paged, "PAGE_OUT_BATCH", 2),
     (offsets, "PAGE_ENTRIES", 3),
     (restore, "PAGE_ENTRIES", 3),
     (offsets, "CACHED_PAGES", 2),
-    (state, "MANY", 10),
-    (journal, "MOST_PLACES", 3),
+    (state, "PRUNE_THRESHOLD", 10),
+    (journal, "MAX_STORE_REFS", 3),
 )
 
 

@@ -273,7 +273,7 @@ class World:
     def watch(self, broker: Broker) -> None:
         """Look also when a batch is taken, as after each thing that fell due."""
         journal = broker._durability.committer.journal
-        take = journal.take
+        take = journal.take_batch
         self.writing = []
 
         def taking() -> object:
@@ -281,7 +281,7 @@ class World:
             self.model.batch()
             return take()
 
-        journal.take = taking
+        journal.take_batch = taking
         log = journal.log
         for part, name in ((journal, "encode"), (log, "append"), (log, "sync"), (log, "roll")):
             setattr(part, name, self.alone(getattr(part, name)))

@@ -120,7 +120,7 @@ class MQTTWebSocket:
         """Return the connection's pending output, and expedite a commit that confirms wait for."""
         journal = self._model.journal
         if journal is not None and journal.confirms:
-            journal.committer.hasten()
+            journal.committer.request_commit()
         data = b"".join(self._connection.take())
         if data:
             self._peer.sent += len(data)

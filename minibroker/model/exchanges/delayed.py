@@ -73,7 +73,7 @@ class DelayedExchange(Exchange):
         due = self.vhost.now() + parse_delay(message.headers[X_DELAY])
         self.arrivals += 1
         if self.store is not None:
-            self.store.held(message, self.arrivals, due)
+            self.store.on_held(message, self.arrivals, due)
         self._held[due, self.arrivals] = message
         self._schedule_timer()
         return True
@@ -110,7 +110,7 @@ class DelayedExchange(Exchange):
         """Discard all held messages, because the exchange is being deleted."""
         if self.store is not None:
             for (_, arrival), message in self._held.items():
-                self.store.released(message, arrival)
+                self.store.on_released(message, arrival)
         self._held.clear()
         self._schedule_timer()
 
@@ -153,7 +153,7 @@ class DelayedExchange(Exchange):
                 budget -= 1
                 (_, arrival), message = self._held.popitem(0)
                 if self.store is not None:
-                    self.store.released(message, arrival)
+                    self.store.on_released(message, arrival)
                 self.vhost.release_delayed(self, message, self._released_copy(message))
         finally:
             self._schedule_timer()

@@ -15,7 +15,7 @@ from .entry import Entry
 from .listeners import QueueListener, combine_listeners
 
 if TYPE_CHECKING:
-    from ...storage.journal.places import QueuePlace
+    from ...storage.journal.stores import QueueStore
     from ..connection import Connection
     from ..vhost import VHost
 
@@ -43,7 +43,7 @@ class BaseQueue(ABC):
     vhost: VHost
     owner: Connection | None = None
     """The connection that owns the queue, if it is exclusive."""
-    store: QueuePlace[Any] | None = None
+    store: QueueStore[Any] | None = None
     """The store that persists the queue's entries, if the queue is on disk."""
 
     name: str = field(init=False)

@@ -23,7 +23,7 @@ from .paged import Page, PagedFifo, PageOrEntry
 from .ready import Fifo, PriorityLevels, ReadyEntries
 
 if TYPE_CHECKING:
-    from ...storage.journal.places import QueuePlace
+    from ...storage.journal.stores import QueueStore
     from ..connection import Connection
     from ..vhost import VHost
 
@@ -60,7 +60,7 @@ class Queue(BaseQueue):
         settings: QueueSettings,
         vhost: VHost,
         owner: Connection | None = None,
-        store: QueuePlace[Any] | None = None,
+        store: QueueStore[Any] | None = None,
         ready: ReadyEntries | None = None,
     ) -> None:
         """Create a queue, empty unless `ready` supplies existing entries."""

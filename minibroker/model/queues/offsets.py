@@ -24,7 +24,7 @@ from .paged import (
 )
 
 if TYPE_CHECKING:
-    from ...storage.journal.places import QueuePlace
+    from ...storage.journal.stores import QueueStore
 
 
 class StreamEntry(Entry):
@@ -65,7 +65,7 @@ class Offsets:
         "next",
     )
 
-    def __init__(self, store: QueuePlace[Any] | None, readers: Iterable[int] = ()) -> None:
+    def __init__(self, store: QueueStore[Any] | None, readers: Iterable[int] = ()) -> None:
         """Create an empty sequence. `readers` is a live view of the consumers' next offsets."""
         self._store = store
         self._readers = readers
@@ -163,7 +163,7 @@ class Offsets:
             if not entries:
                 break
             page = Page.from_entries(entries)
-            store.parked(page, entries)
+            store.on_paged_out(page, entries)
             self._pages.append(page)
             self._vacant += len(entries)
             budget -= 1
@@ -213,10 +213,10 @@ class Offsets:
         if self._pages and self.first > first_seq(self._pages[0]):
             assert self._store is not None
             for _ in range(self._pages[0].seqs[-1] - self.first + 1):
-                self._store.left(self.pop_oldest())
+                self._store.on_remove(self.pop_oldest())
         for page in self._pages:
             assert self._store is not None
-            self._store.discarded(page)
+            self._store.on_page_discarded(page)
         in_memory = [entry for entry in self._in_memory[self._vacant :] if entry is not None]
         self._pages.clear()
         self._in_memory.clear()

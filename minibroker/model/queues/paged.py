@@ -20,7 +20,7 @@ from .entry import Entry
 from .ready import Fifo, entries_from, remove_from
 
 if TYPE_CHECKING:
-    from ...storage.journal.places import QueuePlace
+    from ...storage.journal.stores import QueueStore
 
 
 PAGE_ENTRIES = 128
@@ -104,7 +104,7 @@ class PagedFifo(Fifo):
 
     __slots__ = ("middle", "middle_count", "store", "tail")
 
-    def __init__(self, store: QueuePlace[Any]) -> None:
+    def __init__(self, store: QueueStore[Any]) -> None:
         super().__init__()
         self.store = store
         self.middle: deque[PageOrEntry] = deque()
@@ -136,7 +136,7 @@ class PagedFifo(Fifo):
             # Load before changing any state, so that a failure can be retried.
             entries = self.store.load(piece) if isinstance(piece, Page) else [piece]
             if isinstance(piece, Page):
-                self.store.unparked(entries)
+                self.store.on_paged_in(entries)
             self.middle.popleft()
             self.middle_count -= len(entries)
             self.fresh.extend(entries)
@@ -190,7 +190,7 @@ class PagedFifo(Fifo):
             position = entry.message.position
             if position < 0 or position >= written:
                 break  # a later commit will write it
-            if not store.can_park(entry):
+            if not store.can_page_out(entry):
                 if entries or store.spill(tail):
                     break  # a later commit will write the spilled messages
                 return tail.popleft()
@@ -203,7 +203,7 @@ class PagedFifo(Fifo):
         if not entries:
             return None
         page = Page.from_entries(entries)
-        store.parked(page, entries)
+        store.on_paged_out(page, entries)
         return page
 
     def _take_full_page(self, written: int) -> Page | None:
@@ -230,7 +230,7 @@ class PagedFifo(Fifo):
             return None
         size = sum([len(message.body) for message in messages])
         page = Page(_seqs_of(entries), positions, stored_size, size=size)
-        self.store.parked(page, entries)
+        self.store.on_paged_out(page, entries)
         return page
 
     def restore(self, priority: int, pieces: list[PageOrEntry]) -> None:
@@ -272,7 +272,7 @@ class PagedFifo(Fifo):
         if isinstance(piece, Page):
             if entry.seq not in piece.seqs:
                 return None
-            self.store.unparked([entry])
+            self.store.on_paged_in([entry])
             remainder = piece.without(entry)
         elif piece.seq != entry.seq:
             return None
@@ -288,7 +288,7 @@ class PagedFifo(Fifo):
         in_memory: list[Entry] = []
         for _, _, piece in self.pieces():
             if isinstance(piece, Page):
-                self.store.discarded(piece)
+                self.store.on_page_discarded(piece)
             else:
                 in_memory.append(piece)
         self.fresh.clear()

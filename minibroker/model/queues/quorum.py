@@ -201,7 +201,7 @@ class QuorumQueue(Queue):
             delay = self._retry_delay(updated, cause) if seen else 0
             due = self.vhost.now() + delay if delay else None
             if self.store is not None:
-                self.store.returned(entry, updated, due, to_the_tail)
+                self.store.on_requeued(entry, updated, due, to_the_tail)
             if limit is not None and updated.deliveries > limit:
                 over_limit.append(updated)
             elif due is not None:
@@ -227,9 +227,9 @@ class QuorumQueue(Queue):
         new.consumer, new.tag = entry.consumer, entry.tag
         new.released = entry.deliveries - entry.failed
         if store is not None:
-            store.entered(new)
-            store.handed(new)
-            store.left(entry)
+            store.on_enqueue(new)
+            store.on_deliver(new)
+            store.on_remove(entry)
         if alarm is not None:
             alarm.on_enqueue(new)
             alarm.on_remove(entry)

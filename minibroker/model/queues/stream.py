@@ -28,7 +28,7 @@ from .offsets import Offsets, StreamEntry
 from .paged import Page
 
 if TYPE_CHECKING:
-    from ...storage.journal.places import QueuePlace
+    from ...storage.journal.stores import QueueStore
     from ..connection import Connection
     from ..vhost import VHost
 
@@ -77,7 +77,7 @@ class Stream(BaseQueue):
         settings: QueueSettings,
         vhost: VHost,
         owner: Connection | None = None,
-        store: QueuePlace[Any] | None = None,
+        store: QueueStore[Any] | None = None,
     ) -> None:
         self.size = 0
         """The total size of the retained bodies, in bytes."""

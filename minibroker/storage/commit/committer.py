@@ -13,20 +13,20 @@ from collections.abc import Callable
 
 from ...errors import InternalError
 from ...model.flow_control import LOG_BEHIND
-from ..journal.journal import BATCH, Journal
+from ..journal.journal import MAX_BATCH_BYTES, Journal
 from ..journal.log_clock import LogClock
 from ..journal.opening import OpenedLog
-from ..segments.space import Reserve
+from ..segments.space import DiskReserve
+from .compaction import Compactor
 from .options import DurabilityOptions, SyncPolicy
-from .upkeep import Upkeep
-from .worker import Worker
-from .writer import NOBODY, LogWriter
+from .worker import CommitWorker
+from .writer import NO_PROCESS, LogWriter
 
-COMPRESS_OVER = 1024
+COMPRESSION_THRESHOLD = 1024
 """Minimum body size, in bytes, at which compression is worthwhile."""
-LOOK = 1.0
+DISK_RECHECK_TIMEOUT = 1.0
 """Seconds that a publisher waits for a running commit before it rechecks a failed disk."""
-FORK = "fork"
+FORK_REASON = "fork"
 """The flow control reason that blocks publishers while a fork waits for a commit."""
 
 
@@ -41,7 +41,7 @@ class Committer:
         storage: OpenedLog,
         clock: LogClock,
         lock: threading.RLock,
-        reserve: Reserve,
+        reserve: DiskReserve,
         options: DurabilityOptions,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -49,14 +49,14 @@ class Committer:
 
         `clock` refers to the model of the broker that owns the log. `now` returns seconds.
         """
-        over = COMPRESS_OVER if options.compress else None
-        self.journal = Journal(storage.log, storage.state.next_place, self, clock, over)
+        threshold = COMPRESSION_THRESHOLD if options.compress else None
+        self.journal = Journal(storage.log, storage.state.next_store_id, self, clock, threshold)
         self.log = storage.log
         self.lock = lock
         self.writer = LogWriter(self.journal, lock, reserve, SyncPolicy.parse(options.fsync), now)
         self.changed = self.writer.changed
-        self.upkeep = Upkeep(self.writer, storage, options.segment_size, now)
-        self.worker: Worker | None = None
+        self.compactor = Compactor(self.writer, storage, options.segment_size, now)
+        self.worker: CommitWorker | None = None
         """The background commit thread. If `None`, threads that wait for a commit run it
         themselves.
         """
@@ -80,18 +80,18 @@ class Committer:
         writer = self.writer
         # `exclusive_commit` inlined: a context manager is too slow when each message awaits a
         # confirm.
-        mine = False
+        acquired = False
         try:
             with self.lock:
-                if writer.busy or os.getpid() != writer.process:
+                if writer.busy or os.getpid() != writer.owner_pid:
                     return False
-                writer.busy = mine = True
+                writer.busy = acquired = True
             if self.worker is None:
-                self.upkeep.commit()
+                self.compactor.commit()
             else:
                 writer.write()
         finally:
-            if mine:
+            if acquired:
                 # Clear this first: a signal may interrupt the wait for the lock.
                 writer.busy = False
                 with self.lock:
@@ -109,9 +109,9 @@ class Committer:
         if self.worker is None:
             self.commit()
             return
-        with writer.exclusively() as mine:
-            if mine:
-                writer.write(later=True)
+        with writer.exclusive_commit() as acquired:
+            if acquired:
+                writer.write(defer_sync=True)
 
     # -- The worker thread
 
@@ -121,7 +121,7 @@ class Committer:
         Raises:
             RuntimeError: The system cannot start another thread.
         """
-        self.worker = Worker(self.writer, self.upkeep, self.writer.now)
+        self.worker = CommitWorker(self.writer, self.compactor, self.writer.now)
 
     def stop(self) -> None:
         """Stop the background commit thread, if any. Must be called without the broker lock."""
@@ -133,36 +133,36 @@ class Committer:
         """Discard the worker in a forked child, which does not inherit the thread."""
         self.worker = None
 
-    def has_work(self) -> None:
+    def notify_work(self) -> None:
         """Notify the worker of new data to write, or of the first entry in `Journal.confirms`."""
         if self.worker is not None:
-            self.worker.has_work()
+            self.worker.notify_work()
 
-    def hasten(self) -> None:
+    def request_commit(self) -> None:
         """Request an immediate commit, for callers that must not block, such as an event loop.
 
         Returns at once if there is a worker thread. Otherwise commits in the calling thread.
         """
         with self.lock:
             if self.worker is not None:
-                self.worker.hurry()
+                self.worker.commit_now()
                 return
         self.commit()
 
-    def keep_up(self) -> None:
+    def commit_if_backlogged(self) -> None:
         """Commit if more data is pending than the amount at which publishers are blocked.
 
         This applies backpressure to work that writes or drops many messages without publishing
         them.
         """
-        waits = self.journal.size + self.journal.dropped_size
-        if waits > BATCH and not self.failed and not self.commit():
-            with self.writer.exclusively():
+        pending_bytes = self.journal.size + self.journal.dropped_size
+        if pending_bytes > MAX_BATCH_BYTES and not self.failed and not self.commit():
+            with self.writer.exclusive_commit():
                 pass  # Another thread has just committed. This thread will commit next time.
 
     # -- Waiting for commits
 
-    def assist(self) -> None:
+    def commit_pending_confirms(self) -> None:
         """Commit in this thread if confirms are pending and no other thread is committing.
 
         Called by a thread that is about to wait for a confirm. Committing here avoids two thread
@@ -172,21 +172,21 @@ class Committer:
             return
         if (self.writer.busy or not self.commit()) and self.worker is None:
             # The thread that is committing now will not commit again.
-            with self.writer.exclusively() as mine:
-                if mine:
-                    self.upkeep.commit()
+            with self.writer.exclusive_commit() as acquired:
+                if acquired:
+                    self.compactor.commit()
 
-    def make_room(self) -> None:
+    def commit_to_unblock(self) -> None:
         """Commit in this thread on behalf of a blocked publisher, if no worker will do so.
 
         If the publisher is about to be rejected because of a permanent disk error, retry the write
         first to check that the error still applies.
         """
         writer = self.writer
-        if writer.error is not None and not writer.gate.should_wait:
+        if writer.error is not None and not writer.flow_control.should_wait:
             # That commit may have started before the disk recovered.
             if not self.commit() and writer.busy:
-                self.changed.wait_for(lambda: not writer.busy, LOOK)
+                self.changed.wait_for(lambda: not writer.busy, DISK_RECHECK_TIMEOUT)
                 self.commit()
         elif self.worker is None and self.commit() and self.journal.has_work:
             self.commit()  # Write the transient messages that the first commit spilled.
@@ -204,7 +204,7 @@ class Committer:
                 and does not own the log.
         """
         writer = self.writer
-        if writer.process not in {os.getpid(), NOBODY} and not self.failed:
+        if writer.owner_pid not in {os.getpid(), NO_PROCESS} and not self.failed:
             raise InternalError(
                 "the data directory belongs to the parent process and cannot be used after a fork"
             )
@@ -212,32 +212,35 @@ class Committer:
             if self.failed and self.worker is None:
                 self.commit()
             if self.failed:
-                raise InternalError(writer.what_failed())
-            writer.sync_asked = writer.sync_asked or sync
-            more = self.journal.has_work or writer.owing
-            more = more or (sync and (writer.busy or bool(self.log.unsynced)))
-            target, failures = writer.progress.turns + writer.busy + more, writer.progress.failures
+                raise InternalError(writer.failure_reason())
+            writer.sync_requested = writer.sync_requested or sync
+            needs_commit = self.journal.has_work or writer.sync_deferred
+            needs_commit = needs_commit or (sync and (writer.busy or bool(self.log.unsynced)))
+            target, failures = (
+                writer.progress.commits + writer.busy + needs_commit,
+                writer.progress.failures,
+            )
             if self.worker is None:
                 self._commit_up_to(target, failures)
             else:
-                while writer.progress.turns < target and writer.progress.failures == failures:
+                while writer.progress.commits < target and writer.progress.failures == failures:
                     if self.worker is not None:  # The worker may stop while this thread waits.
-                        self.worker.hurry()
+                        self.worker.commit_now()
                     self.changed.wait()
             if writer.progress.failures != failures:
-                raise InternalError(writer.what_failed())
+                raise InternalError(writer.failure_reason())
 
-    def wait_alone(self) -> None:
+    def wait_with_publishers_blocked(self) -> None:
         """Block publishers, then wait until all changes reported so far are committed.
 
         Threads that publish continuously would otherwise starve this thread of the broker lock.
         """
         with self.lock:
-            self.writer.gate.block(FORK, lambda: "the process is being forked")
+            self.writer.flow_control.block(FORK_REASON, lambda: "the process is being forked")
             try:
                 self.wait()
             finally:
-                self.writer.gate.unblock(FORK)
+                self.writer.flow_control.unblock(FORK_REASON)
 
     def _commit_up_to(self, target: int, failures: int) -> None:
         """Commit in this thread, after any running commit, until the commit count reaches `target`.
@@ -250,15 +253,15 @@ class Committer:
                 if not writer.busy:
                     return  # The log is closed.
                 self.changed.wait_for(lambda: not writer.busy)
-            if writer.progress.turns >= target or writer.progress.failures != failures:
+            if writer.progress.commits >= target or writer.progress.failures != failures:
                 return
 
-    def full(self) -> None:
+    def on_journal_full(self) -> None:
         """Block publishers because too much data awaits a commit. Called with the
         broker lock held.
         """
-        self.writer.gate.block(
+        self.writer.flow_control.block(
             LOG_BEHIND, lambda: f"{self.journal.size} bytes are waiting to be written to disk"
         )
         if self.worker is not None:
-            self.worker.hurry()
+            self.worker.commit_now()

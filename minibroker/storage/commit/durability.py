@@ -21,17 +21,17 @@ from ...common.userfiles import absolute_path
 from ...errors import InternalError, LogError
 from ...model.broker_model import BrokerModel
 from ..journal import checkpoint as checkpoints
-from ..journal.facts import Fact
+from ..journal.journal_records import JournalRecord
 from ..journal.log_clock import LogClock
 from ..journal.opening import open_storage
 from ..journal.restore import restore
 from ..segments.filesystem import File, FileSystem, copy_file, sync_directory
 from ..segments.lock import DirectoryLock
-from ..segments.space import Reserve, Sizes, room_of
-from ..segments.windows import on_disk
+from ..segments.space import DiskReserve, Sizes, capacity_of
+from ..segments.windows import disk_file_system
 from .committer import Committer
 from .options import DurabilityOptions
-from .writer import NOBODY
+from .writer import NO_PROCESS
 
 
 class Durability:
@@ -58,26 +58,26 @@ class Durability:
         files: FileSystem
         with ExitStack() as on_failure:
             if isinstance(data, str | bytes | os.PathLike):
-                files = disk = on_disk(data)
+                files = disk = disk_file_system(data)
                 self._directory = on_failure.enter_context(DirectoryLock(disk.directory))
             else:
                 files = data
-            sizes = Sizes.suiting(room_of(files), options.segment_size)
+            sizes = Sizes.for_capacity(capacity_of(files), options.segment_size)
             storage = open_storage(files, secrets.token_bytes(16), sizes.segment)
             on_failure.callback(storage.log.close)
             self.clock = LogClock(storage, model)
-            reserve = Reserve(files, sizes.reserve)
+            reserve = DiskReserve(files, sizes.reserve)
             self.committer = Committer(storage, self.clock, lock, reserve, options)
             restore(storage.state, self.committer.journal)
             on_failure.pop_all()
-        storage.state.places.clear()
-        self._writer, self.upkeep = self.committer.writer, self.committer.upkeep
-        reserve.hold()
-        self._writer.tell_low()
-        _open.add(self)
-        _close_with_children()
+        storage.state.stores.clear()
+        self._writer, self.compactor = self.committer.writer, self.committer.compactor
+        reserve.allocate()
+        self._writer.update_disk_alarm()
+        _open_logs.add(self)
+        _register_child_finalizers()
 
-    def catch_up(self) -> None:
+    def run_overdue_timers(self) -> None:
         """Run the timers that came due while the log was closed.
 
         Called with the broker lock held, before any other thread can use the broker. Large amounts
@@ -88,13 +88,13 @@ class Durability:
         now = model.now()
         due = True
         with ExitStack() as on_failure:
-            on_failure.callback(self._let_go)
+            on_failure.callback(self._release_files)
             while due:
                 try:
                     due = model.timers.run_next(now)
                 except Exception as error:  # noqa: BLE001 -- logged, and the timer is retried
                     model.on_error("running an overdue timer at startup (will be retried)", error)
-                self.committer.keep_up()
+                self.committer.commit_if_backlogged()
             on_failure.pop_all()
 
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
@@ -114,42 +114,42 @@ class Durability:
                 f"cannot write a snapshot to {target}: the directory is not empty"
             )
         target.parent.mkdir(parents=True, exist_ok=True)
-        begun = Path(mkdtemp(prefix=f"{target.name}.", suffix=".tmp", dir=target.parent))
+        staging = Path(mkdtemp(prefix=f"{target.name}.", suffix=".tmp", dir=target.parent))
         try:
             with ExitStack() as stack:
-                position, facts, opened = self._open_segments(stack)
-                files = on_disk(begun)
+                position, records, opened = self._open_segments(stack)
+                files = disk_file_system(staging)
                 for name, size, file in opened:
                     copy_file(file, files, name, size)
-                checkpoints.write(files, position, self._writer.log.identity, facts)
+                checkpoints.write(files, position, self._writer.log.identity, records)
             try:
-                begun.replace(target)
+                staging.replace(target)
             except PermissionError:  # Windows cannot replace a directory, even an empty one.
                 if not target.exists():
                     raise
                 target.rmdir()
-                begun.replace(target)
+                staging.replace(target)
             sync_directory(target.parent)
         except BaseException:
-            rmtree(begun, ignore_errors=True)
+            rmtree(staging, ignore_errors=True)
             raise
 
     def _open_segments(
         self, stack: ExitStack
-    ) -> tuple[int, list[Fact], list[tuple[str, int, File]]]:
+    ) -> tuple[int, list[JournalRecord], list[tuple[str, int, File]]]:
         """Capture a checkpoint and open all segments at one consistent point in time.
 
         Returns:
             The checkpoint's position, its records, and the name, size and file of each segment.
         """
         log = self._writer.log
-        with self._writer.exclusively() as mine:
-            taken = self.upkeep.write_and_capture() if mine else None
-            if taken is None and not self._writer.failed:
+        with self._writer.exclusive_commit() as acquired:
+            captured = self.compactor.write_and_capture() if acquired else None
+            if captured is None and not self._writer.failed:
                 raise LogError(
                     "cannot take a snapshot of a closed broker: copy its data directory instead"
                 )
-            if taken is None:
+            if captured is None:
                 raise LogError(
                     "cannot take a snapshot while the data directory cannot be written: "
                     f"{self._writer.error}"
@@ -159,14 +159,14 @@ class Durability:
                 (each.name, each.size, stack.enter_context(closing(log.files.open(each.name))))
                 for each in log.segments
             ]
-            return *taken, opened
+            return *captured, opened
 
     def forked(self) -> None:
         """Stop writing in a forked child, and close the files inherited from the parent.
 
         Open files would keep using disk space after the parent has deleted them.
         """
-        _open.discard(self)
+        _open_logs.discard(self)
         self.committer.forked()
         if self._directory is not None:
             self._writer.log.close()
@@ -181,40 +181,40 @@ class Durability:
         Raises:
             LogError: Some changes could not be written. The directory is released anyway.
         """
-        _open.discard(self)
+        _open_logs.discard(self)
         self.committer.stop()
         try:
-            with self._writer.exclusively() as mine:
-                if mine:
+            with self._writer.exclusive_commit() as acquired:
+                if acquired:
                     try:
-                        self._finish()
+                        self._write_final_state()
                     finally:
                         if not at_exit:
-                            self._writer.process = NOBODY
+                            self._writer.owner_pid = NO_PROCESS
                 elif self._writer.failed:  # The log was aborted, and the cause has been logged.
                     raise LogError(
                         "the latest changes were not saved, because storage had failed: "
                         f"{self._writer.error}"
                     )
         finally:
-            self._let_go()
+            self._release_files()
 
-    def _let_go(self) -> None:
-        _open.discard(self)
+    def _release_files(self) -> None:
+        _open_logs.discard(self)
         self._writer.log.close()
         if self._directory is not None:
             self._directory.release()
 
-    def _finish(self) -> None:
-        writer, upkeep = self._writer, self.upkeep
+    def _write_final_state(self) -> None:
+        writer, compactor = self._writer, self.compactor
         writer.write(sync=True)
-        has_news = writer.log.end > upkeep.checkpoint or self.clock.has_news
-        if not writer.failed and has_news:
-            upkeep.attempt(upkeep.make_checkpoint)
+        needs_checkpoint = writer.log.end > compactor.checkpoint or self.clock.record_is_stale
+        if not writer.failed and needs_checkpoint:
+            compactor.run_guarded(compactor.make_checkpoint)
         error = writer.error
         if error is None:
-            upkeep.attempt(upkeep.finish)
-        upkeep.close()
+            compactor.run_guarded(compactor.finish)
+        compactor.close()
         with suppress(OSError):
             writer.reserve.release()
         if error is not None:
@@ -224,7 +224,7 @@ class Durability:
             ) from error
 
 
-_open: weakref.WeakSet[Durability] = weakref.WeakSet()
+_open_logs: weakref.WeakSet[Durability] = weakref.WeakSet()
 """The logs that are open in this process."""
 
 
@@ -233,9 +233,9 @@ def _commit_all() -> None:
 
     The parent may exit immediately afterwards with `os._exit`, as a daemonizing program does.
     """
-    for each in list(_open):
+    for each in list(_open_logs):
         with suppress(InternalError):  # The failure is reported to publishers.
-            each.committer.wait_alone()
+            each.committer.wait_with_publishers_blocked()
 
 
 if hasattr(os, "register_at_fork"):  # Not available on systems without fork.
@@ -247,7 +247,7 @@ def _close_all() -> None:
     """Close all open logs at exit, so that a program that never closes its brokers
     loses no data.
     """
-    for each in list(_open):
+    for each in list(_open_logs):
         try:
             each.close(at_exit=True)
         except (LogError, OSError):
@@ -259,7 +259,7 @@ def _close_all() -> None:
 _finalizers: list[Any] = []
 
 
-def _close_with_children() -> None:
+def _register_child_finalizers() -> None:
     """Close open logs when a child process of `multiprocessing` or Celery's `billiard` exits.
 
     These children skip `atexit` handlers, but they do run their own package's finalizers.

@@ -8,39 +8,39 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from .upkeep import Upkeep
+from .compaction import Compactor
 from .writer import LogWriter
 
-LINGER = 0.005
+CONFIRM_DELAY = 0.005
 """Seconds before a commit that confirms are pending on. A waiting publisher commits
 sooner itself.
 """
-LAZY = 0.02
+BACKGROUND_DELAY = 0.02
 """Seconds before a commit with no pending confirms, such as acks alone, so that it can
 be batched.
 """
-RECENT = 0.5
+POLL_WINDOW = 0.5
 """Seconds after the last work during which the thread polls instead of waiting to be notified."""
-RETRY = 0.2
+RETRY_DELAY = 0.2
 """Seconds before a failed write is retried."""
 ASLEEP, DOZING, AWAKE = 0, 1, 2
 
 
-class Worker:
+class CommitWorker:
     """A thread that commits in the background.
 
     The constructor starts the thread and is called without the broker lock. `stop` ends it.
     """
 
-    def __init__(self, writer: LogWriter, upkeep: Upkeep, now: Callable[[], float]) -> None:
+    def __init__(self, writer: LogWriter, compactor: Compactor, now: Callable[[], float]) -> None:
         self.writer = writer
-        self.upkeep = upkeep
+        self.compactor = compactor
         self.now = now
         self._state = AWAKE
-        self._woken = threading.Condition(writer.lock)
+        self._wakeup = threading.Condition(writer.lock)
         self._stopping = False
-        self._hurried = False
-        self._busy_at = now()
+        self._commit_requested = False
+        self._last_work_at = now()
         """The time at which the thread last had work."""
         self._batch = -1
         self._due: float | None = None
@@ -50,17 +50,17 @@ class Worker:
 
     # -- Called with the broker lock held
 
-    def has_work(self) -> None:
+    def notify_work(self) -> None:
         """Wake the thread for new work, unless it will wake up soon enough anyway."""
-        wanted = AWAKE if self.writer.journal.confirms else DOZING
-        if self._state < wanted:
-            self._state = wanted
-            self._woken.notify()
+        required_state = AWAKE if self.writer.journal.confirms else DOZING
+        if self._state < required_state:
+            self._state = required_state
+            self._wakeup.notify()
 
-    def hurry(self) -> None:
+    def commit_now(self) -> None:
         """Make the thread commit without delay."""
-        self._hurried = True
-        self._woken.notify()
+        self._commit_requested = True
+        self._wakeup.notify()
 
     # -- The thread
 
@@ -68,18 +68,18 @@ class Worker:
         """Stop the thread and wait for it to exit. Must be called without the broker lock."""
         with self.writer.lock:
             self._stopping = True
-            self._woken.notify()
+            self._wakeup.notify()
         if self._thread is not threading.current_thread():
             self._thread.join()
 
     def _run(self) -> None:
         try:
-            while self._wait() and not self.writer.ended:
-                with self.writer.exclusively() as mine:
+            while self._wait() and not self.writer.aborted:
+                with self.writer.exclusive_commit() as mine:
                     if mine:
-                        self.upkeep.commit()
+                        self.compactor.commit()
         except BaseException as error:  # noqa: BLE001 -- logged by the writer; commits end here
-            self.writer.give_up(error)
+            self.writer.abort(error)
 
     def _wait(self) -> bool:
         """Block until a commit is due. Return False if the thread should exit instead."""
@@ -87,10 +87,10 @@ class Worker:
             while not self._stopping:
                 delay = self._delay()
                 if delay is not None and delay <= 0:
-                    self._hurried = False
+                    self._commit_requested = False
                     self._due = None
                     break
-                self._woken.wait(delay)
+                self._wakeup.wait(delay)
             self._state = AWAKE
             return not self._stopping
 
@@ -99,29 +99,33 @@ class Worker:
         writer, journal = self.writer, self.writer.journal
         if writer.busy:
             self._state = AWAKE
-            return LINGER
-        if writer.failed or not (writer.reserve.held or journal.has_work):
-            return self._until(RETRY, AWAKE)
-        later = [each for each in (writer.sync_due, self.upkeep.due) if each is not None]
+            return CONFIRM_DELAY
+        if writer.failed or not (writer.reserve.allocated or journal.has_work):
+            return self._time_left(RETRY_DELAY, AWAKE)
+        later = [each for each in (writer.sync_due_in, self.compactor.due_in) if each is not None]
         due = min(later, default=None)
-        if self._hurried or (due is not None and due <= 0):
+        if self._commit_requested or (due is not None and due <= 0):
             return 0
-        if journal.has_work or writer.owing:
-            return self._until(LINGER, AWAKE) if journal.confirms else self._until(LAZY, DOZING)
+        if journal.has_work or writer.sync_deferred:
+            return (
+                self._time_left(CONFIRM_DELAY, AWAKE)
+                if journal.confirms
+                else self._time_left(BACKGROUND_DELAY, DOZING)
+            )
         if self._due is not None:
-            self._busy_at, self._due = self.now(), None
-        if self.now() - self._busy_at < RECENT:
+            self._last_work_at, self._due = self.now(), None
+        if self.now() - self._last_work_at < POLL_WINDOW:
             self._state = AWAKE  # Saves the next publisher the 50 us that waking the thread takes.
-            return LINGER
+            return CONFIRM_DELAY
         self._state = ASLEEP
         return due
 
-    def _until(self, seconds: float, state: int) -> float:
+    def _time_left(self, seconds: float, state: int) -> float:
         """Enter `state`, and return the remainder of a delay that began when this batch was first
         seen.
         """
         self._state = state
-        now, batch = self.now(), self.writer.progress.taken
+        now, batch = self.now(), self.writer.progress.batches
         if self._due is None or self._batch != batch:
             self._batch = batch
             self._due = now + seconds

@@ -19,15 +19,15 @@ from ..journal.log_clock import LogClock
 from ..journal.opening import open_storage
 from ..journal.restore import restore
 from ..segments.filesystem import FileSystem
-from ..segments.space import Reserve
-from .consistency import mend
-from .entries import name_of_place, stored_entries
+from ..segments.space import DiskReserve
+from .consistency import make_consistent
+from .entries import describe_store, stored_entries
 from .salvage import SalvagedLog, salvage
 from .scanner import Problem
 
 
 @dataclass(slots=True)
-class Report:
+class CheckReport:
     """The result of checking a data directory."""
 
     problems: list[Problem]
@@ -43,7 +43,7 @@ class Report:
     """The file name of the newest checkpoint."""
     torn: tuple[str, int] | None
     """The file and offset of a torn write. A torn write is not corruption."""
-    left_over: list[str]
+    obsolete_files: list[str]
     """Files that are no longer needed. These are not corruption either."""
 
     def summary(self) -> Iterator[str]:
@@ -57,11 +57,11 @@ class Report:
                 f"torn write: {name}, offset {offset}: the last write was not completed; the "
                 "broker will truncate it"
             )
-        if self.left_over:
-            yield f"obsolete files: {', '.join(sorted(self.left_over))}"
+        if self.obsolete_files:
+            yield f"obsolete files: {', '.join(sorted(self.obsolete_files))}"
 
 
-def check(files: FileSystem) -> Report:
+def check(files: FileSystem) -> CheckReport:
     """Check the integrity of a data directory that no broker has open.
 
     Raises:
@@ -71,7 +71,7 @@ def check(files: FileSystem) -> Report:
     names = checkpoint.find(files)
     found = salvage(files, names[0] if names else None)
     recovery = found.scanner.recovery
-    report = Report(
+    report = CheckReport(
         problems=found.problems,
         segments=len(recovery.segments),
         size=sum(segment.size for segment in recovery.segments),
@@ -80,32 +80,34 @@ def check(files: FileSystem) -> Report:
         messages=0,
         checkpoint=found.checkpoint,
         torn=recovery.torn,
-        left_over=[*recovery.superfluous, *names[1:]],
+        obsolete_files=[*recovery.obsolete_files, *names[1:]],
     )
     if not found.problems:
         # Skipped after corruption, because every reference to a lost record would be reported, too.
         where = found.checkpoint or "log"
-        report.problems += [Problem(where, 0, what) for what in mend(found.state)]
-    _look_up(found, report)
-    refused = _why_refused(files)
-    if refused is not None and refused[:2] not in {problem[:2] for problem in report.problems}:
-        report.problems.insert(0, refused)
+        report.problems += [Problem(where, 0, reason) for reason in make_consistent(found.state)]
+    _check_entries(found, report)
+    open_problem = _try_open(files)
+    if open_problem is not None and open_problem[:2] not in {
+        problem[:2] for problem in report.problems
+    }:
+        report.problems.insert(0, open_problem)
     return report
 
 
-def _look_up(found: SalvagedLog, report: Report) -> None:
+def _check_entries(found: SalvagedLog, report: CheckReport) -> None:
     """Count the entries, and report each one whose message cannot be read from the log."""
     known = {(problem.file, problem.offset) for problem in report.problems}
     with closing(found.scanner.log()) as log:
-        for number in found.state.places:
+        for number in found.state.stores:
             for entry in stored_entries(found.state, number, log):
                 report.messages += 1
                 if entry.problem is not None and entry.problem[:2] not in known:
-                    what = f"{entry.problem.what} ({name_of_place(found.state, number)})"
-                    report.problems.append(entry.problem._replace(what=what))
+                    reason = f"{entry.problem.reason} ({describe_store(found.state, number)})"
+                    report.problems.append(entry.problem._replace(reason=reason))
 
 
-def _why_refused(files: FileSystem) -> Problem | None:
+def _try_open(files: FileSystem) -> Problem | None:
     """Open the log read-only as a broker would, and return the problem that prevents it, if any.
 
     Raises:
@@ -113,11 +115,13 @@ def _why_refused(files: FileSystem) -> Problem | None:
         OSError: A file cannot be read.
     """
     try:
-        storage = open_storage(files, bytes(16), to_write=False)
+        storage = open_storage(files, bytes(16), writable=False)
         with closing(storage.log):
             clock = LogClock(storage, BrokerModel(lambda: 0, str))
-            committer = Committer(storage, clock, RLock(), Reserve(files, 0), DurabilityOptions())
+            committer = Committer(
+                storage, clock, RLock(), DiskReserve(files, 0), DurabilityOptions()
+            )
             restore(storage.state, committer.journal)
     except LogCorrupt as error:
-        return Problem.of(error)
+        return Problem.from_error(error)
     return None

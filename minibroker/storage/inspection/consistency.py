@@ -8,29 +8,34 @@ from ...model.vhost import PREDECLARED
 from ..journal.state import State, ends_of
 
 
-def mend(state: State) -> list[str]:
+def make_consistent(state: State) -> list[str]:
     """Make a state consistent, in place, and return a description of each inconsistency.
 
     A missing virtual host that still contains objects is re-created. Of two queues with the same
     name, the one declared last is kept. Bindings, passwords and permissions that refer to a missing
     object are dropped.
     """
-    return [*_vhosts(state), *_same_names(state), *_bindings(state), *_permissions(state)]
+    return [
+        *_restore_missing_vhosts(state),
+        *_drop_duplicate_queues(state),
+        *_drop_dangling_bindings(state),
+        *_drop_dangling_credentials(state),
+    ]
 
 
-def _vhosts(state: State) -> Iterator[str]:
-    wanted = [queue.vhost for queue in state.queues.values()]
-    wanted += [vhost for vhost, _ in state.exchanges]
-    wanted += [key[0] for key in state.bindings]
-    wanted += [vhost for vhost, _, _ in state.policies]
-    wanted += [vhost for vhost in state.limits if vhost is not None]
-    for vhost in wanted:
+def _restore_missing_vhosts(state: State) -> Iterator[str]:
+    referenced = [queue.vhost for queue in state.queues.values()]
+    referenced += [vhost for vhost, _ in state.exchanges]
+    referenced += [key[0] for key in state.bindings]
+    referenced += [vhost for vhost, _, _ in state.policies]
+    referenced += [vhost for vhost in state.limits if vhost is not None]
+    for vhost in referenced:
         if vhost not in state.vhosts:
             state.vhosts[vhost] = None
             yield f"vhost {vhost!r} contains objects, but its declaration is missing"
 
 
-def _same_names(state: State) -> Iterator[str]:
+def _drop_duplicate_queues(state: State) -> Iterator[str]:
     last: dict[tuple[str, str], int] = {}
     for number in sorted(state.queues):
         queue = state.queues[number]
@@ -39,14 +44,14 @@ def _same_names(state: State) -> Iterator[str]:
         if older is not None:
             # Not `remove_queue`, which would also remove the newer queue's bindings.
             del state.queues[older]
-            state.places.pop(older, None)
+            state.stores.pop(older, None)
             yield (
                 f"queue {queue.name!r} in vhost {queue.vhost!r} was declared twice, so the "
                 "record of its deletion is missing"
             )
 
 
-def _bindings(state: State) -> Iterator[str]:
+def _drop_dangling_bindings(state: State) -> Iterator[str]:
     queues = {(queue.vhost, queue.name) for queue in state.queues.values()}
     for key in list(state.bindings):
         for vhost, is_queue, name in ends_of(key):
@@ -63,7 +68,7 @@ def _bindings(state: State) -> Iterator[str]:
                 break
 
 
-def _permissions(state: State) -> Iterator[str]:
+def _drop_dangling_credentials(state: State) -> Iterator[str]:
     for name in list(state.passwords):
         if name not in state.users:
             del state.passwords[name]

@@ -12,9 +12,9 @@ from ..journal.checkpoint import is_checkpoint
 from ..segments.filesystem import DiskFileSystem, copy_file
 from ..segments.lock import LOCK_FILE, DirectoryLock
 from ..segments.segment import is_segment
-from ..segments.windows import on_disk
+from ..segments.windows import disk_file_system
 
-REPORT = "report.txt"
+REPORT_FILE = "report.txt"
 
 
 class NotALog(LogError):
@@ -40,7 +40,7 @@ def open_directory(path: str) -> Iterator[DiskFileSystem]:
     if not any(name == LOCK_FILE or is_segment(name) or is_checkpoint(name) for name in names):
         raise NotALog(f"{path} is not a data directory: it contains no segments or checkpoints")
     with DirectoryLock(directory):
-        yield on_disk(directory)
+        yield disk_file_system(directory)
 
 
 class DiskArchive:
@@ -51,42 +51,42 @@ class DiskArchive:
     """
 
     def __init__(self, directory: str, now: datetime) -> None:
-        self._above = Path(directory)
+        self._parent = Path(directory)
         self._stem = f"removed-{now:%Y%m%dT%H%M%SZ}"
         self._path: Path | None = None
 
     @property
     def name(self) -> str:
         """The path of the archive, which may not exist yet."""
-        return str(self._path or self._above / self._stem)
+        return str(self._path or self._parent / self._stem)
 
-    def _made(self) -> Path:
+    def _ensure_directory(self) -> Path:
         number = 1
         while self._path is None:
-            path = self._above / (self._stem if number == 1 else f"{self._stem}-{number}")
+            path = self._parent / (self._stem if number == 1 else f"{self._stem}-{number}")
             with suppress(FileExistsError):
                 path.mkdir(mode=0o700)
                 self._path = path
             number += 1
         return self._path
 
-    def keep(self, names: list[str]) -> None:
+    def add_files(self, names: list[str]) -> None:
         """Link or copy the named files into the archive. Raises `OSError` on failure."""
-        path, files = self._made(), on_disk(self._above)
+        path, files = self._ensure_directory(), disk_file_system(self._parent)
         sizes = files.list()
         for name in names:
             try:
-                (path / name).hardlink_to(self._above / name)
+                (path / name).hardlink_to(self._parent / name)
             except OSError:
                 with closing(files.open(name)) as file:
-                    copy_file(file, on_disk(path), name, sizes[name])
+                    copy_file(file, disk_file_system(path), name, sizes[name])
 
-    def report(self, text: str) -> None:
+    def write_report(self, text: str) -> None:
         """Write and sync the repair report, after which the whole archive is on disk.
 
         Raises:
             OSError: The report cannot be written.
         """
-        with closing(on_disk(self._made()).create(REPORT)) as file:
+        with closing(disk_file_system(self._ensure_directory()).create(REPORT_FILE)) as file:
             file.write(0, text.encode())
             file.sync()

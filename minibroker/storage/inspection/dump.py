@@ -10,20 +10,22 @@ from ...model.queues.paged import Page
 from ...wire.amqp import decode_table
 from ...wire.as_json import for_people
 from ...wire.properties import FIELDS
-from ..journal import checkpoint, facts, kinds
-from ..journal.messages import NONSENSE, decode, places_of
+from ..journal import checkpoint, journal_records, kinds
+from ..journal.messages import DECODE_ERRORS, decode, store_refs
 from ..segments.filesystem import FileSystem
 from ..segments.segment import position_of
-from .scanner import DamagedRange, LogScanner, Record, checkpoint_items
+from .scanner import CorruptRange, LogScanner, Record, checkpoint_items
 
 BODY_BYTES = 64
 """The default number of body bytes to include for each message."""
 Fields = dict[str, Any]
 
-KINDS = {number: name.lower() for name, number in vars(kinds).items() if isinstance(number, int)}
+KIND_NAMES = {
+    number: name.lower() for name, number in vars(kinds).items() if isinstance(number, int)
+}
 
-TABLES = {"arguments", "definition"}
-ROW = ("old_seq", "seq", "position", "share", "deliveries", "acquired", "due", "to_the_tail")
+TABLE_FIELDS = {"arguments", "definition"}
+ROW_FIELDS = ("old_seq", "seq", "position", "share", "deliveries", "acquired", "due", "to_the_tail")
 
 
 def dump(
@@ -46,59 +48,63 @@ def dump(
     since = position_of(names[0]) if names else 0
     for name in reversed(names) if everything else names[:1]:
         for item in checkpoint_items(files, name):
-            yield _skipped(item) if isinstance(item, DamagedRange) else _record(item, body_bytes)
+            yield (
+                _skipped_fields(item)
+                if isinstance(item, CorruptRange)
+                else _record_fields(item, body_bytes)
+            )
     scanner = LogScanner(files, since)
     for problem in scanner.problems:
-        yield {"file": problem.file, "offset": problem.offset, "damaged": problem.what}
+        yield {"file": problem.file, "offset": problem.offset, "damaged": problem.reason}
     start = 0 if everything else since
     for item in scanner.items(start):
-        if isinstance(item, DamagedRange):
-            yield _skipped(item)
+        if isinstance(item, CorruptRange):
+            yield _skipped_fields(item)
         elif item.position >= start:
-            yield _record(item, body_bytes)
+            yield _record_fields(item, body_bytes)
 
 
-def _skipped(hole: DamagedRange) -> Fields:
+def _skipped_fields(hole: CorruptRange) -> Fields:
     return {
         "file": hole.file,
         "offset": hole.start,
-        "damaged": hole.what,
+        "damaged": hole.reason,
         "skipped": hole.end - hole.start,
     }
 
 
-def _record(item: Record, body_bytes: int) -> Fields:
+def _record_fields(item: Record, body_bytes: int) -> Fields:
     found: Fields = {"file": item.file, "offset": item.offset}
     if item.position:
         found["position"] = item.position
-    found["kind"] = KINDS.get(item.kind, item.kind)
+    found["kind"] = KIND_NAMES.get(item.kind, item.kind)
     try:
-        found.update(_fields(item, body_bytes))
-    except NONSENSE as error:
+        found.update(_payload_fields(item, body_bytes))
+    except DECODE_ERRORS as error:
         found["damaged"] = f"the record is invalid: {error}"
         found["payload"] = item.payload[:body_bytes]
     return {key: for_people(value, of_time=str) for key, value in found.items()}
 
 
-def _fields(item: Record, body_bytes: int) -> Fields:
+def _payload_fields(item: Record, body_bytes: int) -> Fields:
     if item.kind == kinds.MESSAGE:
-        return _message(item, body_bytes)
-    values = facts.values_of(item.kind, item.payload)
+        return _message_fields(item, body_bytes)
+    values = journal_records.decode_values(item.kind, item.payload)
     found: Fields = {
         name: value.tolist() if isinstance(value, array) else value
         for name, value in zip(kinds.FIELDS[item.kind].split(), values, strict=True)
     }
-    for name in TABLES & found.keys():
+    for name in TABLE_FIELDS & found.keys():
         found[name] = decode_table(found[name])[0]
     if "rows" in found:
-        found["rows"] = [dict(zip(ROW, row, strict=True)) for row in found["rows"]]
+        found["rows"] = [dict(zip(ROW_FIELDS, row, strict=True)) for row in found["rows"]]
     if "pages" in found:
-        found["pages"] = [_page(page) for page in found["pages"]]
+        found["pages"] = [_page_fields(page) for page in found["pages"]]
     return found
 
 
-def _message(item: Record, body_bytes: int) -> Fields:
-    places = places_of(item.payload)
+def _message_fields(item: Record, body_bytes: int) -> Fields:
+    places = store_refs(item.payload)
     message = decode(item.payload, item.position, places[0][1]).message
     properties = message.properties
     return {
@@ -119,7 +125,7 @@ def _message(item: Record, body_bytes: int) -> Fields:
     }
 
 
-def _page(page: Page) -> Fields:
+def _page_fields(page: Page) -> Fields:
     seqs = page.seqs
     return {
         "seqs": [seqs.start, seqs.stop - 1] if isinstance(seqs, range) else list(seqs),

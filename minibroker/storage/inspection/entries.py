@@ -13,12 +13,12 @@ from typing import NamedTuple
 from ...errors import LogCorrupt
 from ...model.queues.paged import Page
 from ..journal import kinds
-from ..journal.messages import NONSENSE, decode, places_of
-from ..journal.state import Level, PlaceState, State
+from ..journal.messages import DECODE_ERRORS, decode, store_refs
+from ..journal.state import Level, State, StoreState
 from ..segments.filesystem import FileSystem
 from ..segments.log import Log
 from ..segments.segment import HEADER_SIZE, Index, Segment
-from .scanner import Problem, Record, records_of
+from .scanner import Problem, Record, scan_records
 
 
 class StoredEntry(NamedTuple):
@@ -28,7 +28,7 @@ class StoredEntry(NamedTuple):
     """The priority, if the store keeps priorities separate."""
     seq: int
     position: int
-    is_row: bool
+    is_requeued: bool
     """Whether the entry was requeued in a quorum queue."""
     share: int = 0
     """This entry's share of the record size, in bytes. Several stores can share one record."""
@@ -47,33 +47,33 @@ def stored_entries(state: State, number: int, log: Log) -> Iterator[StoredEntry]
         OSError: A segment cannot be read.
     """
     renumbers = number in state.queues and state.queues[number].kind == "quorum"
-    for entry in _unsettled(state.places[number]):
+    for entry in _unsettled(state.stores[number]):
         try:
             ((kind, payload),) = log.read([entry.position])
         except LogCorrupt as error:
-            yield entry._replace(problem=Problem.of(error))
+            yield entry._replace(problem=Problem.from_error(error))
         else:
-            yield _checked(entry, (kind, payload), number, log, renumbers)
+            yield _verify_entry(entry, (kind, payload), number, log, renumbers)
 
 
-def entries_in(place: PlaceState) -> Iterator[StoredEntry]:
+def all_entries(store: StoreState) -> Iterator[StoredEntry]:
     """Yield all entries of a store, including settled ones."""
-    for priority, level in place.levels.items():
+    for priority, level in store.levels.items():
         pieces: list[Page | Level] = [*level.pages, level]
         for piece in pieces:
             for seq, position in zip(piece.seqs, piece.positions, strict=True):
-                yield StoredEntry(priority, seq, position, is_row=False)
-    for seq, row in place.rows.items():
-        yield StoredEntry(0, seq, row.position, is_row=True)
+                yield StoredEntry(priority, seq, position, is_requeued=False)
+    for seq, row in store.requeued.items():
+        yield StoredEntry(0, seq, row.position, is_requeued=True)
 
 
-def _unsettled(place: PlaceState) -> Iterator[StoredEntry]:
-    for entry in entries_in(place):
-        if entry.is_row or (entry.seq not in place.settled and entry.seq >= place.first):
+def _unsettled(store: StoreState) -> Iterator[StoredEntry]:
+    for entry in all_entries(store):
+        if entry.is_requeued or (entry.seq not in store.settled and entry.seq >= store.first):
             yield entry
 
 
-def _checked(
+def _verify_entry(
     entry: StoredEntry, read: tuple[int, bytes], number: int, log: Log, renumbers: bool
 ) -> StoredEntry:
     """Return the entry with the details from its record, or with a `problem` if the record is
@@ -84,18 +84,20 @@ def _checked(
     """
     kind, payload = read
     try:
-        what = None if kind == kinds.MESSAGE else "the record is not a message"
-        if what is None:
+        reason = None if kind == kinds.MESSAGE else "the record is not a message"
+        if reason is None:
             message, seq, time = decode(payload, entry.position, number)
             entry = entry._replace(share=message.stored_size, size=len(message.body), time=time)
-            if seq != entry.seq and not entry.is_row and not (renumbers and seq < entry.seq):
-                what = f"the message has sequence number {seq}, expected {entry.seq}"
-    except NONSENSE as error:
-        what = f"the record is invalid: {error}"
-    if what is None:
+            if seq != entry.seq and not entry.is_requeued and not (renumbers and seq < entry.seq):
+                reason = f"the message has sequence number {seq}, expected {entry.seq}"
+    except DECODE_ERRORS as error:
+        reason = f"the record is invalid: {error}"
+    if reason is None:
         return entry
     segment = log.find(entry.position)
-    return entry._replace(problem=Problem(segment.name, segment.offset(entry.position) or 0, what))
+    return entry._replace(
+        problem=Problem(segment.name, segment.offset(entry.position) or 0, reason)
+    )
 
 
 def positions_by_entry(state: State, base: int, end: int) -> dict[tuple[int, int], int]:
@@ -104,13 +106,13 @@ def positions_by_entry(state: State, base: int, end: int) -> dict[tuple[int, int
     """
     return {
         (number, entry.seq): entry.position
-        for number, place in state.places.items()
-        for entry in _unsettled(place)
+        for number, store in state.stores.items()
+        for entry in _unsettled(store)
         if base <= entry.position < end
     }
 
 
-def name_of_place(state: State, number: int) -> str:
+def describe_store(state: State, number: int) -> str:
     """Return a description of the queue or exchange that owns a store, for use in reports."""
     queue = state.queues.get(number)
     if queue is not None:
@@ -132,9 +134,9 @@ def reindex(files: FileSystem, segment: Segment, state: State) -> int:
         data = file.read(HEADER_SIZE, segment.size)
     wanted = positions_by_entry(state, segment.base, segment.end)
     found: dict[int, int] = {}
-    for item in records_of(data, segment.name, HEADER_SIZE, 0, search=False):
+    for item in scan_records(data, segment.name, HEADER_SIZE, 0, search=False):
         if isinstance(item, Record) and item.kind == kinds.MESSAGE:
-            for entry in entries_of(item.payload):
+            for entry in entry_keys(item.payload):
                 if entry in wanted:
                     found[wanted[entry]] = item.offset
     positions = sorted(found)
@@ -143,11 +145,11 @@ def reindex(files: FileSystem, segment: Segment, state: State) -> int:
     return len(positions)
 
 
-def entries_of(payload: bytes) -> list[tuple[int, int]]:
+def entry_keys(payload: bytes) -> list[tuple[int, int]]:
     """Return the (store ID, sequence number) pairs of a message record, or none if it
     is invalid.
     """
     try:
-        return [(number, seq) for _, number, seq, _ in places_of(payload)]
-    except NONSENSE:
+        return [(number, seq) for _, number, seq, _ in store_refs(payload)]
+    except DECODE_ERRORS:
         return []

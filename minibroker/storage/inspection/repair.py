@@ -25,19 +25,19 @@ from ..journal.state import State
 from ..segments.filesystem import FileSystem, is_temporary
 from ..segments.segment import is_segment, position_of
 from .check import check
-from .consistency import mend
+from .consistency import make_consistent
 from .directory import DiskArchive
-from .entries import name_of_place, reindex
-from .rebuild import RemainingEntries, left_of, rebuild
+from .entries import describe_store, reindex
+from .rebuild import RemainingEntries, rebuild, remaining_entries
 from .salvage import SalvagedLog, salvage
 from .scanner import Problem, Record, checkpoint_items
 
-STEP = 4096
+START_ALIGNMENT = 4096
 """The new log starts at a multiple of this position."""
 
 
 @dataclass(slots=True)
-class Repair:
+class RepairReport:
     """The result of a repair or of a dry run."""
 
     problems: list[Problem]
@@ -51,14 +51,14 @@ class Repair:
         """Return the report as lines of text."""
         return [
             *(f"corrupt: {problem}" for problem in self.problems),
-            *(f"lost: {what}" for what in self.lost),
-            *(f"kept: {what}" for what in self.kept),
+            *(f"lost: {line}" for line in self.lost),
+            *(f"kept: {line}" for line in self.kept),
         ]
 
 
 def repair(
     files: FileSystem, archive: DiskArchive, identity: bytes, *, dry_run: bool = False
-) -> Repair:
+) -> RepairReport:
     """Repair a log in which `check` finds problems. An intact log is left unchanged.
 
     Args:
@@ -73,36 +73,36 @@ def repair(
         OSError: A read or write failed.
     """
     problems = check(files).problems
-    done = Repair(problems)
+    report = RepairReport(problems)
     if not problems:
-        return done
-    found = salvage(files, _choose(files))
-    done.lost += _what_is_lost(found)
-    done.lost += mend(found.state)
+        return report
+    found = salvage(files, _choose_checkpoint(files))
+    report.lost += _describe_losses(found)
+    report.lost += make_consistent(found.state)
     with closing(found.scanner.log()) as old:
         for segment in found.scanner.recovery.unindexed:
             reindex(files, segment, found.state)
-        left = left_of(found.state, old)
-        _add_suspects(found, left)
-        _count_messages(found.state, left, done)
+        remaining = remaining_entries(found.state, old)
+        _count_corrupt_messages(found, remaining)
+        _count_messages(found.state, remaining, report)
         if dry_run:
-            return done
-        there = set(files.list())
-        names = sorted(filter(_is_ours, there))
-        archive.keep(names)
-        archive.report("\n".join(done.lines()) + "\n")
+            return report
+        existing = set(files.list())
+        names = sorted(filter(_is_log_file, existing))
+        archive.add_files(names)
+        archive.write_report("\n".join(report.lines()) + "\n")
         try:
-            rebuild(found.state, left, old, _start(files), identity)
+            rebuild(found.state, remaining, old, _new_start_position(files), identity)
         except BaseException:
             # Delete the checkpoint first: the new segments are ignored without it.
             with suppress(OSError):
-                _delete(files, sorted(set(files.list()) - there, reverse=True))
+                _delete(files, sorted(set(files.list()) - existing, reverse=True))
             raise
     _delete(files, [name for name in files.list() if is_temporary(name) or name in names])
     rest = check(files).problems
     if rest:
         raise LogError(f"the repaired log is still corrupt: {rest[0]}")
-    return done
+    return report
 
 
 def _delete(files: FileSystem, names: list[str]) -> None:
@@ -110,20 +110,20 @@ def _delete(files: FileSystem, names: list[str]) -> None:
         files.delete(name)
 
 
-def _is_ours(name: str) -> bool:
+def _is_log_file(name: str) -> bool:
     return is_segment(name) or checkpoint.is_checkpoint(name)
 
 
-def _start(files: FileSystem) -> int:
+def _new_start_position(files: FileSystem) -> int:
     """Return a position beyond the end of all existing segments and checkpoints."""
-    ends = [position_of(name) + size for name, size in files.list().items() if _is_ours(name)]
-    return (max(ends, default=0) // STEP + 1) * STEP
+    ends = [position_of(name) + size for name, size in files.list().items() if _is_log_file(name)]
+    return (max(ends, default=0) // START_ALIGNMENT + 1) * START_ALIGNMENT
 
 
 # -- Choosing a checkpoint
 
 
-def _choose(files: FileSystem) -> str | None:
+def _choose_checkpoint(files: FileSystem) -> str | None:
     """Return the name of the checkpoint to start from, or `None` if none is usable.
 
     Prefers the newest intact checkpoint after which the log has no gap, and falls back to the
@@ -131,8 +131,8 @@ def _choose(files: FileSystem) -> str | None:
     """
     names = checkpoint.find(files)
     for name in names:
-        is_whole = all(isinstance(item, Record) for item in checkpoint_items(files, name))
-        if is_whole and (name == names[0] or not salvage(files, name).scanner.recovery.has_gap):
+        is_intact = all(isinstance(item, Record) for item in checkpoint_items(files, name))
+        if is_intact and (name == names[0] or not salvage(files, name).scanner.recovery.has_gap):
             return name
     for name in names:
         if any(isinstance(item, Record) for item in checkpoint_items(files, name)):
@@ -143,47 +143,51 @@ def _choose(files: FileSystem) -> str | None:
 # -- Reporting
 
 
-def _what_is_lost(found: SalvagedLog) -> list[str]:
+def _describe_losses(found: SalvagedLog) -> list[str]:
     lost: list[str] = []
-    if found.checkpoint is None and found.unknown:
+    if found.checkpoint is None and found.unknown_stores:
         lost.append(
             "there is no checkpoint, so queues that were declared before the oldest "
             "remaining segment cannot be restored"
         )
-    if found.unknown and found.problems:
-        count = found.unknown.total()
+    if found.unknown_stores and found.problems:
+        count = found.unknown_stores.total()
         lost.append(
-            f"{count} messages in {len(found.unknown)} unknown queues, which were deleted or "
+            f"{count} messages in {len(found.unknown_stores)} unknown queues, which were deleted or "
             "whose declarations are lost"
         )
-    if found.checkpoint_damaged:
+    if found.checkpoint_corrupt:
         lost.append("the corrupt records of the checkpoint, except for the data that was recovered")
-    lost += found.found_again
-    if found.damaged_after_checkpoint or found.scanner.recovery.has_gap:
+    lost += found.recovered
+    if found.corrupt_after_checkpoint or found.scanner.recovery.has_gap:
         lost.append(
             "any other changes in the corrupt records, such as acks: messages may be redelivered"
         )
     return lost
 
 
-def _add_suspects(found: SalvagedLog, left: dict[int, RemainingEntries]) -> None:
+def _count_corrupt_messages(found: SalvagedLog, remaining: dict[int, RemainingEntries]) -> None:
     """Add the messages that are known only from a corrupt record to each store's lost count."""
-    for number, seq in set(found.suspects):
-        place = found.state.places.get(number)
-        if place is None or seq in place.settled or seq > place.last_seq + (1 << 20):
+    for number, seq in set(found.corrupt_entries):
+        store = found.state.stores.get(number)
+        if store is None or seq in store.settled or seq > store.last_seq + (1 << 20):
             continue
-        left[number].lost += 1
+        remaining[number].lost += 1
 
 
-def _count_messages(state: State, left: dict[int, RemainingEntries], done: Repair) -> None:
-    for number, each in left.items():
-        name = name_of_place(state, number)
+def _count_messages(
+    state: State, remaining: dict[int, RemainingEntries], report: RepairReport
+) -> None:
+    for number, each in remaining.items():
+        name = describe_store(state, number)
         if each.lost:
-            done.lost.append(f"{name}: {_messages(each.lost)} lost")
+            report.lost.append(f"{name}: {_format_count(each.lost)} lost")
         if moved := len(each.offsets):
-            done.lost.append(f"{name}: the {moved} oldest offsets are renumbered to close the gap")
-        done.kept.append(f"{name}: {_messages(len(each.entries))}")
+            report.lost.append(
+                f"{name}: the {moved} oldest offsets are renumbered to close the gap"
+            )
+        report.kept.append(f"{name}: {_format_count(len(each.entries))}")
 
 
-def _messages(count: int) -> str:
+def _format_count(count: int) -> str:
     return f"{count} message{'s' if count != 1 else ''}"

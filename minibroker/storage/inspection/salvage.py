@@ -10,16 +10,16 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ..journal import kinds
-from ..journal.facts import NUMBER, values_of
-from ..journal.messages import NONSENSE, places_of
-from ..journal.state import SETTINGS, PlaceState, State, apply, replay
+from ..journal.journal_records import STORE_ID, decode_values
+from ..journal.messages import DECODE_ERRORS, store_refs
+from ..journal.state import SETTINGS, State, StoreState, apply, replay
 from ..segments import record
 from ..segments.filesystem import FileSystem
 from ..segments.segment import HEADER_SIZE, position_of
-from .entries import entries_in, entries_of, name_of_place
+from .entries import all_entries, describe_store, entry_keys
 from .scanner import (
-    UNFINISHED,
-    DamagedRange,
+    INCOMPLETE_CHECKPOINT,
+    CorruptRange,
     LogScanner,
     Problem,
     Record,
@@ -38,9 +38,9 @@ class LogBeforeCheckpoint:
 
     state: State = field(default_factory=State)
     """The state that results from replaying the log up to the checkpoint."""
-    unplaced: dict[int, list[Record]] = field(default_factory=dict)
+    undeclared: dict[int, list[Record]] = field(default_factory=dict)
     """The checkpoint's records for stores whose declaration is missing, by store ID."""
-    holes: list[DamagedRange] = field(default_factory=list)
+    holes: list[CorruptRange] = field(default_factory=list)
     """The corrupt ranges in the checkpoint."""
 
     def complete(self, state: State) -> list[str]:
@@ -49,32 +49,34 @@ class LogBeforeCheckpoint:
         """
         found: list[str] = []
         # If the checkpoint is truncated, there is no way to know how much is missing.
-        is_open = any(hole.what == UNFINISHED for hole in self.holes)
-        if is_open:
-            self._declarations(state)
-        for number, records in self.unplaced.items():
-            if not self._declare(state, number):
+        is_truncated = any(hole.reason == INCOMPLETE_CHECKPOINT for hole in self.holes)
+        if is_truncated:
+            self._recover_all_declarations(state)
+        for number, records in self.undeclared.items():
+            if not self._recover_declaration(state, number):
                 continue
             found.append(
-                f"{name_of_place(state, number)}: recovered from the log before the checkpoint"
+                f"{describe_store(state, number)}: recovered from the log before the checkpoint"
             )
             for item in records:
-                with suppress(*NONSENSE):  # Any entries that are still missing are recovered below.
+                with suppress(
+                    *DECODE_ERRORS
+                ):  # Any entries that are still missing are recovered below.
                     apply(state, item.kind, item.payload)
-        for number in sorted(self._affected(state, is_open)):
-            older = self.state.places.get(number)
+        for number in sorted(self._affected_stores(state, is_truncated)):
+            older = self.state.stores.get(number)
             if older is None:
                 continue
-            count = _add_missing(state.places[number], older)
+            count = _add_missing(state.stores[number], older)
             if count:
                 found.append(
-                    f"{name_of_place(state, number)}: {count} messages missing from the "
+                    f"{describe_store(state, number)}: {count} messages missing from the "
                     "checkpoint were recovered from the earlier log; some of them may "
                     "already have been acked"
                 )
         return found
 
-    def _declare(self, state: State, number: int) -> bool:
+    def _recover_declaration(self, state: State, number: int) -> bool:
         queue = self.state.queues.get(number)
         if queue is not None:
             state.add_queue(queue)
@@ -85,7 +87,7 @@ class LogBeforeCheckpoint:
                 return True
         return False
 
-    def _declarations(self, state: State) -> None:
+    def _recover_all_declarations(self, state: State) -> None:
         """Copy all earlier declarations into `state`, unless the checkpoint has its own version."""
         older = self.state
         state.vhosts = older.vhosts | state.vhosts
@@ -102,38 +104,38 @@ class LogBeforeCheckpoint:
         for binding in older.bindings:
             state.bind(binding)
 
-    def _affected(self, state: State, is_open: bool) -> set[int]:
+    def _affected_stores(self, state: State, is_truncated: bool) -> set[int]:
         """Return the IDs of the stores that may have lost entries."""
-        if is_open:
-            return set(state.places)
+        if is_truncated:
+            return set(state.stores)
         found: set[int] = set()
         for hole in self.holes:
-            number = number_of(kinds.LOOSE, hole.payload)
-            if hole.kind in {kinds.LOOSE, kinds.PAGES} and number in state.places:
+            number = store_id_in(kinds.LOOSE, hole.payload)
+            if hole.kind in {kinds.LOOSE, kinds.PAGES} and number in state.stores:
                 found.add(number)
             elif not kinds.VHOST_ADDED <= hole.kind <= kinds.PARAMETER_SET:
-                return set(state.places)
+                return set(state.stores)
         return found
 
 
-def number_of(kind: int, payload: bytes) -> int:
+def store_id_in(kind: int, payload: bytes) -> int:
     """Return the ID of the store that a checkpoint record refers to."""
     if kind == kinds.PLACE:
-        return int(values_of(kind, payload)[0])
-    return int.from_bytes(payload[: NUMBER.size], "little")
+        return int(decode_values(kind, payload)[0])
+    return int.from_bytes(payload[: STORE_ID.size], "little")
 
 
-def _add_missing(place: PlaceState, older: PlaceState) -> int:
+def _add_missing(store: StoreState, older: StoreState) -> int:
     """Add the entries that only the older state of a store has, and return their number.
 
     Entries are also compared by position, because a quorum queue gives a requeued entry a new
     sequence number.
     """
-    entries = list(entries_in(place))
+    entries = list(all_entries(store))
     known = {entry.seq for entry in entries}
     positions = {entry.position for entry in entries}
     count = 0
-    gone = known | older.settled | place.settled
+    gone = known | older.settled | store.settled
     for priority, level in older.levels.items():
         fresh = [
             row
@@ -142,22 +144,22 @@ def _add_missing(place: PlaceState, older: PlaceState) -> int:
         ]
         if fresh:
             count += len(fresh)
-            together = place.level(priority)
+            together = store.level(priority)
             together.fill(sorted([*together.rows(), *fresh]))
-    for seq, row in older.rows.items():
+    for seq, row in older.requeued.items():
         if seq not in known and row.position not in positions:
             count += 1
-            place.rows[seq] = row
-    place.last_seq = max(place.last_seq, older.last_seq)
-    place.expiring |= older.expiring
+            store.requeued[seq] = row
+    store.last_seq = max(store.last_seq, older.last_seq)
+    store.expiring |= older.expiring
     return count
 
 
-def forget_doubles(place: PlaceState) -> None:
+def drop_duplicates(store: StoreState) -> None:
     """Drop the recovered entry of each message that was also requeued after the checkpoint."""
-    back = {row.position for row in place.rows.values()}
-    for level in place.levels.values():
-        place.settled.update(seq for seq, position, _ in level.rows() if position in back)
+    back = {row.position for row in store.requeued.values()}
+    for level in store.levels.values():
+        store.settled.update(seq for seq, position, _ in level.rows() if position in back)
 
 
 @dataclass(slots=True)
@@ -169,16 +171,16 @@ class SalvagedLog:
     """The file name of the checkpoint that replay started from."""
     state: State = field(default_factory=State)
     problems: list[Problem] = field(default_factory=list)
-    checkpoint_damaged: bool = False
+    checkpoint_corrupt: bool = False
     records: int = 0
     """The total number of records read."""
-    damaged_after_checkpoint: bool = False
+    corrupt_after_checkpoint: bool = False
     """Whether there is corruption in the part of the log that no checkpoint covers."""
-    suspects: list[tuple[int, int]] = field(default_factory=list)
+    corrupt_entries: list[tuple[int, int]] = field(default_factory=list)
     """The store ID and sequence number of each message with a corrupt record, where legible."""
-    unknown: Counter[int] = field(default_factory=Counter)
+    unknown_stores: Counter[int] = field(default_factory=Counter)
     """The number of messages for each unknown store ID."""
-    found_again: list[str] = field(default_factory=list)
+    recovered: list[str] = field(default_factory=list)
     """Descriptions of the data that a corrupt checkpoint lost and the earlier log supplied."""
 
 
@@ -196,23 +198,23 @@ def salvage(files: FileSystem, name: str | None) -> SalvagedLog:
     since = 0 if name is None else position_of(name)
     found = SalvagedLog(LogScanner(files, since), name)
     older = None if name is None else _read_checkpoint(found, files, name)
-    found.checkpoint_damaged = older is not None
+    found.checkpoint_corrupt = older is not None
     for item in found.scanner.items():
-        if isinstance(item, DamagedRange):
-            _note_damage(found, item, since)
+        if isinstance(item, CorruptRange):
+            _note_corruption(found, item, since)
             continue
         found.records += 1
         if item.position >= since:
             if older is not None:
-                found.found_again, older = older.complete(found.state), None
+                found.recovered, older = older.complete(found.state), None
             _replay(found, found.state, item)
         elif older is not None:  # An intact checkpoint already covers this record.
             _replay(found, older.state, item)
     if older is not None:
-        found.found_again = older.complete(found.state)
-    if found.checkpoint_damaged:
-        for place in found.state.places.values():
-            forget_doubles(place)
+        found.recovered = older.complete(found.state)
+    if found.checkpoint_corrupt:
+        for store in found.state.stores.values():
+            drop_duplicates(store)
     found.problems += found.scanner.problems
     return found
 
@@ -229,7 +231,7 @@ def _read_checkpoint(
     older = LogBeforeCheckpoint()
     found.state.vhosts.clear()  # A checkpoint lists every virtual host, including the default one.
     for item in checkpoint_items(files, name):
-        if isinstance(item, DamagedRange):
+        if isinstance(item, CorruptRange):
             older.holes.append(item)
             found.problems.append(item.problem)
             continue
@@ -237,37 +239,37 @@ def _read_checkpoint(
         try:
             apply(found.state, item.kind, item.payload)
         except KeyError:
-            older.unplaced.setdefault(number_of(item.kind, item.payload), []).append(item)
-        except NONSENSE as error:
-            found.problems.append(_nonsense(item, error))
-    for number, items in older.unplaced.items():
-        what = f"the declaration for store ID {number} is missing"
-        found.problems.append(Problem(name, items[0].offset, what))
+            older.undeclared.setdefault(store_id_in(item.kind, item.payload), []).append(item)
+        except DECODE_ERRORS as error:
+            found.problems.append(_invalid_record(item, error))
+    for number, items in older.undeclared.items():
+        reason = f"the declaration for store ID {number} is missing"
+        found.problems.append(Problem(name, items[0].offset, reason))
     if not found.problems:
         return None
     # A rewritten segment no longer contains the declarations of these stores.
-    for number, place in found.state.places.items():
-        older.state.add_place(number, PlaceState(place.by_priority, place.is_stream))
+    for number, store in found.state.stores.items():
+        older.state.add_store(number, StoreState(store.by_priority, store.is_stream))
     return older
 
 
-def _note_damage(found: SalvagedLog, hole: DamagedRange, since: int) -> None:
+def _note_corruption(found: SalvagedLog, hole: CorruptRange, since: int) -> None:
     found.problems.append(hole.problem)
     if position_of(hole.file) + hole.start - HEADER_SIZE >= since:
-        found.damaged_after_checkpoint = True
+        found.corrupt_after_checkpoint = True
         if hole.kind == kinds.MESSAGE:
-            found.suspects += entries_of(hole.payload)
+            found.corrupt_entries += entry_keys(hole.payload)
 
 
 def _replay(found: SalvagedLog, state: State, item: Record) -> None:
     try:
         if state is found.state and item.kind == kinds.MESSAGE:
-            numbers = [number for _, number, _, _ in places_of(item.payload)]
-            found.unknown.update(number for number in numbers if number not in state.places)
+            numbers = [number for _, number, _, _ in store_refs(item.payload)]
+            found.unknown_stores.update(number for number in numbers if number not in state.stores)
         replay(state, item.position, record.encode(item.kind, item.payload))
-    except NONSENSE as error:
-        found.problems.append(_nonsense(item, error))
+    except DECODE_ERRORS as error:
+        found.problems.append(_invalid_record(item, error))
 
 
-def _nonsense(item: Record, error: Exception) -> Problem:
+def _invalid_record(item: Record, error: Exception) -> Problem:
     return Problem(item.file, item.offset, f"the record is invalid: {error}")

@@ -20,12 +20,12 @@ from ...errors import LogCorrupt
 from ..journal import checkpoint, kinds
 from ..segments import frame, record
 from ..segments.filesystem import File, FileSystem
-from ..segments.frame import Frames, frames_behind
+from ..segments.frame import FrameReader, find_frames
 from ..segments.log import FRAME_END, FRAME_HEADER, Log
 from ..segments.recovery import Recovery
 from ..segments.segment import HEADER_SIZE, Segment
 
-UNFINISHED = "the checkpoint has no valid end record"
+INCOMPLETE_CHECKPOINT = "the checkpoint has no valid end record"
 
 
 class Problem(NamedTuple):
@@ -33,15 +33,15 @@ class Problem(NamedTuple):
 
     file: str
     offset: int
-    what: str
+    reason: str
 
     @classmethod
-    def of(cls, error: LogCorrupt) -> Problem:
+    def from_error(cls, error: LogCorrupt) -> Problem:
         """Create a problem from a `LogCorrupt` error."""
         return cls(error.file, error.offset, error.what)
 
     def __str__(self) -> str:
-        return f"{self.file}, offset {self.offset}: {self.what}"
+        return f"{self.file}, offset {self.offset}: {self.reason}"
 
 
 class Record(NamedTuple):
@@ -54,13 +54,13 @@ class Record(NamedTuple):
     payload: bytes
 
 
-class DamagedRange(NamedTuple):
+class CorruptRange(NamedTuple):
     """An unreadable range of a file, from offset `start` up to `end`."""
 
     file: str
     start: int
     end: int
-    what: str
+    reason: str
     kind: int = 0
     """The apparent record kind, or 0 if it is unknown."""
     payload: bytes = b""
@@ -69,16 +69,18 @@ class DamagedRange(NamedTuple):
     @property
     def problem(self) -> Problem:
         """This range as a `Problem` for reports."""
-        return Problem(self.file, self.start, self.what)
+        return Problem(self.file, self.start, self.reason)
 
 
-Item: TypeAlias = Record | DamagedRange
+Item: TypeAlias = Record | CorruptRange
 
 
 # -- Consecutive records
 
 
-def records_of(data: bytes, file: str, offset: int, position: int, search: bool) -> Iterator[Item]:
+def scan_records(
+    data: bytes, file: str, offset: int, position: int, search: bool
+) -> Iterator[Item]:
     """Yield the intact records and the corrupt ranges in `data`.
 
     Args:
@@ -94,12 +96,17 @@ def records_of(data: bytes, file: str, offset: int, position: int, search: bool)
         found = record.parse(data, at)
         end = at + record.HEADER_SIZE
         if found is None:
-            end, found = _behind(data, at, search)
-            what = "the record is corrupt" if found is None else "the record length is corrupt"
+            end, found = _skip_corrupt_record(data, at, search)
+            reason = "the record is corrupt" if found is None else "the record length is corrupt"
             kind = data[at + 8] if len(data) - at >= record.HEADER_SIZE else 0
-            there = data[at + record.HEADER_SIZE : end]
-            yield DamagedRange(
-                file, offset + at, offset + end, what, kind if found is None else 0, there
+            partial_payload = data[at + record.HEADER_SIZE : end]
+            yield CorruptRange(
+                file,
+                offset + at,
+                offset + end,
+                reason,
+                kind if found is None else 0,
+                partial_payload,
             )
         else:
             end += len(found[1])
@@ -108,11 +115,13 @@ def records_of(data: bytes, file: str, offset: int, position: int, search: bool)
         at = end
 
 
-def _continues(data: bytes, at: int) -> bool:
+def _is_record_boundary(data: bytes, at: int) -> bool:
     return at == len(data) or (at < len(data) and record.parse(data, at) is not None)
 
 
-def _behind(data: bytes, at: int, search: bool) -> tuple[int, tuple[int, bytes] | None]:
+def _skip_corrupt_record(
+    data: bytes, at: int, search: bool
+) -> tuple[int, tuple[int, bytes] | None]:
     """Return the offset after a corrupt record, and the record itself if only its
     length was wrong.
     """
@@ -120,21 +129,21 @@ def _behind(data: bytes, at: int, search: bool) -> tuple[int, tuple[int, bytes] 
     if start > len(data):
         return len(data), None
     length, crc, kind = record.HEADER.unpack_from(data, at)
-    if _continues(data, start + length):
+    if _is_record_boundary(data, start + length):
         return start + length, None
     running = kind
     for end in range(start, len(data) + 1):
-        if running == crc and end > start and _continues(data, end):
+        if running == crc and end > start and _is_record_boundary(data, end):
             return end, (kind, data[start:end])
         running = crc32(data[end : end + 1], running)
     if search:
         for end in range(at + 1, len(data)):
-            if record.parse(data, end) is not None and _leads_to_the_end(data, end):
+            if record.parse(data, end) is not None and _parses_to_end(data, end):
                 return end, None
     return len(data), None
 
 
-def _leads_to_the_end(data: bytes, at: int) -> bool:
+def _parses_to_end(data: bytes, at: int) -> bool:
     for offset, _, payload in record.scan(data, at):
         at = offset + record.HEADER_SIZE + len(payload)
     return at == len(data)
@@ -154,12 +163,12 @@ def checkpoint_items(files: FileSystem, name: str) -> Iterator[Item]:
     try:
         checkpoint.read(files, name)
     except LogCorrupt as error:
-        yield DamagedRange(name, 0, start, error.what)
+        yield CorruptRange(name, 0, start, error.what)
     with closing(files.open(name)) as file:
         data = file.read(start, files.list()[name])
     count, ended = 0, False
-    for item in records_of(data, name, start, 0, search=True):
-        if isinstance(item, DamagedRange):
+    for item in scan_records(data, name, start, 0, search=True):
+        if isinstance(item, CorruptRange):
             yield item
         elif item.kind != kinds.END:
             count, ended = count + 1, False
@@ -168,7 +177,7 @@ def checkpoint_items(files: FileSystem, name: str) -> Iterator[Item]:
             ended = int.from_bytes(item.payload, "little") == count
     if not ended:
         end = start + len(data)
-        yield DamagedRange(name, end, end, UNFINISHED)
+        yield CorruptRange(name, end, end, INCOMPLETE_CHECKPOINT)
 
 
 def sparse_items(file: File, segment: Segment) -> Iterator[Item]:
@@ -179,12 +188,12 @@ def sparse_items(file: File, segment: Segment) -> Iterator[Item]:
     for position, (offset, end) in zip(segment.index.positions, spans, strict=True):
         found = record.parse(data, offset)
         if found is None:
-            yield DamagedRange(segment.name, offset, end, "the record is corrupt")
+            yield CorruptRange(segment.name, offset, end, "the record is corrupt")
         else:
             yield Record(segment.name, offset, position, *found)
 
 
-def dense_items(frames: Frames) -> Iterator[Item]:
+def dense_items(frames: FrameReader) -> Iterator[Item]:
     """Yield the records of a dense segment, including the intact records in corrupt frames.
 
     Afterwards, `frames.end` and `frames.torn` describe the end of the segment.
@@ -197,51 +206,55 @@ def dense_items(frames: Frames) -> Iterator[Item]:
     while frames.limit is None or frames.start < frames.limit:
         try:
             for first, data in frames:
-                yield from records_of(data, segment.name, segment.place(first), first, search=False)
+                yield from scan_records(
+                    data, segment.name, segment.dense_offset(first), first, search=False
+                )
             return
         except LogCorrupt as error:
             position = frames.end
-            after = yield from _damaged_frame(frames, position, error.what)
+            after = yield from _scan_corrupt_frame(frames, position, error.what)
         frames.start, frames.end, frames.torn = after, after, False
-        if after <= position or segment.place(after) >= frames.size:
+        if after <= position or segment.dense_offset(after) >= frames.size:
             return
 
 
-def _damaged_frame(frames: Frames, position: int, what: str) -> Generator[Item, None, int]:
+def _scan_corrupt_frame(
+    frames: FrameReader, position: int, reason: str
+) -> Generator[Item, None, int]:
     """Yield the records and corrupt ranges of a corrupt frame, and return the position after it."""
     file, segment = frames.file, frames.segment
-    offset = segment.place(position)
+    offset = segment.dense_offset(position)
     header = frame.parse(file.read(offset, FRAME_HEADER))
-    is_whole = header is not None and header.position == position
-    if header is not None and is_whole and segment.place(header.end) <= frames.size:
+    header_intact = header is not None and header.position == position
+    if header is not None and header_intact and segment.dense_offset(header.end) <= frames.size:
         after, size = header.end, header.length
     else:
         after, size = _next_frame(frames, offset)
     start = offset + FRAME_HEADER
     data = file.read(start, size) if size > 0 else b""
-    items = list(records_of(data, segment.name, start, position + FRAME_HEADER, search=False))
-    if is_whole and any(isinstance(item, DamagedRange) for item in items):
+    items = list(scan_records(data, segment.name, start, position + FRAME_HEADER, search=False))
+    if header_intact and any(isinstance(item, CorruptRange) for item in items):
         yield from items
-    elif items and isinstance(items[0], DamagedRange):
-        yield items[0]._replace(start=offset, what=what)
+    elif items and isinstance(items[0], CorruptRange):
+        yield items[0]._replace(start=offset, reason=reason)
         yield from items[1:]
     else:
-        yield DamagedRange(segment.name, offset, min(start, segment.place(after)), what)
+        yield CorruptRange(segment.name, offset, min(start, segment.dense_offset(after)), reason)
         yield from items
     return after
 
 
-def _next_frame(frames: Frames, offset: int) -> tuple[int, int]:
+def _next_frame(frames: FrameReader, offset: int) -> tuple[int, int]:
     """Return the position of the frame after a corrupt one, and the maximum size of its records.
 
     The size is that of the corrupt frame's records, as derived from the distance between the
     frames.
     """
     file, segment, limit = frames.file, frames.segment, frames.limit
-    stop = frames.size if limit is None else min(frames.size, segment.place(limit))
-    found = next(frames_behind(file, segment, offset + 1, stop), None)
+    stop = frames.size if limit is None else min(frames.size, segment.dense_offset(limit))
+    found = next(find_frames(file, segment, offset + 1, stop), None)
     if found is not None:
-        stop = segment.place(found.position)
+        stop = segment.dense_offset(found.position)
     elif limit is None:
         stop = offset + len(file.read(offset, stop - offset).rstrip(b"\0"))
     stop = max(stop, offset)
@@ -267,7 +280,7 @@ class LogScanner:
         """The log's files and, once `items` is exhausted, where and how the log ends."""
 
     def _note(self, error: LogCorrupt) -> None:
-        self.problems.append(Problem.of(error))
+        self.problems.append(Problem.from_error(error))
 
     def items(self, start: int = 0) -> Iterator[Item]:
         """Yield the records and corrupt ranges of all segments that end at or after position
@@ -285,8 +298,8 @@ class LogScanner:
             with recovery.reading(segment, segment.base) as frames:
                 yield from dense_items(frames)
             if frames.limit is None and frames.end < recovery.since:
-                what = "the segment is truncated"
-                self.problems.append(Problem(segment.name, min(segment.size, frames.size), what))
+                reason = "the segment is truncated"
+                self.problems.append(Problem(segment.name, min(segment.size, frames.size), reason))
 
     def log(self) -> Log:
         """Return a read-only `Log` for reading records by position. The caller must close it."""

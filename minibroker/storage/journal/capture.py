@@ -21,116 +21,128 @@ from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page, PageOrEntry, first_seq
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
-from . import facts, kinds
-from .facts import Fact
-from .journal import Journal, number_of
-from .places import HeldPlace, row
+from . import journal_records, kinds
+from .journal import Journal, store_id_of
+from .journal_records import JournalRecord
+from .stores import DelayedExchangeStore, requeue_row
 
-PAGES = 4096
+PAGES_PER_RECORD = 4096
 """Maximum number of pages in one record."""
-Records: TypeAlias = Callable[[list[Entry]], Iterator[Fact]]
+RecordBuilder: TypeAlias = Callable[[list[Entry]], Iterator[JournalRecord]]
 """A function that builds a queue's checkpoint records, given the queue's unacked entries."""
 
 
-def capture(model: BrokerModel) -> Iterator[Fact]:
+def capture(model: BrokerModel) -> Iterator[JournalRecord]:
     """Return the checkpoint records for all of a broker's durable state.
 
     Call this immediately after taking a batch, so that the result matches the log up to and
     including that batch.
     """
-    found: list[Fact] = [facts.limits_set(None, model.limits)]
-    found += [facts.fact(kinds.VHOST_ADDED, name) for name in model.vhosts]
+    found: list[JournalRecord] = [journal_records.limits_set(None, model.limits)]
+    found += [journal_records.make_record(kinds.VHOST_ADDED, name) for name in model.vhosts]
     for user in model.users.by_name.values():
-        found.append(facts.user_added(user))
+        found.append(journal_records.user_added(user))
         if user.password is not None:
-            found.append(facts.fact(kinds.PASSWORD_SET, user.name, user.password))
-        for where in {**user.permissions, **user.topics}:
-            permissions, topics = user.permissions.get(where), user.topics.get(where, ())
-            found.append(facts.permissions_set(user.name, where, permissions, topics))
+            found.append(journal_records.make_record(kinds.PASSWORD_SET, user.name, user.password))
+        for vhost_name in {**user.permissions, **user.topics}:
+            permissions, topics = user.permissions.get(vhost_name), user.topics.get(vhost_name, ())
+            found.append(
+                journal_records.permissions_set(user.name, vhost_name, permissions, topics)
+            )
     for key, value in model.parameters.items():
-        found.append(facts.fact(kinds.PARAMETER_SET, *key, value))
-    return chain(found, *[_vhost(vhost) for vhost in model.vhosts.values()])
+        found.append(journal_records.make_record(kinds.PARAMETER_SET, *key, value))
+    return chain(found, *[_vhost_records(vhost) for vhost in model.vhosts.values()])
 
 
-def _vhost(vhost: VHost) -> Iterator[Fact]:
+def _vhost_records(vhost: VHost) -> Iterator[JournalRecord]:
     exchanges = vhost.exchanges.values()
-    queues = {each: _queue(each) for each in vhost.queues.values() if each.store is not None}
+    queues = {
+        each: _snapshot_queue(each) for each in vhost.queues.values() if each.store is not None
+    }
     bindings = [each for exchange in exchanges if exchange.name for each in exchange.bindings]
     bound = (
-        facts.bound(kinds.BOUND, vhost.name, each) for each in bindings if each.survives_restart
+        journal_records.bound(kinds.BOUND, vhost.name, each)
+        for each in bindings
+        if each.survives_restart
     )
-    return chain(list(_declared(vhost)), _queues(queues, list(vhost.unacked_entries())), bound)
+    return chain(
+        list(_declaration_records(vhost)),
+        _queue_records(queues, list(vhost.unacked_entries())),
+        bound,
+    )
 
 
-def _declared(vhost: VHost) -> Iterator[Fact]:
-    yield facts.limits_set(vhost.name, vhost.limits)
+def _declaration_records(vhost: VHost) -> Iterator[JournalRecord]:
+    yield journal_records.limits_set(vhost.name, vhost.limits)
     for policy in vhost.policies.list():
-        yield facts.policy_set(vhost.name, policy, operator=False)
+        yield journal_records.policy_set(vhost.name, policy, operator=False)
     for policy in vhost.policies.list(operator=True):
-        yield facts.policy_set(vhost.name, policy, operator=True)
+        yield journal_records.policy_set(vhost.name, policy, operator=True)
     for exchange in vhost.exchanges.values():
         is_predeclared = not exchange.name or exchange.name.startswith("amq.")
         if exchange.durable and not is_predeclared:
-            yield from _exchange(vhost, exchange)
+            yield from _exchange_records(vhost, exchange)
 
 
-def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
-    place = exchange.store
-    if not isinstance(exchange, DelayedExchange) or not isinstance(place, HeldPlace):
-        yield facts.exchange_added(vhost.name, exchange, 0)
+def _exchange_records(vhost: VHost, exchange: Exchange) -> Iterator[JournalRecord]:
+    store = exchange.store
+    if not isinstance(exchange, DelayedExchange) or not isinstance(store, DelayedExchangeStore):
+        yield journal_records.exchange_added(vhost.name, exchange, 0)
         return
-    yield facts.exchange_added(vhost.name, exchange, place.number)
-    yield facts.place(place.number, exchange.arrivals)
+    yield journal_records.exchange_added(vhost.name, exchange, store.store_id)
+    yield journal_records.store_record(store.store_id, exchange.arrivals)
     held = sorted(
         (arrival, message.position, message.stored_size)
         for _, arrival, message in exchange.all_held()
         if message.position
     )
     if held:
-        yield facts.loose(place.number, 0, held)
+        yield journal_records.loose(store.store_id, 0, held)
 
 
 # -- Queue entries
 
 
-def _queues(queues: dict[BaseQueue, Records], handed_out: list[Entry]) -> Iterator[Fact]:
+def _queue_records(
+    queues: dict[BaseQueue, RecordBuilder], all_unacked: list[Entry]
+) -> Iterator[JournalRecord]:
     unacked: defaultdict[BaseQueue, list[Entry]] = defaultdict(list)
-    for entry in handed_out:
+    for entry in all_unacked:
         unacked[entry.queue].append(entry)
     for queue, records in queues.items():
         yield from records(unacked[queue])
 
 
-def _queue(queue: BaseQueue) -> Records:
+def _snapshot_queue(queue: BaseQueue) -> RecordBuilder:
     """Copy a queue's current contents, and return a function that builds its records later."""
     if isinstance(queue, Stream):
         offsets = queue.offsets
         pieces = [(0, piece) for piece in offsets.pieces()]
-        records = _stream(queue, offsets.next - 1, offsets.first, queue.size, pieces)
+        records = _stream_records(queue, offsets.next - 1, offsets.first, queue.size, pieces)
         return lambda _: records
     assert isinstance(queue, Queue)
     ready = list(queue.ready.pieces()) if queue.ready else []
     delayed = queue.delayed.items() if isinstance(queue, QuorumQueue) else ()
-    retries = [[0, *row(entry, timer.when, False)] for entry, timer in delayed]
-    return partial(_entries, queue, queue.seq, queue.expiring, ready, retries)
+    retries = [[0, *requeue_row(entry, timer.when, False)] for entry, timer in delayed]
+    return partial(_entry_records, queue, queue.seq, queue.expiring, ready, retries)
 
 
-def _stream(
+def _stream_records(
     stream: Stream, last: int, first: int, size: int, pieces: Sequence[tuple[int, PageOrEntry]]
-) -> Iterator[Fact]:
-    yield facts.queue_added(stream, number_of(stream))
-    yield facts.place(number_of(stream), last, first=first, size=size)
-    yield from _levels(stream, pieces)
+) -> Iterator[JournalRecord]:
+    yield journal_records.queue_added(stream, store_id_of(stream))
+    yield journal_records.store_record(store_id_of(stream), last, first=first, size=size)
+    yield from _level_records(stream, pieces)
 
 
-def _entries(
+def _entry_records(
     queue: Queue,
     last_seq: int,
     expiring: bool,
     ready: Sequence[tuple[int, bool, PageOrEntry]],
     retries: list[list[object]],
     unacked: list[Entry],
-) -> Iterator[Fact]:
+) -> Iterator[JournalRecord]:
     """Yield the checkpoint records of a classic or quorum queue.
 
     An entry that was requeued in a quorum queue needs a requeue row, because its sequence number
@@ -141,30 +153,32 @@ def _entries(
     delivered = [entry.seq for entry in unacked]
     for entry in sorted(unacked, key=first_seq):
         if isinstance(entry, QuorumEntry):  # Its counts do not show whether it was requeued unseen.
-            rows.append([0, *row(entry, None, False)])
+            rows.append([0, *requeue_row(entry, None, False)])
         else:
             pieces.append((queue.ready.level_of(entry.message.properties.priority), entry))
-    for priority, came_back, piece in ready:
-        if isinstance(piece, QuorumEntry) and (came_back or piece.acquired):
-            rows.append([0, *row(piece, None, not came_back)])
+    for priority, requeued, piece in ready:
+        if isinstance(piece, QuorumEntry) and (requeued or piece.acquired):
+            rows.append([0, *requeue_row(piece, None, not requeued)])
             continue
         if not isinstance(piece, Page) and piece.redelivered:
             delivered.append(piece.seq)
         pieces.append((priority, piece))
     rows += retries
-    number = number_of(queue)
-    yield facts.queue_added(queue, number)
-    yield facts.place(number, last_seq, expiring, rows=rows)
-    yield from _levels(queue, pieces)
+    number = store_id_of(queue)
+    yield journal_records.queue_added(queue, number)
+    yield journal_records.store_record(number, last_seq, expiring, rows=rows)
+    yield from _level_records(queue, pieces)
     if delivered:
-        yield facts.delivered(number, sorted(delivered))
+        yield journal_records.delivered(number, sorted(delivered))
 
 
-def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, PageOrEntry]]) -> Iterator[Fact]:
+def _level_records(
+    queue: BaseQueue, pieces: Iterable[tuple[int, PageOrEntry]]
+) -> Iterator[JournalRecord]:
     """Yield records for a queue's pages, then for its in-memory entries in sequence order."""
-    number = number_of(queue)
+    number = store_id_of(queue)
     pages: dict[int, list[Page]] = {}
-    held: dict[int, list[tuple[int, int, int]]] = {}
+    in_memory: dict[int, list[tuple[int, int, int]]] = {}
     for priority, piece in pieces:
         if isinstance(piece, Page):
             if not piece.spilled:
@@ -173,18 +187,20 @@ def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, PageOrEntry]]) -> Iter
         message = queue.original_message(piece)
         if message.position and not message.spilled:
             entry = piece.seq, message.position, message.stored_size
-            held.setdefault(priority, []).append(entry)
-    for priority, several in pages.items():
-        for start in range(0, len(several), PAGES):
-            yield facts.pages(number, priority, several[start : start + PAGES])
-    for priority, entries in held.items():
-        yield facts.loose(number, priority, sorted(entries))
+            in_memory.setdefault(priority, []).append(entry)
+    for priority, level_pages in pages.items():
+        for start in range(0, len(level_pages), PAGES_PER_RECORD):
+            yield journal_records.pages(
+                number, priority, level_pages[start : start + PAGES_PER_RECORD]
+            )
+    for priority, entries in in_memory.items():
+        yield journal_records.loose(number, priority, sorted(entries))
 
 
 # -- Live records
 
 
-def needed(model: BrokerModel, journal: Journal, base: int, end: int) -> Iterator[int]:
+def live_positions(model: BrokerModel, journal: Journal, base: int, end: int) -> Iterator[int]:
     """Return the positions of the live message records from `base` up to `end`, in ascending order.
 
     Messages that were settled since the last commit count as live, because a crash would restore

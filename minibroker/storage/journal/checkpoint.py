@@ -13,9 +13,9 @@ from dataclasses import dataclass
 
 from ...errors import LogCorrupt
 from ..segments import record
-from ..segments.filesystem import PIECE, TEMPORARY, FileSystem
+from ..segments.filesystem import CHUNK_SIZE, TEMP_SUFFIX, FileSystem
 from ..segments.segment import is_numbered, pack_header, unpack_header
-from .facts import Fact
+from .journal_records import JournalRecord
 from .kinds import END
 
 MAGIC = b"\x89MBCKP\r\n"
@@ -64,8 +64,8 @@ class Checkpoint:
             elif payload == _COUNT.pack(count) and at == len(self.data):
                 return
             else:
-                what = "the checkpoint has no valid end record"
-                raise LogCorrupt(what, self.name, offset)
+                reason = "the checkpoint has no valid end record"
+                raise LogCorrupt(reason, self.name, offset)
         raise LogCorrupt("the record is corrupt", self.name, at)
 
 
@@ -86,32 +86,36 @@ def read(files: FileSystem, name: str) -> Checkpoint:
     return Checkpoint(name, position, identity, data)
 
 
-def write(files: FileSystem, position: int, identity: bytes, facts: Iterable[Fact]) -> int:
+def write(
+    files: FileSystem, position: int, identity: bytes, records: Iterable[JournalRecord]
+) -> int:
     """Write a checkpoint atomically and return its size in bytes. Raises `OSError` on failure."""
     name = checkpoint_name(position)
     try:
-        with closing(files.create(name + TEMPORARY)) as file:
+        with closing(files.create(name + TEMP_SUFFIX)) as file:
             size = 0
-            for piece in _pieces(position, identity, facts):
+            for piece in _encode_chunks(position, identity, records):
                 file.write(size, piece)
                 size += len(piece)
             file.sync()
-        files.rename(name + TEMPORARY, name)
+        files.rename(name + TEMP_SUFFIX, name)
     except OSError:
         with suppress(OSError):
-            files.delete(name + TEMPORARY)  # On a full disk, it would use up the remaining space.
+            files.delete(name + TEMP_SUFFIX)  # On a full disk, it would use up the remaining space.
         raise
     return size
 
 
-def _pieces(position: int, identity: bytes, facts: Iterable[Fact]) -> Iterator[bytes]:
+def _encode_chunks(
+    position: int, identity: bytes, records: Iterable[JournalRecord]
+) -> Iterator[bytes]:
     parts = [pack_header(_FIELDS, MAGIC, VERSION, position, identity)]
     size = count = 0
-    for kind, payload in facts:
+    for kind, payload in records:
         parts.append(record.encode(kind, payload))
         size += len(payload)
         count += 1
-        if size >= PIECE:
+        if size >= CHUNK_SIZE:
             yield b"".join(parts)
             parts, size = [], 0
     parts.append(record.encode(END, _COUNT.pack(count)))

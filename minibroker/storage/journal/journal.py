@@ -21,26 +21,33 @@ from ...model.queues.paged import Page
 from ..segments import record
 from ..segments.log import FRAME_HEADER, Log
 from ..segments.segment import Segment
-from . import facts, kinds
-from .facts import Fact
+from . import journal_records, kinds
+from .journal_records import JournalRecord
 from .log_clock import LogClock
-from .messages import MOST_PLACES, PENDING, Encoder, Item, SharedMessage
-from .places import RECORD, HeldPlace, Place, QueuePlace, QuorumPlace, StreamPlace
+from .messages import MAX_STORE_REFS, PENDING, Encoder, Item, SharedMessage
 from .reader import MessageReader
+from .stores import (
+    RECORD_OVERHEAD,
+    BaseStore,
+    DelayedExchangeStore,
+    QueueStore,
+    QuorumQueueStore,
+    StreamStore,
+)
 
 if TYPE_CHECKING:
     from ..commit.committer import Committer
 
-BATCH = 4 << 20
+MAX_BATCH_BYTES = 4 << 20
 """The number of uncommitted bytes above which publishers are blocked."""
 FULL_MARK = 1 << 61
 """Twice this value is added to `Journal.bytes_left` once the committer knows that the batch is
 full.
 """
-PLACES: dict[str, type[QueuePlace[Any]]] = {
-    "classic": QueuePlace,
-    "quorum": QuorumPlace,
-    "stream": StreamPlace,
+STORE_TYPES: dict[str, type[QueueStore[Any]]] = {
+    "classic": QueueStore,
+    "quorum": QuorumQueueStore,
+    "stream": StreamStore,
 }
 
 
@@ -50,7 +57,7 @@ class Batch:
 
     items: list[Item]
     """New entries and other records, in order and not yet encoded."""
-    outcomes: list[Fact | Callable[[], Fact]]
+    outcomes: list[JournalRecord | Callable[[], JournalRecord]]
     """Records of deliveries, requeues and settlements. A callable builds its record once the new
     messages have positions.
     """
@@ -68,9 +75,9 @@ class Batch:
     """The encoded records, as byte strings to be concatenated."""
     entries: int = 0
     """The number of store entries that refer to the new messages."""
-    weight: int = 0
+    size: int = 0
     """The size of the new message records, in bytes."""
-    changes: list[tuple[Segment, int, int]] | None = None
+    usage_changes: list[tuple[Segment, int, int]] | None = None
     """The segment usage updates that remain to be applied after the batch is synced."""
 
 
@@ -86,10 +93,10 @@ class Journal:
     def __init__(
         self,
         log: Log,
-        next_place: int,
+        next_store_id: int,
         committer: Committer,
         clock: LogClock,
-        compress_over: int | None = None,
+        compression_threshold: int | None = None,
     ) -> None:
         """Initialize an empty journal.
 
@@ -102,32 +109,32 @@ class Journal:
         self.clock = clock
         self.alarm = clock.model.alarm
         """The memory alarm, which counts the messages in memory."""
-        self.next_place = next_place
+        self.next_store_id = next_store_id
         self.items: list[Item] = []
         """New entries and other records, in order."""
         self.confirms: dict[Channel | Commit, int] = {}
         """The publishes that await the next commit: the last sequence number for each channel."""
-        self.touched: list[Place] = []
+        self.dirty_stores: list[BaseStore] = []
         self.dropped: list[Message] = []
         self.dropped_pages: list[Page] = []
-        self.most = BATCH
+        self.max_bytes = MAX_BATCH_BYTES
         """The pending size, in bytes, above which `Committer.on_journal_full` is called, once per
         batch.
         """
-        self.room = self.most
+        self.bytes_left = self.max_bytes
         """The remainder of `max_bytes`. Code that adds a message subtracts its size, and calls
         `signal_full` if the result is negative.
         """
-        self.taken: Batch | None = None
+        self.current_batch: Batch | None = None
         """The batch that has been taken but not yet appended to the log."""
-        self._outcomes: list[Fact | Callable[[], Fact]] = []
+        self._outcomes: list[JournalRecord | Callable[[], JournalRecord]] = []
         """The records that stores have contributed to the next batch."""
         self._work_announced = False
-        self._encoder = Encoder(compress_over)
+        self._encoder = Encoder(compression_threshold)
 
     # -- Messages
 
-    def entered_again(self, entry: Entry) -> None:
+    def add_shared_entry(self, entry: Entry) -> None:
         """Add an entry whose message is already in another store, sharing the record if possible.
 
         If another change was reported in between, the message is copied into a second record. This
@@ -138,7 +145,7 @@ class Journal:
         items = self.items
         last = items[-1] if items else None
         is_last = getattr(last, "message", None) is message
-        if is_last and type(last) is SharedMessage and len(last.entries) < MOST_PLACES:
+        if is_last and type(last) is SharedMessage and len(last.entries) < MAX_STORE_REFS:
             last.entries.append(entry)
         elif is_last and type(last) is not SharedMessage:
             items[-1] = SharedMessage(message, [last, entry])
@@ -147,7 +154,7 @@ class Journal:
             message.position = PENDING
             items.append(entry)
 
-    def takes_back(self, entry: Entry) -> bool:
+    def discard_if_last(self, entry: Entry) -> bool:
         """Discard a settled entry if it is the last pending item, and return whether it was
         discarded.
 
@@ -159,81 +166,83 @@ class Journal:
             return True
         return False
 
-    def tell_full(self) -> None:
+    def signal_full(self) -> None:
         """Notify the committer that the batch is full, so that it blocks publishers."""
-        self.room += 2 * FULL_MARK  # Ensures that this happens only once per batch.
-        self.committer.full()
+        self.bytes_left += 2 * FULL_MARK  # Ensures that this happens only once per batch.
+        self.committer.on_journal_full()
 
     # -- Declarations
 
-    def append(self, fact: Fact) -> None:
+    def append(self, journal_record: JournalRecord) -> None:
         """Add a record to the next batch."""
-        self.items.append(fact)
+        self.items.append(journal_record)
         if not self._work_announced:
             self._announce_work()
 
     def _announce_work(self) -> None:
         self._work_announced = True
-        self.committer.has_work()
+        self.committer.notify_work()
 
-    def touch(self, place: Place) -> None:
+    def mark_dirty(self, store: BaseStore) -> None:
         """Register a store that has changes to contribute to the next batch."""
-        self.touched.append(place)
+        self.dirty_stores.append(store)
         if not self._work_announced:
             self._announce_work()
 
     def exchange_added(self, vhost: str, exchange: Exchange) -> None:
         """Record a new durable exchange. A delayed exchange also gets its store here."""
-        place = 0
+        store_id = 0
         if isinstance(exchange, DelayedExchange):
-            place = self.next_place
-            self.next_place += 1
-            exchange.store = HeldPlace(self, place)
-        self.append(facts.exchange_added(vhost, exchange, place))
+            store_id = self.next_store_id
+            self.next_store_id += 1
+            exchange.store = DelayedExchangeStore(self, store_id)
+        self.append(journal_records.exchange_added(vhost, exchange, store_id))
 
     def exchange_removed(self, vhost: str, exchange: Exchange) -> None:
         """Record that an exchange and all its bindings were deleted."""
-        self.append(facts.fact(kinds.EXCHANGE_REMOVED, vhost, exchange.name))
+        self.append(journal_records.make_record(kinds.EXCHANGE_REMOVED, vhost, exchange.name))
 
-    def new_place(self, declaration: QueueDeclaration) -> QueuePlace[Any]:
+    def new_store(self, declaration: QueueDeclaration) -> QueueStore[Any]:
         """Create the store, with a new ID, for a durable queue that is about to be created."""
         kind = str(declaration.arguments.get("x-queue-type", "classic"))
-        self.next_place += 1
-        return self.place(kind, self.next_place - 1)
+        self.next_store_id += 1
+        return self.make_store(kind, self.next_store_id - 1)
 
-    def place(self, kind: str, number: int) -> QueuePlace[Any]:
+    def make_store(self, kind: str, number: int) -> QueueStore[Any]:
         """Create the store object with ID `number` for a queue of type `kind`."""
-        return PLACES[kind](self, number)
+        return STORE_TYPES[kind](self, number)
 
     def queue_added(self, queue: BaseQueue) -> None:
         """Record a new durable queue."""
-        self.append(facts.queue_added(queue, number_of(queue)))
+        self.append(journal_records.queue_added(queue, store_id_of(queue)))
 
     def queue_removed(self, queue: BaseQueue) -> None:
         """Record that a queue was deleted, along with its entries and bindings."""
-        place = queue.store
-        assert isinstance(place, QueuePlace)
-        place.forget()  # The deletion record supersedes the entries' pending changes.
-        self.append(facts.fact(kinds.QUEUE_REMOVED, place.number))
+        store = queue.store
+        assert isinstance(store, QueueStore)
+        store.discard_outcomes()  # The deletion record supersedes the entries' pending changes.
+        self.append(journal_records.make_record(kinds.QUEUE_REMOVED, store.store_id))
 
     def parameter_set(self, vhost: str, component: str, name: str, value: object) -> None:
         """Record a runtime parameter's new value, or its removal if `value` is `None`."""
-        self.append(facts.fact(kinds.PARAMETER_SET, vhost, component, name, value))
+        self.append(journal_records.make_record(kinds.PARAMETER_SET, vhost, component, name, value))
 
     def bound(self, vhost: str, binding: Binding) -> None:
         """Record a new binding between a durable source and a durable destination."""
-        self.append(facts.bound(kinds.BOUND, vhost, binding))
+        self.append(journal_records.bound(kinds.BOUND, vhost, binding))
 
     def unbound(self, vhost: str, binding: Binding) -> None:
         """Record that a binding was removed."""
-        self.append(facts.bound(kinds.UNBOUND, vhost, binding))
+        self.append(journal_records.bound(kinds.UNBOUND, vhost, binding))
 
     # -- Committing
 
     @property
     def size(self) -> int:
         """The approximate size, in bytes, of the messages that await the next commit."""
-        return self.most - (self.room if self.room < FULL_MARK else self.room - 2 * FULL_MARK)
+        return self.max_bytes - (
+            self.bytes_left if self.bytes_left < FULL_MARK else self.bytes_left - 2 * FULL_MARK
+        )
 
     @property
     def dropped_size(self) -> int:
@@ -241,50 +250,50 @@ class Journal:
         last one.
         """
         dropped = self.dropped
-        return len(dropped) * (len(dropped[-1].body) + RECORD) if dropped else 0
+        return len(dropped) * (len(dropped[-1].body) + RECORD_OVERHEAD) if dropped else 0
 
     @property
     def has_work(self) -> bool:
         """Whether anything has changed since the last commit."""
-        return bool(self.items or self.touched)
+        return bool(self.items or self.dirty_stores)
 
     def stop(self) -> None:
         """Discard all changes from now on, because no more batches will be taken."""
-        self.taken = None
-        for name in ("items", "touched", "dropped", "dropped_pages"):
+        self.current_batch = None
+        for name in ("items", "dirty_stores", "dropped", "dropped_pages"):
             # Code that reports a change may read the last item.
             setattr(self, name, deque(maxlen=1))
 
-    def take(self) -> Batch:
+    def take_batch(self) -> Batch:
         """Return all changes since the last commit, and start a new batch.
 
         If the previous batch has not reached the log yet, return that batch again. A
         `KeyboardInterrupt` loses nothing: it can only be raised at a call or in a loop, and the
         statements that must run together contain neither.
         """
-        if self.taken is not None:
-            return self.taken
-        for place in self.touched:
-            place.tell(self._outcomes)
-        timed = any(place.timed for place in self.touched)
-        if (self.items or self._outcomes) and self.clock.is_news(timed):
-            self._outcomes.append(self.clock.fact())
+        if self.current_batch is not None:
+            return self.current_batch
+        for store in self.dirty_stores:
+            store.flush_outcomes(self._outcomes)
+        timed = any(store.timed for store in self.dirty_stores)
+        if (self.items or self._outcomes) and self.clock.needs_record(timed):
+            self._outcomes.append(self.clock.time_record())
         batch = Batch(
             self.items,
             self._outcomes,
             self.confirms,
-            [place.queue for place in self.touched if isinstance(place, QueuePlace)],
+            [store.queue for store in self.dirty_stores if isinstance(store, QueueStore)],
             self.dropped,
             self.dropped_pages,
         )
-        self.taken = batch
+        self.current_batch = batch
         self.items = []
         self._outcomes = []
-        self.touched = []
+        self.dirty_stores = []
         self.confirms = {}
         self.dropped = []
         self.dropped_pages = []
-        self.room = self.most
+        self.bytes_left = self.max_bytes
         self._work_announced = False
         return batch
 
@@ -295,13 +304,13 @@ class Journal:
         contents of a batch do not change after it is taken.
         """
         begin = self.log.end
-        parts, batch.entries, batch.weight = self._encoder.encode(batch.items, begin + FRAME_HEADER)
+        parts, batch.entries, batch.size = self._encoder.encode(batch.items, begin + FRAME_HEADER)
         parts += [record.encode(*(each() if callable(each) else each)) for each in batch.outcomes]
         batch.parts = parts
         batch.position = begin
 
 
-def number_of(queue: BaseQueue) -> int:
+def store_id_of(queue: BaseQueue) -> int:
     """Return the ID of a durable queue's store."""
-    assert isinstance(queue.store, QueuePlace)
-    return queue.store.number
+    assert isinstance(queue.store, QueueStore)
+    return queue.store.store_id

@@ -16,17 +16,17 @@ from typing import Any, Self
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange
 from ...model.queues.entry import ExtendedEntry
-from . import facts, kinds
-from .facts import Fact
+from . import journal_records, kinds
+from .journal_records import JournalRecord
 from .opening import OpenedLog
 
-YOUNGEST = 1_767_225_600_000
+EARLIEST_VALID_TIME = 1_767_225_600_000
 """2026-01-01 UTC. An earlier wall clock reading must be wrong, because it predates this library."""
-SLIGHT = 100
+DRIFT_TOLERANCE = 100
 """The clock difference, in milliseconds, up to which the log simply follows the wall clock."""
-OFTEN = 1000
+RECORD_INTERVAL = 1000
 """Milliseconds after which the time is recorded again, if the log is being written anyway."""
-LOOK = 1000
+WALL_CHECK_INTERVAL = 1000
 """Milliseconds between checks of a wall clock that has not been corrected yet."""
 
 
@@ -40,7 +40,7 @@ class ClockReading:
 
 
 @dataclass(slots=True)
-class Step:
+class TimeCorrection:
     """A correction that makes entries below `position` due `earlier` milliseconds before their
     stored time.
     """
@@ -56,32 +56,32 @@ class LogTime:
     `time` and `wall` are the last recorded readings of the log's own clock and of the wall clock.
     """
 
-    time: int = YOUNGEST
-    wall: int = YOUNGEST
-    doubts: list[ClockReading] = field(default_factory=list)
+    time: int = EARLIEST_VALID_TIME
+    wall: int = EARLIEST_VALID_TIME
+    unresolved: list[ClockReading] = field(default_factory=list)
     """Readings taken when the log was closed, after which the wall clock was found to be earlier.
 
     The time that has passed since these readings is not known yet. They are ordered oldest first,
     and each has a later wall clock time than the next.
     """
-    steps: list[Step] = field(default_factory=list)
+    corrections: list[TimeCorrection] = field(default_factory=list)
     """The corrections to stored times, ordered by position."""
     opened: int = 0
     """The log time at which the log was opened. Set by `open`."""
-    special: bool = False
+    diverged: bool = False
     """Whether log time cannot be derived from the wall clock, so that it must always
     be recorded.
     """
-    _known: tuple[int, int] = field(init=False)
+    _last_recorded: tuple[int, int] = field(init=False)
     """The log time and wall clock time in the most recent time record."""
-    _is_told: bool = False
+    _recorded_since_open: bool = False
     """Whether a time record has been written since the log was opened."""
 
     def __post_init__(self) -> None:
-        self._known = self.time, self.wall
+        self._last_recorded = self.time, self.wall
 
     @classmethod
-    def restored(cls, known: list[Any] | None) -> Self:
+    def from_values(cls, known: list[Any] | None) -> Self:
         """Create the state from the result of `values`, or from `None` if the log has no time
         record.
         """
@@ -89,32 +89,35 @@ class LogTime:
             return cls()
         time, wall, doubts, steps = known
         return cls(
-            time, wall, [ClockReading(*each) for each in doubts], [Step(*each) for each in steps]
+            time,
+            wall,
+            [ClockReading(*each) for each in doubts],
+            [TimeCorrection(*each) for each in steps],
         )
 
     @classmethod
-    def of(cls, known: list[Any] | None, wall: int, end: int) -> Self:
+    def for_log(cls, known: list[Any] | None, wall: int, end: int) -> Self:
         """Create the state for a log that ends at position `end` and is opened at wall clock time
         `wall`.
 
         `known` is the log's last time record, as for `from_values`.
         """
-        if known is None and not end and wall < YOUNGEST:
-            return cls(wall, wall, [ClockReading(0, wall, YOUNGEST)])
-        return cls.restored(known)
+        if known is None and not end and wall < EARLIEST_VALID_TIME:
+            return cls(wall, wall, [ClockReading(0, wall, EARLIEST_VALID_TIME)])
+        return cls.from_values(known)
 
-    def moved(self) -> list[Any]:
+    def values_after_rebuild(self) -> list[Any]:
         """Return the values of a time record for a rebuilt log, whose messages have new positions.
 
         For messages whose elapsed time is unresolved, time resumes when the log is next opened.
         """
-        doubts = [[0, moment.time, moment.wall] for moment in self.doubts]
+        doubts = [[0, moment.time, moment.wall] for moment in self.unresolved]
         return [self.time, self.wall, doubts, []]
 
     def values(self) -> list[Any]:
         """Return the whole state as the values of a time record."""
-        doubts = [list(astuple(each)) for each in self.doubts]
-        return [self.time, self.wall, doubts, [list(astuple(each)) for each in self.steps]]
+        doubts = [list(astuple(each)) for each in self.unresolved]
+        return [self.time, self.wall, doubts, [list(astuple(each)) for each in self.corrections]]
 
     # -- Time that passed while the log was closed
 
@@ -123,86 +126,91 @@ class LogTime:
 
         `wall` is the wall clock time. The log covers the positions from `begin` to `end`.
         """
-        self.steps = [each for each in self.steps if each.position > begin]
-        if len(self.doubts) > 1 and self.doubts[-1].wall < YOUNGEST:
-            self.doubts.pop()
-        if not self.doubts or self.wall < self.doubts[-1].wall:
-            self.doubts.append(ClockReading(end, self.time, self.wall))
-        place = self._believed(wall)
-        if place is not None and self.doubts[place].position == end:
+        self.corrections = [each for each in self.corrections if each.position > begin]
+        if len(self.unresolved) > 1 and self.unresolved[-1].wall < EARLIEST_VALID_TIME:
+            self.unresolved.pop()
+        if not self.unresolved or self.wall < self.unresolved[-1].wall:
+            self.unresolved.append(ClockReading(end, self.time, self.wall))
+        index = self._first_resolvable(wall)
+        if index is not None and self.unresolved[index].position == end:
             # No record is newer than this reading, so log time itself can advance.
-            moment = self.doubts[place]
+            moment = self.unresolved[index]
             self.time = max(self.time, moment.time + wall - moment.wall)
-            del self.doubts[place:]
-        elif place is not None:
-            self._catch_up(place, wall)
-        if abs(self.time - wall) <= SLIGHT:
+            del self.unresolved[index:]
+        elif index is not None:
+            self._resolve(index, wall)
+        if abs(self.time - wall) <= DRIFT_TOLERANCE:
             self.time = wall
         self.opened, self.wall = self.time, wall
-        self.special = bool(self.doubts or self.steps) or self.time != wall
+        self.diverged = bool(self.unresolved or self.corrections) or self.time != wall
         return self.time
 
-    def look(self, time: int, wall: int) -> Step | None:
+    def check_wall_clock(self, time: int, wall: int) -> TimeCorrection | None:
         """Check whether the wall clock has been corrected, and return the resulting correction, if
         any.
         """
-        place = self._believed(wall - (time - self.opened))
+        index = self._first_resolvable(wall - (time - self.opened))
         self.time, self.wall = time, wall
-        return None if place is None else self._catch_up(place, wall)
+        return None if index is None else self._resolve(index, wall)
 
-    def _believed(self, wall: int) -> int | None:
+    def _first_resolvable(self, wall: int) -> int | None:
         """Return the index of the first unresolved reading that is not later than `wall`.
 
         `wall` is the wall clock time at which the log was opened.
         """
-        for place, moment in enumerate(self.doubts):
+        for index, moment in enumerate(self.unresolved):
             # A reading from 1970 cannot be compared with a plausible one, even if both are behind.
-            if moment.wall <= wall and not (place and moment.wall < YOUNGEST <= wall):
-                return place
+            if moment.wall <= wall and not (index and moment.wall < EARLIEST_VALID_TIME <= wall):
+                return index
         return None
 
-    def _catch_up(self, place: int, wall: int) -> Step | None:
+    def _resolve(self, index: int, wall: int) -> TimeCorrection | None:
         """Resolve a reading now that the wall clock is correct, and return the correction, if any.
 
         Entries older than the reading become due according to the wall clock. Newer entries were
         written under a wrong clock, so their true age is unknown and they are not corrected.
         """
-        moment = self.doubts[place]
-        del self.doubts[place:]
+        moment = self.unresolved[index]
+        del self.unresolved[index:]
         earlier = (wall - moment.wall) - (self.time - moment.time)
-        if earlier <= SLIGHT or not moment.position:
+        if earlier <= DRIFT_TOLERANCE or not moment.position:
             return None
-        for older in self.doubts:
+        for older in self.unresolved:
             older.time -= earlier
-        step = Step(moment.position, earlier)
-        self.steps.insert(bisect_right(self.steps, step.position, key=attrgetter("position")), step)
+        step = TimeCorrection(moment.position, earlier)
+        self.corrections.insert(
+            bisect_right(self.corrections, step.position, key=attrgetter("position")), step
+        )
         return step
 
     # -- Stored times
 
-    def read(self, position: int, time: int) -> int:
+    def corrected(self, position: int, time: int) -> int:
         """Return a time stored in the record at `position`, with all corrections applied."""
-        for step in reversed(self.steps):
+        for step in reversed(self.corrections):
             if step.position <= position:
                 break
             time -= step.earlier
         return max(time, 1)  # 0 would mean "never".
 
-    def is_news(self, time: int, wall: int) -> bool:
+    def needs_record(self, time: int, wall: int) -> bool:
         """Return whether a batch that is being written anyway should include a time record."""
-        return not self._is_told or self.went_on(time, wall)
+        return not self._recorded_since_open or self.record_is_stale(time, wall)
 
-    def went_on(self, time: int, wall: int) -> bool:
+    def record_is_stale(self, time: int, wall: int) -> bool:
         """Return whether the last time record is too old, or the wall clock has been
         changed since.
         """
-        before, wall_before = self._known
-        return time - before >= OFTEN or abs((wall - time) - (wall_before - before)) > SLIGHT
+        before, wall_before = self._last_recorded
+        return (
+            time - before >= RECORD_INTERVAL
+            or abs((wall - time) - (wall_before - before)) > DRIFT_TOLERANCE
+        )
 
-    def tell(self, time: int, wall: int) -> list[Any]:
+    def record(self, time: int, wall: int) -> list[Any]:
         """Store the given readings and return the values for a new time record."""
-        self._known = self.time, self.wall = time, wall
-        self._is_told = True
+        self._last_recorded = self.time, self.wall = time, wall
+        self._recorded_since_open = True
         return self.values()
 
 
@@ -216,55 +224,55 @@ class LogClock:
         self.model = model
         clock = model.now
         self._wall = clock if model.wall_clock is None else model.wall_clock
-        log, said = storage.log, self._wall()
+        log, wall_time = storage.log, self._wall()
         begin = log.segments[0].base if log.segments else log.end
-        self.times = LogTime.of(storage.state.times, said, log.end)
-        ahead = self.times.open(said, begin, log.end) - clock()
-        self.ahead = ahead if abs(ahead) > SLIGHT else 0
+        self.times = LogTime.for_log(storage.state.times, wall_time, log.end)
+        ahead = self.times.open(wall_time, begin, log.end) - clock()
+        self.ahead = ahead if abs(ahead) > DRIFT_TOLERANCE else 0
         """The number of milliseconds by which log time is ahead of the broker's clock."""
         if self.ahead:
             model.now = lambda: clock() + ahead
-        self._timer = model.timers.new(self._look)
-        self._watch()
+        self._timer = model.timers.new(self._check_wall_clock)
+        self._schedule_check()
 
-    def _both(self) -> tuple[int, int]:
+    def _read_clocks(self) -> tuple[int, int]:
         return self.model.now(), self._wall()
 
-    def when(self, position: int, time: int) -> int | None:
+    def corrected_time(self, position: int, time: int) -> int | None:
         """Return a time stored in the record at `position`, corrected, or `None` if `time` is 0."""
-        return self.times.read(position, time) if time else None
+        return self.times.corrected(position, time) if time else None
 
-    def fact(self) -> Fact:
+    def time_record(self) -> JournalRecord:
         """Build a time record with the current log time and wall clock time."""
-        return facts.fact(kinds.TIME, *self.times.tell(*self._both()))
+        return journal_records.make_record(kinds.TIME, *self.times.record(*self._read_clocks()))
 
-    def is_news(self, timed: bool) -> bool:
+    def needs_record(self, timed: bool) -> bool:
         """Return whether the next batch needs a time record.
 
         `timed` is true if the batch affects entries that have an expiry time, a due time or an age.
         """
-        return (timed or self.times.special) and self.times.is_news(*self._both())
+        return (timed or self.times.diverged) and self.times.needs_record(*self._read_clocks())
 
     @property
-    def has_news(self) -> bool:
+    def record_is_stale(self) -> bool:
         """Whether a new time record is needed even though there are no other changes."""
-        return is_timed(self.model) and self.times.went_on(*self._both())
+        return has_timed_entries(self.model) and self.times.record_is_stale(*self._read_clocks())
 
-    def _watch(self) -> None:
+    def _schedule_check(self) -> None:
         """Schedule another check of the wall clock while unresolved readings remain."""
-        if self.model.wall_clock is not None and self.times.doubts:
-            self._timer.set(self.model.now() + LOOK)
+        if self.model.wall_clock is not None and self.times.unresolved:
+            self._timer.set(self.model.now() + WALL_CHECK_INTERVAL)
 
-    def _look(self, now: int) -> None:
-        step = self.times.look(now, self._wall())
+    def _check_wall_clock(self, now: int) -> None:
+        step = self.times.check_wall_clock(now, self._wall())
         if step is not None:
             _bring_forward(self.model, step)
             assert self.model.journal is not None
-            self.model.journal.append(self.fact())
-        self._watch()
+            self.model.journal.append(self.time_record())
+        self._schedule_check()
 
 
-def is_timed(model: BrokerModel) -> bool:
+def has_timed_entries(model: BrokerModel) -> bool:
     """Return whether any entry has an expiry time, a due time or an age, and so depends on log
     time.
     """
@@ -280,7 +288,7 @@ def is_timed(model: BrokerModel) -> bool:
     return False
 
 
-def _bring_forward(model: BrokerModel, step: Step) -> None:
+def _bring_forward(model: BrokerModel, step: TimeCorrection) -> None:
     """Apply a time correction to all affected entries that are in memory.
 
     Paged-out entries are corrected when they are loaded.

@@ -25,24 +25,24 @@ from ...wire.amqp import decode_properties, encode_properties, encoded_once
 from ...wire.amqp1.sections import KeptProperties
 from ...wire.properties import Properties
 from ..segments import record
-from .facts import packed
+from .journal_records import pack_values
 from .kinds import MESSAGE
 
-NONSENSE = (
+DECODE_ERRORS = (
     *(ValueError, LookupError, TypeError, ArithmeticError),
     *(struct.error, SyntaxInvalid, lz4.block.LZ4BlockError),
 )
 """The exceptions that decoding raises when a record's payload does not match its kind."""
-FIXED = struct.Struct("<BhHIHI")
-PLACE = struct.Struct("<IQQ")
+FIXED_HEADER = struct.Struct("<BhHIHI")
+STORE_REF = struct.Struct("<IQQ")
 """The layout of a store reference: store ID, sequence number and time.
 
 The time, in milliseconds since the epoch, is the entry's expiry time (0 for never), its due time in
 a delayed exchange, or its publish time in a stream.
 """
-NUMBER = struct.Struct("<I")
+STORE_ID = struct.Struct("<I")
 """The layout of the first field of a store reference."""
-MARKS = struct.Struct("<I")
+MARKS_LENGTH = struct.Struct("<I")
 MARKED = 1
 COMPRESSED = 2
 SPILLED = 4
@@ -52,19 +52,19 @@ PENDING = -1
 """The placeholder position of a message that will be written by the next commit."""
 Item: TypeAlias = "Any"
 """An item of a batch: an entry, or the kind and payload of another record."""
-MOST_PLACES = 0xFFFF
+MAX_STORE_REFS = 0xFFFF
 """Maximum number of store references in one record."""
-LONGEST = 1024
+MAX_CACHED_PREFIX = 1024
 """Maximum size, in bytes, of a cached prefix. Prefixes with large headers use more memory and
 repeat less.
 """
-MEMO = 1024
+PREFIX_CACHE_SIZE = 1024
 """Maximum number of cached record prefixes. Most messages have the same prefix as an
 earlier one.
 """
 
 
-class PlacedMessage(NamedTuple):
+class StoredMessage(NamedTuple):
     """A decoded message, with its sequence number and time in one store."""
 
     message: Message
@@ -73,7 +73,7 @@ class PlacedMessage(NamedTuple):
     """The time field of the store reference."""
 
 
-def _encoded(properties: Properties) -> bytes:
+def _encoded_properties(properties: Properties) -> bytes:
     """Return the AMQP encoding of the properties, and cache it on the object.
 
     The properties were encodable when the message was published, but the application may have
@@ -83,20 +83,24 @@ def _encoded(properties: Properties) -> bytes:
     try:
         return encoded_once(properties)
     except (TypeError, ValueError):
-        properties.encoded = encode_properties(_what_can_be_carried(properties))
+        properties.encoded = encode_properties(_encodable_properties(properties))
         return properties.encoded
 
 
-def _what_can_be_carried(properties: Properties) -> Properties:
+def _encodable_properties(properties: Properties) -> Properties:
     values: dict[str, Any] = properties.as_dict()
     headers = values.get("headers")
     if isinstance(headers, Mapping):
-        fields = {name: each for name, each in headers.items() if _is_sound(headers={name: each})}
+        fields = {
+            name: each for name, each in headers.items() if _is_encodable(headers={name: each})
+        }
         values["headers"] = fields
-    return Properties(**{name: each for name, each in values.items() if _is_sound(**{name: each})})
+    return Properties(
+        **{name: each for name, each in values.items() if _is_encodable(**{name: each})}
+    )
 
 
-def _is_sound(**values: Any) -> bool:
+def _is_encodable(**values: Any) -> bool:
     try:
         encode_properties(Properties(**values))
     except (TypeError, ValueError):
@@ -117,11 +121,11 @@ class Encoder:
     Bodies of at least `threshold` bytes are compressed; `None` disables compression.
     """
 
-    __slots__ = ("_memo", "_threshold")
+    __slots__ = ("_prefix_cache", "_threshold")
 
     def __init__(self, threshold: int | None = None) -> None:
         self._threshold = threshold
-        self._memo: dict[tuple[str, str, bytes], tuple[bytes, int]] = {}
+        self._prefix_cache: dict[tuple[str, str, bytes], tuple[bytes, int]] = {}
 
     def encode(self, items: list[Item], position: int) -> tuple[list[bytes], int, int]:
         """Encode items as consecutive records, starting at log position `position`.
@@ -134,8 +138,8 @@ class Encoder:
             message records.
         """
         parts: list[bytes] = []
-        entries = weight = 0
-        pack_place, pack_header, header_size = PLACE.pack, record.HEADER.pack, record.HEADER_SIZE
+        entries = total_size = 0
+        pack_ref, pack_header, header_size = STORE_REF.pack, record.HEADER.pack, record.HEADER_SIZE
         largest = (1 << 62) if self._threshold is None else self._threshold
         exchange = key = header = None
         prefix, crc, fixed = b"", 0, 0
@@ -150,8 +154,11 @@ class Encoder:
             message.position = position
             body = message.body
             if kind is SharedMessage or type(message) is not Message or len(body) >= largest:
-                places = item.entries if kind is SharedMessage else [item]
-                size, count = self._in_general(message, places, parts), len(places)
+                shared_entries = item.entries if kind is SharedMessage else [item]
+                size, count = (
+                    self._encode_general(message, shared_entries, parts),
+                    len(shared_entries),
+                )
             else:
                 if (
                     message.exchange is not exchange
@@ -161,41 +168,42 @@ class Encoder:
                     prefix, crc = self._prefix_of(message)
                     exchange, key = message.exchange, message.routing_key
                     header = message.properties.encoded  # May have been encoded just now.
-                    fixed = len(prefix) + PLACE.size
-                place = pack_place(item.queue.store.number, item.seq, item.expires or 0)
+                    fixed = len(prefix) + STORE_REF.size
+                ref = pack_ref(item.queue.store.store_id, item.seq, item.expires or 0)
                 length = fixed + len(body)
-                head = pack_header(length, crc32(body, crc32(place, crc)), MESSAGE)
-                parts += (head, prefix, place, body)
+                head = pack_header(length, crc32(body, crc32(ref, crc)), MESSAGE)
+                parts += (head, prefix, ref, body)
                 size, count = header_size + length, 1
             message.stored_size = share = size // count
             entries += count
-            weight += share * count
+            total_size += share * count
             position += size
-        return parts, entries, weight
+        return parts, entries, total_size
 
     def _prefix_of(self, message: Message) -> tuple[bytes, int]:
         """Return the record prefix for a message with one store reference, and the prefix's
         checksum.
         """
         properties = message.properties
-        header = _encoded(properties) + properties.sections
+        header = _encoded_properties(properties) + properties.sections
         key = message.exchange, message.routing_key, header
-        found = self._memo.get(key)
+        found = self._prefix_cache.get(key)
         if found is None:
-            if len(self._memo) >= MEMO:
-                self._memo.clear()
+            if len(self._prefix_cache) >= PREFIX_CACHE_SIZE:
+                self._prefix_cache.clear()
             prefix = _prefix(message, 0, 1)
             found = prefix, crc32(prefix, MESSAGE)
-            if len(prefix) <= LONGEST:
-                self._memo[key] = found
+            if len(prefix) <= MAX_CACHED_PREFIX:
+                self._prefix_cache[key] = found
         return found
 
-    def _in_general(self, message: Message, entries: list[Item], parts: list[bytes]) -> int:
+    def _encode_general(self, message: Message, entries: list[Item], parts: list[bytes]) -> int:
         """Append the record for any message and any number of stores to `parts`, and return its
         size.
         """
-        places = [
-            PLACE.pack(each.queue.store.number, each.seq, each.expires or 0) for each in entries
+        refs = [
+            STORE_REF.pack(each.queue.store.store_id, each.seq, each.expires or 0)
+            for each in entries
         ]
         body, flags, marks = message.body, 0, b""
         if self._threshold is not None and len(body) >= self._threshold:
@@ -207,25 +215,25 @@ class Encoder:
         if isinstance(message, ExtendedMessage):
             flags |= MARKED
             marks = _pack_marks(message)
-            marks = MARKS.pack(len(marks)) + marks
-        payload = b"".join((_prefix(message, flags, len(places)), marks, *places, body))
+            marks = MARKS_LENGTH.pack(len(marks)) + marks
+        payload = b"".join((_prefix(message, flags, len(refs)), marks, *refs, body))
         parts += (record.HEADER.pack(len(payload), crc32(payload, MESSAGE), MESSAGE), payload)
         return record.HEADER_SIZE + len(payload)
 
 
-def _prefix(message: Message, flags: int, places: int) -> bytes:
+def _prefix(message: Message, flags: int, ref_count: int) -> bytes:
     exchange, key = message.exchange.encode(), message.routing_key.encode()
-    header = _encoded(message.properties) + message.properties.sections
+    header = _encoded_properties(message.properties) + message.properties.sections
     priority = message.properties.priority
     numbers = (
         flags,
         priority if priority in PRIORITIES else NO_PRIORITY,
         len(exchange),
         len(key),
-        places,
+        ref_count,
         len(header),
     )
-    return b"".join((FIXED.pack(*numbers), exchange, key, header))
+    return b"".join((FIXED_HEADER.pack(*numbers), exchange, key, header))
 
 
 def _pack_marks(message: ExtendedMessage) -> bytes:
@@ -233,20 +241,20 @@ def _pack_marks(message: ExtendedMessage) -> bytes:
         (d.queue, d.reason, d.exchange, d.routing_keys, d.time, d.original_expiration, d.count)
         for d in message.deaths
     ]
-    return packed((message.ttl, message.extra_keys, deaths))
+    return pack_values((message.ttl, message.extra_keys, deaths))
 
 
-_beginnings: dict[bytes, tuple[str, str, Properties]] = {}
+_decoded_prefixes: dict[bytes, tuple[str, str, Properties]] = {}
 """A cache of decoded record prefixes, which repeat often."""
 
 
-def _begins(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str, Properties]:
-    found = _beginnings.get(data)
+def _decode_prefix(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str, Properties]:
+    found = _decoded_prefixes.get(data)
     if found is None:
-        if len(_beginnings) >= MEMO:
-            _beginnings.clear()
+        if len(_decoded_prefixes) >= PREFIX_CACHE_SIZE:
+            _decoded_prefixes.clear()
         exchange, key, header = lengths
-        start = FIXED.size
+        start = FIXED_HEADER.size
         names = data[start : start + exchange], data[start + exchange : start + exchange + key]
         encoded_header = data[start + exchange + key : start + exchange + key + header]
         properties, end = decode_properties(encoded_header)
@@ -254,78 +262,78 @@ def _begins(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str, Prope
             properties = KeptProperties.of(properties, encoded_header[end:])
         properties.encoded = encoded_header[:end]
         found = names[0].decode(), names[1].decode(), properties
-        if len(data) <= LONGEST:
-            _beginnings[data] = found
+        if len(data) <= MAX_CACHED_PREFIX:
+            _decoded_prefixes[data] = found
     return found
 
 
-def find_place(payload: bytes, at: int, places: int, place: int) -> tuple[int, int]:
+def find_store_ref(payload: bytes, at: int, ref_count: int, store_id: int) -> tuple[int, int]:
     """Return the sequence number and time for a store, from the references at offset `at`.
 
     Raises:
         ValueError: The record has no reference to the store.
     """
-    wanted, end = NUMBER.pack(place), at + places * PLACE.size
+    wanted, end = STORE_ID.pack(store_id), at + ref_count * STORE_REF.size
     found = payload.find(wanted, at, end)
     while found >= 0:
-        if not (found - at) % PLACE.size:
-            _, seq, time = PLACE.unpack_from(payload, found)
+        if not (found - at) % STORE_REF.size:
+            _, seq, time = STORE_REF.unpack_from(payload, found)
             return seq, time
         found = payload.find(wanted, found + 1, end)
-    raise ValueError(f"the record has no entry for store ID {place}")
+    raise ValueError(f"the record has no entry for store ID {store_id}")
 
 
-def places_of(payload: bytes) -> list[tuple[int, int, int, int]]:
+def store_refs(payload: bytes) -> list[tuple[int, int, int, int]]:
     """Return the offset, store ID, sequence number and time of each store reference in a record.
 
     Raises:
         struct.error: The payload is not a message.
     """
-    flags, _, exchange, key, places, header = FIXED.unpack_from(payload)
-    at = FIXED.size + exchange + key + header
+    flags, _, exchange, key, ref_count, header = FIXED_HEADER.unpack_from(payload)
+    at = FIXED_HEADER.size + exchange + key + header
     if flags & MARKED:
-        at += MARKS.size + int(MARKS.unpack_from(payload, at)[0])
-    offsets = range(at, at + places * PLACE.size, PLACE.size)
-    unpacked = ((offset, PLACE.unpack_from(payload, offset)) for offset in offsets)
+        at += MARKS_LENGTH.size + int(MARKS_LENGTH.unpack_from(payload, at)[0])
+    offsets = range(at, at + ref_count * STORE_REF.size, STORE_REF.size)
+    unpacked = ((offset, STORE_REF.unpack_from(payload, offset)) for offset in offsets)
     return [(offset, number, seq, time) for offset, (number, seq, time) in unpacked]
 
 
 def decode(
     payload: bytes,
     position: int,
-    place: int,
-    find: Callable[[bytes, int, int, int], tuple[int, int]] = find_place,
-) -> PlacedMessage:
+    store_id: int,
+    find: Callable[[bytes, int, int, int], tuple[int, int]] = find_store_ref,
+) -> StoredMessage:
     """Decode a message record, along with its sequence number and time in the given store.
 
     Raises:
         ValueError: The record has no reference to the store.
     """
-    flags, _, exchange_length, key_length, places, header = FIXED.unpack_from(payload)
-    at = FIXED.size + exchange_length + key_length + header
-    begins = _begins(payload[:at], (exchange_length, key_length, header))
+    flags, _, exchange_length, key_length, ref_count, header = FIXED_HEADER.unpack_from(payload)
+    at = FIXED_HEADER.size + exchange_length + key_length + header
+    prefix = _decode_prefix(payload[:at], (exchange_length, key_length, header))
     marks: bytes | None = None
     if flags & MARKED:
-        length = MARKS.unpack_from(payload, at)[0]
-        at += MARKS.size
+        length = MARKS_LENGTH.unpack_from(payload, at)[0]
+        at += MARKS_LENGTH.size
         marks = payload[at : at + length]
         at += length
-    seq, time = find(payload, at, places, place)
-    body = payload[at + PLACE.size * places :]
+    seq, time = find(payload, at, ref_count, store_id)
+    body = payload[at + STORE_REF.size * ref_count :]
     if flags & COMPRESSED:
         body = lz4.block.decompress(body)
-    message = Message(*begins, body) if marks is None else _marked(begins, body, marks)
+    message = Message(*prefix, body) if marks is None else _marked(prefix, body, marks)
     if flags & SPILLED:
         message = spilled_copy(message)
     message.position = position
-    message.stored_size = (record.HEADER_SIZE + len(payload)) // places
-    return PlacedMessage(message, seq, time)
+    message.stored_size = (record.HEADER_SIZE + len(payload)) // ref_count
+    return StoredMessage(message, seq, time)
 
 
-def _marked(begins: tuple[str, str, Properties], body: bytes, marks: bytes) -> ExtendedMessage:
+def _marked(prefix: tuple[str, str, Properties], body: bytes, marks: bytes) -> ExtendedMessage:
     ttl, copies, rows = msgpack.unpackb(marks)
     deaths = [
         Death(queue, reason, exchange, tuple(keys), time, expiration, count)
         for queue, reason, exchange, keys, time, expiration, count in rows
     ]
-    return ExtendedMessage(*begins, body, ttl, tuple(copies), tuple(deaths))
+    return ExtendedMessage(*prefix, body, ttl, tuple(copies), tuple(deaths))

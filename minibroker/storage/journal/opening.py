@@ -12,10 +12,10 @@ from ..segments.filesystem import FileSystem
 from ..segments.log import SEGMENT_SIZE, Log
 from ..segments.recovery import Recovery
 from . import checkpoint
-from .messages import NONSENSE
+from .messages import DECODE_ERRORS
 from .state import State, apply, replay
 
-VERIFIED = 64 << 20
+MAX_VERIFIED_BYTES = 64 << 20
 """The directory size, in bytes, up to which opening verifies every file.
 
 A larger log is verified only as it is read, and by `minibroker log check`.
@@ -43,7 +43,7 @@ def open_storage(
     identity: bytes,
     segment_size: int = SEGMENT_SIZE,
     *,
-    to_write: bool = True,
+    writable: bool = True,
 ) -> OpenedLog:
     """Open the log in a data directory and recover its state.
 
@@ -75,11 +75,11 @@ def open_storage(
         for position, data in recovery.frames():
             where = "log", position
             records += replay(state, position, data)
-    except NONSENSE as error:
+    except DECODE_ERRORS as error:
         raise LogCorrupt(f"a record is invalid: {error}", *where) from error
-    if sum(files.list().values()) <= VERIFIED:
+    if sum(files.list().values()) <= MAX_VERIFIED_BYTES:
         recovery.verify()
-    recovery.superfluous += names[1:]
-    log = (recovery.finish if to_write else recovery.log)(identity, segment_size)
+    recovery.obsolete_files += names[1:]
+    log = (recovery.finish if writable else recovery.log)(identity, segment_size)
     size = 0 if newest is None else len(newest.data)
     return OpenedLog(log, state, since, size, records, recovery.torn)

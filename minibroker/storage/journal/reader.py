@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ..segments.log import Log
-from .messages import FIXED, MOST_PLACES, PLACE, PlacedMessage, decode, find_place
+from .messages import FIXED_HEADER, MAX_STORE_REFS, STORE_REF, StoredMessage, decode, find_store_ref
 
-MANY = 32
+MIN_REFS_TO_CACHE = 32
 """The minimum number of store references for which a record is cached for the other queues."""
-KEPT = 8 << 20
+MAX_CACHE_BYTES = 8 << 20
 """Maximum total size of the cached records, in bytes."""
 
 
@@ -30,7 +30,7 @@ class MessageReader:
         next.
         """
 
-    def read(self, positions: Sequence[int], place: int) -> list[PlacedMessage]:
+    def read(self, positions: Sequence[int], store_id: int) -> list[StoredMessage]:
         """Return the messages at the given ascending positions, as entries of one store.
 
         Raises:
@@ -38,36 +38,39 @@ class MessageReader:
             OSError: A segment cannot be read.
             ValueError: A record has no reference to the store.
         """
-        kept = self._payloads
-        payloads = {each: kept[each] for each in positions if each in kept}
+        cached = self._payloads
+        payloads = {each: cached[each] for each in positions if each in cached}
         missing = [each for each in positions if each not in payloads]
         for position, (_, payload) in zip(missing, self._log.read(missing), strict=True):
             payloads[position] = payload
-            if len(payload) > MANY * PLACE.size and FIXED.unpack_from(payload)[4] >= MANY:
-                self._keep(position, payload)
-        return [decode(payloads[each], each, place, self._find) for each in positions]
+            if (
+                len(payload) > MIN_REFS_TO_CACHE * STORE_REF.size
+                and FIXED_HEADER.unpack_from(payload)[4] >= MIN_REFS_TO_CACHE
+            ):
+                self._cache(position, payload)
+        return [decode(payloads[each], each, store_id, self._find) for each in positions]
 
-    def _keep(self, position: int, payload: bytes) -> None:
-        if self._size + len(payload) > KEPT:
+    def _cache(self, position: int, payload: bytes) -> None:
+        if self._size + len(payload) > MAX_CACHE_BYTES:
             self._payloads, self._size = {}, 0
-        if len(payload) <= KEPT:
+        if len(payload) <= MAX_CACHE_BYTES:
             self._payloads[position] = payload
             self._size += len(payload)
 
-    def _find(self, payload: bytes, at: int, places: int, place: int) -> tuple[int, int]:
+    def _find(self, payload: bytes, at: int, ref_count: int, store_id: int) -> tuple[int, int]:
         """Return a store's sequence number and time from a record, trying the cached
         offset first.
         """
-        if places >= MANY:
-            size = places * PLACE.size
-            if place not in self._offsets:
-                listed = enumerate(PLACE.iter_unpack(payload[at : at + size]))
-                if len(self._offsets) > MOST_PLACES:
+        if ref_count >= MIN_REFS_TO_CACHE:
+            size = ref_count * STORE_REF.size
+            if store_id not in self._offsets:
+                listed = enumerate(STORE_REF.iter_unpack(payload[at : at + size]))
+                if len(self._offsets) > MAX_STORE_REFS:
                     self._offsets.clear()  # Also drops the offsets of deleted queues.
-                self._offsets.update((each[0], index * PLACE.size) for index, each in listed)
-            offset = self._offsets.get(place, size)
+                self._offsets.update((each[0], index * STORE_REF.size) for index, each in listed)
+            offset = self._offsets.get(store_id, size)
             if offset < size:
-                number, seq, time = PLACE.unpack_from(payload, at + offset)
-                if number == place:
+                number, seq, time = STORE_REF.unpack_from(payload, at + offset)
+                if number == store_id:
                     return seq, time
-        return find_place(payload, at, places, place)
+        return find_store_ref(payload, at, ref_count, store_id)

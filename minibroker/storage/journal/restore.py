@@ -28,9 +28,9 @@ from ...wire.amqp import decode_table
 from ..segments import record
 from ..segments.log import Log
 from .journal import Journal
-from .messages import FIXED, NO_PRIORITY
-from .places import HeldPlace, QueuePlace
-from .state import Level, PlaceState, QueueState, ReturnedEntry, State
+from .messages import FIXED_HEADER, NO_PRIORITY
+from .state import Level, QueueState, RequeuedEntry, State, StoreState
+from .stores import DelayedExchangeStore, QueueStore
 
 
 @dataclass(slots=True)
@@ -39,7 +39,7 @@ class RemainingLevel:
 
     pages: list[Page] = field(default_factory=list)
     """The pages of ready entries, in sequence order. Each page is within one segment."""
-    out: list[tuple[int, int, int]] = field(default_factory=list)
+    unacked: list[tuple[int, int, int]] = field(default_factory=list)
     """The sequence number, position and share of each entry that was unacked."""
 
     def account(self, log: Log) -> None:
@@ -48,12 +48,12 @@ class RemainingLevel:
         """
         for page in self.pages:
             log.find(page.positions[-1])
-            log.account(page.positions[0], len(page), page.stored_size)
-        for _, position, share in self.out:
-            log.account(position, 1, share)
+            log.add_usage(page.positions[0], len(page), page.stored_size)
+        for _, position, share in self.unacked:
+            log.add_usage(position, 1, share)
 
 
-def merged(levels: Iterable[Level], gone: set[int], log: Log) -> Level:
+def merge_levels(levels: Iterable[Level], settled: set[int], log: Log) -> Level:
     """Merge priority levels that the queue treats as one into a single level in sequence order.
 
     Levels that a different profile kept separate can overlap, so their pages are split into single
@@ -69,15 +69,15 @@ def merged(levels: Iterable[Level], gone: set[int], log: Log) -> Level:
     rows: list[tuple[int, int, int]] = []
     for level in (first, *others):
         for page in level.pages:
-            rows += _rows(page, gone, log)
+            rows += _page_rows(page, settled, log)
         rows += level.rows()
     together = Level()
     together.fill(sorted(rows))
     return together
 
 
-def remaining(
-    level: Level, gone: set[int], out: set[int], breaks: list[int], log: Log
+def remaining_level(
+    level: Level, settled: set[int], unacked: set[int], breaks: list[int], log: Log
 ) -> RemainingLevel:
     """Group the unsettled entries of a level into pages.
 
@@ -93,26 +93,28 @@ def remaining(
         OSError: A segment cannot be read.
     """
     found = RemainingLevel()
-    away = sorted(gone | out)
-    whole: list[Page] = []
+    excluded = sorted(settled | unacked)
+    intact_pages: list[Page] = []
     rows: list[tuple[int, int, int]] = []
     for page in level.pages:
-        place = bisect_left(away, page.seqs[0])
-        if place < len(away) and away[place] <= page.seqs[-1]:
-            rows += _rows(page, gone, log)
+        index = bisect_left(excluded, page.seqs[0])
+        if index < len(excluded) and excluded[index] <= page.seqs[-1]:
+            rows += _page_rows(page, settled, log)
         else:
-            whole.append(page)
-    if rows or away:
-        rows += (row for row in level.rows() if row[0] not in gone)
+            intact_pages.append(page)
+    if rows or excluded:
+        rows += (row for row in level.rows() if row[0] not in settled)
         rows.sort()
-        found.out = [row for row in rows if row[0] in out]
+        found.unacked = [row for row in rows if row[0] in unacked]
         level = Level()
-        level.fill([row for row in rows if row[0] not in out] if out else rows)
-    stops = sorted({bisect_left(level.seqs, seq) for seq in [*map(first_seq, whole), *breaks]})
-    found.pages = whole
+        level.fill([row for row in rows if row[0] not in unacked] if unacked else rows)
+    stops = sorted(
+        {bisect_left(level.seqs, seq) for seq in [*map(first_seq, intact_pages), *breaks]}
+    )
+    found.pages = intact_pages
     start = 0
     for stop in (*stops, len(level.seqs)):
-        found.pages += _cut(level, start, stop, log)
+        found.pages += _split_into_pages(level, start, stop, log)
         start = stop
     found.pages.sort(key=first_seq)
     return found
@@ -128,34 +130,34 @@ def _out_of_order(level: Level) -> list[int]:
     return [seq for seq, (before, position) in neighbours if position < before]
 
 
-def _rows(page: Page, gone: set[int], log: Log) -> Iterator[tuple[int, int, int]]:
+def _page_rows(page: Page, settled: set[int], log: Log) -> Iterator[tuple[int, int, int]]:
     """Yield the sequence number, position and share of each unsettled entry of a page.
 
     The shares are computed from the records. Settled entries are not read, because their records
     may have been compacted away.
     """
-    left = [each for each in zip(page.seqs, page.positions, strict=True) if each[0] not in gone]
+    left = [each for each in zip(page.seqs, page.positions, strict=True) if each[0] not in settled]
     read = log.read([position for _, position in left])
     for (seq, position), (_, payload) in zip(left, read, strict=True):
-        places = FIXED.unpack_from(payload)[4]
-        yield seq, position, (record.HEADER_SIZE + len(payload)) // places
+        ref_count = FIXED_HEADER.unpack_from(payload)[4]
+        yield seq, position, (record.HEADER_SIZE + len(payload)) // ref_count
 
 
-def _cut(level: Level, start: int, stop: int, log: Log) -> Iterator[Page]:
+def _split_into_pages(level: Level, start: int, stop: int, log: Log) -> Iterator[Page]:
     """Yield pages for a level's single entries, from index `start` up to `stop`."""
     while start < stop:
         end = min(start + PAGE_ENTRIES, stop)
         last_segment = log.find(level.positions[start]).end
         if level.positions[end - 1] >= last_segment:
             end = bisect_left(level.positions, last_segment, start, end)
-        weight = sum(level.shares[start:end])
-        while weight > 2 * PAGE_BYTES and end - start > 1:
+        size = sum(level.shares[start:end])
+        while size > 2 * PAGE_BYTES and end - start > 1:
             end = start + (end - start) // 2
-            weight = sum(level.shares[start:end])
+            size = sum(level.shares[start:end])
         seqs = level.seqs[start:end]
         is_range = seqs[-1] - seqs[0] == len(seqs) - 1
         numbers = range(seqs[0], seqs[-1] + 1) if is_range else seqs
-        yield Page(numbers, level.positions[start:end], weight)
+        yield Page(numbers, level.positions[start:end], size)
         start = end
 
 
@@ -169,8 +171,8 @@ def restore(state: State, journal: Journal) -> None:
     try:
         _restore(state, journal)
     except (LookupError, TypeError, ValueError) as error:
-        what = f"the records are inconsistent: {error!r}"
-        raise LogCorrupt(what, "log", 0) from error
+        reason = f"the records are inconsistent: {error!r}"
+        raise LogCorrupt(reason, "log", 0) from error
 
 
 def _restore(state: State, journal: Journal) -> None:
@@ -182,13 +184,13 @@ def _restore(state: State, journal: Journal) -> None:
         _restore_exchange(state, model.vhosts[vhost], values, journal)
     lost: list[tuple[QuorumQueue, list[Entry]]] = []
     for queue in state.queues.values():
-        place = journal.place(queue.kind, queue.place)
-        made = _install_queue(model.vhosts[queue.vhost], queue, place)
-        if isinstance(made, Stream):
-            _fill_stream(made, state.places[queue.place], journal.log)
-        elif entries := _QueueFiller(made, state.places[queue.place], place).fill():
-            assert isinstance(made, QuorumQueue)
-            lost.append((made, entries))
+        store = journal.make_store(queue.kind, queue.store_id)
+        restored = _install_queue(model.vhosts[queue.vhost], queue, store)
+        if isinstance(restored, Stream):
+            _fill_stream(restored, state.stores[queue.store_id], journal.log)
+        elif entries := _QueueFiller(restored, state.stores[queue.store_id], store).fill():
+            assert isinstance(restored, QuorumQueue)
+            lost.append((restored, entries))
     for vhost, source, to_queue, destination, key, arguments in state.bindings:
         where = model.vhosts[vhost]
         ends = where.queues if to_queue else where.exchanges
@@ -232,19 +234,21 @@ def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Jo
     declaration = ExchangeDeclaration(name, kind, True, auto_delete, internal, table)
     exchange = vhost.add_exchange(declaration)
     if number and isinstance(exchange, DelayedExchange):
-        exchange.store = HeldPlace(journal, number)
-        place = state.places[number]
+        exchange.store = DelayedExchangeStore(journal, number)
+        store = state.stores[number]
         held: list[tuple[int, int, Message]] = []
-        for level in place.levels.values():
-            left = remaining(level, place.settled, set(), [], journal.log)
+        for level in store.levels.values():
+            left = remaining_level(level, store.settled, set(), [], journal.log)
             left.account(journal.log)
             for page in left.pages:
                 for message, arrival, due in journal.reader.read(page.positions, number):
-                    held.append((journal.clock.when(message.position, due) or 0, arrival, message))
-        exchange.restore(held, place.last_seq)
+                    held.append(
+                        (journal.clock.corrected_time(message.position, due) or 0, arrival, message)
+                    )
+        exchange.restore(held, store.last_seq)
 
 
-def _install_queue(vhost: VHost, declared: QueueState, place: QueuePlace[Any]) -> Queue | Stream:
+def _install_queue(vhost: VHost, declared: QueueState, store: QueueStore[Any]) -> Queue | Stream:
     table, _ = decode_table(declared.arguments)
     declaration = QueueDeclaration(
         declared.name,
@@ -255,16 +259,16 @@ def _install_queue(vhost: VHost, declared: QueueState, place: QueuePlace[Any]) -
         server_named=declared.server_named,
     )
     settings = settings_from_declaration(declaration, vhost.profile)
-    queue = vhost.install_queue(declaration, settings, None, place)
+    queue = vhost.install_queue(declaration, settings, None, store)
     assert isinstance(queue, Queue | Stream)
     return queue
 
 
-def _fill_stream(stream: Stream, state: PlaceState, log: Log) -> None:
+def _fill_stream(stream: Stream, state: StoreState, log: Log) -> None:
     pages = []
     for level in state.levels.values():
         first = min([page.seqs[0] for page in level.pages] + list(level.seqs[:1]), default=0)
-        left = remaining(level, set(range(first, state.first)), set(), [], log)
+        left = remaining_level(level, set(range(first, state.first)), set(), [], log)
         left.account(log)
         pages += left.pages
     next_offset = max(state.last_seq + 1, state.first) if pages or state.first else 0
@@ -276,10 +280,10 @@ class _QueueFiller:
     """A helper that restores a store's unsettled entries into a classic or quorum queue."""
 
     queue: Queue
-    state: PlaceState
-    place: QueuePlace[Any]
+    state: StoreState
+    store: QueueStore[Any]
     levels: dict[int, list[PageOrEntry]] = field(default_factory=dict)
-    came_back: list[Entry] = field(default_factory=list)
+    requeued: list[Entry] = field(default_factory=list)
     lost: list[Entry] = field(default_factory=list)
 
     def fill(self) -> list[Entry]:
@@ -287,25 +291,25 @@ class _QueueFiller:
 
         The caller must requeue these entries: losing the consumer counts as a failed delivery.
         """
-        state, log = self.state, self.place.journal.log
+        state, log = self.state, self.store.journal.log
         tail = [
             seq
-            for seq, row in state.rows.items()
+            for seq, row in state.requeued.items()
             if row.to_the_tail and row.due is None and seq not in state.delivered
         ]
         for priority, several in self._by_level().items():
-            level = merged(several, state.settled, log)
+            level = merge_levels(several, state.settled, log)
             breaks = tail + _out_of_order(level) if self.queue.kind == "quorum" else tail
-            left = remaining(level, state.settled, state.delivered, breaks, log)
+            left = remaining_level(level, state.settled, state.delivered, breaks, log)
             left.account(log)
             self.levels[priority] = list(left.pages)
-            for seq, position, _ in left.out:
+            for seq, position, _ in left.unacked:
                 self._put_unacked(seq, position)
-        for seq, row in state.rows.items():
-            self._put_row(seq, row)
+        for seq, row in state.requeued.items():
+            self._put_requeued(seq, row)
         for pieces in self.levels.values() if tail else ():
             pieces.sort(key=first_seq)
-        self.queue.restore(self.levels, self.came_back, state.last_seq, state.expiring)
+        self.queue.restore(self.levels, self.requeued, state.last_seq, state.expiring)
         return self.lost
 
     def _by_level(self) -> dict[int, list[Level]]:
@@ -325,18 +329,18 @@ class _QueueFiller:
             self.lost.append(entry)
         else:
             entry = ExtendedEntry(self.queue, message, seq, expires, redelivered=True)
-            self.came_back.append(entry)
-        self.place.unparked([entry])
+            self.requeued.append(entry)
+        self.store.on_paged_in([entry])
 
-    def _put_row(self, seq: int, row: ReturnedEntry) -> None:
+    def _put_requeued(self, seq: int, row: RequeuedEntry) -> None:
         """Restore an entry that had been requeued in a quorum queue."""
         queue = self.queue
         assert isinstance(queue, QuorumQueue)
-        self.place.journal.log.account(row.position, 1, row.share)
+        self.store.journal.log.add_usage(row.position, 1, row.share)
         message, expires = self._load(row.position)
         entry = queue.restore_entry(message, seq, expires, row.deliveries, row.acquired)
         assert isinstance(entry, QuorumEntry)
-        self.place.unparked([entry])
+        self.store.on_paged_in([entry])
         if seq in self.state.delivered:
             self.lost.append(entry)
         elif row.due is not None:
@@ -345,9 +349,9 @@ class _QueueFiller:
             level = queue.ready.level_of(message.properties.priority)
             self.levels.setdefault(level, []).append(entry)
         else:
-            self.came_back.append(entry)
+            self.requeued.append(entry)
 
     def _load(self, position: int) -> tuple[Message, int | None]:
         """Load the message at a position, and return it with its entry's expiry time."""
-        [(message, _, expires)] = self.place.journal.reader.read([position], self.place.number)
-        return message, self.place.journal.clock.when(position, expires)
+        [(message, _, expires)] = self.store.journal.reader.read([position], self.store.store_id)
+        return message, self.store.journal.clock.corrected_time(position, expires)

@@ -14,10 +14,10 @@ from typing import Any
 from ...model.queues.paged import Page
 from ..segments import record
 from . import kinds
-from .facts import NUMBER, values_of
-from .messages import COMPRESSED, FIXED, MARKED, MARKS, PLACE, SPILLED
+from .journal_records import STORE_ID, decode_values
+from .messages import COMPRESSED, FIXED_HEADER, MARKED, MARKS_LENGTH, SPILLED, STORE_REF
 
-MANY = 1 << 16
+PRUNE_THRESHOLD = 1 << 16
 """The number of newly settled entries after which settled entries are pruned during replay."""
 SETTINGS = {
     kinds.LIMITS_SET: ("limits", 1),
@@ -60,7 +60,7 @@ class Level:
 
 
 @dataclass(slots=True)
-class ReturnedEntry:
+class RequeuedEntry:
     """An entry that was requeued in a quorum queue, with its delivery counts."""
 
     position: int
@@ -73,7 +73,7 @@ class ReturnedEntry:
 
 
 @dataclass(slots=True)
-class PlaceState:
+class StoreState:
     """The replayed entries of one queue or delayed exchange."""
 
     by_priority: bool = False
@@ -83,7 +83,7 @@ class PlaceState:
     """The levels, by the priority in the records. Without `by_priority`, the only key is 0."""
     settled: set[int] = field(default_factory=set)
     delivered: set[int] = field(default_factory=set)
-    rows: dict[int, ReturnedEntry] = field(default_factory=dict)
+    requeued: dict[int, RequeuedEntry] = field(default_factory=dict)
     last_seq: int = 0
     expiring: bool = False
     """Whether any entry may have an expiry time."""
@@ -91,7 +91,7 @@ class PlaceState:
     """The first offset, for a stream."""
     size: int = 0
     """The total body size in bytes, for a stream."""
-    _kept: int = 0
+    _unpruned: int = 0
     """The size of `settled` after the last pruning. Numbers are kept while pages may
     contain them.
     """
@@ -107,29 +107,29 @@ class PlaceState:
     def settle(self, seqs: array[int]) -> None:
         """Mark the entries with these sequence numbers as settled."""
         self.settled.update(seqs)
-        if self.rows:
+        if self.requeued:
             for seq in seqs:
-                self.rows.pop(seq, None)
-        if len(self.settled) > self._kept + MANY:
-            self._forget_settled()
+                self.requeued.pop(seq, None)
+        if len(self.settled) > self._unpruned + PRUNE_THRESHOLD:
+            self._prune_settled()
 
-    def _forget_settled(self) -> None:
+    def _prune_settled(self) -> None:
         """Remove the settled single entries. Settled entries in pages are removed by `restore`."""
         for level in self.levels.values():
             level.fill([row for row in level.rows() if row[0] not in self.settled])
         self.delivered -= self.settled
         if not any(level.pages for level in self.levels.values()):
             self.settled.clear()
-        self._kept = len(self.settled)
+        self._unpruned = len(self.settled)
 
-    def come_back(self, rows: list[list[Any]]) -> None:
+    def add_requeued(self, rows: list[list[Any]]) -> None:
         """Apply a quorum queue's requeue rows, each of which gives an entry a new
         sequence number.
         """
         for old, new, *counts in rows:
-            self.rows.pop(old, None)
+            self.requeued.pop(old, None)
             self.settled.add(old)
-            self.rows[new] = ReturnedEntry(*counts)
+            self.requeued[new] = RequeuedEntry(*counts)
             self.last_seq = max(self.last_seq, new)
 
 
@@ -137,7 +137,7 @@ class PlaceState:
 class QueueState:
     """The declaration of a durable queue."""
 
-    place: int
+    store_id: int
     vhost: str
     name: str
     auto_delete: bool
@@ -165,9 +165,11 @@ class State:
     policies: dict[tuple[str, str, bool], list[Any]] = field(default_factory=dict)
     limits: dict[str | None, list[Any]] = field(default_factory=dict)
     parameters: dict[tuple[str | None, str, str], list[Any]] = field(default_factory=dict)
-    places: dict[int, PlaceState] = field(default_factory=dict)
-    next_place: int = 1
-    _bound: dict[tuple[str, bool, str], dict[BindingKey, None]] = field(default_factory=dict)
+    stores: dict[int, StoreState] = field(default_factory=dict)
+    next_store_id: int = 1
+    _bindings_by_end: dict[tuple[str, bool, str], dict[BindingKey, None]] = field(
+        default_factory=dict
+    )
     """The bindings of each source and destination: see `ends_of`."""
 
     def settings(self, kind: int) -> dict[Any, list[Any]]:
@@ -179,48 +181,48 @@ class State:
         """Add an exchange, and a store for it if the last value, the store ID, is not 0."""
         self.exchanges[vhost, name] = [vhost, name, *values]
         if values[-1]:
-            self.add_place(values[-1], PlaceState())
+            self.add_store(values[-1], StoreState())
 
     def add_queue(self, queue: QueueState) -> None:
         """Add a queue with an empty store."""
-        self.queues[queue.place] = queue
-        self.add_place(queue.place, PlaceState(queue.by_priority, queue.kind == "stream"))
+        self.queues[queue.store_id] = queue
+        self.add_store(queue.store_id, StoreState(queue.by_priority, queue.kind == "stream"))
 
-    def add_place(self, number: int, place: PlaceState) -> None:
+    def add_store(self, number: int, store: StoreState) -> None:
         """Add a store, and ensure that its ID is never assigned again."""
-        self.places[number] = place
-        self.next_place = max(self.next_place, number + 1)
+        self.stores[number] = store
+        self.next_store_id = max(self.next_store_id, number + 1)
 
     def bind(self, key: BindingKey) -> None:
         """Add a binding."""
         self.bindings[key] = None
         for end in ends_of(key):
-            self._bound.setdefault(end, {})[key] = None
+            self._bindings_by_end.setdefault(end, {})[key] = None
 
     def unbind(self, key: BindingKey) -> None:
         """Remove a binding, if it exists."""
         if key in self.bindings:
             del self.bindings[key]
             for end in ends_of(key):
-                self._bound[end].pop(key, None)
+                self._bindings_by_end[end].pop(key, None)
 
     def remove_end(self, vhost: str, is_queue: bool, name: str) -> None:
         """Remove all bindings of a deleted queue or exchange."""
-        for key in list(self._bound.get((vhost, is_queue, name), ())):
+        for key in list(self._bindings_by_end.get((vhost, is_queue, name), ())):
             self.unbind(key)
-        self._bound.pop((vhost, is_queue, name), None)
+        self._bindings_by_end.pop((vhost, is_queue, name), None)
 
     def remove_exchange(self, vhost: str, name: str) -> None:
         """Remove an exchange with its bindings and delayed messages."""
         values = self.exchanges.pop((vhost, name), None)
         if values is not None:
-            self.places.pop(values[-1], None)
+            self.stores.pop(values[-1], None)
         self.remove_end(vhost, False, name)
 
-    def remove_queue(self, place: int) -> None:
+    def remove_queue(self, store_id: int) -> None:
         """Remove a queue with its entries and bindings."""
-        queue = self.queues.pop(place, None)
-        self.places.pop(place, None)
+        queue = self.queues.pop(store_id, None)
+        self.stores.pop(store_id, None)
         if queue is not None:
             self.remove_end(queue.vhost, True, queue.name)
 
@@ -235,8 +237,8 @@ class State:
         """Remove a virtual host and everything in it."""
         self.vhosts.pop(name, None)
         self.limits.pop(name, None)
-        for place in [each.place for each in self.queues.values() if each.vhost == name]:
-            self.remove_queue(place)
+        for store_id in [each.store_id for each in self.queues.values() if each.vhost == name]:
+            self.remove_queue(store_id)
         for vhost, exchange in [key for key in self.exchanges if key[0] == name]:
             self.remove_exchange(vhost, exchange)
         for key in [key for key in self.bindings if key[0] == name]:
@@ -268,7 +270,7 @@ def replay(state: State, position: int, records: bytes) -> int:
         length, _, kind = unpack_header(records, offset)
         start = offset + size
         if kind == kinds.MESSAGE:
-            _message(state, records, start, length, position + offset)
+            _replay_message(state, records, start, length, position + offset)
         else:
             apply(state, kind, records[start : start + length])
         offset = start + length
@@ -276,41 +278,41 @@ def replay(state: State, position: int, records: bytes) -> int:
     return count
 
 
-def _message(state: State, records: bytes, start: int, length: int, position: int) -> None:
-    flags, priority, exchange, key, places, header = FIXED.unpack_from(records, start)
-    at = start + FIXED.size + exchange + key + header
+def _replay_message(state: State, records: bytes, start: int, length: int, position: int) -> None:
+    flags, priority, exchange, key, ref_count, header = FIXED_HEADER.unpack_from(records, start)
+    at = start + FIXED_HEADER.size + exchange + key + header
     if flags & MARKED:
-        at += MARKS.size + MARKS.unpack_from(records, at)[0]
-    share = (length + record.HEADER_SIZE) // places
-    body = at + places * PLACE.size
+        at += MARKS_LENGTH.size + MARKS_LENGTH.unpack_from(records, at)[0]
+    share = (length + record.HEADER_SIZE) // ref_count
+    body = at + ref_count * STORE_REF.size
     while at < body:
-        number, seq, time = PLACE.unpack_from(records, at)
-        at += PLACE.size
-        place = state.places.get(number)
-        if place is None:
+        number, seq, time = STORE_REF.unpack_from(records, at)
+        at += STORE_REF.size
+        store = state.stores.get(number)
+        if store is None:
             continue  # The queue has been deleted.
         if flags & SPILLED:
             # A spilled message was only written to save memory, and is not restored. Reserve its
             # sequence number, so that later records about it are not applied to another entry.
-            place.last_seq = max(place.last_seq, seq)
+            store.last_seq = max(store.last_seq, seq)
             continue
-        level = place.levels.get(0) if not place.by_priority else None
+        level = store.levels.get(0) if not store.by_priority else None
         if level is None:
-            level = place.level(priority)
+            level = store.level(priority)
         level.seqs.append(seq)
         level.positions.append(position)
         level.shares.append(share)
-        if seq > place.last_seq:
-            place.last_seq = seq
+        if seq > store.last_seq:
+            store.last_seq = seq
         # A spilled message's number was reused. The earlier records referred to that message.
         else:
-            place.settled.discard(seq)
-            place.delivered.discard(seq)
+            store.settled.discard(seq)
+            store.delivered.discard(seq)
         if time:
-            place.expiring = True
-        if place.is_stream:
+            store.expiring = True
+        if store.is_stream:
             size = start + length - body  # A compressed body starts with its uncompressed size.
-            place.size += NUMBER.unpack_from(records, body)[0] if flags & COMPRESSED else size
+            store.size += STORE_ID.unpack_from(records, body)[0] if flags & COMPRESSED else size
 
 
 def apply(state: State, kind: int, payload: bytes) -> None:
@@ -319,40 +321,40 @@ def apply(state: State, kind: int, payload: bytes) -> None:
     Raises `KeyError` if a checkpoint record refers to an unknown store, and one of
     `messages.DECODE_ERRORS` if the record is invalid.
     """
-    values = values_of(kind, payload)
+    values = decode_values(kind, payload)
     if kind in {kinds.SETTLED, kinds.DELIVERED, kinds.RETURNED, kinds.STREAM}:
-        if values[0] in state.places:  # Otherwise the queue has been deleted.
-            _apply_to_place(state.places[values[0]], kind, values[1:])
+        if values[0] in state.stores:  # Otherwise the queue has been deleted.
+            _apply_to_store(state.stores[values[0]], kind, values[1:])
     elif kind in {kinds.PLACE, kinds.PAGES, kinds.LOOSE}:
-        _apply_to_place(state.places[values[0]], kind, values[1:])
+        _apply_to_store(state.stores[values[0]], kind, values[1:])
     elif kind == kinds.PARAMETER_SET and values[3] is None:
         state.parameters.pop(tuple(values[:3]), None)
     elif kind in SETTINGS:
         size = SETTINGS[kind][1]
         state.settings(kind)[values[0] if size == 1 else tuple(values[:size])] = values
     else:
-        OF_STATE[kind](state, *values)
+        STATE_HANDLERS[kind](state, *values)
 
 
-def _apply_to_place(place: PlaceState, kind: int, values: list[Any]) -> None:
+def _apply_to_store(store: StoreState, kind: int, values: list[Any]) -> None:
     match kind:
         case kinds.SETTLED:
-            place.settle(*values)
+            store.settle(*values)
         case kinds.DELIVERED:
-            place.delivered.update(*values)
+            store.delivered.update(*values)
         case kinds.RETURNED:
-            place.come_back(*values)
+            store.add_requeued(*values)
         case kinds.STREAM:
-            place.first, place.size = values
+            store.first, store.size = values
         case kinds.PLACE:
-            place.last_seq, place.expiring, place.first, place.size, rows = values
-            place.come_back(rows)
+            store.last_seq, store.expiring, store.first, store.size, rows = values
+            store.add_requeued(rows)
         case kinds.PAGES:
             priority, pages = values
-            place.level(priority).pages += pages
+            store.level(priority).pages += pages
         case kinds.LOOSE:
             priority, seqs, positions, shares = values
-            level = place.level(priority)
+            level = store.level(priority)
             level.seqs += seqs
             level.positions += positions
             level.shares += shares
@@ -362,11 +364,11 @@ def _set_times(state: State, time: int, wall: int, doubts: list[Any], steps: lis
     state.times = [time, wall, doubts, steps]
 
 
-def _set_next_place(state: State, number: int) -> None:
-    state.next_place = max(state.next_place, number)
+def _set_next_store_id(state: State, number: int) -> None:
+    state.next_store_id = max(state.next_store_id, number)
 
 
-OF_STATE: dict[int, Callable[..., object]] = {
+STATE_HANDLERS: dict[int, Callable[..., object]] = {
     kinds.TIME: _set_times,
     kinds.VHOST_ADDED: lambda state, name: state.vhosts.setdefault(name),
     kinds.VHOST_REMOVED: State.remove_vhost,
@@ -379,6 +381,6 @@ OF_STATE: dict[int, Callable[..., object]] = {
     kinds.USER_REMOVED: State.remove_user,
     kinds.PERMISSIONS_CLEARED: lambda state, *key: state.permissions.pop(key, None),
     kinds.POLICY_REMOVED: lambda state, *key: state.policies.pop(key, None),
-    kinds.NEXT_PLACE: _set_next_place,
+    kinds.NEXT_PLACE: _set_next_store_id,
 }
 """The handler for each remaining record kind, called with the state and the record's values."""

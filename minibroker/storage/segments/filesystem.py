@@ -13,13 +13,13 @@ from typing import Protocol
 
 from ...common.userfiles import absolute_path
 
-PIECE = 1 << 20
+CHUNK_SIZE = 1 << 20
 """The number of bytes copied or written at a time for a large file."""
-TEMPORARY = ".tmp"
+TEMP_SUFFIX = ".tmp"
 """The suffix of files that are still being written. Such a file is ignored until it is renamed."""
 is_temporary = re.compile(r"([0-9]+\.(segment|checkpoint)|reserve)(\.tmp|\.[0-9]+)*\.tmp").fullmatch
 """Matches the names of the log's own temporary files, but not other programs' `.tmp` files."""
-FLAGS = os.O_RDWR | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
+OPEN_FLAGS = os.O_RDWR | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
 _sync_data = getattr(os, "fdatasync", os.fsync)
 
 
@@ -152,14 +152,16 @@ class DiskFileSystem:
 
     def open(self, name: str) -> DiskFile:
         """Open an existing file for reading and writing."""
-        return DiskFile(os.open(self.directory / name, FLAGS), name)
+        return DiskFile(os.open(self.directory / name, OPEN_FLAGS), name)
 
     def create(self, name: str) -> DiskFile:
         """Create and open an empty file, replacing any file with the same name."""
         # Delete instead of truncating: no part of a file may be reused after a failed fsync.
         with suppress(FileNotFoundError):
             (self.directory / name).unlink()
-        file = DiskFile(os.open(self.directory / name, FLAGS | os.O_CREAT | os.O_EXCL, 0o600), name)
+        file = DiskFile(
+            os.open(self.directory / name, OPEN_FLAGS | os.O_CREAT | os.O_EXCL, 0o600), name
+        )
         try:
             sync_directory(self.directory)
         except BaseException:
@@ -184,8 +186,8 @@ def copy_file(source: File, files: FileSystem, name: str, size: int) -> None:
     failure.
     """
     with closing(files.create(name)) as target:
-        for offset in range(0, size, PIECE):
-            target.write(offset, source.read(offset, min(PIECE, size - offset)))
+        for offset in range(0, size, CHUNK_SIZE):
+            target.write(offset, source.read(offset, min(CHUNK_SIZE, size - offset)))
         target.sync()
 
 

@@ -65,7 +65,7 @@ def parse(data: bytes, offset: int = 0) -> Header | None:
     return Header(position, synced, length, crc) if magic == MAGIC else None
 
 
-def resembles(data: bytes, position: int, offset: int) -> bool:
+def was_header(data: bytes, position: int, offset: int) -> bool:
     """Return whether invalid bytes were once a complete header for the frame at `position`.
 
     If so, they are corrupt and not torn, because a torn write leaves zeros in the checksum or in
@@ -95,12 +95,12 @@ def is_torn(records: bytes, end: bytes, offset: int) -> bool:
     return any(not any(data[start : start + SECTOR]) for start in range(first, len(data), SECTOR))
 
 
-BLOCK = 1 << 20
+READ_SIZE = 1 << 20
 """The number of bytes read at a time."""
 
 
 @dataclass(slots=True)
-class Frames:
+class FrameReader:
     """An iterable over the frames of one dense segment, from position `start` up to `limit`.
 
     After iteration, `end` is the position after the last valid frame, and `torn` is true if a torn
@@ -137,16 +137,16 @@ class Frames:
             yield self.end + HEADER_SIZE, records
             self.end += OVERHEAD + len(records)
         if self.limit is not None and self.end != self.limit and not self.may_end_before:
-            raise self._damaged("frames are missing before the next segment")
+            raise self._corrupt("frames are missing before the next segment")
 
     def _next(self) -> bytes | None:
         """Return the records of the frame at `end`, or `None` at the end of the log."""
-        offset = self.segment.place(self.end)
+        offset = self.segment.dense_offset(self.end)
         head = self._read(offset, HEADER_SIZE)
         header = parse(head)
         if header is None or header.position != self.end:
-            if resembles(head, self.end, offset) and not self._is_cut(head, offset):
-                raise self._damaged("the frame header is corrupt")
+            if was_header(head, self.end, offset) and not self._is_truncated_header(head, offset):
+                raise self._corrupt("the frame header is corrupt")
             self._end_here("a frame is missing", torn=any(head))
             return None
         if self.may_end_before and self.limit is not None and header.end > self.limit:
@@ -158,9 +158,9 @@ class Frames:
         if len(records) == header.length and crc32(records) == header.crc:
             self.synced = header.synced
             return records
-        whole = len(data) == header.length + len(END)
-        if whole and not is_torn(records, mark, offset + HEADER_SIZE):
-            raise self._damaged("the frame's records are corrupt")
+        complete = len(data) == header.length + len(END)
+        if complete and not is_torn(records, mark, offset + HEADER_SIZE):
+            raise self._corrupt("the frame's records are corrupt")
         self._end_here("the frame's records are corrupt", torn=True)
         return None
 
@@ -168,46 +168,46 @@ class Frames:
         """Read from the file through a read-ahead buffer, because frames are often small."""
         start, window = self._window
         if offset < start or offset + size > start + len(window):
-            start, window = offset, self.file.read(offset, max(size, BLOCK))
+            start, window = offset, self.file.read(offset, max(size, READ_SIZE))
             self._window = start, window
         return window[offset - start : offset - start + size]
 
-    def _end_here(self, what: str, torn: bool) -> None:
+    def _end_here(self, reason: str, torn: bool) -> None:
         """Treat `end` as the end of the log, or raise `LogCorrupt` if a later frame shows it was
         synced.
         """
-        offset = self.segment.place(self.end)
-        for later in frames_behind(self.file, self.segment, offset + 1, self.size):
+        offset = self.segment.dense_offset(self.end)
+        for later in find_frames(self.file, self.segment, offset + 1, self.size):
             torn = True
             if later.synced > self.end:
-                raise self._damaged(what)
-        self.torn = torn or self._is_used(offset)
+                raise self._corrupt(reason)
+        self.torn = torn or self._has_data_from(offset)
 
-    def _is_cut(self, head: bytes, offset: int) -> bool:
+    def _is_truncated_header(self, head: bytes, offset: int) -> bool:
         """Return whether a write stopped inside the header's checksum, so that only
         zeros follow.
         """
-        return not head[-1] and not self._is_used(offset + len(head))
+        return not head[-1] and not self._has_data_from(offset + len(head))
 
-    def _is_used(self, offset: int) -> bool:
+    def _has_data_from(self, offset: int) -> bool:
         """Return whether the file contains any non-zero byte at or after `offset`."""
-        for start in range(offset, self.size, BLOCK):
-            if any(self.file.read(start, min(BLOCK, self.size - start))):
+        for start in range(offset, self.size, READ_SIZE):
+            if any(self.file.read(start, min(READ_SIZE, self.size - start))):
                 return True
         return False
 
-    def _damaged(self, what: str) -> LogCorrupt:
-        return LogCorrupt(what, self.segment.name, self.segment.place(self.end))
+    def _corrupt(self, reason: str) -> LogCorrupt:
+        return LogCorrupt(reason, self.segment.name, self.segment.dense_offset(self.end))
 
 
-def frames_behind(file: File, segment: Segment, offset: int, size: int) -> Iterator[Header]:
+def find_frames(file: File, segment: Segment, offset: int, size: int) -> Iterator[Header]:
     """Search the file from `offset` up to `size`, and yield each valid frame header."""
     overlap = HEADER_SIZE - 1
-    for start in range(offset, size, BLOCK):
-        data = file.read(start, min(BLOCK + overlap, size - start))
-        place = data.find(MAGIC)
-        while place >= 0:
-            header = parse(data, place)
-            if header is not None and segment.place(header.position) == start + place:
+    for start in range(offset, size, READ_SIZE):
+        data = file.read(start, min(READ_SIZE + overlap, size - start))
+        index = data.find(MAGIC)
+        while index >= 0:
+            header = parse(data, index)
+            if header is not None and segment.dense_offset(header.position) == start + index:
                 yield header
-            place = data.find(MAGIC, place + 1)
+            index = data.find(MAGIC, index + 1)

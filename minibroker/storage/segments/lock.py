@@ -25,14 +25,14 @@ msvcrt: Any = import_module("msvcrt") if os.name == "nt" else None
 
 
 LOCK_FILE = "lock"
-PATIENCE = 1.0
+PARENT_EXIT_TIMEOUT = 1.0
 """Seconds that a forked child waits for an ancestor process to release the directory.
 
 The ancestor may be about to exit, as the parent of a daemonizing program does.
 """
-LOOK = 0.01
+POLL_INTERVAL = 0.01
 """Seconds between attempts to take the lock during that wait."""
-_BYTE = 1 << 30
+_WINDOWS_LOCK_OFFSET = 1 << 30
 """The offset of the byte that is locked on Windows.
 
 Other processes cannot read a locked byte there, so it is far beyond the process ID.
@@ -55,24 +55,24 @@ class DirectoryLock:
         self._descriptor: int | None = os.open(path, flags, 0o600)
         on_fork(self)
         try:
-            self._take(self._descriptor, Path(directory))
+            self._acquire(self._descriptor, Path(directory))
         except BaseException:
             self.release()
             raise
 
-    def _take(self, descriptor: int, directory: Path) -> None:
-        end = time.monotonic() + PATIENCE
-        while not _lock(descriptor):
+    def _acquire(self, descriptor: int, directory: Path) -> None:
+        end = time.monotonic() + PARENT_EXIT_TIMEOUT
+        while not _try_lock(descriptor):
             os.lseek(descriptor, 0, os.SEEK_SET)
             owner = os.read(descriptor, 32).split(b"\n")[0]
             if owner in _parents and time.monotonic() < end:
-                time.sleep(LOOK)
+                time.sleep(POLL_INTERVAL)
                 continue
             process = owner.decode(errors="replace")
-            who = f"process {process}" if process else "another process"
+            holder = f"process {process}" if process else "another process"
             if process == str(os.getpid()):
-                who = f"this process ({process})"
-            locked = LogLocked(f"{directory} is open in {who}")
+                holder = f"this process ({process})"
+            locked = LogLocked(f"{directory} is open in {holder}")
             locked.process = int(process) if process.isdigit() else None
             raise locked
         os.ftruncate(descriptor, 0)
@@ -103,11 +103,11 @@ class DirectoryLock:
         self.release()
 
 
-def _lock(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     """Try to take the lock without blocking, and return whether that succeeded."""
     try:
         if fcntl is None:
-            os.lseek(descriptor, _BYTE, os.SEEK_SET)
+            os.lseek(descriptor, _WINDOWS_LOCK_OFFSET, os.SEEK_SET)
             msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
         else:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -25,20 +25,20 @@ FRAME_HEADER = frame.HEADER_SIZE
 """The distance in bytes from the start of a frame to its first record."""
 FRAME_END = len(frame.END)
 """The distance in bytes from the end of a frame's last record to the next frame."""
-ROOM = 4 << 20
+MAX_PREALLOCATION = 4 << 20
 """Maximum number of bytes that are preallocated for a segment at a time."""
-MOST_ROOM = 8
+PREALLOCATION_FACTOR = 8
 """Limits preallocation to this multiple of the segment's content, but at least
 `MIN_PREALLOCATION`.
 """
-LEAST_ROOM = 64 << 10
-MOST_FILES = 32
+MIN_PREALLOCATION = 64 << 10
+MAX_OPEN_FILES = 32
 """Maximum number of segment files kept open for reading. A log has one file per 64 MiB."""
-LEAST, MOST = 4 << 10, 256 << 10
+MIN_READ_SIZE, MAX_READ_SIZE = 4 << 10, 256 << 10
 """The bounds of the read-ahead size, in bytes."""
 
 
-class Readers:
+class OpenFileCache:
     """An LRU cache of the segment files that are open for reading. Not thread-safe."""
 
     __slots__ = ("_files", "_open")
@@ -53,13 +53,13 @@ class Readers:
         file = self._open.get(name)
         if file is None:
             file = self._open[name] = self._files.open(name)
-            if len(self._open) > MOST_FILES:
+            if len(self._open) > MAX_OPEN_FILES:
                 self._open.popitem(last=False)[1].close()
         else:
             self._open.move_to_end(name)
         return file
 
-    def forget(self, segment: Segment) -> None:
+    def evict(self, segment: Segment) -> None:
         """Close a segment's cached file, because the file has been replaced or deleted."""
         file = self._open.pop(segment.name, None)
         if file is not None:
@@ -83,7 +83,11 @@ def read_records(file: File, segment: Segment, positions: Sequence[int]) -> list
     """
     spread = (positions[-1] - positions[0]) // max(len(positions) - 1, 1)
     # If the records are far apart, reading ahead would mostly fetch unneeded data.
-    ahead = min(MOST, 2 * spread * len(positions) + LEAST) if spread < MOST // 8 else LEAST
+    ahead = (
+        min(MAX_READ_SIZE, 2 * spread * len(positions) + MIN_READ_SIZE)
+        if spread < MAX_READ_SIZE // 8
+        else MIN_READ_SIZE
+    )
     records: list[tuple[int, bytes]] = []
     start, window = 0, b""
     for position in positions:
@@ -133,10 +137,10 @@ class Log:
         """Whether a write has failed, so that the next `sync` must start a new segment."""
         self._unsynced: list[tuple[int, bytes]] = []
         self._file: File | None = None
-        self._room = 0
+        self._allocated = 0
         self._rolled = False
         """Whether the last segment is finished, so that the next frame starts a new one."""
-        self._readers = Readers(files)
+        self._readers = OpenFileCache(files)
 
     # -- Writing
 
@@ -163,7 +167,7 @@ class Log:
         """Flush all appended frames to disk. Raises `OSError` on failure."""
         try:
             if self.broken:
-                self._begin_anew()
+                self._rewrite_unsynced()
             elif not self._unsynced:
                 return
             assert self._file is not None
@@ -204,7 +208,7 @@ class Log:
             return
         segment = self.segments[-1]
         try:
-            file = self._opened(segment)
+            file = self._active_file(segment)
             file.resize(segment.size)
             file.sync()
         except BaseException:
@@ -213,30 +217,30 @@ class Log:
         self.synced = segment.end
         self._rolled = segment.end > segment.base
         self._unsynced = [kept for kept in self._unsynced if kept[0] >= segment.end]
-        self._forget_file()
+        self._close_active_file()
 
     def _create(self, base: int) -> Segment:
         segment = Segment(base, base, HEADER_SIZE)
-        self._forget_file()
+        self._close_active_file()
         self._file = self.files.create(segment.name)
-        self._room = 0
+        self._allocated = 0
         self._file.write(0, encode_header(segment, self.identity))
         self.segments.append(segment)
         self._rolled = False
         return segment
 
-    def _opened(self, segment: Segment) -> File:
+    def _active_file(self, segment: Segment) -> File:
         if self._file is None:
             self._file = self.files.open(segment.name)
-            self._room = 0
+            self._allocated = 0
         return self._file
 
     def _extend(self, segment: Segment, frames: bytes) -> None:
         """Write frames at the end of the last segment, preallocating space as needed."""
-        file = self._opened(segment)
+        file = self._active_file(segment)
         needed = segment.size + len(frames)
-        if needed > self._room:
-            step = min(ROOM, max(LEAST_ROOM, needed * MOST_ROOM))
+        if needed > self._allocated:
+            step = min(MAX_PREALLOCATION, max(MIN_PREALLOCATION, needed * PREALLOCATION_FACTOR))
             wanted = max(needed, min(needed + step, self.segment_size))
             try:
                 file.resize(wanted)
@@ -245,29 +249,29 @@ class Log:
                     raise
                 wanted = needed  # The disk is nearly full, so allocate only the required space.
                 file.resize(wanted)
-            self._room = wanted
+            self._allocated = wanted
         file.write(segment.size, frames)
         segment.size = needed
 
-    def _begin_anew(self) -> None:
+    def _rewrite_unsynced(self) -> None:
         """Write all unsynced frames into a new segment, because a file is not trusted after a
         failure.
 
         After a failed fsync, the operating system may mark the unwritten pages as clean and never
         write them.
         """
-        self._forget_file()
+        self._close_active_file()
         if self.segments and self.segments[-1].base >= self.synced:
-            self._readers.forget(self.segments.pop())  # None of its data is known to be on disk.
+            self._readers.evict(self.segments.pop())  # None of its data is known to be on disk.
         elif self.segments and self.segments[-1].index is None:
             last = self.segments[-1]
             last.end_at(self.synced)
-            cut(self.files, last)
+            truncate_segment(self.files, last)
         segment = self._create(self.synced)
         self._extend(segment, b"".join(kept for _, kept in self._unsynced))
         segment.end = self.end
 
-    def _forget_file(self) -> None:
+    def _close_active_file(self) -> None:
         file, self._file = self._file, None
         if file is not None:
             with suppress(OSError):
@@ -279,9 +283,9 @@ class Log:
         """Return the segment that contains a position, in O(log n). Raises `LogCorrupt` if none
         does.
         """
-        place = bisect_right(self.segments, position, key=attrgetter("base")) - 1
-        if place >= 0 and position < self.segments[place].end:
-            return self.segments[place]
+        index = bisect_right(self.segments, position, key=attrgetter("base")) - 1
+        if index >= 0 and position < self.segments[index].end:
+            return self.segments[index]
         raise LogCorrupt(f"no segment contains position {position}", "log", position)
 
     def read(self, positions: Sequence[int]) -> list[tuple[int, bytes]]:
@@ -303,13 +307,13 @@ class Log:
 
     # -- Space accounting
 
-    def account(self, position: int, entries: int, weight: int) -> None:
+    def add_usage(self, position: int, entries: int, size: int) -> None:
         """Add to the live entry and byte counts of the segment at `position`. Values may be
         negative.
         """
         segment = self.find(position)
-        segment.entries += entries
-        segment.weight += weight
+        segment.live_entries += entries
+        segment.live_bytes += size
 
     @property
     def size(self) -> int:
@@ -317,27 +321,27 @@ class Log:
         return sum(segment.size for segment in self.segments)
 
     @property
-    def weight(self) -> int:
+    def live_bytes(self) -> int:
         """The total size of all live records, in bytes."""
-        return sum(segment.weight for segment in self.segments)
+        return sum(segment.live_bytes for segment in self.segments)
 
-    def take_dead(self, before: int, busy: list[Segment]) -> list[Segment]:
+    def remove_unused(self, before: int, busy: list[Segment]) -> list[Segment]:
         """Remove and return the segments that have no live entries and end at or below `before`.
 
         The caller must delete their files. Segments in `busy` are kept. So is the last segment that
         is known to be on disk, because nothing else would show where the log ends.
         """
-        certain = not self.segments or self.segments[-1].base < self.synced
-        dead = [
+        last_is_synced = not self.segments or self.segments[-1].base < self.synced
+        unused = [
             segment
-            for segment in self.segments[: -1 if certain else -2]
-            if not segment.entries and segment.end <= before and segment not in busy
+            for segment in self.segments[: -1 if last_is_synced else -2]
+            if not segment.live_entries and segment.end <= before and segment not in busy
         ]
-        if dead:
-            self.segments[:] = [each for each in self.segments if each not in dead]
-            for segment in dead:
-                self._readers.forget(segment)
-        return dead
+        if unused:
+            self.segments[:] = [each for each in self.segments if each not in unused]
+            for segment in unused:
+                self._readers.evict(segment)
+        return unused
 
     def replace(self, old: list[Segment], new: Segment, file_name: str) -> None:
         """Replace the segments `old` with the sparse segment `new`, which was written to
@@ -357,18 +361,18 @@ class Log:
             if file_name in self.files.list():
                 raise
             failed = error  # The rename happened, but it may not be on disk.
-        new.entries = sum(segment.entries for segment in old)
-        new.weight = sum(segment.weight for segment in old)
+        new.live_entries = sum(segment.live_entries for segment in old)
+        new.live_bytes = sum(segment.live_bytes for segment in old)
         for segment in old:
-            self._readers.forget(segment)
-        place = self.segments.index(old[0])
-        self.segments[place : place + len(old)] = [new]
+            self._readers.evict(segment)
+        index = self.segments.index(old[0])
+        self.segments[index : index + len(old)] = [new]
         if failed is not None:
             raise failed
 
     def close(self) -> None:
         """Close all files, without syncing. Unsynced data is left to the operating system."""
-        self._forget_file()
+        self._close_active_file()
         self._readers.close()
 
     def _check(self) -> None:
@@ -383,7 +387,7 @@ class Log:
         )
 
 
-def cut(files: FileSystem, segment: Segment) -> None:
+def truncate_segment(files: FileSystem, segment: Segment) -> None:
     """Truncate a dense segment's file to its valid content, ignoring errors.
 
     If this fails, the start of the next segment still marks the end, and the truncation is retried

@@ -54,7 +54,7 @@ def to_bytes(values: array[int]) -> bytes:
     return values.tobytes()
 
 
-def numbers(payload: bytes, start: int = 0, code: str = "Q") -> array[int]:
+def from_bytes(payload: bytes, start: int = 0, code: str = "Q") -> array[int]:
     """Decode little-endian bytes, from offset `start`, into an array with type code `code`."""
     values = array(code, payload[start:])
     if byteorder == "big":

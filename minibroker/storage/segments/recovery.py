@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 
 from ...errors import LogCorrupt
 from . import record
-from .filesystem import PIECE, File, FileSystem, is_temporary
-from .frame import Frames
-from .log import SEGMENT_SIZE, Log, cut
+from .filesystem import CHUNK_SIZE, File, FileSystem, is_temporary
+from .frame import FrameReader
+from .log import SEGMENT_SIZE, Log, truncate_segment
 from .segment import (
     HEADER_SIZE,
     Segment,
@@ -22,11 +22,11 @@ from .segment import (
     position_of,
     read_index,
     segment_name,
-    was_written,
+    was_header,
 )
 
 
-def refuse(error: LogCorrupt) -> None:
+def raise_corruption(error: LogCorrupt) -> None:
     """Raise the error. This is the default corruption handler, which brokers use."""
     raise error
 
@@ -45,7 +45,7 @@ class Recovery:
     files: FileSystem
     since: int = 0
     identity: bytes | None = None
-    damaged: Callable[[LogCorrupt], None] = refuse
+    on_corruption: Callable[[LogCorrupt], None] = raise_corruption
     """Called for each corrupt file. If it returns instead of raising, the remaining
     files are read.
     """
@@ -53,7 +53,7 @@ class Recovery:
     """The size in bytes of every file in the directory, by name."""
     segments: list[Segment] = field(init=False, default_factory=list)
     """The segments in ascending order. There may be gaps only before `since`."""
-    superfluous: list[str] = field(init=False, default_factory=list)
+    obsolete_files: list[str] = field(init=False, default_factory=list)
     """Files that the log no longer needs."""
     unindexed: list[Segment] = field(init=False, default_factory=list)
     """Sparse segments whose records cannot be located because the index is corrupt."""
@@ -68,7 +68,7 @@ class Recovery:
     def __post_init__(self) -> None:
         self.end = self._synced = self.since
         self.sizes = self.files.list()
-        self.superfluous = list(filter(is_temporary, self.sizes))
+        self.obsolete_files = list(filter(is_temporary, self.sizes))
         names = sorted(filter(is_segment, self.sizes))
         for name in names:
             segment = self._read_header(name, last=name == names[-1])
@@ -77,7 +77,7 @@ class Recovery:
                 continue
             if before is not None and before.index is not None and segment.base < before.end:
                 # It was merged into the previous segment, but not yet deleted.
-                self.superfluous.append(name)
+                self.obsolete_files.append(name)
             else:
                 self.segments.append(segment)
         for segment, after in zip(self.segments, self.segments[1:], strict=False):
@@ -95,22 +95,22 @@ class Recovery:
             try:
                 segment, identity = parse_header(head, name, size)
             except LogCorrupt as error:
-                if last and _never_finished(file, name, head, size):
-                    self.superfluous.append(name)
+                if last and _was_never_synced(file, name, head, size):
+                    self.obsolete_files.append(name)
                     return None
-                self.damaged(error)
+                self.on_corruption(error)
                 return _guess_segment(file, name, size)
             if self.identity is None:
                 self.identity = identity
             if identity != self.identity:
-                what = "the segment belongs to another broker's log"
-                self.damaged(LogCorrupt(what, name, 0))
+                reason = "the segment belongs to another broker's log"
+                self.on_corruption(LogCorrupt(reason, name, 0))
                 return None
             try:
                 if segment.index is not None:
                     segment.index = read_index(file, segment)
             except LogCorrupt as error:
-                self.damaged(error)
+                self.on_corruption(error)
                 self.unindexed.append(segment)
         return segment
 
@@ -122,12 +122,12 @@ class Recovery:
         position = self.since
         for segment in self._after_checkpoint():
             if segment.index is not None and segment.end > self.since:
-                what = "the segment was compacted, but the checkpoint that covers it is missing"
-                self.damaged(LogCorrupt(what, segment.name, 0))
+                reason = "the segment was compacted, but the checkpoint that covers it is missing"
+                self.on_corruption(LogCorrupt(reason, segment.name, 0))
             if segment.base > position:
                 self.has_gap = True
-                what = "the log has a gap: a segment is missing"
-                self.damaged(LogCorrupt(what, segment_name(position), 0))
+                reason = "the log has a gap: a segment is missing"
+                self.on_corruption(LogCorrupt(reason, segment_name(position), 0))
             position = max(segment.end, position)
 
     # -- Reading the segments
@@ -139,20 +139,20 @@ class Recovery:
         for segment in self._after_checkpoint():
             if segment.index is None:
                 start, size = max(segment.base, self.since), self.sizes[segment.name]
-                if segment.place(start) > size:
+                if segment.dense_offset(start) > size:
                     raise LogCorrupt("the segment is truncated", segment.name, size)
                 with self.reading(segment, start) as frames:
                     yield from frames
 
     @contextmanager
-    def reading(self, segment: Segment, start: int) -> Iterator[Frames]:
+    def reading(self, segment: Segment, start: int) -> Iterator[FrameReader]:
         """Open a frame reader for a dense segment at position `start`, and record its
         end on exit.
         """
         last, size = segment is self.segments[-1], self.sizes[segment.name]
         limit = None if last else segment.end
         with closing(self.files.open(segment.name)) as file:
-            frames = Frames(file, segment, start, size, limit, self._may_end_before(segment))
+            frames = FrameReader(file, segment, start, size, limit, self._may_end_before(segment))
             yield frames
         self.end = max(self.end, frames.end)
         if last or frames.may_end_before:
@@ -175,7 +175,7 @@ class Recovery:
         limit = min(segment.end, self.since)
         may_end_before = self._may_end_before(segment)
         with closing(self.files.open(segment.name)) as file:
-            frames = Frames(file, segment, segment.base, size, limit, may_end_before)
+            frames = FrameReader(file, segment, segment.base, size, limit, may_end_before)
             for _ in frames:
                 pass
         if may_end_before:
@@ -190,7 +190,7 @@ class Recovery:
         """
         size = self.sizes[segment.name]
         return segment.end <= self.since and all(
-            segment.place(each.base) != size for each in self.segments
+            segment.dense_offset(each.base) != size for each in self.segments
         )
 
     def _verify_sparse(self, segment: Segment) -> None:
@@ -214,37 +214,37 @@ class Recovery:
         """Truncate any torn write, delete obsolete files, and return the log, ready
         for appending.
         """
-        for name in self.superfluous:
+        for name in self.obsolete_files:
             self.files.delete(name)
         if self.segments and self.segments[-1].index is None:
             last = self.segments[-1]
             with closing(self.files.open(last.name)) as file:
                 file.resize(last.size)
-                self._write_again(file, last)
+                self._rewrite_unsynced(file, last)
                 # The replayed data may have come from the page cache, but now counts as synced.
                 file.sync()
         for segment in self.segments[:-1]:
             if segment.index is None and segment.size < self.sizes[segment.name]:
-                cut(self.files, segment)  # Remove the remains of a failed write.
+                truncate_segment(self.files, segment)  # Remove the remains of a failed write.
         return self.log(identity, segment_size)
 
-    def _write_again(self, file: File, last: Segment) -> None:
+    def _rewrite_unsynced(self, file: File, last: Segment) -> None:
         """Write the data that is not known to be synced again.
 
         If an fsync failed in the previous process, the operating system may still cache this data
         but consider it clean, so that the next fsync would not write it.
         """
-        start = last.place(self._synced) if self._synced > last.base else 0
-        for offset in range(start, last.size, PIECE):
-            file.write(offset, file.read(offset, min(PIECE, last.size - offset)))
+        start = last.dense_offset(self._synced) if self._synced > last.base else 0
+        for offset in range(start, last.size, CHUNK_SIZE):
+            file.write(offset, file.read(offset, min(CHUNK_SIZE, last.size - offset)))
 
 
-def _never_finished(file: File, name: str, head: bytes, size: int) -> bool:
+def _was_never_synced(file: File, name: str, head: bytes, size: int) -> bool:
     """Return whether the last segment was created but never synced, and so has no durable data."""
-    if was_written(head, name):
+    if was_header(head, name):
         return False
     base = position_of(name)
-    frames = Frames(file, Segment(base, base, 0), base, size)
+    frames = FrameReader(file, Segment(base, base, 0), base, size)
     try:
         list(frames)
     except LogCorrupt:  # A later frame shows that this data was on disk.

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from ...errors import LogCorrupt, LogVersionUnknown
 from .filesystem import File
-from .record import numbers, to_bytes
+from .record import from_bytes, to_bytes
 
 MAGIC = b"\x89MBLOG\r\n"
 VERSION = 4
@@ -69,15 +69,15 @@ class Index:
         """Decode an index that was read from file `name` at `offset`. Raises `LogCorrupt` if
         invalid.
         """
-        damaged = LogCorrupt("the index is corrupt", name, offset)
+        corrupt = LogCorrupt("the index is corrupt", name, offset)
         if len(data) < _FOOTER.size:
-            raise damaged
+            raise corrupt
         count, crc, end = _FOOTER.unpack_from(data, len(data) - _FOOTER.size)
         start = len(data) - _FOOTER.size - 12 * count
         content = data[max(start, 0) : len(data) - _FOOTER.size]
         if start < 0 or end != _END or crc32(content) != crc:
-            raise damaged
-        return cls(numbers(content[: 8 * count]), numbers(content[8 * count :], code="I"))
+            raise corrupt
+        return cls(from_bytes(content[: 8 * count]), from_bytes(content[8 * count :], code="I"))
 
 
 @dataclass(slots=True, eq=False)
@@ -90,11 +90,11 @@ class Segment:
     """The size of the file's content in bytes, without preallocated space."""
     index: Index | None = None
     """The record index of a sparse segment, or `None` for a dense segment."""
-    entries: int = 0
+    live_entries: int = 0
     """The number of store entries that refer to a record in this segment."""
-    weight: int = 0
+    live_bytes: int = 0
     """The size of the live records, in bytes. Each store counts its share of a shared record."""
-    basis: int = 0
+    initial_live_bytes: int = 0
     """A sparse segment's `live_bytes` when it was written, the baseline for rewriting it again."""
 
     @property
@@ -107,28 +107,28 @@ class Segment:
         it.
         """
         if self.index is None:
-            return self.place(position)
-        place = bisect_left(self.index.positions, position)
-        if place == len(self.index.positions) or self.index.positions[place] != position:
+            return self.dense_offset(position)
+        index = bisect_left(self.index.positions, position)
+        if index == len(self.index.positions) or self.index.positions[index] != position:
             return None
-        return self.index.offsets[place]
+        return self.index.offsets[index]
 
-    def place(self, position: int) -> int:
+    def dense_offset(self, position: int) -> int:
         """Return the file offset of a position in a dense segment."""
         return position - self.base + HEADER_SIZE
 
     def end_at(self, end: int) -> None:
         """Set the end position of a dense segment, ignoring any later data in its file."""
         self.end = end
-        self.size = self.place(end)
+        self.size = self.dense_offset(end)
 
     def _check(self) -> None:
         assert self.base <= self.end, f"{self!r} ends before it begins"
-        assert (self.entries > 0) >= (self.weight > 0), (
+        assert (self.live_entries > 0) >= (self.live_bytes > 0), (
             f"{self!r} has live bytes but no live entries"
         )
-        assert self.entries >= 0, f"{self!r}: {self.entries} entries"
-        assert self.weight >= 0, f"{self!r}: {self.weight} live bytes"
+        assert self.live_entries >= 0, f"{self!r}: {self.live_entries} entries"
+        assert self.live_bytes >= 0, f"{self!r}: {self.live_bytes} live bytes"
 
 
 def read_index(file: File, segment: Segment) -> Index:
@@ -155,7 +155,7 @@ def pack_header(layout: struct.Struct, magic: bytes, version: int, *values: obje
 
 
 def unpack_header(
-    layout: struct.Struct, magic: bytes, known: int, data: bytes, name: str
+    layout: struct.Struct, magic: bytes, max_version: int, data: bytes, name: str
 ) -> list[Any] | None:
     """Return the values that were passed to `pack_header`, or `None` if the header is corrupt.
 
@@ -166,10 +166,10 @@ def unpack_header(
     if not fields.startswith(magic) or crc != _CRC.pack(crc32(fields)):
         return None
     _, version, *values = layout.unpack(fields)
-    if version > known:
+    if version > max_version:
         raise LogVersionUnknown(
             f"{name} has format version {version}, but this MiniBroker only supports versions up "
-            f"to {known}"
+            f"to {max_version}"
         )
     return values
 
@@ -178,7 +178,9 @@ def encode_header(segment: Segment, identity: bytes) -> bytes:
     """Encode a segment's file header. `identity` is the 16 bytes that identify the log."""
     kind = DENSE if segment.index is None else SPARSE
     end = 0 if segment.index is None else segment.end
-    return pack_header(_FIELDS, MAGIC, VERSION, kind, segment.base, end, segment.basis, identity)
+    return pack_header(
+        _FIELDS, MAGIC, VERSION, kind, segment.base, end, segment.initial_live_bytes, identity
+    )
 
 
 def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
@@ -196,11 +198,11 @@ def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
         if segment_name(base) == name:
             index = Index() if kind == SPARSE else None
             end = base + size - HEADER_SIZE if index is None else end
-            return Segment(base, end, size, index, basis=basis), identity
+            return Segment(base, end, size, index, initial_live_bytes=basis), identity
     raise LogCorrupt("the segment header is corrupt", name, 0)
 
 
-def was_written(data: bytes, name: str) -> bool:
+def was_header(data: bytes, name: str) -> bool:
     """Return whether a file's invalid first bytes were once a complete header, not a torn write."""
     if len(data) < HEADER_SIZE or not any(data[_FIELDS.size : HEADER_SIZE]):
         return False

@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from .filesystem import FileSystem
 
 RESERVE_FILE = "reserve"
-SEGMENTS = 64
+MIN_SEGMENTS_PER_DISK = 64
 """The minimum number of segments that should fit on the disk."""
-LEAST_SEGMENT = 64 << 10
-LEAST_RESERVE, MOST_RESERVE = 64 << 10, 8 << 20
-RESERVED = 5
+MIN_SEGMENT_SIZE = 64 << 10
+MIN_RESERVE, MAX_RESERVE = 64 << 10, 8 << 20
+RESERVE_DIVISOR = 5
 """A small disk reserves a fifth of its space: a checkpoint of tiny messages is a sixth of their
 size.
 """
@@ -33,20 +33,20 @@ class Sizes:
     reserve: int
 
     @classmethod
-    def suiting(cls, room: int | None, segment: int) -> Sizes:
+    def for_capacity(cls, capacity: int | None, segment: int) -> Sizes:
         """Choose the sizes for a log that can use `capacity` bytes, or `None` if that is unknown.
 
         `segment` is the maximum segment size.
         """
-        reserve = min(max(segment // 8, LEAST_RESERVE), MOST_RESERVE)
-        if room is None:
+        reserve = min(max(segment // 8, MIN_RESERVE), MAX_RESERVE)
+        if capacity is None:
             return cls(segment, reserve)
-        if room < RESERVED * MOST_RESERVE:
-            reserve = max(room // RESERVED, LEAST_RESERVE)
-        return cls(min(segment, max(room // SEGMENTS, LEAST_SEGMENT)), reserve)
+        if capacity < RESERVE_DIVISOR * MAX_RESERVE:
+            reserve = max(capacity // RESERVE_DIVISOR, MIN_RESERVE)
+        return cls(min(segment, max(capacity // MIN_SEGMENTS_PER_DISK, MIN_SEGMENT_SIZE)), reserve)
 
 
-def room_of(files: FileSystem) -> int | None:
+def capacity_of(files: FileSystem) -> int | None:
     """Return the size of the log's files plus the free disk space, in bytes, or `None` if unknown.
 
     A file system reports its free space through an optional `free` method, which returns a number
@@ -61,19 +61,19 @@ def room_of(files: FileSystem) -> int | None:
 
 
 @dataclass(slots=True, eq=False)
-class Reserve:
+class DiskReserve:
     """A placeholder file of `size` bytes that is deleted to free space when the disk is full."""
 
     files: FileSystem
     size: int
-    held: bool = False
+    allocated: bool = False
     """Whether the file is allocated, so that its space can be released."""
     error: OSError | None = None
     """The disk error that last prevented the allocation or forced the release."""
 
-    def hold(self) -> bool:
+    def allocate(self) -> bool:
         """Allocate the reserve if there is enough space, and return whether it is allocated."""
-        if not self.held:
+        if not self.allocated:
             try:
                 with closing(self.files.create(RESERVE_FILE)) as file:
                     file.resize(self.size)
@@ -82,10 +82,10 @@ class Reserve:
                 with suppress(OSError):
                     self.files.delete(RESERVE_FILE)
             else:
-                self.held = True
-        return self.held
+                self.allocated = True
+        return self.allocated
 
     def release(self) -> None:
         """Delete the reserve file to free its space. Raises `OSError` on failure."""
-        self.held = False
+        self.allocated = False
         self.files.delete(RESERVE_FILE)

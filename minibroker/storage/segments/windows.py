@@ -17,18 +17,18 @@ from itertools import count
 from threading import RLock
 from typing import TypeVar
 
-from .filesystem import TEMPORARY, DiskFileSystem
+from .filesystem import TEMP_SUFFIX, DiskFileSystem
 
 Result = TypeVar("Result")
 
 _FLAGS = os.O_RDWR | getattr(os, "O_BINARY", 0)
-PATIENCE = 2.0
+RETRY_TIMEOUT = 2.0
 """Seconds to keep retrying while another program, such as a virus scanner, has the file open."""
-PAUSE = 0.01
+RETRY_DELAY = 0.01
 """Seconds between retries."""
 
 
-def on_disk(directory: str | bytes | os.PathLike[str]) -> DiskFileSystem:
+def disk_file_system(directory: str | bytes | os.PathLike[str]) -> DiskFileSystem:
     """Return this platform's file system for a directory, creating the directory if necessary.
 
     Raises:
@@ -89,7 +89,7 @@ class WindowsFile:
         with self._files.lock, self.lock:  # The same lock order as in `rename`.
             if self._descriptor >= 0:
                 self.suspend()
-                self._files.closed(self)
+                self._files.on_file_closed(self)
 
     def suspend(self) -> None:
         """Close the descriptor temporarily. The caller must hold `lock`."""
@@ -140,7 +140,7 @@ class WindowsFileSystem(DiskFileSystem):
             self._open.append(file)
             return file
 
-    def closed(self, file: WindowsFile) -> None:
+    def on_file_closed(self, file: WindowsFile) -> None:
         """Stop tracking a closed file. If it was the last reader of a deleted file, remove the
         contents.
         """
@@ -154,17 +154,17 @@ class WindowsFileSystem(DiskFileSystem):
         source, target = self._path(old), self._path(new)
         with self.lock:
             replaced, moved = self._suspend(target), self._suspend(source)
-            aside = self._aside(new) if replaced else ""
-            there, contents = target, source
+            aside = self._temporary_path(new) if replaced else ""
+            replaced_path, moved_path = target, source
             try:
                 if replaced:
                     _link_or_copy(target, aside)
                 _retry(lambda: os.replace(source, target))  # noqa: PTH105 -- tests replace `os`
-                there, contents = aside, target
+                replaced_path, moved_path = aside, target
             finally:
-                _resume(replaced, there)
-                _resume(moved, contents)
-                if replaced and there == target:
+                _resume(replaced, replaced_path)
+                _resume(moved, moved_path)
+                if replaced and replaced_path == target:
                     _discard(aside)
             for file in moved:
                 file.name = new
@@ -174,27 +174,27 @@ class WindowsFileSystem(DiskFileSystem):
         path = self._path(name)
         with self.lock:
             readers = self._suspend(path)
-            there = path
+            current_path = path
             try:
                 if readers:
-                    aside = self._aside(name)
+                    aside = self._temporary_path(name)
                     _retry(lambda: os.replace(path, aside))  # noqa: PTH105 -- tests replace `os`
-                    there = aside
+                    current_path = aside
                 else:
                     with suppress(FileNotFoundError):
                         _retry(lambda: os.unlink(path))  # noqa: PTH108 -- tests replace `os`
             finally:
-                _resume(readers, there)
+                _resume(readers, current_path)
 
     def _path(self, name: str) -> str:
         return str(self.directory / name)
 
-    def _aside(self, name: str) -> str:
+    def _temporary_path(self, name: str) -> str:
         """Return a temporary path for a deleted file that is still open.
 
         If a crash leaves the file behind, it is removed when the log is next opened.
         """
-        return self._path(f"{name}.{next(self._numbers)}{TEMPORARY}")
+        return self._path(f"{name}.{next(self._numbers)}{TEMP_SUFFIX}")
 
     def _suspend(self, path: str) -> Sequence[WindowsFile]:
         """Close every open file with this path, and keep each one locked until `_resume`."""
@@ -230,11 +230,11 @@ def _retry(step: Callable[[], Result]) -> Result:
 
     The error occurs while another program has the file open.
     """
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + RETRY_TIMEOUT
     while True:
         try:
             return step()
         except PermissionError:
             if time.monotonic() >= end:
                 raise
-            time.sleep(PAUSE)
+            time.sleep(RETRY_DELAY)

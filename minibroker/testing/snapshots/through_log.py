@@ -58,14 +58,14 @@ def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
     for exchange in vhost.exchanges.values():
         if isinstance(exchange, DelayedExchange) and exchange.store is not None:
             for due, arrival, message in sorted(exchange.all_held(), key=lambda held: held[1]):
-                exchange.store.held(message, arrival, due)
+                exchange.store.on_held(message, arrival, due)
     for queue in vhost.queues.values():
         if queue.store is None:
             continue
         retries = queue.delayed if isinstance(queue, QuorumQueue) else ()
         for entry in sorted([*ready_entries(queue), *retries], key=lambda each: each.seq):
             message = entry.message
-            queue.store.entered(entry)
+            queue.store.on_enqueue(entry)
             originals[entry.message] = originals[message]  # storage may have made a copy
 
 

@@ -172,7 +172,9 @@ def story(files: FaultyFiles, arguments: Table, power_for: int | None = None) ->
 def test_crash_during_a_move_leaves_each_message_in_exactly_one_queue(
     monkeypatch: pytest.MonkeyPatch, arguments: Table
 ) -> None:
-    monkeypatch.setattr("minibroker.storage.commit.committer.BATCH", 0)  # each turn is written
+    monkeypatch.setattr(
+        "minibroker.storage.commit.committer.MAX_BATCH_BYTES", 0
+    )  # each turn is written
     halves = 0
     for power_for in range(story(FaultyFiles(), arguments)):
         files = FaultyFiles()

@@ -228,12 +228,12 @@ def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
 
 def test_the_link_waits_for_a_blocked_target(near: Side, far: Side, link: MakeLink) -> None:
     with far.where.model.lock:
-        far.where.model.gate.block(MEMORY, lambda: "")
+        far.where.model.flow_control.block(MEMORY, lambda: "")
     near.publish(b"1")
     with running(link()) as forwarder:
         until(lambda: "memory" in str(forwarder.health().last_error))
         with far.where.model.lock:
-            far.where.model.gate.unblock(MEMORY)
+            far.where.model.flow_control.unblock(MEMORY)
         until(lambda: forwarder.health().forwarded == 1)
     assert far.bodies() == [b"1"]
 

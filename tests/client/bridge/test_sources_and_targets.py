@@ -175,13 +175,13 @@ def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> 
     target = TargetEnd(link(), lambda _: None)
     target.open()
     with far.where.model.lock:
-        far.where.model.gate.block(MEMORY, lambda: "")
+        far.where.model.flow_control.block(MEMORY, lambda: "")
     made = outgoing()
     with pytest.raises(TargetBusy, match="memory"):
         target.publish(made)
     assert (made.number, target.unconfirmed, far.count()) == (0, 0, 0)
     with far.where.model.lock:
-        far.where.model.gate.unblock(MEMORY)
+        far.where.model.flow_control.unblock(MEMORY)
     target.publish(made)
     target.close()
     assert far.count() == 1

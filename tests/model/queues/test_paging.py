@@ -139,7 +139,7 @@ def test_spilled_messages_are_gone_after_a_restart_and_use_no_space(
     accounted(world.broker)
     world.crash()
     assert world.count("q") == 3
-    assert sum(segment.entries for segment in world.committer.log.segments) == 3
+    assert sum(segment.live_entries for segment in world.committer.log.segments) == 3
     accounted(world.broker)
 
 
@@ -178,7 +178,7 @@ def test_a_message_that_two_queues_spill_is_written_for_each(
         assert world.drained(queue) == [str(number) for number in range(1500)]
     world.broker.sync()
     accounted(world.broker)
-    assert world.committer.log.weight == 0
+    assert world.committer.log.live_bytes == 0
 
 
 def test_entries_not_yet_written_wait_at_the_tail(world: Restarts, channel: Channel) -> None:

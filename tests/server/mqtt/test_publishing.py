@@ -279,7 +279,7 @@ def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(make_brok
 
 def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker):
     broker = make_broker()
-    device, gate = Device(broker), broker.model.gate
+    device, gate = Device(broker), broker.model.flow_control
     device.connect()
     woken = []
     device.outlet.woken = lambda: woken.append(True)

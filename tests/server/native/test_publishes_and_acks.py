@@ -219,10 +219,10 @@ def test_a_directly_read_body_is_blocked_if_flow_control_started_meanwhile(make_
     client.raw(head + b"xx")
     client.server.direct_buffer()[:] = b"y" * (size - 2)
     with broker.model.lock:
-        broker.model.gate.block(LOG_BEHIND, str)  # by another thread
+        broker.model.flow_control.block(LOG_BEHIND, str)  # by another thread
         client.server.direct_buffer_updated(size - 2)
         assert not client.server.reading
-        broker.model.gate.unblock(LOG_BEHIND)
+        broker.model.flow_control.unblock(LOG_BEHIND)
     assert not client.said()
     got = broker.connect().channel().get("q")
     assert got.entry.message.body == b"xx" + b"y" * (size - 2)

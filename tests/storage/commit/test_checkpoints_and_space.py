@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.storage.commit import upkeep as module
+from minibroker.storage.commit import compaction as module
 from minibroker.storage.journal import checkpoint as checkpoints
-from minibroker.storage.segments.filesystem import TEMPORARY
+from minibroker.storage.segments.filesystem import TEMP_SUFFIX
 
 from ...broker.described import accounted, described
 from ...broker.restarts import PERSISTENT, Restarts
@@ -41,7 +41,7 @@ def publish(world: Restarts, count: int, size: int = 20, queue: str = "q") -> No
 
 def write(world: Restarts) -> None:
     """Commit and nothing else."""
-    with world.writer.exclusively():
+    with world.writer.exclusive_commit():
         world.writer.write(sync=True)
 
 
@@ -77,13 +77,13 @@ def test_checkpoint_is_due_after_one_segment_or_twice_the_last_checkpoint_size(
     world.committer.commit()
     assert checkpoints.find(world.files) == []
     publish(world, 100)
-    assert world.upkeep.due == 0
+    assert world.upkeep.due_in == 0
     world.committer.commit()
     (first,) = checkpoints.find(world.files)
     size = len(world.files.contents()[first])
     assert size > 4096 / 2
     world.upkeep._checkpoint_size = 100_000
-    world.upkeep._set_due()
+    world.upkeep._schedule_checkpoint()
     assert world.upkeep._checkpoint_due == world.upkeep.checkpoint + 200_000
 
 
@@ -98,7 +98,7 @@ def test_a_large_batch_before_a_checkpoint_is_encoded_without_the_lock(
             under_the_lock.extend(batch.items)
         encode(batch)
 
-    monkeypatch.setattr(module, "ENCODED_AT_ONCE", 5)
+    monkeypatch.setattr(module, "MAX_RECORDS_UNDER_LOCK", 5)
     monkeypatch.setattr(journal, "encode", noted)
     for _ in range(6):
         channel.publish("", "q", b"", PERSISTENT)
@@ -153,7 +153,7 @@ def test_no_checkpoint_is_written_while_writes_fail(world: Restarts, channel: Ch
     world.files.fail(kinds={"sync"}, code=errno.EIO, times=None)
     world.checkpoint()
     assert world.committer.failed
-    assert world.upkeep.due is None
+    assert world.upkeep.due_in is None
     world.checkpoint()
     world.committer.commit()
     assert checkpoints.find(world.files) == []
@@ -252,7 +252,7 @@ def test_mostly_unused_segments_are_rewritten_with_their_live_records(
     world.tidy()
     assert world.committer.log.size < before / 4
     assert any(segment.index is not None for segment in world.committer.log.segments)
-    assert not any(name.endswith(TEMPORARY) for name in world.files.list())
+    assert not any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
     world.broker._check()
     survives(world)
     assert len(world.drained("q")) == 200
@@ -274,16 +274,16 @@ def test_rewrite_may_omit_entries_settled_after_the_checkpoint(
 def test_rewrite_runs_in_slices_and_tolerates_changes_in_between(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.storage.segments.reclaim.SLICE", 200)
-    monkeypatch.setattr("minibroker.storage.segments.reclaim.TOGETHER", 3)
+    monkeypatch.setattr("minibroker.storage.segments.rewrite.SLICE_BYTES", 200)
+    monkeypatch.setattr("minibroker.storage.segments.rewrite.RECORDS_PER_READ", 3)
     publish(world, 1000)
     world.checkpoint()
     take(world, keep=3)
     upkeep = world.upkeep
     steps = 0
-    with world.writer.exclusively():
+    with world.writer.exclusive_commit():
         while steps == 0 or upkeep._rewrite is not None:
-            assert upkeep._step()
+            assert upkeep._rewrite_step()
             steps += 1
             if steps % 3 == 0:
                 answer = channel.get("q", no_ack=True)
@@ -297,17 +297,17 @@ def test_rewrite_runs_in_slices_and_tolerates_changes_in_between(
 def test_unfinished_rewrite_is_ignored_after_a_crash(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.storage.segments.reclaim.SLICE", 200)
-    monkeypatch.setattr("minibroker.storage.segments.reclaim.TOGETHER", 3)
+    monkeypatch.setattr("minibroker.storage.segments.rewrite.SLICE_BYTES", 200)
+    monkeypatch.setattr("minibroker.storage.segments.rewrite.RECORDS_PER_READ", 3)
     publish(world, 1000)
     world.checkpoint()
     take(world, keep=3)
-    with world.writer.exclusively():
+    with world.writer.exclusive_commit():
         for _ in range(4):
-            world.upkeep._step()
-    assert any(name.endswith(TEMPORARY) for name in world.files.list())
+            world.upkeep._rewrite_step()
+    assert any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
     survives(world)
-    assert not any(name.endswith(TEMPORARY) for name in world.files.list())
+    assert not any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
 
 
 @pytest.mark.parametrize("kind", ["create", "write", "sync", "rename", "read"])
@@ -322,13 +322,15 @@ def test_failed_rewrite_is_aborted_and_retried(
     world.upkeep._checkpoint_due = 1 << 62
     before = world.committer.log.size
     world.files.fail(kinds={kind}, code=errno.EIO)
-    with caplog.at_level(logging.WARNING), world.writer.exclusively():
-        world.upkeep.tidy()
+    with caplog.at_level(logging.WARNING), world.writer.exclusive_commit():
+        world.upkeep.compact()
     assert "cannot rewrite segments" in caplog.text
-    assert not any(name.endswith(TEMPORARY) for name in world.files.list())
+    assert not any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
     assert world.committer.log.size == before
     assert world.upkeep._rewrite is None
-    assert world.upkeep._next_step == module.RETRY  # or the log's thread would try without a pause
+    assert (
+        world.upkeep._next_step == module.RETRY_DELAY
+    )  # or the log's thread would try without a pause
     survives(world)
     world.tidy()
     survives(world)
@@ -340,19 +342,19 @@ def test_no_rewrite_starts_while_writes_fail(world: Restarts, channel: Channel) 
     take(world, keep=3)
     channel.publish("", "q", b"m", PERSISTENT)
     world.files.fail(kinds={"sync"}, code=errno.EIO)
-    with world.writer.exclusively():
-        assert world.upkeep._step() == 0
+    with world.writer.exclusive_commit():
+        assert world.upkeep._rewrite_step() == 0
         assert world.committer.failed
-        assert world.writer.healed()
+        assert world.writer.retry_failed_write()
     survives(world)
 
 
 def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "RATE", 1000)
-    monkeypatch.setattr("minibroker.storage.segments.reclaim.SLICE", 200)
-    monkeypatch.setattr("minibroker.storage.segments.reclaim.TOGETHER", 8)
+    monkeypatch.setattr(module, "REWRITE_RATE", 1000)
+    monkeypatch.setattr("minibroker.storage.segments.rewrite.SLICE_BYTES", 200)
+    monkeypatch.setattr("minibroker.storage.segments.rewrite.RECORDS_PER_READ", 8)
     now = [10.0]
     upkeep = world.upkeep
     upkeep.now, upkeep._next_step = lambda: now[0], 0.0
@@ -360,18 +362,18 @@ def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
     world.checkpoint()
     take(world, keep=3)
     world.committer.log.segment_size = 1 << 20  # compared with that it is small
-    with world.writer.exclusively():
-        upkeep.tidy()
+    with world.writer.exclusive_commit():
+        upkeep.compact()
         pause = upkeep._next_step - now[0]
         assert 0.2 <= pause <= 1
         done = copied(world)
         assert done > 0
-        upkeep.tidy()
+        upkeep.compact()
         assert copied(world) == done
-        assert upkeep.due == pytest.approx(pause)
+        assert upkeep.due_in == pytest.approx(pause)
         now[0] += pause
-        assert upkeep.due == 0
-        upkeep.tidy()
+        assert upkeep.due_in == 0
+        upkeep.compact()
         assert copied(world) != done
 
 
@@ -383,13 +385,13 @@ def copied(world: Restarts) -> int:
 
 def test_idle_compaction_runs_only_once_per_commit(world: Restarts, channel: Channel) -> None:
     publish(world, 20)
-    assert world.upkeep.due is not None
+    assert world.upkeep.due_in is not None
     world.upkeep._next_step = 0
-    with world.writer.exclusively():
-        world.upkeep.tidy()
-    assert world.upkeep.due is None
+    with world.writer.exclusive_commit():
+        world.upkeep.compact()
+    assert world.upkeep.due_in is None
     publish(world, 1)
-    assert world.upkeep.due is not None
+    assert world.upkeep.due_in is not None
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
@@ -428,14 +430,14 @@ def test_full_disk_triggers_periodic_checkpoints_to_free_space(
     take(world)
     world.upkeep._checkpoint_due = 1 << 62
     world.upkeep.now = lambda: now[0]
-    world.writer.reserve.held = False
-    assert world.upkeep._needs_room()
-    assert not world.upkeep._needs_room()
-    now[0] += module.RETRY
-    with world.writer.exclusively():
+    world.writer.reserve.allocated = False
+    assert world.upkeep._should_checkpoint_for_space()
+    assert not world.upkeep._should_checkpoint_for_space()
+    now[0] += module.RETRY_DELAY
+    with world.writer.exclusive_commit():
         world.upkeep.commit()
     assert len(checkpoints.find(world.files)) == 1
     assert len(world.committer.log.segments) <= 2
-    now[0] += module.RETRY
-    world.writer.reserve.held = False
-    assert not world.upkeep._needs_room()  # nothing came after the checkpoint
+    now[0] += module.RETRY_DELAY
+    world.writer.reserve.allocated = False
+    assert not world.upkeep._should_checkpoint_for_space()  # nothing came after the checkpoint

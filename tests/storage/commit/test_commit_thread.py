@@ -13,7 +13,14 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties, SystemClock
 from minibroker.errors import InternalError, LogError, PublisherBlocked, PublisherRefused
 from minibroker.events import Blocked, Confirmed, Unblocked
-from minibroker.storage.commit.worker import ASLEEP, AWAKE, LAZY, LINGER, RETRY, Worker
+from minibroker.storage.commit.worker import (
+    ASLEEP,
+    AWAKE,
+    BACKGROUND_DELAY,
+    CONFIRM_DELAY,
+    RETRY_DELAY,
+    CommitWorker,
+)
 
 from ...broker.restarts import PERSISTENT, Restarts
 
@@ -163,7 +170,7 @@ def test_internal_error_aborts_the_log_and_stops_confirms(
     connection = threaded.connect()
     channel = connection.channel()
     channel.confirm_select()
-    monkeypatch.setattr(threaded._durability.committer.upkeep, "commit", crash)
+    monkeypatch.setattr(threaded._durability.committer.compactor, "commit", crash)
     with caplog.at_level(logging.CRITICAL):
         channel.publish("", "q", b"m", PERSISTENT)
         for _ in range(2):  # the first one may wait for the commit that ends by the bug
@@ -181,10 +188,10 @@ def test_internal_error_aborts_the_log_and_stops_confirms(
 def test_worker_crash_wakes_all_waiters(
     threaded: Broker, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
-    def crash(_: Worker) -> float:
+    def crash(_: CommitWorker) -> float:
         raise error
 
-    monkeypatch.setattr(Worker, "_delay", crash)
+    monkeypatch.setattr(CommitWorker, "_delay", crash)
     threaded.connect().channel().publish("", "q", b"m", PERSISTENT)
     for _ in range(2):
         with pytest.raises(InternalError, match="a bug"):
@@ -235,7 +242,7 @@ def test_memory_alarm_triggers_a_sync_that_frees_memory(files, fsync, mode, cloc
 
 
 def test_worker_wakes_to_sync_when_another_queue_fills_the_memory(files, monkeypatch):
-    monkeypatch.setattr("minibroker.storage.commit.worker.RECENT", 0)  # it sleeps at once
+    monkeypatch.setattr("minibroker.storage.commit.worker.POLL_WINDOW", 0)  # it sleeps at once
     with Broker(data=files, fsync="never", memory_limit=2 << 20) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
@@ -280,51 +287,51 @@ def test_closing_the_broker_stops_the_worker(files: FaultyFiles) -> None:
 
 
 @pytest.fixture
-def idle(world: Restarts) -> Iterator[tuple[Worker, list[float]]]:
+def idle(world: Restarts) -> Iterator[tuple[CommitWorker, list[float]]]:
     """A worker whose thread has ended, and the time that it sees."""
     world.channel().declare_queue("q", durable=True)
     world.broker.sync()
     now = [1000.0]
-    worker = Worker(world.writer, world.upkeep, lambda: now[0])
+    worker = CommitWorker(world.writer, world.upkeep, lambda: now[0])
     worker.stop()
     world.upkeep.now = world.writer.now = lambda: now[0]
-    world.upkeep._seen = world.writer.progress.syncs
+    world.upkeep._syncs_seen = world.writer.progress.syncs
     world.committer.worker = worker  # it is told of work
     yield worker, now
     world.committer.worker = None
 
 
 def test_worker_sleeps_after_an_idle_period(
-    idle: tuple[Worker, list[float]],
+    idle: tuple[CommitWorker, list[float]],
 ) -> None:
     worker, now = idle
-    worker._busy_at = now[0]
-    assert (worker._delay(), worker._state) == (LINGER, AWAKE)
+    worker._last_work_at = now[0]
+    assert (worker._delay(), worker._state) == (CONFIRM_DELAY, AWAKE)
     now[0] += 1
     assert (worker._delay(), worker._state) == (None, ASLEEP)
 
 
 def test_work_without_pending_confirms_has_a_longer_delay(
-    world: Restarts, idle: tuple[Worker, list[float]]
+    world: Restarts, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, now = idle
     channel = world.channel()
     channel.publish("", "q", b"m", PERSISTENT)
-    assert worker._delay() == pytest.approx(LAZY)
-    now[0] += LAZY / 2
-    assert worker._delay() == pytest.approx(LAZY / 2)
+    assert worker._delay() == pytest.approx(BACKGROUND_DELAY)
+    now[0] += BACKGROUND_DELAY / 2
+    assert worker._delay() == pytest.approx(BACKGROUND_DELAY / 2)
     channel.confirm_select()
     channel.publish("", "q", b"m", PERSISTENT)
     delay = worker._delay()
     assert delay is not None
-    assert delay <= LINGER
+    assert delay <= CONFIRM_DELAY
     with world.committer.lock:
-        worker.hurry()
+        worker.commit_now()
     assert worker._delay() == 0
 
 
 def test_worker_is_woken_only_if_it_would_sleep_past_the_deadline(
-    world: Restarts, idle: tuple[Worker, list[float]]
+    world: Restarts, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, now = idle
     now[0] += 10
@@ -342,37 +349,39 @@ def test_worker_is_woken_only_if_it_would_sleep_past_the_deadline(
 
 
 def test_worker_rechecks_soon_while_another_thread_commits(
-    world: Restarts, idle: tuple[Worker, list[float]]
+    world: Restarts, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, _ = idle
-    with world.writer.exclusively():
-        assert worker._delay() == LINGER
+    with world.writer.exclusive_commit():
+        assert worker._delay() == CONFIRM_DELAY
 
 
-def test_worker_pauses_after_a_failure(world: Restarts, idle: tuple[Worker, list[float]]) -> None:
+def test_worker_pauses_after_a_failure(
+    world: Restarts, idle: tuple[CommitWorker, list[float]]
+) -> None:
     worker, now = idle
     world.channel().publish("", "q", b"m", PERSISTENT)
     world.files.fail(kinds={"sync"}, code=errno.EIO)
     world.committer.commit()
-    assert worker._delay() == pytest.approx(RETRY)
-    now[0] += RETRY
+    assert worker._delay() == pytest.approx(RETRY_DELAY)
+    now[0] += RETRY_DELAY
     delay = worker._delay()
     assert delay is not None
     assert delay <= 0
     world.committer.commit()
 
 
-def test_worker_polls_a_full_disk(world: Restarts, idle: tuple[Worker, list[float]]) -> None:
+def test_worker_polls_a_full_disk(world: Restarts, idle: tuple[CommitWorker, list[float]]) -> None:
     worker, _ = idle
-    world.writer.reserve.held = False
-    assert worker._delay() == pytest.approx(RETRY)
+    world.writer.reserve.allocated = False
+    assert worker._delay() == pytest.approx(RETRY_DELAY)
     world.channel().publish("", "q", b"m", PERSISTENT)
-    assert worker._delay() == pytest.approx(LAZY)
-    world.writer.reserve.held = True
+    assert worker._delay() == pytest.approx(BACKGROUND_DELAY)
+    world.writer.reserve.allocated = True
 
 
 def test_worker_wakes_for_a_sync_and_for_compaction(
-    world: Restarts, idle: tuple[Worker, list[float]]
+    world: Restarts, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, now = idle
     world.writer.policy = type(world.writer.policy).parse("interval:10s")
@@ -380,11 +389,11 @@ def test_worker_wakes_for_a_sync_and_for_compaction(
     world.channel().publish("", "q", b"m", PERSISTENT)
     world.committer.commit()
     now[0] += 2
-    worker._busy_at = 0
+    worker._last_work_at = 0
     assert worker._delay() == pytest.approx(8)
     world.upkeep._checkpoint_due = 0
     assert worker._delay() == 0
 
 
-def test_stopping_the_worker_twice_does_nothing(idle: tuple[Worker, list[float]]) -> None:
+def test_stopping_the_worker_twice_does_nothing(idle: tuple[CommitWorker, list[float]]) -> None:
     idle[0].stop()

@@ -22,7 +22,7 @@ from .confirming import confirming, events, publish
 if TYPE_CHECKING:
     from minibroker import ManualClock
     from minibroker.model.channel import Channel
-    from minibroker.storage.commit.worker import Worker
+    from minibroker.storage.commit.worker import CommitWorker
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def test_draining_thread_runs_the_commit_itself(world: Restarts) -> None:
 
 def test_only_one_thread_commits_at_a_time(world: Restarts, channel: Channel) -> None:
     committer = world.committer
-    with committer.writer.exclusively() as mine:
+    with committer.writer.exclusive_commit() as mine:
         assert mine
         assert not committer.commit()
         assert committer.writer.busy
@@ -82,11 +82,11 @@ def test_thread_waiting_for_exclusive_commit_acquires_it(world: Restarts, channe
     turns: list[bool] = []
 
     def wait() -> None:
-        with committer.writer.exclusively() as mine:
+        with committer.writer.exclusive_commit() as mine:
             turns.append(mine)
 
     thread = threading.Thread(target=wait)
-    with committer.writer.exclusively():
+    with committer.writer.exclusive_commit():
         thread.start()
         assert turns == []
     thread.join(30)
@@ -114,7 +114,7 @@ def test_waiter_commits_after_the_running_commit(
         found.append(committer.journal.has_work)
 
     thread = threading.Thread(target=wait)
-    with committer.writer.exclusively():
+    with committer.writer.exclusive_commit():
         thread.start()
         assert begun.wait(60)
         committer.writer.write()
@@ -132,11 +132,11 @@ def test_a_forked_child_commits_nothing(
     with monkeypatch.context() as patch:
         patch.setattr(os, "getpid", lambda: -5)
         assert not world.committer.commit()
-        with world.writer.exclusively() as mine:
+        with world.writer.exclusive_commit() as mine:
             assert not mine
         with pytest.raises(InternalError, match="belongs to the parent process"):
             world.broker.sync()
-        world.committer.assist()
+        world.committer.commit_pending_confirms()
     assert (events(channel), world.files.count) == ([], before)
 
 
@@ -163,8 +163,8 @@ def test_fsync_never_syncs_when_too_much_is_unsynced(
     assert events(channel) == [Confirmed(channel, 1, True, True)]
     unsynced = world.committer.log.unsynced
     assert unsynced
-    assert world.writer.sync_due is None
-    monkeypatch.setattr("minibroker.storage.commit.writer.UNSYNCED", unsynced + 1)
+    assert world.writer.sync_due_in is None
+    monkeypatch.setattr("minibroker.storage.commit.writer.MAX_UNSYNCED_BYTES", unsynced + 1)
     publish(channel, "b")
     world.committer.commit()
     assert world.committer.log.unsynced == 0
@@ -195,7 +195,7 @@ def test_sync_requested_during_a_sync_runs_afterwards(
 
     publish(channel, "a")
     monkeypatch.setattr(log, "sync", sync)
-    with committer.writer.exclusively():
+    with committer.writer.exclusive_commit():
         committer.writer.write(sync=True)
     thread.join(60)
     assert log.unsynced == 0
@@ -208,17 +208,17 @@ def test_fsync_interval_syncs_when_the_interval_has_elapsed(
     committer = world.committer
     committer.writer.policy, committer.writer.now = SyncPolicy.parse("interval:10s"), lambda: now[0]
     committer.writer.synced_at = 100.0
-    assert committer.writer.sync_due is None
+    assert committer.writer.sync_due_in is None
     publish(channel, "a")
     committer.commit()
     assert committer.log.unsynced
-    assert committer.writer.sync_due == 10
+    assert committer.writer.sync_due_in == 10
     now[0] = 104
-    assert committer.writer.sync_due == 6
+    assert committer.writer.sync_due_in == 6
     now[0] = 111
-    assert committer.writer.sync_due == 0
+    assert committer.writer.sync_due_in == 0
     committer.commit()
-    assert (committer.log.unsynced, committer.writer.sync_due, committer.writer.synced_at) == (
+    assert (committer.log.unsynced, committer.writer.sync_due_in, committer.writer.synced_at) == (
         0,
         None,
         111,
@@ -231,8 +231,8 @@ def test_unsynced_messages_are_neither_accounted_nor_paged_out(
     world.writer.policy = SyncPolicy.parse("never")
     publish(channel, *map(str, range(2000)))
     world.committer.commit()
-    assert not any(segment.entries for segment in world.committer.log.segments)
-    with world.writer.exclusively():
+    assert not any(segment.live_entries for segment in world.committer.log.segments)
+    with world.writer.exclusive_commit():
         world.writer.write(sync=True)
     accounted(world.broker)
     assert world.drained("q") == list(map(str, range(2000)))
@@ -246,8 +246,10 @@ def test_publisher_commits_when_the_batch_is_full(clock: ManualClock) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     for _ in range(9):
-        channel.publish("", "q", bytes(module.BATCH // 4), PERSISTENT)
-    assert world.committer.journal.size <= module.BATCH + module.BATCH // 4 + 1000
+        channel.publish("", "q", bytes(module.MAX_BATCH_BYTES // 4), PERSISTENT)
+    assert (
+        world.committer.journal.size <= module.MAX_BATCH_BYTES + module.MAX_BATCH_BYTES // 4 + 1000
+    )
     assert world.count("q") == 9
     world.close()
 
@@ -268,13 +270,13 @@ class Hurried:
 def test_full_batch_makes_the_worker_commit_immediately(world: Restarts, channel: Channel) -> None:
     hurried: list[str] = []
     committer = world.committer
-    committer.worker = cast("Worker", Hurried(hurried))
-    committer.journal.most = committer.journal.room = 500
+    committer.worker = cast("CommitWorker", Hurried(hurried))
+    committer.journal.max_bytes = committer.journal.bytes_left = 500
     publish(channel, "x" * 600)
     assert hurried == ["now"]
     with pytest.raises(PublisherBlocked, match="bytes are waiting to be written to disk"):
         publish(channel, "y", timeout=0)
-    committer.make_room()
+    committer.commit_to_unblock()
     assert committer.journal.has_work
     committer.commit()
     publish(channel, "y")

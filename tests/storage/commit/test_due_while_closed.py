@@ -138,7 +138,7 @@ def test_expired_backlog_is_committed_incrementally(
 def test_dropped_backlog_is_never_fully_in_memory(clock, tmp_path, monkeypatch, arguments, fsync):
     monkeypatch.setattr("minibroker.model.queues.classic.EXPIRY_BATCH", 4)
     monkeypatch.setattr("minibroker.model.queues.stream.EXPIRY_BATCH", 4)
-    monkeypatch.setattr("minibroker.storage.commit.writer.DROPPED", 8 << 20)
+    monkeypatch.setattr("minibroker.storage.commit.writer.MAX_DROPPED_BYTES", 8 << 20)
     body, count = bytes(1 << 20), 64
     with Broker(data=tmp_path, clock=clock, fsync="never", segment_size=len(body)) as broker:
         channel = broker.connect().channel()

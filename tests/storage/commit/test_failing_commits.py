@@ -132,11 +132,11 @@ def test_retry_writes_only_the_failed_data(world: Restarts, channel: Channel) ->
     publish(channel, "a")
     world.committer.commit()
     world.channel().declare_queue("more", durable=True)
-    with world.writer.exclusively():
-        assert not world.writer.healed()
+    with world.writer.exclusive_commit():
+        assert not world.writer.retry_failed_write()
         world.files.heal()
-        assert world.writer.healed()
-        assert world.writer.healed()
+        assert world.writer.retry_failed_write()
+        assert world.writer.retry_failed_write()
     assert world.committer.journal.has_work
 
 
@@ -163,7 +163,7 @@ def test_abort_nacks_pending_publishes_and_stops_committing(
     world: Restarts, channel: Channel
 ) -> None:
     world.writer.policy = SyncPolicy.parse("never")
-    world.writer.give_up(RuntimeError("a bug"))
+    world.writer.abort(RuntimeError("a bug"))
     assert events(channel) == [Blocked("low on disk")]
     assert not world.committer.commit()
     with pytest.raises(InternalError, match="RuntimeError: a bug"):
@@ -184,7 +184,7 @@ def test_abort_nacks_an_interrupted_batch_and_later_publishes(
         with pytest.raises(KeyboardInterrupt):
             world.committer.commit()
     publish(channel, "b")
-    world.writer.give_up(RuntimeError("a bug"))
+    world.writer.abort(RuntimeError("a bug"))
     told = [event for event in events(channel) if isinstance(event, Confirmed)]
     assert told == [Confirmed(channel, 1, True, False), Confirmed(channel, 2, True, False)]
     with pytest.raises(LogError, match="RuntimeError: a bug"):
@@ -204,7 +204,7 @@ def test_aborted_log_rejects_publishers_immediately_but_serves_consumers(
     publish(channel, *map(str, range(1000)))
     world.broker.sync()
     events(channel)
-    monkeypatch.setattr(type(world.committer.journal), "take", break_down)
+    monkeypatch.setattr(type(world.committer.journal), "take_batch", break_down)
     publish(channel, "lost")
     world.committer.commit()
     assert Confirmed(channel, 1001, True, False) in events(channel)
@@ -267,14 +267,14 @@ def test_full_disk_uses_the_reserve_and_blocks_publishers(
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC)
     world.files.fail(kinds={"create"}, code=errno.ENOSPC, times=None, at=1)  # no more reserve
     world.committer.commit()
-    assert not world.writer.reserve.held
+    assert not world.writer.reserve.allocated
     assert not world.committer.failed
     assert events(channel) == [Blocked("low on disk"), Confirmed(channel, 1, True, True)]
     with pytest.raises(PublisherBlocked, match="the disk is full"):
         publish(channel, "b", timeout=0)
     world.files.heal()
     world.committer.commit()
-    assert world.writer.reserve.held
+    assert world.writer.reserve.allocated
     assert events(channel) == [Unblocked()]
 
 

@@ -87,7 +87,7 @@ def test_interrupt_at_any_call_of_a_commit_loses_and_duplicates_nothing(
         channel.publish("", "q", b"4", PERSISTENT)
         world.broker.sync()
         world.broker._check()
-        segments = [(each.base, each.entries) for each in world.committer.log.segments]
+        segments = [(each.base, each.live_entries) for each in world.committer.log.segments]
         world.crash(power=1)
         assert sorted(world.drained("q")) == ["1", "2", "3", "4"], moment
         assert sum(entries for _, entries in segments) == 4, moment

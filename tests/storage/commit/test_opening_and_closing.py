@@ -251,7 +251,7 @@ channel.publish("", "q", b"last words", Properties(delivery_mode=2))
 
 
 def test_close_raises_if_the_log_was_aborted(world: Restarts, channel: Channel) -> None:
-    world.writer.give_up(ValueError("a bug"))
+    world.writer.abort(ValueError("a bug"))
     with pytest.raises(LogError, match="because storage had failed: ValueError: a bug"):
         world.broker.close()
 
@@ -273,7 +273,7 @@ def test_publishers_are_blocked_while_a_fork_waits_for_a_commit(
     waited: list[bool] = []
     sync = log.sync
     monkeypatch.setattr(log, "sync", lambda: (waited.append(gate.blocked), sync()))
-    world.committer.wait_alone()
+    world.committer.wait_with_publishers_blocked()
     assert waited == [True]
     assert not gate.blocked
     assert not log.unsynced

@@ -29,7 +29,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     fill(path)
     with opened(path) as broker:
         # However long this takes, no segment is rewritten for the last acks: tests tear those off.
-        broker._durability.committer.upkeep._next_step = math.inf
+        broker._durability.committer.compactor._next_step = math.inf
         channel = broker.connect().channel()
         channel.declare_queue("new", durable=True)
         publish(channel, "new", 40)

@@ -9,7 +9,7 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.model.access import TopicPermissions
 from minibroker.model.queues import Queue
-from minibroker.storage.journal import facts, kinds
+from minibroker.storage.journal import journal_records, kinds
 from minibroker.storage.journal.checkpoint import is_checkpoint
 from minibroker.storage.segments import record
 from minibroker.storage.segments.recovery import Recovery
@@ -95,11 +95,11 @@ def fill(path: Path, **settings: Any) -> None:
 def make_checkpoint(broker: Broker) -> None:
     """Write a checkpoint, and give up all the space that can be given up."""
     assert broker._durability is not None
-    upkeep = broker._durability.committer.upkeep
+    upkeep = broker._durability.committer.compactor
     upkeep.make_checkpoint()
     for _ in range(20):
         upkeep._next_step = 0.0
-        upkeep.tidy()
+        upkeep.compact()
     upkeep._next_step = math.inf  # and nothing more, however long a test takes
 
 
@@ -119,7 +119,9 @@ def small_log(vhosts: int) -> dict[str, bytes]:
     list(recovery.frames())
     log = recovery.finish(b"a small log.....", 1024)
     for number in range(vhosts):
-        log.append([record.encode(*facts.fact(kinds.VHOST_ADDED, f"vhost {number}"))])
+        log.append(
+            [record.encode(*journal_records.make_record(kinds.VHOST_ADDED, f"vhost {number}"))]
+        )
         log.sync()
     log.roll()
     log.close()

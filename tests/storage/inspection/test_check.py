@@ -121,8 +121,8 @@ def test_missing_segment_before_the_checkpoint_is_reported_through_its_entries(
     contents = {each: data for each, data in whole.items() if each != name}
     problems = check(FaultyFiles(contents)).problems
     assert problems
-    assert all("no segment contains position" in problem.what for problem in problems)
-    assert all("'jobs' in vhost '/'" in problem.what for problem in problems)
+    assert all("no segment contains position" in problem.reason for problem in problems)
+    assert all("'jobs' in vhost '/'" in problem.reason for problem in problems)
 
 
 def test_segment_of_another_broker_is_reported(whole: Contents) -> None:
@@ -130,7 +130,7 @@ def test_segment_of_another_broker_is_reported(whole: Contents) -> None:
     base = int(name.partition(".")[0])
     header = encode_header(Segment(base, base, HEADER_SIZE), b"another broker's")
     contents = {**whole, name: header + whole[name][HEADER_SIZE:]}
-    whats = {problem.what for problem in check(FaultyFiles(contents)).problems}
+    whats = {problem.reason for problem in check(FaultyFiles(contents)).problems}
     assert "the segment belongs to another broker's log" in whats
 
 

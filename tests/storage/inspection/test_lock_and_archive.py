@@ -43,8 +43,8 @@ def test_archive_is_created_on_first_use(tmp_path: Path) -> None:
     removed = tmp_path / "removed-20300517T120005Z"
     assert archive.name == str(removed)
     assert not removed.exists()
-    archive.keep(["a"])
-    archive.report("what was done\n")
+    archive.add_files(["a"])
+    archive.write_report("what was done\n")
     (tmp_path / "a").unlink()
     assert {each.name: each.read_bytes() for each in removed.iterdir()} == {
         "a": b"1",
@@ -54,8 +54,8 @@ def test_archive_is_created_on_first_use(tmp_path: Path) -> None:
 
 def test_second_archive_in_the_same_second_gets_another_name(tmp_path: Path) -> None:
     first, second = (DiskArchive(str(tmp_path), NOON) for _ in range(2))
-    first.report("once")
-    second.report("again")
+    first.write_report("once")
+    second.write_report("again")
     assert second.name == str(tmp_path / "removed-20300517T120005Z-2")
 
 
@@ -68,5 +68,5 @@ def test_files_are_copied_if_hard_links_are_unsupported(
     monkeypatch.setattr("pathlib.Path.hardlink_to", no_links)
     (tmp_path / "a").write_bytes(bytes(range(256)) * 5000)
     archive = DiskArchive(str(tmp_path), NOON)
-    archive.keep(["a"])
+    archive.add_files(["a"])
     assert (tmp_path / archive.name / "a").read_bytes() == (tmp_path / "a").read_bytes()

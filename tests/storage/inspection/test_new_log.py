@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
-from minibroker.storage.inspection.rebuild import RemainingEntries, left_of, rebuild
+from minibroker.storage.inspection.rebuild import RemainingEntries, rebuild, remaining_entries
 from minibroker.storage.inspection.salvage import SalvagedLog, salvage
-from minibroker.storage.journal.log_clock import Step
+from minibroker.storage.journal.log_clock import TimeCorrection
 from minibroker.storage.journal.opening import open_storage
 
 from .logs import PERSISTENT, checkpoint_of, counted
@@ -23,7 +23,7 @@ def rebuilt(
     files = FaultyFiles(contents)
     found = salvage(files, checkpoint_of(contents))
     log = found.scanner.log()
-    left = left_of(found.state, log)
+    left = remaining_entries(found.state, log)
     rebuild(found.state, left, log, START, IDENTITY)
     log.close()
     names = sorted(files.contents().keys() - contents.keys())
@@ -45,10 +45,10 @@ def test_new_log_restores_the_same_broker(running: Contents) -> None:
     state = open_storage(new, bytes(16)).state
     for what in ("vhosts", "exchanges", "queues", "bindings", "users", "permissions", "policies"):
         assert getattr(state, what) == getattr(found.state, what), what
-    for number, place in found.state.places.items():
-        other = state.places[number]
+    for number, place in found.state.stores.items():
+        other = state.stores[number]
         assert (other.last_seq, other.expiring) == (place.last_seq, place.expiring)
-        assert other.rows.keys() == place.rows.keys()
+        assert other.requeued.keys() == place.requeued.keys()
         assert (other.first, other.size) == (place.first, place.size)
 
 
@@ -76,7 +76,9 @@ def test_time_corrections_survive_a_rebuild() -> None:
         channel.declare_queue("q", durable=True, arguments={"x-message-ttl": 5000})
         channel.publish("", "q", b"m", PERSISTENT)
         assert broker._durability is not None
-        broker._durability.committer.journal.clock.times.steps.append(Step(1 << 40, 3000))
+        broker._durability.committer.journal.clock.times.corrections.append(
+            TimeCorrection(1 << 40, 3000)
+        )
     _, _, names, both = rebuilt(files.contents())
     new = FaultyFiles({name: both.contents()[name] for name in names})
     with Broker(data=new, clock=clock) as broker:

@@ -8,12 +8,12 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker.storage.inspection.scanner import (
-    DamagedRange,
+    CorruptRange,
     LogScanner,
     Record,
     dense_items,
     newest_identity,
-    records_of,
+    scan_records,
     sparse_items,
 )
 from minibroker.storage.journal.kinds import MESSAGE, USER_ADDED
@@ -26,15 +26,15 @@ RECORDS = [record.encode(MESSAGE, bytes([65 + number]) * 40) for number in range
 SIZE = len(RECORDS[0])
 
 
-def read(data: bytes, search: bool = False) -> list[Record | DamagedRange]:
+def read(data: bytes, search: bool = False) -> list[Record | CorruptRange]:
     """The records of some bytes."""
-    return list(records_of(data, "file", 0, 32, search))
+    return list(scan_records(data, "file", 0, 32, search))
 
 
-def letters(items: list[Record | DamagedRange]) -> str:
+def letters(items: list[Record | CorruptRange]) -> str:
     """The first letter of each record, and a dot for each hole."""
     return "".join(
-        "." if isinstance(item, DamagedRange) else chr(item.payload[0]) for item in items
+        "." if isinstance(item, CorruptRange) else chr(item.payload[0]) for item in items
     )
 
 
@@ -57,7 +57,7 @@ def test_corrupt_record_is_skipped_using_its_length(offset: int) -> None:
     items = read(flipped(b"".join(RECORDS), SIZE + offset))
     assert letters(items) == "A.CD"
     hole = items[1]
-    assert isinstance(hole, DamagedRange)
+    assert isinstance(hole, CorruptRange)
     assert (hole.start, hole.end) == (SIZE, 2 * SIZE)
 
 
@@ -88,7 +88,7 @@ def test_sparse_segment_resumes_after_corruption_using_its_index(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """To search for it would take the time of the whole file for each damaged record."""
-    monkeypatch.delattr("minibroker.storage.inspection.scanner._behind")
+    monkeypatch.delattr("minibroker.storage.inspection.scanner._skip_corrupt_record")
     data = bytes(HEADER_SIZE) + RECORDS[0] + bytes(2 * SIZE) + RECORDS[3]
     offsets = range(HEADER_SIZE, len(data), SIZE)
     segment = Segment(0, 9, len(data), Index(array("Q", [1, 2, 3, 4]), array("I", offsets)))
@@ -109,10 +109,10 @@ class Frames:
             position = len(self.data) - HEADER_SIZE
             self.data += frame.encode(position, position if number else 0, each)
 
-    def read(self, data: bytes, limit: int | None = None) -> tuple[str, frame.Frames]:
+    def read(self, data: bytes, limit: int | None = None) -> tuple[str, frame.FrameReader]:
         """What is in the segment with these bytes."""
         files = FaultyFiles({segment_name(0): data})
-        dense = frame.Frames(files.open(segment_name(0)), self.segment, 0, len(data), limit)
+        dense = frame.FrameReader(files.open(segment_name(0)), self.segment, 0, len(data), limit)
         return letters(list(dense_items(dense))), dense
 
 
@@ -170,7 +170,7 @@ def test_segments_with_corrupt_headers_are_still_read(whole: Contents) -> None:
     for name in segments_of(whole):
         contents = damaged(contents, name, 10)
     scanner = LogScanner(FaultyFiles(contents), since)
-    assert [problem.what for problem in scanner.problems] == [
+    assert [problem.reason for problem in scanner.problems] == [
         "the segment header is corrupt"
     ] * len(segments_of(whole))
     assert list(scanner.items()) == before
@@ -185,7 +185,7 @@ def test_segment_with_a_corrupt_index_is_listed_separately(whole: Contents) -> N
 def test_segment_that_was_never_synced_is_obsolete() -> None:
     contents = small_log(vhosts=20)
     scanner = LogScanner(FaultyFiles({**contents, "00000000000000090000.segment": bytes(512)}))
-    assert scanner.recovery.superfluous == ["00000000000000090000.segment"]
+    assert scanner.recovery.obsolete_files == ["00000000000000090000.segment"]
     assert scanner.problems == []
 
 

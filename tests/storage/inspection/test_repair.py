@@ -11,7 +11,7 @@ from minibroker import Broker, ManualClock
 from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.model.queues import Stream
 from minibroker.storage.inspection import check, dump, repair
-from minibroker.storage.inspection.repair import Repair
+from minibroker.storage.inspection.repair import RepairReport
 from minibroker.storage.inspection.scanner import Record, checkpoint_items
 from minibroker.storage.journal.checkpoint import checkpoint_name
 from minibroker.storage.journal.kinds import LOOSE
@@ -39,7 +39,7 @@ IDENTITY = b"repaired........"
 Contents = dict[str, bytes]
 
 
-def repaired(contents: Contents) -> tuple[Repair, FaultyFiles]:
+def repaired(contents: Contents) -> tuple[RepairReport, FaultyFiles]:
     """What a repair said, and the files after it, which a check finds whole."""
     files = FaultyFiles(contents)
     done = repair(files, MemoryArchive(files), IDENTITY)
@@ -171,7 +171,7 @@ def test_mixed_files_of_two_brokers_keep_the_log_of_the_checkpoint(
         broker.sync()
         foreign = {each.name: each.read_bytes() for each in tmp_path.glob("*.segment")}
     done, files = repaired({**foreign, **whole})
-    assert any("another broker" in problem.what for problem in done.problems)
+    assert any("another broker" in problem.reason for problem in done.problems)
     assert counted(files) == before
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from faulty import FaultyFiles
-from minibroker.storage.inspection.consistency import mend
+from minibroker.storage.inspection.consistency import make_consistent
 from minibroker.storage.inspection.salvage import salvage
-from minibroker.storage.inspection.scanner import DamagedRange, checkpoint_items
+from minibroker.storage.inspection.scanner import CorruptRange, checkpoint_items
 from minibroker.storage.journal.opening import open_storage
-from minibroker.storage.journal.state import PlaceState, QueueState, State
+from minibroker.storage.journal.state import QueueState, State, StoreState
 from minibroker.storage.segments.segment import position_of
 
 from .logs import checkpoint_of, damaged, segments_of
@@ -23,8 +23,8 @@ def test_intact_log_salvages_to_the_same_state_as_opening(running: Contents) -> 
     assert found.state.queues == opened.state.queues
     assert found.state.bindings == opened.state.bindings
     assert found.state.users == opened.state.users
-    for number, place in opened.state.places.items():
-        other = found.state.places[number]
+    for number, place in opened.state.stores.items():
+        other = found.state.stores[number]
         assert (other.last_seq, other.settled) == (place.last_seq, place.settled)
         assert {key: level.seqs for key, level in other.levels.items()} == {
             key: level.seqs for key, level in place.levels.items()
@@ -35,7 +35,7 @@ def test_every_corrupt_checkpoint_byte_is_reported(whole: Contents, every: int) 
     name = checkpoint_of(whole)
     for offset in range(0, len(whole[name]), 7 * every):
         files = FaultyFiles(damaged(whole, name, offset))
-        assert any(isinstance(item, DamagedRange) for item in checkpoint_items(files, name)), offset
+        assert any(isinstance(item, CorruptRange) for item in checkpoint_items(files, name)), offset
 
 
 def test_checkpoint_truncated_at_any_offset_is_reported_as_incomplete(
@@ -45,8 +45,8 @@ def test_checkpoint_truncated_at_any_offset_is_reported_as_incomplete(
     for size in range(0, len(whole[name]), 31 * every):
         files = FaultyFiles({name: whole[name][:size]})
         *_, last = checkpoint_items(files, name)
-        assert isinstance(last, DamagedRange)
-        assert last.what == "the checkpoint has no valid end record"
+        assert isinstance(last, CorruptRange)
+        assert last.reason == "the checkpoint has no valid end record"
 
 
 def test_corrupt_message_is_attributed_to_its_queue(running: Contents) -> None:
@@ -54,13 +54,13 @@ def test_corrupt_message_is_attributed_to_its_queue(running: Contents) -> None:
     place = running[name].index(b"000039")
     found = salvage(FaultyFiles(damaged(running, name, place + 10)), checkpoint_of(running))
     (new,) = (number for number, queue in found.state.queues.items() if queue.name == "new")
-    assert found.suspects == [(new, 40)]
-    assert found.damaged_after_checkpoint
+    assert found.corrupt_entries == [(new, 40)]
+    assert found.corrupt_after_checkpoint
 
 
 def test_messages_of_unknown_queues_are_counted(whole: Contents) -> None:
     found = salvage(FaultyFiles(whole), None)
-    assert sum(found.unknown.values()) > 0
+    assert sum(found.unknown_stores.values()) > 0
     assert found.state.queues == {}
 
 
@@ -74,21 +74,23 @@ def test_position_is_parsed_from_the_file_name() -> None:
 def with_queue(state: State, number: int, vhost: str = "/", name: str = "jobs") -> None:
     """Declare a queue."""
     state.queues[number] = QueueState(number, vhost, name, False, False, "classic", False, b"")
-    state.add_place(number, PlaceState())
+    state.add_store(number, StoreState())
 
 
 def test_consistent_state_is_left_unchanged() -> None:
     state = State()
     with_queue(state, 1)
     state.bind(("/", "amq.topic", True, "jobs", "a", b""))
-    assert mend(state) == []
+    assert make_consistent(state) == []
     assert len(state.bindings) == 1
 
 
 def test_missing_vhost_with_contents_is_restored() -> None:
     state = State()
     with_queue(state, 1, "lost")
-    assert mend(state) == ["vhost 'lost' contains objects, but its declaration is missing"]
+    assert make_consistent(state) == [
+        "vhost 'lost' contains objects, but its declaration is missing"
+    ]
     assert list(state.vhosts) == ["/", "lost"]
 
 
@@ -97,9 +99,9 @@ def test_later_of_two_queues_with_the_same_name_is_kept_with_its_bindings() -> N
     with_queue(state, 1)
     with_queue(state, 2)
     state.bind(("/", "amq.topic", True, "jobs", "a", b""))
-    (what,) = mend(state)
+    (what,) = make_consistent(state)
     assert what.startswith("queue 'jobs' in vhost '/' was declared twice")
-    assert (list(state.queues), list(state.places), len(state.bindings)) == ([2], [2], 1)
+    assert (list(state.queues), list(state.stores), len(state.bindings)) == ([2], [2], 1)
 
 
 def test_binding_with_a_missing_source_or_destination_is_dropped() -> None:
@@ -111,7 +113,7 @@ def test_binding_with_a_missing_source_or_destination_is_dropped() -> None:
         ("/", "amq.topic", False, "gone", "a", b""),
     ):
         state.bind(key)
-    assert [what.rpartition("refers to ")[2] for what in mend(state)] == [
+    assert [what.rpartition("refers to ")[2] for what in make_consistent(state)] == [
         "unknown queue 'gone'",
         "unknown exchange 'gone'",
         "unknown exchange 'gone'",
@@ -122,5 +124,5 @@ def test_binding_with_a_missing_source_or_destination_is_dropped() -> None:
 def test_permissions_of_an_unknown_user_do_not_create_the_user() -> None:
     state = State()
     state.permissions["me", "/"] = ["me", "/", ["", "", ""], []]
-    assert mend(state) == ["permissions in vhost '/' are set for unknown user 'me'"]
+    assert make_consistent(state) == ["permissions in vhost '/' are set for unknown user 'me'"]
     assert (state.permissions, state.users) == ({}, {})

@@ -6,7 +6,7 @@ from array import array
 
 from faulty import FaultyFiles
 from minibroker.storage.inspection.entries import (
-    name_of_place,
+    describe_store,
     positions_by_entry,
     reindex,
     stored_entries,
@@ -14,7 +14,7 @@ from minibroker.storage.inspection.entries import (
 from minibroker.storage.inspection.salvage import SalvagedLog, salvage
 from minibroker.storage.inspection.scanner import LogScanner
 from minibroker.storage.journal import kinds
-from minibroker.storage.journal.messages import places_of
+from minibroker.storage.journal.messages import store_refs
 
 from .logs import checkpoint_of, damaged, sparse_of
 
@@ -34,7 +34,7 @@ def number_of(found: SalvagedLog, name: str) -> int:
 def test_every_entry_of_an_intact_log_is_found_in_its_store(whole: Contents) -> None:
     found = salvaged(whole)
     log = found.scanner.log()
-    for number, place in found.state.places.items():
+    for number, place in found.state.stores.items():
         entries = list(stored_entries(found.state, number, log))
         assert [entry.problem for entry in entries] == [None] * len(entries)
         assert not any(entry.seq in place.settled for entry in entries)
@@ -50,28 +50,30 @@ def test_only_the_entry_with_a_corrupt_record_is_reported(whole: Contents) -> No
     problems = [each.problem for each in stored_entries(found.state, number, log)]
     log.close()
     (problem,) = (each for each in problems if each is not None)
-    assert (problem.file, problem.what) == (sparse_of(whole), "the record is corrupt")
+    assert (problem.file, problem.reason) == (sparse_of(whole), "the record is corrupt")
     assert len(problems) > 20
 
 
 def test_entry_with_the_wrong_store_or_sequence_number_is_reported(whole: Contents) -> None:
     found = salvaged(whole)
     number = number_of(found, "jobs")
-    place = found.state.places[number]
+    place = found.state.stores[number]
     log = found.scanner.log()
-    found.state.places[99] = place
+    found.state.stores[99] = place
     assert all(each.problem for each in stored_entries(found.state, 99, log))
     for level in place.levels.values():
         level.pages.clear()
         level.seqs = array("Q", [seq + 1000 for seq in level.seqs])
-    whats = {each.problem.what for each in stored_entries(found.state, number, log) if each.problem}
+    whats = {
+        each.problem.reason for each in stored_entries(found.state, number, log) if each.problem
+    }
     log.close()
     assert any(what.startswith("the message has sequence number ") for what in whats)
 
 
 def test_stores_are_described_by_their_queue_or_exchange(whole: Contents) -> None:
     state = salvaged(whole).state
-    names = {name_of_place(state, number) for number in (*state.places, 77)}
+    names = {describe_store(state, number) for number in (*state.stores, 77)}
     assert names == {
         "queue 'jobs' in vhost '/'",
         "queue 'urgent' in vhost '/'",
@@ -90,8 +92,8 @@ def test_message_positions_are_mapped_by_store_and_sequence_number(whole: Conten
     for (number, seq), position in positions.items():
         ((kind, payload),) = log.read([position])
         assert kind == kinds.MESSAGE
-        rows = found.state.places[number].rows
-        assert seq in rows or (number, seq) in [each[1:3] for each in places_of(payload)]
+        rows = found.state.stores[number].requeued
+        assert seq in rows or (number, seq) in [each[1:3] for each in store_refs(payload)]
     log.close()
     assert positions_by_entry(found.state, 0, 1) == {}
 

@@ -25,5 +25,5 @@ def item(
     """An entry of a place; of `message`, or of one with this body and these properties."""
     if message is None:
         message = Message("exchange", "key", persistent(**properties), body)
-    queue: Any = SimpleNamespace(store=SimpleNamespace(number=place))
+    queue: Any = SimpleNamespace(store=SimpleNamespace(store_id=place))
     return ExtendedEntry(queue, message, seq, expires)

@@ -9,9 +9,14 @@ import pytest
 from minibroker.errors import PreconditionFailed
 from minibroker.storage.journal import journal as module
 from minibroker.storage.journal import kinds
-from minibroker.storage.journal.journal import number_of
+from minibroker.storage.journal.journal import store_id_of
 from minibroker.storage.journal.messages import PENDING, SharedMessage
-from minibroker.storage.journal.places import HeldPlace, QueuePlace, QuorumPlace, StreamPlace
+from minibroker.storage.journal.stores import (
+    DelayedExchangeStore,
+    QueueStore,
+    QuorumQueueStore,
+    StreamStore,
+)
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
@@ -55,17 +60,21 @@ def test_each_durable_queue_has_a_store_of_its_type_with_a_unique_id(
     channel.declare_queue("transient")
     channel.declare_queue("exclusive", durable=True, exclusive=True)
     queues = world.broker.vhosts["/"].queues
-    assert [type(queues[name].store) for name in KINDS] == [QueuePlace, QuorumPlace, StreamPlace]
+    assert [type(queues[name].store) for name in KINDS] == [
+        QueueStore,
+        QuorumQueueStore,
+        StreamStore,
+    ]
     assert queues["transient"].store is None
     assert queues["exclusive"].store is None
-    numbers = [number_of(queues[name]) for name in KINDS]
+    numbers = [store_id_of(queues[name]) for name in KINDS]
     assert numbers == [1, 2, 3]
     for number, end in ((4, world.crash), (5, world.restart)):
         world.channel().delete_queue("s")
         world.broker.sync()
         end()
         world.channel().declare_queue("s", durable=True)
-        assert number_of(world.broker.vhosts["/"].queues["s"]) == number
+        assert store_id_of(world.broker.vhosts["/"].queues["s"]) == number
 
 
 def test_delayed_exchanges_have_a_store(world: Restarts) -> None:
@@ -75,7 +84,7 @@ def test_delayed_exchanges_have_a_store(world: Restarts) -> None:
     channel.declare_exchange("t", "x-delayed-message", arguments=arguments)
     channel.declare_exchange("x", "direct", durable=True)
     exchanges = world.broker.vhosts["/"].exchanges
-    assert isinstance(exchanges["d"].store, HeldPlace)
+    assert isinstance(exchanges["d"].store, DelayedExchangeStore)
     assert exchanges["t"].store is exchanges["x"].store is None
 
 
@@ -135,7 +144,7 @@ def test_message_gets_a_second_record_after_an_intervening_change(
 def test_message_with_too_many_stores_is_split_across_records(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
-    monkeypatch.setattr(module, "MOST_PLACES", most)
+    monkeypatch.setattr(module, "MAX_STORE_REFS", most)
     for number in range(5):
         channel.declare_queue(f"more {number}", durable=True)
         channel.bind_queue(f"more {number}", "amq.fanout")
@@ -157,16 +166,16 @@ def test_batch_contains_all_changes_since_the_previous_one(
     channel.publish("", "a", b"12", PERSISTENT)
     channel.publish("", "a", b"34", PERSISTENT)
     assert (journal.has_work, bool(journal.confirms)) == (True, True)
-    with world.writer.exclusively():
-        batch = journal.take()
+    with world.writer.exclusive_commit():
+        batch = journal.take_batch()
         journal.encode(batch)
     assert batch.position == world.committer.log.end
     assert (batch.confirms, batch.entries) == ({channel: 2}, 2)
-    assert batch.weight == len(b"".join(batch.parts))
+    assert batch.size == len(b"".join(batch.parts))
     assert batch.queues == [world.broker.vhosts["/"].queues["a"]]
     assert not journal.has_work
     assert not journal.confirms
-    assert journal.take() is batch  # until the log has it
+    assert journal.take_batch() is batch  # until the log has it
     world.files = world.files.after_kill()  # nobody can go on after the batch that was taken away
     world.broker._durability = None
 
@@ -189,7 +198,7 @@ def test_committer_is_notified_of_work_once_per_batch(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[str] = []
-    monkeypatch.setattr(world.committer, "has_work", lambda: told.append("work"))
+    monkeypatch.setattr(world.committer, "notify_work", lambda: told.append("work"))
     for _ in range(3):
         channel.publish("", "a", b"m", PERSISTENT)
         channel.bind_queue("a", "amq.direct", "k")
@@ -207,8 +216,8 @@ def test_full_journal_is_signaled_once_per_batch(
     world: Restarts, channel: Channel, journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[int] = []
-    monkeypatch.setattr(world.committer, "full", lambda: told.append(journal.size))
-    journal.most = journal.room = 5000
+    monkeypatch.setattr(world.committer, "on_journal_full", lambda: told.append(journal.size))
+    journal.max_bytes = journal.bytes_left = 5000
     for _ in range(10):
         channel.publish("", "a", bytes(1000), PERSISTENT)
     assert len(told) == 1

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.storage.journal import kinds
-from minibroker.storage.journal.capture import capture, needed
+from minibroker.storage.journal.capture import capture, live_positions
 from minibroker.storage.journal.state import State, apply
 from minibroker.wire.properties import Properties
 
@@ -17,7 +17,7 @@ from ...broker.restarts import PERSISTENT, Restarts, persistent
 if TYPE_CHECKING:
     from minibroker import ManualClock
     from minibroker.model.channel import Channel
-    from minibroker.storage.journal.state import PlaceState
+    from minibroker.storage.journal.state import StoreState
 
 
 def captured(world: Restarts) -> State:
@@ -29,10 +29,10 @@ def captured(world: Restarts) -> State:
     return state
 
 
-def place_of(world: Restarts, queue: str) -> PlaceState:
+def place_of(world: Restarts, queue: str) -> StoreState:
     state = captured(world)
-    (number,) = [each.place for each in state.queues.values() if each.name == queue]
-    return state.places[number]
+    (number,) = [each.store_id for each in state.queues.values() if each.name == queue]
+    return state.stores[number]
 
 
 def declared(world: Restarts, kind: str = "classic", **arguments: Any) -> Channel:
@@ -55,7 +55,7 @@ def taken(channel: Channel) -> int:
 
 def positions(world: Restarts) -> list[int]:
     log = world.committer.log
-    return list(needed(world.broker.model, world.committer.journal, 0, log.end))
+    return list(live_positions(world.broker.model, world.committer.journal, 0, log.end))
 
 
 # -- what there is
@@ -107,7 +107,7 @@ def test_in_memory_entries_are_listed_singly_and_the_rest_as_pages(world: Restar
 def test_pages_may_have_gaps_and_span_several_records(
     world: Restarts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.storage.journal.capture.PAGES", 2)
+    monkeypatch.setattr("minibroker.storage.journal.capture.PAGES_PER_RECORD", 2)
     channel = declared(world)
     for _ in range(500):
         publish(channel)
@@ -165,7 +165,7 @@ def test_requeued_quorum_entry_keeps_its_counts(world: Restarts) -> None:
     taken(channel)
     place = place_of(world, "q")
     assert {
-        seq: (row.deliveries, row.acquired) for seq, row in place.rows.items()
+        seq: (row.deliveries, row.acquired) for seq, row in place.requeued.items()
     } == dict.fromkeys((4, 5, 6), (1, 1))
     assert place.delivered == {4}
     assert not any(len(level.seqs) for level in place.levels.values())
@@ -178,7 +178,7 @@ def test_delayed_retry_keeps_its_due_time(clock: ManualClock) -> None:
     publish(channel)
     channel.reject(taken(channel))
     place = place_of(world, "q")
-    assert [row.due for row in place.rows.values()] == [clock.now() + 1000]
+    assert [row.due for row in place.requeued.values()] == [clock.now() + 1000]
     assert len(positions(world)) == 1
     channel.purge_queue("q")
     world.broker.sync()
@@ -194,7 +194,7 @@ def test_quorum_entry_requeued_to_the_tail_is_marked_as_such(
     publish(channel, 2)
     channel.nack(taken(channel))
     place = place_of(world, "q")
-    assert [(seq, row.to_the_tail) for seq, row in place.rows.items()] == [(3, True)]
+    assert [(seq, row.to_the_tail) for seq, row in place.requeued.items()] == [(3, True)]
     world.close()
 
 
@@ -212,11 +212,11 @@ def test_delayed_exchange_messages_are_captured(world: Restarts) -> None:
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
     empty = captured(world)
-    assert [place.levels for place in empty.places.values()] == [{}]
+    assert [place.levels for place in empty.stores.values()] == [{}]
     for mode, delay in ((2, 3000), (1, 2000), (2, 1000)):
         headers = {"x-delay": delay}
         channel.publish("d", "k", b"m", Properties(delivery_mode=mode, headers=headers))
-    (place,) = captured(world).places.values()
+    (place,) = captured(world).stores.values()
     assert list(place.levels[0].seqs) == [1, 3]
     assert place.last_seq == 3
     assert len(positions(world)) == 2
@@ -265,8 +265,8 @@ def test_live_positions_are_limited_to_the_range_and_sorted(world: Restarts, kin
     assert every == sorted(every)
     host, journal = world.broker.model, world.committer.journal
     base, end = every[300], every[1700]
-    assert list(needed(host, journal, base, end)) == every[300:1700]
-    assert list(needed(host, journal, end, end)) == []
+    assert list(live_positions(host, journal, base, end)) == every[300:1700]
+    assert list(live_positions(host, journal, end, end)) == []
 
 
 def test_live_positions_reflect_the_time_of_the_call(world: Restarts) -> None:
@@ -275,7 +275,7 @@ def test_live_positions_reflect_the_time_of_the_call(world: Restarts) -> None:
     world.broker.sync()
     tag = taken(channel)
     before = positions(world)
-    later = needed(world.broker.model, world.committer.journal, 0, world.committer.log.end)
+    later = live_positions(world.broker.model, world.committer.journal, 0, world.committer.log.end)
     channel.ack(tag)
     channel.purge_queue("q")
     publish(channel, 5)

@@ -14,11 +14,11 @@ from minibroker.storage.journal import checkpoint as module
 from minibroker.storage.journal.checkpoint import checkpoint_name, find, is_checkpoint, read, write
 
 if TYPE_CHECKING:
-    from minibroker.storage.journal.facts import Fact
+    from minibroker.storage.journal.journal_records import JournalRecord
 
 IDENTITY = bytes(range(16))
 NAME = checkpoint_name(77)
-FACTS: list[Fact] = [(16, b"one"), (17, b""), (18, bytes(500))]
+FACTS: list[JournalRecord] = [(16, b"one"), (17, b""), (18, bytes(500))]
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def files() -> FaultyFiles:
     return files
 
 
-def contents(files: FaultyFiles, name: str = NAME) -> list[Fact]:
+def contents(files: FaultyFiles, name: str = NAME) -> list[JournalRecord]:
     return [(kind, payload) for _, kind, payload in read(files, name).records()]
 
 
@@ -43,7 +43,7 @@ def test_checkpoint_round_trips(files: FaultyFiles) -> None:
 
 @pytest.mark.parametrize("piece", [1, 10, 400])
 def test_large_checkpoint_is_written_in_chunks(monkeypatch: pytest.MonkeyPatch, piece: int) -> None:
-    monkeypatch.setattr(module, "PIECE", piece)
+    monkeypatch.setattr(module, "CHUNK_SIZE", piece)
     files = FaultyFiles()
     size = write(files, 77, IDENTITY, FACTS)
     assert size == len(files.contents()[NAME])

@@ -152,27 +152,27 @@ def test_decoding_for_an_unreferenced_store_is_rejected() -> None:
 
 
 def test_prefix_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(messages, "MEMO", 3)
-    messages._beginnings.clear()
+    monkeypatch.setattr(messages, "PREFIX_CACHE_SIZE", 3)
+    messages._decoded_prefixes.clear()
     encoder = Encoder()
     for number in range(10):
         message = Message("", f"k{number}", PERSISTENT, b"")
         parts, _, _ = encoder.encode([item(1, number, message=message)], 0)
         (_, _, payload) = next(record.scan(b"".join(parts)))
         assert decode(payload, 0, 1).message.routing_key == f"k{number}"
-        assert len(encoder._memo) <= 3
-        assert len(messages._beginnings) <= 3
+        assert len(encoder._prefix_cache) <= 3
+        assert len(messages._decoded_prefixes) <= 3
 
 
 def test_long_prefix_is_not_cached() -> None:
     encoder = Encoder()
-    messages._beginnings.clear()
+    messages._decoded_prefixes.clear()
     large = Properties(headers={"trace": "x" * 2000})
     parts, _, _ = encoder.encode([item(1, 1, message=Message("", "q", large, b"m"))], 100)
     payload = b"".join(parts)[record.HEADER_SIZE :]
     assert decode(payload, 100, 1).message.properties == large
-    assert not encoder._memo
-    assert not messages._beginnings
+    assert not encoder._prefix_cache
+    assert not messages._decoded_prefixes
 
 
 def test_decoded_messages_with_the_same_prefix_share_their_properties() -> None:

@@ -11,10 +11,10 @@ from minibroker.errors import InternalError
 from minibroker.events import Confirmed
 from minibroker.model.queues.paged import Page
 from minibroker.storage.journal import kinds
-from minibroker.storage.journal.facts import NUMBER, values_of
+from minibroker.storage.journal.journal_records import STORE_ID, decode_values
 from minibroker.storage.journal.messages import decode
 from minibroker.storage.segments import record
-from minibroker.storage.segments.record import numbers
+from minibroker.storage.segments.record import from_bytes
 
 from ...broker.described import accounted
 from ...broker.restarts import PERSISTENT, Restarts, persistent
@@ -47,8 +47,8 @@ def batch(world: Restarts) -> list[tuple[int, Any]]:
 
 def contents(kind: int, payload: bytes) -> Any:
     if kind in {kinds.SETTLED, kinds.DELIVERED}:
-        return list(numbers(payload, NUMBER.size))
-    return payload if kind == kinds.MESSAGE else values_of(kind, payload)
+        return list(from_bytes(payload, STORE_ID.size))
+    return payload if kind == kinds.MESSAGE else decode_values(kind, payload)
 
 
 @pytest.fixture
@@ -151,7 +151,7 @@ def test_quorum_requeue_is_recorded_with_its_counts(world: Restarts, channel: Ch
     assert share > 0
     channel.ack(taken(channel, "q"))
     assert batch(world) == [(kinds.SETTLED, [2])]
-    assert place == world.broker.vhosts["/"].queues["q"].store.number  # type: ignore[union-attr]  # whatever queue it is
+    assert place == world.broker.vhosts["/"].queues["q"].store.store_id  # type: ignore[union-attr]  # whatever queue it is
 
 
 def test_message_delivered_before_the_commit_is_written_as_published(
@@ -162,7 +162,7 @@ def test_message_delivered_before_the_commit_is_written_as_published(
     taken(channel, "q")
     (kind, payload), *rest = batch(world)
     place = world.broker.vhosts["/"].queues["q"].store
-    message = decode(payload, 1, place.number).message  # type: ignore[union-attr]  # whatever queue it is
+    message = decode(payload, 1, place.store_id).message  # type: ignore[union-attr]  # whatever queue it is
     assert (kind, message.headers) == (kinds.MESSAGE, {})
     assert [kind for kind, _ in rest] == [kinds.RETURNED, kinds.DELIVERED]
     accounted(world.broker)
@@ -211,7 +211,7 @@ def test_deleted_stream_releases_its_pages(world: Restarts, channel: Channel) ->
     channel.delete_queue("s")
     world.broker.sync()
     accounted(world.broker)
-    assert not any(segment.entries for segment in world.committer.log.segments)
+    assert not any(segment.live_entries for segment in world.committer.log.segments)
 
 
 # -- exchanges that hold messages

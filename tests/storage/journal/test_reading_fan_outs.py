@@ -9,7 +9,7 @@ from minibroker.storage.journal import reader
 from minibroker.storage.segments.log import Log
 
 PERSISTENT = Properties(delivery_mode=2)
-NAMES = [f"q{number}" for number in range(2 * reader.MANY)]
+NAMES = [f"q{number}" for number in range(2 * reader.MIN_REFS_TO_CACHE)]
 
 
 def fill(path, bound):
@@ -39,16 +39,16 @@ def test_a_record_is_neither_read_nor_searched_again_for_each_queue(tmp_path, mo
     read, positions = Log.read, []
     with Broker(data=tmp_path, clock=ManualClock()) as broker:
         monkeypatch.setattr(Log, "read", lambda log, at: positions.extend(at) or read(log, at))
-        monkeypatch.setattr(reader, "find_place", None)
+        monkeypatch.setattr(reader, "find_store_ref", None)
         assert [taken(broker, name) for name in NAMES] == [["a0", "a1", "a2"]] * len(NAMES)
     assert len(positions) == len({*positions})
 
 
-@pytest.mark.parametrize("kept", [reader.KEPT, 3000, 0])
+@pytest.mark.parametrize("kept", [reader.MAX_CACHE_BYTES, 3000, 0])
 def test_each_queue_reads_its_own_reference_for_any_order_and_cache_size(
     tmp_path, monkeypatch, kept
 ):
-    monkeypatch.setattr(reader, "KEPT", kept)
+    monkeypatch.setattr(reader, "MAX_CACHE_BYTES", kept)
     bound = {"a": NAMES, "b": NAMES[:10:-1], "c": NAMES[::2], "d": NAMES[:2]}
     fill(tmp_path, bound)
     with Broker(data=tmp_path, clock=ManualClock()) as broker:

@@ -9,9 +9,9 @@ import pytest
 
 from minibroker.model.message import ExtendedMessage
 from minibroker.model.queues.paged import Page
-from minibroker.storage.journal import facts, kinds
+from minibroker.storage.journal import journal_records, kinds
 from minibroker.storage.journal.messages import Encoder, SharedMessage
-from minibroker.storage.journal.state import PlaceState, State, apply, replay
+from minibroker.storage.journal.state import State, StoreState, apply, replay
 from minibroker.storage.segments import record
 
 from .items import item
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 def state() -> State:
     """A plain place 1, a place 2 by priority, a stream in place 3."""
     state = State()
-    state.add_place(1, PlaceState())
-    state.add_place(2, PlaceState(by_priority=True))
-    state.add_place(3, PlaceState(is_stream=True))
+    state.add_store(1, StoreState())
+    state.add_store(2, StoreState(by_priority=True))
+    state.add_store(3, StoreState(is_stream=True))
     return state
 
 
@@ -35,7 +35,7 @@ def written(*items: Item, position: int = 1000, threshold: int | None = None) ->
 
 
 def columns(state: State, place: int, level: int = 0) -> tuple[list[int], list[int], list[int]]:
-    found = state.places[place].levels[level]
+    found = state.stores[place].levels[level]
     return list(found.seqs), list(found.positions), list(found.shares)
 
 
@@ -47,14 +47,14 @@ def test_messages_are_added_to_their_stores_with_their_positions(state: State) -
     shares = [first.message.stored_size, second.message.stored_size]
     assert columns(state, 1) == ([5, 6], positions, shares)
     assert positions == [1000, 1000 + shares[0]]
-    assert state.places[1].last_seq == 6
-    assert not state.places[1].expiring
+    assert state.stores[1].last_seq == 6
+    assert not state.stores[1].expiring
 
 
 def test_priorities_are_separated_only_in_priority_queues(state: State) -> None:
     replay(state, 0, written(item(2, 7, priority=0), item(2, 8, priority=200)))
     replay(state, 0, written(item(2, 9, b"")))
-    assert sorted(state.places[2].levels) == [-1, 0, 200]
+    assert sorted(state.stores[2].levels) == [-1, 0, 200]
 
 
 def test_shared_message_is_added_to_each_remaining_store(state: State) -> None:
@@ -63,12 +63,12 @@ def test_shared_message_is_added_to_each_remaining_store(state: State) -> None:
     assert replay(state, 50, written(SharedMessage(message, entries), position=50)) == 1
     assert columns(state, 1) == ([11], [50], [message.stored_size])
     assert columns(state, 2, -1) == ([12], [50], [message.stored_size])
-    assert 9 not in state.places
+    assert 9 not in state.stores
 
 
 def test_expiry_time_marks_the_store_as_expiring(state: State) -> None:
     replay(state, 0, written(item(1, 1, b"", expires=5)))
-    assert state.places[1].expiring
+    assert state.stores[1].expiring
 
 
 @pytest.mark.parametrize("threshold", [None, 10])
@@ -78,8 +78,8 @@ def test_stream_size_counts_uncompressed_bytes(state: State, threshold: int | No
     records = written(*items, threshold=threshold)
     assert (len(records) < 3000) == (threshold is not None)
     replay(state, 0, records)
-    assert state.places[3].size == 3005
-    assert state.places[3].last_seq == 2
+    assert state.stores[3].size == 3005
+    assert state.stores[3].last_seq == 2
 
 
 def test_marks_are_skipped(state: State) -> None:
@@ -90,11 +90,16 @@ def test_marks_are_skipped(state: State) -> None:
 
 
 def test_other_records_between_messages_are_applied_in_order(state: State) -> None:
-    settled = facts.settled(1, [1])
-    records = written(item(1, 1, b""), settled, facts.fact(kinds.QUEUE_REMOVED, 2), item(2, 1, b""))
+    settled = journal_records.settled(1, [1])
+    records = written(
+        item(1, 1, b""),
+        settled,
+        journal_records.make_record(kinds.QUEUE_REMOVED, 2),
+        item(2, 1, b""),
+    )
     assert replay(state, 0, records) == 4
-    assert state.places[1].settled == {1}
-    assert 2 not in state.places
+    assert state.stores[1].settled == {1}
+    assert 2 not in state.stores
 
 
 def test_pages_are_restored_with_and_without_gaps(state: State) -> None:
@@ -102,9 +107,13 @@ def test_pages_are_restored_with_and_without_gaps(state: State) -> None:
         (1, 3, 30, None, record.to_bytes(array("Q", [10, 20, 30]))),
         (5, 2, 20, record.to_bytes(array("Q", [5, 9])), record.to_bytes(array("Q", [40, 50]))),
     ]
-    _, packed = facts.fact(kinds.PAGES, *rows)
-    apply(state, kinds.PAGES, facts.NUMBER.pack(2) + facts.NUMBER.pack(4) + packed)
-    first, second = state.places[2].levels[4].pages
+    _, packed = journal_records.make_record(kinds.PAGES, *rows)
+    apply(
+        state,
+        kinds.PAGES,
+        journal_records.STORE_ID.pack(2) + journal_records.STORE_ID.pack(4) + packed,
+    )
+    first, second = state.stores[2].levels[4].pages
     assert isinstance(first, Page)
     assert (list(first.seqs), list(first.positions), first.stored_size) == (
         [1, 2, 3],

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.model.queues.paged import Page
 from minibroker.storage.journal import state as module
-from minibroker.storage.journal.state import Level, PlaceState, State
+from minibroker.storage.journal.state import Level, State, StoreState
 
 
 def filled(seqs: list[int]) -> Level:
@@ -31,7 +31,7 @@ def test_level_is_filled_with_sequence_numbers_positions_and_shares() -> None:
 
 
 def test_entries_are_separated_by_priority_only_if_required() -> None:
-    plain, by_priority = PlaceState(), PlaceState(by_priority=True)
+    plain, by_priority = StoreState(), StoreState(by_priority=True)
     assert plain.level(3) is plain.level(-1)
     assert by_priority.level(3) is by_priority.level(3)
     assert by_priority.level(3) is not by_priority.level(-1)
@@ -40,8 +40,8 @@ def test_entries_are_separated_by_priority_only_if_required() -> None:
 def test_settled_entries_and_their_numbers_are_pruned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "MANY", 3)
-    place = PlaceState()
+    monkeypatch.setattr(module, "PRUNE_THRESHOLD", 3)
+    place = StoreState()
     place.levels[0] = filled([1, 2, 3, 4, 5])
     place.delivered = {2, 5}
     place.settle(array("Q", [1, 2, 3]))
@@ -53,8 +53,8 @@ def test_settled_entries_and_their_numbers_are_pruned(
 def test_settled_numbers_are_kept_while_a_page_may_contain_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "MANY", 1)
-    place = PlaceState()
+    monkeypatch.setattr(module, "PRUNE_THRESHOLD", 1)
+    place = StoreState()
     place.levels[0] = filled([4, 5])
     place.levels[0].pages.append(Page(range(1, 4), array("Q", [1, 2, 3]), 3))
     place.settle(array("Q", [2, 4]))
@@ -64,10 +64,10 @@ def test_settled_numbers_are_kept_while_a_page_may_contain_them(
 def test_pruning_does_not_run_for_each_settlement_when_there_are_pages(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "MANY", 100)
+    monkeypatch.setattr(module, "PRUNE_THRESHOLD", 100)
     fills: list[object] = []
     monkeypatch.setattr(Level, "fill", lambda _, rows: fills.append(rows))
-    place = PlaceState()
+    place = StoreState()
     place.levels[0] = filled([1001, 1002])
     place.levels[0].pages.append(Page(range(1, 1001), array("Q", range(1, 1001)), 1000))
     for seq in range(1, 1001):
@@ -76,13 +76,13 @@ def test_pruning_does_not_run_for_each_settlement_when_there_are_pages(
 
 
 def test_requeued_entry_is_not_duplicated_when_settled_or_requeued_again() -> None:
-    place = PlaceState()
-    place.come_back([[1, 5, 100, 10, 1, 1, None, False]])
-    place.come_back([[5, 6, 100, 10, 2, 2, None, False]])
-    place.come_back([[2, 7, 200, 10, 1, 1, None, False]])
-    assert list(place.rows) == [6, 7]
+    place = StoreState()
+    place.add_requeued([[1, 5, 100, 10, 1, 1, None, False]])
+    place.add_requeued([[5, 6, 100, 10, 2, 2, None, False]])
+    place.add_requeued([[2, 7, 200, 10, 1, 1, None, False]])
+    assert list(place.requeued) == [6, 7]
     place.settle(array("Q", [6]))
-    assert list(place.rows) == [7]
+    assert list(place.requeued) == [7]
     assert place.settled == {1, 2, 5, 6}
 
 
@@ -124,7 +124,7 @@ def test_exchange_bound_to_itself_can_be_removed() -> None:
 
 def test_store_ids_are_never_reused() -> None:
     state = State()
-    state.add_place(5, PlaceState())
-    state.add_place(2, PlaceState())
+    state.add_store(5, StoreState())
+    state.add_store(2, StoreState())
     state.remove_queue(5)
-    assert state.next_place == 6
+    assert state.next_store_id == 6

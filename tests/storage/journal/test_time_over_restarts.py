@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from minibroker.storage.journal.log_clock import YOUNGEST, LogTime
+from minibroker.storage.journal.log_clock import EARLIEST_VALID_TIME, LogTime
 
 SECOND, HOUR = 1_000, 3_600_000
 SLACK = SECOND
@@ -29,7 +29,7 @@ class Log:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.truth = YOUNGEST + 100 * HOUR
+        self.truth = EARLIEST_VALID_TIME + 100 * HOUR
         self.behind = 0
         """How much the wall clock is behind."""
         self.known: list[Any] | None = None
@@ -41,7 +41,7 @@ class Log:
         self.behind = 0
         if self.random.random() < 0.5:
             self.behind = self.truth - self.random.randrange(HOUR)
-        times = LogTime.of(self.known, self.wall, self.end)
+        times = LogTime.for_log(self.known, self.wall, self.end)
         time = times.open(self.wall, 0, self.end)
         self.check(times, time)
         for _ in range(self.random.randrange(1, 5)):
@@ -52,13 +52,13 @@ class Log:
                 entry.ran += passed
             if self.random.random() < 0.3:
                 self.behind = 0  # the right time has arrived
-            if times.doubts:
-                times.look(time, self.wall)
+            if times.unresolved:
+                times.check_wall_clock(time, self.wall)
             self.check(times, time)
             self.end += 100
             ttl = self.random.choice((10 * SECOND, HOUR, 12 * HOUR, 48 * HOUR))
             self.entries.append(Written(self.end - 50, time + ttl, ttl, self.truth))
-            self.known = times.tell(time, self.wall)
+            self.known = times.record(time, self.wall)
         self.truth += self.random.choice((SECOND, HOUR, 10 * HOUR, 100 * HOUR))
 
     @property
@@ -69,7 +69,7 @@ class Log:
     def check(self, times: LogTime, time: int) -> None:
         """Nothing is due early, and everything after so long under a running broker."""
         for entry in self.entries:
-            is_due = times.read(entry.position, entry.due) <= time
+            is_due = times.corrected(entry.position, entry.due) <= time
             assert not is_due or self.truth - entry.born >= entry.ttl - SLACK, f"early: {entry}"
             assert is_due or entry.ran < entry.ttl + SLACK, f"stays: {entry}"
 

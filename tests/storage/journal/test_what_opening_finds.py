@@ -11,9 +11,9 @@ import pytest
 from faulty import FaultyFiles
 from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.journal import checkpoint as checkpoints
-from minibroker.storage.journal import facts, kinds
+from minibroker.storage.journal import journal_records, kinds
 from minibroker.storage.journal.opening import open_storage
-from minibroker.storage.journal.state import PlaceState
+from minibroker.storage.journal.state import StoreState
 from minibroker.storage.segments import record
 from minibroker.storage.segments.recovery import Recovery
 
@@ -21,7 +21,7 @@ from ...broker.restarts import PERSISTENT, Restarts
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
-    from minibroker.storage.journal.facts import Fact
+    from minibroker.storage.journal.journal_records import JournalRecord
     from minibroker.storage.journal.opening import OpenedLog
 
 IDENTITY = bytes(range(16))
@@ -43,7 +43,7 @@ def publish(channel: Channel, count: int) -> None:
         channel.publish("", "q", b"%d" % number, PERSISTENT)
 
 
-def log_of(*told: Fact) -> FaultyFiles:
+def log_of(*told: JournalRecord) -> FaultyFiles:
     """A directory whose log has these records."""
     files = FaultyFiles()
     recovery = Recovery(files)
@@ -68,7 +68,7 @@ def test_all_records_are_replayed_without_a_checkpoint(world: Restarts, channel:
     world.broker.sync()
     storage = opened(world.files.after_kill())
     assert (storage.checkpoint, storage.records) == (0, 6)
-    (place,) = storage.state.places.values()
+    (place,) = storage.state.stores.values()
     assert list(place.levels[0].seqs) == [1, 2, 3, 4, 5]
 
 
@@ -80,7 +80,7 @@ def test_only_records_after_the_checkpoint_are_replayed(world: Restarts, channel
     storage = opened(world.files.after_kill())
     assert storage.checkpoint == world.upkeep.checkpoint > 0
     assert (storage.checkpoint_size > 0, storage.records) == (True, 2)
-    (place,) = storage.state.places.values()
+    (place,) = storage.state.stores.values()
     assert list(place.levels[0].seqs) == [1, 2, 3, 4, 5, 6, 7]
 
 
@@ -137,7 +137,7 @@ def test_invalid_record_is_reported_as_corruption_with_its_location() -> None:
     with pytest.raises(LogCorrupt, match=r"a record is invalid: unknown record kind: 99"):
         opened(log_of((99, b"")))
     with pytest.raises(LogCorrupt, match=r"a record is invalid"):
-        opened(log_of((kinds.QUEUE_ADDED, facts.fact(kinds.VHOST_ADDED, "v")[1])))
+        opened(log_of((kinds.QUEUE_ADDED, journal_records.make_record(kinds.VHOST_ADDED, "v")[1])))
     with pytest.raises(LogCorrupt, match=r"a record is invalid"):
         opened(log_of((kinds.MESSAGE, b"x")))
     with pytest.raises(LogCorrupt, match=r"a record is invalid"):
@@ -148,17 +148,21 @@ def test_invalid_record_is_reported_as_corruption_with_its_location() -> None:
     "fact",
     [
         (99, b""),
-        (kinds.QUEUE_ADDED, facts.fact(kinds.VHOST_ADDED, "v")[1]),
-        facts.place(7, 1),
+        (kinds.QUEUE_ADDED, journal_records.make_record(kinds.VHOST_ADDED, "v")[1]),
+        journal_records.store_record(7, 1),
         (kinds.VHOST_ADDED, b""),
         (kinds.SETTLED, b"x"),
         (kinds.LOOSE, b"x"),
-        (kinds.PAGES, facts.NUMBER.pack(1) * 2 + b"\xc0"),
+        (kinds.PAGES, journal_records.STORE_ID.pack(1) * 2 + b"\xc0"),
     ],
 )
-def test_invalid_checkpoint_is_reported_as_corruption_with_its_location(fact: Fact) -> None:
+def test_invalid_checkpoint_is_reported_as_corruption_with_its_location(
+    fact: JournalRecord,
+) -> None:
     files = FaultyFiles()
-    checkpoints.write(files, 0, IDENTITY, [facts.fact(kinds.VHOST_ADDED, "v"), fact])
+    checkpoints.write(
+        files, 0, IDENTITY, [journal_records.make_record(kinds.VHOST_ADDED, "v"), fact]
+    )
     name = checkpoints.checkpoint_name(0)
     with pytest.raises(LogCorrupt, match=f"{name}, offset [0-9]+: a record is invalid"):
         opened(files)
@@ -196,7 +200,7 @@ def test_small_log_is_fully_verified_and_a_large_one_only_after_the_checkpoint(
     first.close()
     with pytest.raises(LogCorrupt):
         opened(files.after_kill())
-    monkeypatch.setattr("minibroker.storage.journal.opening.VERIFIED", 0)
+    monkeypatch.setattr("minibroker.storage.journal.opening.MAX_VERIFIED_BYTES", 0)
     assert opened(files).records == 0
 
 
@@ -215,4 +219,4 @@ def test_delayed_exchange_stores_are_restored(world: Restarts, channel: Channel)
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
     world.broker.sync()
-    assert opened(world.files.after_kill()).state.places == {1: PlaceState(), 2: PlaceState()}
+    assert opened(world.files.after_kill()).state.stores == {1: StoreState(), 2: StoreState()}

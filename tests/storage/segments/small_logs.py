@@ -63,7 +63,7 @@ def open_log(files: FileSystem, since: int = 0, segment_size: int = SEGMENT) -> 
     recovery.verify()
     log = recovery.finish(IDENTITY, segment_size)
     log._check()
-    return Opened(log, recovery.torn, recovery.superfluous, found)
+    return Opened(log, recovery.torn, recovery.obsolete_files, found)
 
 
 def create(segment_size: int = SEGMENT) -> tuple[FaultyFiles, Log]:

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from faulty import FaultyFiles
 from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import record
-from minibroker.storage.segments.log import FRAME_END, FRAME_HEADER, LEAST_ROOM, Log
-from minibroker.storage.segments.reclaim import Rewrite
+from minibroker.storage.segments.log import FRAME_END, FRAME_HEADER, MIN_PREALLOCATION, Log
+from minibroker.storage.segments.rewrite import Rewrite
 from minibroker.storage.segments.segment import HEADER_SIZE, Segment
 from small_logs import SEGMENT, body, create, fill, open_log, read_all
 
@@ -70,7 +70,7 @@ def test_frame_larger_than_a_segment_gets_its_own_segment() -> None:
 def test_preallocation_never_exceeds_the_segment_size() -> None:
     files, log = create(segment_size=1 << 20)
     fill(log, 10)
-    assert LEAST_ROOM <= files.list()[log.segments[0].name] <= LEAST_ROOM + 200
+    assert MIN_PREALLOCATION <= files.list()[log.segments[0].name] <= MIN_PREALLOCATION + 200
     fill(log, 200_000)
     assert files.list()[log.segments[0].name] == 1 << 20
     resizes = files.history.count(f"resize {log.segments[0].name}")
@@ -164,11 +164,14 @@ def test_size_and_live_bytes_are_summed_over_all_segments() -> None:
     _, log = create(segment_size=300)
     positions = fill(log, 100, 100)
     log.sync()
-    log.account(positions[0], 1, 113)
-    log.account(positions[1], 2, 50)
-    assert log.weight == 163
-    log.account(positions[1], -1, -20)
-    assert [(segment.entries, segment.weight) for segment in log.segments] == [(1, 113), (1, 30)]
+    log.add_usage(positions[0], 1, 113)
+    log.add_usage(positions[1], 2, 50)
+    assert log.live_bytes == 163
+    log.add_usage(positions[1], -1, -20)
+    assert [(segment.live_entries, segment.live_bytes) for segment in log.segments] == [
+        (1, 113),
+        (1, 30),
+    ]
     assert log.size == sum(segment.size for segment in log.segments)
     log._check()
 
@@ -177,7 +180,7 @@ def three(entries: int = 0) -> tuple[FaultyFiles, Log]:
     """A log of three segments that are needed by so many."""
     files, log = create(segment_size=300)
     for position in fill(log, 100, 100, 100):
-        log.account(position, entries, entries)
+        log.add_usage(position, entries, entries)
     log.sync()
     return files, log
 
@@ -186,14 +189,14 @@ def test_unused_segments_below_a_position_are_removed_except_the_last() -> None:
     _, log = three()
     first, second, third = log.segments
     log.read([FRAME_HEADER])
-    assert log.take_dead(0, []) == []
-    assert log.take_dead(log.end, [first]) == [second]
-    assert log.take_dead(first.end, []) == [first]
-    assert log.take_dead(log.end, []) == []
+    assert log.remove_unused(0, []) == []
+    assert log.remove_unused(log.end, [first]) == [second]
+    assert log.remove_unused(first.end, []) == [first]
+    assert log.remove_unused(log.end, []) == []
     assert log.segments == [third]
     _, log = three(entries=1)
-    assert log.take_dead(log.end, []) == []
-    assert Log(FaultyFiles(), bytes(16), [], 0).take_dead(9, []) == []
+    assert log.remove_unused(log.end, []) == []
+    assert Log(FaultyFiles(), bytes(16), [], 0).remove_unused(9, []) == []
 
 
 def test_last_synced_segment_is_never_removed() -> None:
@@ -202,13 +205,13 @@ def test_last_synced_segment_is_never_removed() -> None:
     since = log.end
     fill(log, 10)
     first, second, third, fourth = log.segments
-    assert log.take_dead(since, []) == [first, second]
+    assert log.remove_unused(since, []) == [first, second]
     for segment in (first, second):
         files.delete(segment.name)
     opened = open_log(files.after_power_cut(how="nothing"), since)
     assert (opened.log.end, opened.found) == (since, [])
     log.sync()
-    assert log.take_dead(since, []) == [third]
+    assert log.remove_unused(since, []) == [third]
     assert log.segments == [fourth]
 
 
@@ -242,7 +245,7 @@ def test_replacement_segment_is_readable_and_inherits_the_live_counts() -> None:
     log.replace(old, new, file_name)
     assert log.segments[0] is new
     assert len(log.segments) == 2
-    assert (new.entries, new.weight) == (8, 8)
+    assert (new.live_entries, new.live_bytes) == (8, 8)
     assert read_all(log, positions) == before
     log._check()
 
@@ -300,7 +303,7 @@ def test_failed_roll_makes_the_next_sync_start_a_new_segment() -> None:
         files, log = create()
         fill(log, 10)
         log.sync()
-        log._forget_file()
+        log._close_active_file()
         files.fail(kinds={kind}, code=errno.EIO, drops=True)
         with pytest.raises(OSError, match="Input/output"):
             log.roll()

@@ -95,7 +95,7 @@ def test_abandoned_frames_do_not_reappear_after_the_next_segment_is_deleted() ->
     files, log = create()
     kept = fill(log, 10)
     log.sync()
-    log.account(kept[0], 1, 10)
+    log.add_usage(kept[0], 1, 10)
     fill(log, 20)
     files.fail(kinds={"sync"}, code=errno.EIO)
     with pytest.raises(OSError, match="Input/output"):
@@ -105,7 +105,7 @@ def test_abandoned_frames_do_not_reappear_after_the_next_segment_is_deleted() ->
     since = log.end
     fill(log, 30)
     log.sync()
-    (dead,) = log.take_dead(since, [])
+    (dead,) = log.remove_unused(since, [])
     files.delete(dead.name)
     for left in (files.after_kill(), files.after_power_cut(how="nothing")):
         assert open_log(left, since).payloads == [body(0, 30)]
@@ -128,7 +128,7 @@ def given_up(size: int) -> tuple[FaultyFiles, Log, list[int]]:
     files, log = create()
     kept = fill(log, 10)
     log.sync()
-    log.account(kept[0], 1, 10)
+    log.add_usage(kept[0], 1, 10)
     fill(log, size)
     files.fail(kinds={"sync"}, code=errno.EIO)
     with pytest.raises(OSError, match="Input/output"):
@@ -146,7 +146,7 @@ def test_untruncated_data_is_ignored_after_the_next_segment_is_deleted(size: int
     since = log.end
     fill(log, 30)
     log.sync()
-    (dead,) = log.take_dead(since, [])
+    (dead,) = log.remove_unused(since, [])
     files.delete(dead.name)
     for left in (files.after_kill(), files.after_power_cut(how="nothing")):
         opened = open_log(left, since)

@@ -34,13 +34,13 @@ def test_header_with_a_flipped_bit_is_invalid_but_recognizable(
     encoded[bit // 8] ^= 1 << bit % 8
     head = bytes(encoded[: frame.HEADER_SIZE])
     assert frame.parse(head) is None
-    assert frame.resembles(head, position, 0)
+    assert frame.was_header(head, position, 0)
 
 
 def test_short_data_is_not_a_header() -> None:
     head = frame.encode(0, 0, b"")[: frame.HEADER_SIZE - 1]
     assert frame.parse(head) is None
-    assert not frame.resembles(head, 0, 0)
+    assert not frame.was_header(head, 0, 0)
     assert frame.parse(b"") is None
 
 
@@ -51,25 +51,25 @@ def test_valid_checksum_without_the_magic_is_not_a_header() -> None:
 
 
 def test_zeros_do_not_resemble_a_header_even_at_position_0() -> None:
-    assert not frame.resembles(bytes(frame.HEADER_SIZE), 0, 0)
+    assert not frame.was_header(bytes(frame.HEADER_SIZE), 0, 0)
 
 
 def test_header_without_its_checksum_is_torn() -> None:
     head = frame.encode(7, 7, b"records")[: frame.HEADER_SIZE - 4] + bytes(4)
-    assert not frame.resembles(head, 7, 0)
+    assert not frame.was_header(head, 7, 0)
 
 
 @pytest.mark.parametrize("split", range(1, frame.HEADER_SIZE))
 def test_a_header_of_which_one_of_two_sectors_is_missing_was_torn(split: int) -> None:
     head = frame.encode(7, 7, b"records")[: frame.HEADER_SIZE]
     offset = 5 * frame.SECTOR - split
-    assert not frame.resembles(head[:split] + bytes(len(head) - split), 7, offset)
-    assert not frame.resembles(bytes(split) + head[split:], 7, offset)
-    assert frame.resembles(head[:-1] + b"\xff", 7, offset)
+    assert not frame.was_header(head[:split] + bytes(len(head) - split), 7, offset)
+    assert not frame.was_header(bytes(split) + head[split:], 7, offset)
+    assert frame.was_header(head[:-1] + b"\xff", 7, offset)
 
 
 def test_random_bytes_do_not_resemble_a_header() -> None:
-    assert not frame.resembles(b"?" * frame.HEADER_SIZE, 7, 0)
+    assert not frame.was_header(b"?" * frame.HEADER_SIZE, 7, 0)
 
 
 def test_records_without_the_end_mark_were_torn() -> None:

@@ -65,20 +65,20 @@ def test_nearby_records_are_fetched_with_one_read() -> None:
 def test_single_record_needs_little_read_ahead() -> None:
     file, segment, positions, records = made(*[100] * 5000)
     assert log.read_records(file, segment, positions[70:71]) == records[70:71]
-    assert [size for _, size in file.reads] == [log.LEAST]
+    assert [size for _, size in file.reads] == [log.MIN_READ_SIZE]
 
 
 def test_distant_records_are_read_separately() -> None:
     file, segment, positions, records = made(*[100] * 2000)
     assert log.read_records(file, segment, positions[::500]) == records[::500]
-    assert [size for _, size in file.reads] == [log.LEAST] * 4
+    assert [size for _, size in file.reads] == [log.MIN_READ_SIZE] * 4
 
 
 def test_many_records_are_read_in_chunks() -> None:
     file, segment, positions, records = made(*[1000] * 2000)
     assert log.read_records(file, segment, positions) == records
     assert 5 < len(file.reads) < 20
-    assert max(size for _, size in file.reads) == log.MOST
+    assert max(size for _, size in file.reads) == log.MAX_READ_SIZE
 
 
 @pytest.mark.parametrize("size", [0, 1, 4086, 4087, 4088, 20_000, 300_000, 2_000_000])
@@ -116,7 +116,7 @@ def test_invalid_record_is_corruption_and_causes_no_large_read() -> None:
     check_damaged(file, segment, [positions[0], positions[1] + 1])
     check_damaged(file, segment, [segment.end - 5])
     check_damaged(file, segment, [segment.end + 100])
-    assert max(size for _, size in file.reads) < 2 * log.LEAST
+    assert max(size for _, size in file.reads) < 2 * log.MIN_READ_SIZE
     zeros = FaultyFiles({segment.name: bytes(500)})
     check_damaged(Watched(zeros.open(segment.name)), segment, positions[:1])
 
@@ -127,23 +127,23 @@ def some_segments(count: int) -> tuple[FaultyFiles, list[Segment]]:
 
 
 def test_only_the_most_recently_used_files_stay_open() -> None:
-    files, segments = some_segments(log.MOST_FILES + 3)
-    opened = log.Readers(files)
+    files, segments = some_segments(log.MAX_OPEN_FILES + 3)
+    opened = log.OpenFileCache(files)
     first = opened.file(segments[0])
-    for segment in segments[1 : log.MOST_FILES]:
+    for segment in segments[1 : log.MAX_OPEN_FILES]:
         opened.file(segment)
     assert opened.file(segments[0]) is first
     for segment in segments:
         assert opened.file(segment).read(0, 9) == b"%d" % segment.base
     assert opened.file(segments[-1]) is opened.file(segments[-1])
-    assert len(files.opened) == log.MOST_FILES
+    assert len(files.opened) == log.MAX_OPEN_FILES
     opened.close()
     assert files.opened == []
 
 
 def test_reused_file_is_evicted_last() -> None:
-    files, segments = some_segments(log.MOST_FILES + 1)
-    opened = log.Readers(files)
+    files, segments = some_segments(log.MAX_OPEN_FILES + 1)
+    opened = log.OpenFileCache(files)
     first, second = opened.file(segments[0]), opened.file(segments[1])
     for segment in segments[2:-1]:
         opened.file(segment)
@@ -156,9 +156,9 @@ def test_reused_file_is_evicted_last() -> None:
 
 def test_evicted_file_is_reopened() -> None:
     files, segments = some_segments(2)
-    opened = log.Readers(files)
+    opened = log.OpenFileCache(files)
     opened.file(segments[0])
     files.create(segments[0].name).write(0, b"new")
-    opened.forget(segments[0])
-    opened.forget(segments[1])
+    opened.evict(segments[0])
+    opened.evict(segments[1])
     assert opened.file(segments[0]).read(0, 9) == b"new"

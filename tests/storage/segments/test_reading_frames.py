@@ -28,10 +28,10 @@ def made(*synced: int, size: int = 50) -> tuple[bytes, list[tuple[int, bytes]]]:
     return bytes(content), expected
 
 
-def frames_of(content: bytes, start: int = BASE, limit: int | None = None) -> frame.Frames:
+def frames_of(content: bytes, start: int = BASE, limit: int | None = None) -> frame.FrameReader:
     segment = Segment(BASE, BASE, len(content))
     files = FaultyFiles({segment.name: content})
-    return frame.Frames(files.open(segment.name), segment, start, len(content), limit)
+    return frame.FrameReader(files.open(segment.name), segment, start, len(content), limit)
 
 
 def test_frames_come_in_order_with_the_positions_of_their_first_records() -> None:
@@ -163,13 +163,13 @@ def test_last_frame_is_found_across_read_boundaries(
     last = frame.parse(content, content.rindex(frame.MAGIC))
     second = expected[1][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
     for piece in range(1, 140, 3):
-        monkeypatch.setattr(frame, "BLOCK", piece)
+        monkeypatch.setattr(frame, "READ_SIZE", piece)
         frames = frames_of(content + bytes(room))
         assert list(frames) == expected
         assert not frames.torn
-        *_, found = frame.frames_behind(frames.file, frames.segment, HEADER_SIZE, frames.size)
+        *_, found = frame.find_frames(frames.file, frames.segment, HEADER_SIZE, frames.size)
         assert found == last
-        after = frame.frames_behind(frames.file, frames.segment, len(content), frames.size)
+        after = frame.find_frames(frames.file, frames.segment, len(content), frames.size)
         assert list(after) == []
         holed = frames_of(content[:second] + bytes(50) + content[second + 50 :] + bytes(room))
         with pytest.raises(LogCorrupt):

@@ -13,10 +13,10 @@ import pytest
 
 from faulty import FaultyFiles, PowerCut
 from minibroker.errors import LogCorrupt
-from minibroker.storage.segments import reclaim, record
-from minibroker.storage.segments.filesystem import TEMPORARY
+from minibroker.storage.segments import record, rewrite
+from minibroker.storage.segments.filesystem import TEMP_SUFFIX
 from minibroker.storage.segments.log import Log
-from minibroker.storage.segments.reclaim import Rewrite, worth_rewriting
+from minibroker.storage.segments.rewrite import Rewrite, select_for_rewrite
 from minibroker.storage.segments.segment import Index, Segment
 from small_logs import IDENTITY, body, create, open_log, read_all
 
@@ -40,12 +40,12 @@ class Needed:
             self.log.append([record.encode(1, made)])
             self.bodies[position] = made
             self.weights[position] = len(made) + record.HEADER_SIZE
-            self.log.account(position, 1, self.weights[position])
+            self.log.add_usage(position, 1, self.weights[position])
         self.log.sync()
 
     def drop(self, *positions: int) -> None:
         for position in positions:
-            self.log.account(position, -1, -self.weights.pop(position))
+            self.log.add_usage(position, -1, -self.weights.pop(position))
 
     def keep(self, numbers: set[int]) -> None:
         self.drop(*[each for number, each in enumerate(self.weights) if number not in numbers])
@@ -72,7 +72,7 @@ class Needed:
 
 
 def dense(base: int, weight: int, size: int = SIZE) -> Segment:
-    return Segment(base, base + size, size, entries=int(weight > 0), weight=weight)
+    return Segment(base, base + size, size, live_entries=int(weight > 0), live_bytes=weight)
 
 
 def sparse(base: int, weight: int, basis: int, size: int = SIZE) -> Segment:
@@ -84,7 +84,7 @@ def chosen(*segments: Segment, before: int = END) -> list[int]:
     """Which ones are worth rewriting, by their places. The last one of a log is not among them."""
     last = dense(END - SIZE, 0)
     log = Log(FaultyFiles(), IDENTITY, [*segments, last], END, SIZE)
-    found = worth_rewriting(log, before)
+    found = select_for_rewrite(log, before)
     places = [log.segments.index(each) for each in found]
     assert places == list(range(places[0], places[0] + len(places))) if places else True
     assert len(segments) not in places
@@ -95,7 +95,7 @@ def test_half_live_segment_is_not_rewritten() -> None:
     assert chosen() == []
     assert chosen(dense(0, SIZE // 2), dense(SIZE, SIZE)) == []
     assert chosen(sparse(0, 50, 100, SIZE // 2)) == []
-    assert worth_rewriting(Log(FaultyFiles(), IDENTITY, [], 0), END) == []
+    assert select_for_rewrite(Log(FaultyFiles(), IDENTITY, [], 0), END) == []
 
 
 def test_segment_is_rewritten_when_less_than_half_is_live() -> None:
@@ -126,19 +126,19 @@ def test_small_segments_are_merged_into_an_adjacent_rewrite() -> None:
 
 
 def test_many_small_segments_are_merged_on_their_own() -> None:
-    segments = [sparse(number * SIZE, 100, 100, 200) for number in range(reclaim.SMALL)]
-    assert chosen(*segments) == list(range(reclaim.SMALL))
+    segments = [sparse(number * SIZE, 100, 100, 200) for number in range(rewrite.SMALL_DIVISOR)]
+    assert chosen(*segments) == list(range(rewrite.SMALL_DIVISOR))
     assert chosen(*segments[1:]) == []
 
 
 def test_small_dense_segment_is_not_merged_for_its_size_alone() -> None:
-    segments = [dense(number * SIZE, 90, 100) for number in range(reclaim.SMALL)]
+    segments = [dense(number * SIZE, 90, 100) for number in range(rewrite.SMALL_DIVISOR)]
     assert chosen(*segments) == []
 
 
 def test_merged_size_is_limited_by_the_index_offsets() -> None:
     # Of each record of many places one is left: it weighs little, and is copied as a whole.
-    size = reclaim.MOST // 4
+    size = rewrite.MAX_MERGED_BYTES // 4
     segments = [dense(number * size, 10, size) for number in range(9)]
     assert chosen(*segments) == [0, 1, 2, 3]
 
@@ -154,8 +154,8 @@ def test_rewrite_keeps_live_records_and_drops_the_rest() -> None:
     needed.check()
     new = needed.rewrite(old)
     needed.check()
-    assert (new.base, new.end, new.entries) == (0, old[-1].end, 3)
-    assert new.weight == new.basis == sum(segment.weight for segment in old)
+    assert (new.base, new.end, new.live_entries) == (0, old[-1].end, 3)
+    assert new.live_bytes == new.initial_live_bytes == sum(segment.live_bytes for segment in old)
     assert needed.files.list()[new.name] == new.size
     assert len(needed.files.list()) == len(needed.log.segments) == 3
     with pytest.raises(LogCorrupt, match=f"no record at position {positions[1]}"):
@@ -177,12 +177,12 @@ def test_rewrite_without_live_records_gives_an_empty_segment() -> None:
     needed = Needed(6)
     needed.keep({5})
     new = needed.rewrite(needed.log.segments[:2])
-    assert (new.entries, new.weight, new.basis) == (0, 0, 0)
+    assert (new.live_entries, new.live_bytes, new.initial_live_bytes) == (0, 0, 0)
     needed.check(open_log(needed.files, new.end).log)
 
 
 def test_large_rewrite_is_copied_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reclaim, "SLICE", 2000)
+    monkeypatch.setattr(rewrite, "SLICE_BYTES", 2000)
     needed = Needed(150, 1 << 20, 100)
     needed.log.roll()
     needed.append(1)
@@ -212,7 +212,7 @@ def test_rewrite_can_be_abandoned_at_any_point() -> None:
     next(steps)
     del steps
     assert needed.files.opened == []
-    assert rewriting.file_name.endswith(TEMPORARY)
+    assert rewriting.file_name.endswith(TEMP_SUFFIX)
     needed.check()
     assert open_log(needed.files).superfluous == [rewriting.file_name]
 
@@ -249,7 +249,7 @@ def test_renamed_file_is_used_even_if_the_rename_was_not_synced() -> None:
         needed.log.replace(old, rewriting.new, rewriting.file_name)
     needed.log.close()
     needed.check()
-    assert needed.log.segments[0].entries == 5
+    assert needed.log.segments[0].live_entries == 5
     since = rewriting.new.end
     for seed in range(10):
         needed.check(open_log(needed.files.after_power_cut(seed), since).log)
@@ -288,17 +288,19 @@ def test_compacted_log_is_at_most_twice_the_live_data_plus_the_last_segment(
         needed.append(random.randrange(1, 30))
         share = random.choice((0.02, 0.1, 0.4))
         needed.drop(*[each for each in needed.weights if random.random() < share])
-        for segment in needed.log.take_dead(needed.log.end, []):
+        for segment in needed.log.remove_unused(needed.log.end, []):
             needed.files.delete(segment.name)
         for rounds in count():
-            old = worth_rewriting(needed.log, needed.log.end)
+            old = select_for_rewrite(needed.log, needed.log.end)
             if not old:
                 break
             assert rounds < 50
             needed.rewrite(old)
         others = needed.log.segments[:-1]
-        assert sum(each.size for each in others) <= 2.1 * sum(each.weight for each in others) + 200
-        assert sum(needed.files.list().values()) <= 2.1 * needed.log.weight + 2 * 20_000
+        assert (
+            sum(each.size for each in others) <= 2.1 * sum(each.live_bytes for each in others) + 200
+        )
+        assert sum(needed.files.list().values()) <= 2.1 * needed.log.live_bytes + 2 * 20_000
         needed.check()
     assert len(needed.log.segments) > 2
     since = needed.log.segments[-1].base

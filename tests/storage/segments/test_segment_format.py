@@ -28,21 +28,21 @@ def index(**offsets: int) -> Index:
 def test_dense_segment_end_is_derived_from_the_file_size(
     base: int, length: int, basis: int
 ) -> None:
-    made = Segment(base, base, HEADER_SIZE, basis=basis)
+    made = Segment(base, base, HEADER_SIZE, initial_live_bytes=basis)
     head = segment.encode_header(made, IDENTITY)
     assert len(head) == HEADER_SIZE
     found, identity = segment.parse_header(head, made.name, HEADER_SIZE + length)
-    assert (found.base, found.end, found.basis) == (base, base + length, basis)
+    assert (found.base, found.end, found.initial_live_bytes) == (base, base + length, basis)
     assert found.size == HEADER_SIZE + length
     assert found.index is None
     assert identity == IDENTITY
 
 
 def test_sparse_segment_header_contains_its_end() -> None:
-    made = Segment(100, 900, 300, index(p100=60), basis=40)
+    made = Segment(100, 900, 300, index(p100=60), initial_live_bytes=40)
     head = segment.encode_header(made, IDENTITY)
     found, _ = segment.parse_header(head, made.name, 300)
-    assert (found.base, found.end, found.size, found.basis) == (100, 900, 300, 40)
+    assert (found.base, found.end, found.size, found.initial_live_bytes) == (100, 900, 300, 40)
     assert found.index is not None
     assert len(found.index.positions) == 0
 
@@ -56,7 +56,7 @@ def test_header_with_a_flipped_bit_is_corrupt_and_not_torn() -> None:
         with pytest.raises(LogCorrupt, match="offset 0: the segment header") as caught:
             segment.parse_header(bytes(head), made.name, 500)
         assert caught.value.file == made.name
-        assert segment.was_written(bytes(head), made.name)
+        assert segment.was_header(bytes(head), made.name)
 
 
 def test_header_under_the_wrong_file_name_is_corrupt() -> None:
@@ -69,10 +69,10 @@ def test_incomplete_header_counts_as_never_written() -> None:
     made = Segment(100, 100, HEADER_SIZE)
     head = segment.encode_header(made, IDENTITY)
     for part in (b"", head[:-1], head[:-4] + bytes(4), bytes(HEADER_SIZE)):
-        assert not segment.was_written(part, made.name)
+        assert not segment.was_header(part, made.name)
         with pytest.raises(LogCorrupt):
             segment.parse_header(part, made.name, len(part))
-    assert not segment.was_written(b"?" * HEADER_SIZE, made.name)
+    assert not segment.was_header(b"?" * HEADER_SIZE, made.name)
 
 
 def test_newer_format_version_is_named_in_the_error() -> None:
@@ -151,13 +151,13 @@ def test_truncated_index_is_corrupt() -> None:
 
 def test_segment_checks_its_invariants() -> None:
     Segment(0, 0, 60)._check()
-    Segment(0, 9, 69, entries=1, weight=9)._check()
-    Segment(0, 9, 69, entries=1)._check()
+    Segment(0, 9, 69, live_entries=1, live_bytes=9)._check()
+    Segment(0, 9, 69, live_entries=1)._check()
     for wrong in (
         Segment(9, 0, 60),
-        Segment(0, 9, 69, weight=9),
-        Segment(0, 9, 69, entries=-1),
-        Segment(0, 9, 69, entries=1, weight=-1),
+        Segment(0, 9, 69, live_bytes=9),
+        Segment(0, 9, 69, live_entries=-1),
+        Segment(0, 9, 69, live_entries=1, live_bytes=-1),
     ):
         with pytest.raises(AssertionError):
             wrong._check()

@@ -10,8 +10,8 @@ import pytest
 from faulty import FaultyFiles
 from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.segments import record
-from minibroker.storage.segments.reclaim import Rewrite
 from minibroker.storage.segments.recovery import Recovery
+from minibroker.storage.segments.rewrite import Rewrite
 from minibroker.storage.segments.segment import (
     HEADER_SIZE,
     Index,

@@ -9,7 +9,7 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.errors import LogLocked
-from minibroker.storage.segments.filesystem import TEMPORARY
+from minibroker.storage.segments.filesystem import TEMP_SUFFIX
 from minibroker.storage.segments.lock import DirectoryLock
 from minibroker.storage.segments.windows import WindowsFileSystem
 
@@ -72,7 +72,7 @@ def test_open_file_stays_readable_after_it_is_replaced_or_deleted(
 def test_operation_is_retried_while_another_program_has_the_file_open(
     files: WindowsFileSystem, system: WindowsOs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.storage.segments.windows.PATIENCE", 60)
+    monkeypatch.setattr("minibroker.storage.segments.windows.RETRY_TIMEOUT", 60)
     files.create("a").close()
     files.create("b").close()
     scanner = system.open(str(files.directory / "b"), 0)
@@ -100,7 +100,7 @@ def test_failed_rename_changes_nothing(files: WindowsFileSystem, system: Windows
         files.delete("a")
     system.close(scanner)
     assert (old.read(0, 9), new.read(0, 9)) == (b"old", b"new")
-    assert {name for name in files.list() if not name.endswith(TEMPORARY)} == {"a", "b"}
+    assert {name for name in files.list() if not name.endswith(TEMP_SUFFIX)} == {"a", "b"}
 
 
 def test_a_directory_has_one_owner(tmp_path: Path, system: WindowsOs) -> None:

@@ -106,9 +106,9 @@ def as_on_windows(patch: pytest.MonkeyPatch) -> WindowsOs:
     """From here on logs are opened as on Windows."""
     system = WindowsOs()
     patch.setattr(windows, "os", system)
-    patch.setattr(windows, "PATIENCE", 0.05)
+    patch.setattr(windows, "RETRY_TIMEOUT", 0.05)
     patch.setattr(lock, "msvcrt", Msvcrt())
     patch.setattr(lock, "fcntl", None)
     for module in (durability, directory):
-        patch.setattr(module, "on_disk", WindowsFileSystem)
+        patch.setattr(module, "disk_file_system", WindowsFileSystem)
     return system

@@ -37,9 +37,9 @@ def test_blocking_again_restarts_the_duration(
     assert not channel.flow_control.blocked
     faults.block()
     clock.advance("30d")
-    assert channel.gate.blocked, "there is no end but release"
+    assert channel.flow_control.blocked, "there is no end but release"
     faults.release()
-    assert not channel.gate.blocked
+    assert not channel.flow_control.blocked
     faults.release()
 
 

@@ -44,7 +44,7 @@ class LocalShell:
         """The channels on which somebody may be waiting for a confirm."""
         self._unblocked: asyncio.Future[None] | None = None
         """Done when the broker takes messages again, or the connection is closed."""
-        self._gate = self._inner.inner.vhost.broker.gate
+        self._gate = self._inner.inner.vhost.broker.flow_control
         self._left = MOST
         """Events that are left of this turn of the loop."""
         self._inner.add_wake_callback(self.wake)

@@ -10,23 +10,23 @@ from collections.abc import Generator, Iterator
 from contextlib import closing
 
 from . import record
-from .filesystem import TEMPORARY
+from .filesystem import TEMP_SUFFIX
 from .log import Log
 from .segment import HEADER_SIZE, Index, Segment, encode_header
 
-SLICE = 1 << 20
+SLICE_BYTES = 1 << 20
 """The approximate number of bytes copied by one rewrite step."""
-TOGETHER = 64
+RECORDS_PER_READ = 64
 """The number of records read at a time."""
-MOST = 1 << 31
+MAX_MERGED_BYTES = 1 << 31
 """Maximum total size, in bytes, of segments merged into one. Index offsets have 32 bits."""
-SMALL = 8
+SMALL_DIVISOR = 8
 """A sparse segment below an eighth of the normal segment size is worth merging with
 its neighbors.
 """
 
 
-def worth_rewriting(log: Log, before: int, most: int | None = None) -> list[Segment]:
+def select_for_rewrite(log: Log, before: int, max_bytes: int | None = None) -> list[Segment]:
     """Select a run of adjacent segments to rewrite into one, in O(segments).
 
     Each selected segment is either less than half live or a small sparse segment. A run needs at
@@ -40,33 +40,35 @@ def worth_rewriting(log: Log, before: int, most: int | None = None) -> list[Segm
     Returns:
         The segments, or an empty list if no rewrite is worthwhile.
     """
-    size = log.segment_size if most is None else min(most, log.segment_size)
+    size = log.segment_size if max_bytes is None else min(max_bytes, log.segment_size)
     best: list[Segment] = []
     run: list[Segment] = []
     for segment in log.segments[:-1]:
         together = [*run, segment]
         # Live bytes can understate the size: each store counts only its share of a shared record.
         fits = (
-            sum(each.weight for each in together) <= size
-            and sum(each.size for each in together) <= MOST
+            sum(each.live_bytes for each in together) <= size
+            and sum(each.size for each in together) <= MAX_MERGED_BYTES
         )
-        if segment.end <= before and (_is_sparse(segment) or _is_small(log, segment)):
-            alone = [segment] if most is None or segment.weight <= most else []
+        if segment.end <= before and (_is_mostly_unused(segment) or _is_small(log, segment)):
+            alone = [segment] if max_bytes is None or segment.live_bytes <= max_bytes else []
             run = together if fits else alone
-            if (any(map(_is_sparse, run)) or len(run) >= SMALL) and len(run) > len(best):
+            if (any(map(_is_mostly_unused, run)) or len(run) >= SMALL_DIVISOR) and len(run) > len(
+                best
+            ):
                 best = run
         else:
             run = []
     return best
 
 
-def _is_sparse(segment: Segment) -> bool:
-    basis = segment.size if segment.index is None else segment.basis
-    return 2 * segment.weight < basis
+def _is_mostly_unused(segment: Segment) -> bool:
+    basis = segment.size if segment.index is None else segment.initial_live_bytes
+    return 2 * segment.live_bytes < basis
 
 
 def _is_small(log: Log, segment: Segment) -> bool:
-    return segment.index is not None and segment.size * SMALL < log.segment_size
+    return segment.index is not None and segment.size * SMALL_DIVISOR < log.segment_size
 
 
 class Rewrite:
@@ -79,8 +81,8 @@ class Rewrite:
     def __init__(self, log: Log, old: list[Segment], positions: list[int]) -> None:
         self.old = old
         self.new = Segment(old[0].base, old[-1].end, HEADER_SIZE, Index())
-        self.new.basis = sum(segment.weight for segment in old)
-        self.file_name = self.new.name + TEMPORARY
+        self.new.initial_live_bytes = sum(segment.live_bytes for segment in old)
+        self.file_name = self.new.name + TEMP_SUFFIX
         self._log = log
         self._positions = positions
 
@@ -92,7 +94,7 @@ class Rewrite:
         old = Log(files, identity, self.old, self.new.end)
         with closing(files.create(self.file_name)) as file, closing(old):
             file.write(0, encode_header(self.new, identity))
-            for records in slices(old, self._positions):
+            for records in read_slices(old, self._positions):
                 data = bytearray()
                 for position, (kind, payload) in records.items():
                     index.positions.append(position)
@@ -107,18 +109,18 @@ class Rewrite:
             self.new.size += len(encoded_index)
 
 
-def slices(log: Log, positions: list[int]) -> Iterator[dict[int, tuple[int, bytes]]]:
+def read_slices(log: Log, positions: list[int]) -> Iterator[dict[int, tuple[int, bytes]]]:
     """Yield the kind and payload of the given records by position, about
     `SLICE_BYTES` at a time.
     """
     taken: dict[int, tuple[int, bytes]] = {}
     size = 0
-    for first in range(0, len(positions), TOGETHER):
-        some = positions[first : first + TOGETHER]
+    for first in range(0, len(positions), RECORDS_PER_READ):
+        some = positions[first : first + RECORDS_PER_READ]
         records = log.read(some)
         taken.update(zip(some, records, strict=True))
         size += sum(len(payload) for _, payload in records)
-        if size >= SLICE:
+        if size >= SLICE_BYTES:
             yield taken
             taken, size = {}, 0
     if taken:

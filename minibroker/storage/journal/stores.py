@@ -18,44 +18,44 @@ from ...model.queues import Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import IN_MEMORY_ENTRIES, Page
 from ...model.queues.quorum import QuorumEntry
 from ...wire.properties import PERSISTENT
-from . import facts, kinds
-from .facts import Fact
+from . import journal_records, kinds
+from .journal_records import JournalRecord
 from .messages import PENDING
 
 if TYPE_CHECKING:
     from .journal import Journal
 
-OFTEN = 0xFF
+TRANSIENT_CHECK_MASK = 0xFF
 """The mask that selects every 256th transient message, at which the queue is checked
 for spilling.
 """
-RECORD = 100
+RECORD_OVERHEAD = 100
 """The approximate size of a message record without its body, in bytes."""
 
 
 QueueT = TypeVar("QueueT", bound=Queue | Stream)
 
 
-class Place:
+class BaseStore:
     """The base class of stores: a store ID, and the changes to its entries since the
     last commit.
     """
 
-    __slots__ = ("came_back", "delivered", "journal", "number", "settled", "touched")
+    __slots__ = ("delivered", "dirty", "journal", "requeued", "settled", "store_id")
 
-    keeps_all: ClassVar[bool] = False
+    stores_transient: ClassVar[bool] = False
     """Whether transient messages are persisted, too."""
 
-    def __init__(self, journal: Journal, number: int) -> None:
+    def __init__(self, journal: Journal, store_id: int) -> None:
         self.journal = journal
-        self.number = number
+        self.store_id = store_id
         self.settled: list[int] = []
         self.delivered: list[int] = []
-        self.came_back: list[tuple[int, QuorumEntry, int | None, bool]] = []
+        self.requeued: list[tuple[int, QuorumEntry, int | None, bool]] = []
         """A quorum queue's requeued entries: (old sequence number, new entry, due time, to the
         tail).
         """
-        self.touched = False
+        self.dirty = False
         """Whether the store is in the journal's list of stores with pending changes."""
 
     @property
@@ -63,68 +63,68 @@ class Place:
         """Whether the entries have times that must be interpreted after a restart."""
         return True
 
-    def _touch(self) -> None:
-        self.touched = True
-        self.journal.touch(self)
+    def _mark_dirty(self) -> None:
+        self.dirty = True
+        self.journal.mark_dirty(self)
 
-    def entered(self, entry: Entry) -> None:
+    def on_enqueue(self, entry: Entry) -> None:
         """Record a new entry. A transient message is skipped unless `stores_transient` is set."""
         message = entry.message
         if message.properties.delivery_mode != PERSISTENT:
-            if not self.keeps_all:
-                if not entry.seq & OFTEN:
-                    self.passed_over(entry)
+            if not self.stores_transient:
+                if not entry.seq & TRANSIENT_CHECK_MASK:
+                    self.on_transient_batch(entry)
                 return
             # Copy the message, or queues that do not persist it would see its position and assume
             # that they did.
             message = entry.message = copy_message(message)
-        if not self.touched:
-            self._touch()
+        if not self.dirty:
+            self._mark_dirty()
         journal = self.journal
         if message.position:
-            journal.entered_again(entry)
+            journal.add_shared_entry(entry)
             return
         message.position = PENDING
         journal.items.append(entry)
-        journal.room -= len(message.body) + RECORD
-        if journal.room < 0:
-            journal.tell_full()
+        journal.bytes_left -= len(message.body) + RECORD_OVERHEAD
+        if journal.bytes_left < 0:
+            journal.signal_full()
 
-    def passed_over(self, entry: Entry) -> None:
+    def on_transient_batch(self, entry: Entry) -> None:
         """Handle the arrival of about 256 more transient messages. Does nothing by default."""
 
     def settle(self, seq: int, message: Message) -> None:
         """Record that the entry with sequence number `seq` is settled."""
         if message.position:
-            if not self.touched:
-                self._touch()
+            if not self.dirty:
+                self._mark_dirty()
             self.settled.append(seq)
             self.journal.dropped.append(message)
 
-    def tell(self, outcomes: list[Fact | Callable[[], Fact]]) -> None:
+    def flush_outcomes(self, outcomes: list[JournalRecord | Callable[[], JournalRecord]]) -> None:
         """Move the pending requeues, deliveries and settlements into `outcomes` as records.
 
         Adding the records and clearing the lists is atomic, because no call separates them at which
         an interrupt could be raised. See `Journal.take_batch`.
         """
-        news: list[Fact | Callable[[], Fact]] = []
+        records: list[JournalRecord | Callable[[], JournalRecord]] = []
         # Requeues come first: the other records may use the new sequence numbers.
-        if self.came_back:
-            news.append(partial(_returned, self.number, self.came_back))
+        if self.requeued:
+            records.append(partial(_requeue_record, self.store_id, self.requeued))
         # The delivery of an entry that is already settled need not be recorded.
         delivered = set(self.delivered).difference(self.settled)
         if delivered:
-            news.append(facts.delivered(self.number, delivered))
+            records.append(journal_records.delivered(self.store_id, delivered))
         if self.settled:
-            news.append(facts.settled(self.number, self.settled))
-        outcomes += news
-        self.came_back = []
+            records.append(journal_records.settled(self.store_id, self.settled))
+        outcomes += records
+        self.requeued = []
         self.delivered = []
         self.settled = []
-        self.touched = False
+        self.dirty = False
 
 
-class QueuePlace(Place, Generic[QueueT]):
+class QueueStore(BaseStore, Generic[QueueT]):
     """The store of a durable queue: records changes to its entries and loads paged-out ones."""
 
     __slots__ = ("queue",)
@@ -138,51 +138,53 @@ class QueuePlace(Place, Generic[QueueT]):
 
     # -- Entry events
 
-    def handed(self, entry: Entry) -> None:
+    def on_deliver(self, entry: Entry) -> None:
         """Record that an entry was delivered to a consumer."""
         if entry.message.position:
-            if not self.touched:
-                self._touch()
+            if not self.dirty:
+                self._mark_dirty()
             self.delivered.append(entry.seq)
 
-    def left(self, entry: Entry) -> None:
+    def on_remove(self, entry: Entry) -> None:
         """Record that an entry has left the queue, because it was settled or dropped."""
         message = entry.message
         if message.position:
-            if message.position < 0 and not self.delivered and self.journal.takes_back(entry):
+            if message.position < 0 and not self.delivered and self.journal.discard_if_last(entry):
                 return
-            if not self.touched:
-                self._touch()
+            if not self.dirty:
+                self._mark_dirty()
             self.settled.append(entry.seq)
             self.journal.dropped.append(message)
 
-    def returned(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
+    def on_requeued(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
         """Record that an entry was requeued. Does nothing here: only quorum queues persist this."""
 
-    def forget(self) -> None:
+    def discard_outcomes(self) -> None:
         """Discard the pending deliveries and settlements, because the queue has been deleted."""
         self.settled = []
         self.delivered = []
 
     # -- Paging
 
-    def can_park(self, entry: Entry) -> bool:
+    def can_page_out(self, entry: Entry) -> bool:
         """Return whether an entry can be rebuilt from its record: it is written and was never
         delivered.
         """
         return entry.message.position > 0 and not (entry.redelivered or entry.deliveries)
 
-    def passed_over(self, entry: Entry) -> None:
+    def on_transient_batch(self, entry: Entry) -> None:
         """Schedule spilling if the queue is long, and count the transient messages toward the batch
         size.
         """
         if self.queue.message_count <= IN_MEMORY_ENTRIES:
             return
-        if not self.touched:
-            self._touch()
-        self.journal.room -= (OFTEN + 1) * (len(entry.message.body) + RECORD)
-        if self.journal.room < 0:
-            self.journal.tell_full()
+        if not self.dirty:
+            self._mark_dirty()
+        self.journal.bytes_left -= (TRANSIENT_CHECK_MASK + 1) * (
+            len(entry.message.body) + RECORD_OVERHEAD
+        )
+        if self.journal.bytes_left < 0:
+            self.journal.signal_full()
 
     def spill(self, entries: Iterable[Entry]) -> bool:
         """Write transient messages to the log so that they can be paged out.
@@ -207,9 +209,9 @@ class QueuePlace(Place, Generic[QueueT]):
             if alarm is not None:
                 alarm.on_enqueue(entry)
             journal.items.append(entry)
-            journal.room -= len(entry.message.body) + RECORD
-        if found and not self.touched:
-            self._touch()
+            journal.bytes_left -= len(entry.message.body) + RECORD_OVERHEAD
+        if found and not self.dirty:
+            self._mark_dirty()
         return bool(found)
 
     def page_end(self, position: int) -> int:
@@ -219,7 +221,7 @@ class QueuePlace(Place, Generic[QueueT]):
         """
         return self.journal.log.find(position).end
 
-    def parked(self, page: Page, entries: list[Entry]) -> None:
+    def on_paged_out(self, page: Page, entries: list[Entry]) -> None:
         """Remove the entries of a paged-out page from the memory alarm's count."""
         alarm = self.journal.alarm
         if alarm is not None:
@@ -228,137 +230,143 @@ class QueuePlace(Place, Generic[QueueT]):
 
     def load(self, page: Page) -> list[Entry]:
         """Load a page's entries from the log. Raises `InternalError` if the log cannot be read."""
-        revive, number = self.queue.restore_entry, self.number
+        revive, number = self.queue.restore_entry, self.store_id
         entries: list[Entry] = []
-        when = self.journal.clock.when
+        when = self.journal.clock.corrected_time
         try:
             read = self.journal.reader.read(page.positions, number)
             # The page's sequence numbers override the records': see `restore._out_of_order`.
             for (message, _, time), seq in zip(read, page.seqs, strict=True):
                 entries.append(revive(message, seq, when(message.position, time)))
         except (LogCorrupt, OSError, ValueError) as error:
-            what = f"{self.queue!r} cannot be read from the data directory: {explain_error(error)}"
-            raise InternalError(what) from error
+            reason = (
+                f"{self.queue!r} cannot be read from the data directory: {explain_error(error)}"
+            )
+            raise InternalError(reason) from error
         return entries
 
-    def unparked(self, entries: list[Entry]) -> None:
+    def on_paged_in(self, entries: list[Entry]) -> None:
         """Add loaded entries, which now stay in memory, to the memory alarm's count."""
         alarm = self.journal.alarm
         if alarm is not None:
             for entry in entries:
                 alarm.on_enqueue(entry)
 
-    def discarded(self, page: Page) -> None:
+    def on_page_discarded(self, page: Page) -> None:
         """Record that all entries of a page are settled, without loading them."""
-        if not self.touched:
-            self._touch()
+        if not self.dirty:
+            self._mark_dirty()
         self.settled.extend(page.seqs)
         self.journal.dropped_pages.append(page)
 
 
-class QuorumPlace(QueuePlace[QuorumQueue]):
+class QuorumQueueStore(QueueStore[QuorumQueue]):
     """The store of a quorum queue, which persists all messages and their delivery counts."""
 
     __slots__ = ()
 
-    keeps_all = True
+    stores_transient = True
 
-    def entered(self, entry: Entry) -> None:
+    def on_enqueue(self, entry: Entry) -> None:
         """Record a new entry, and keep a reference to its message as it was published."""
         assert isinstance(entry, QuorumEntry)
-        super().entered(entry)
+        super().on_enqueue(entry)
         entry.published = entry.message
 
-    def handed(self, entry: Entry) -> None:
+    def on_deliver(self, entry: Entry) -> None:
         """Record that an entry was delivered to a consumer."""
-        if not self.touched:
-            self._touch()
+        if not self.dirty:
+            self._mark_dirty()
         self.delivered.append(entry.seq)
 
-    def left(self, entry: Entry) -> None:
+    def on_remove(self, entry: Entry) -> None:
         """Record that an entry has left the queue, because it was settled or dropped."""
         self.settle(entry.seq, self.queue.original_message(entry))
 
-    def returned(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
+    def on_requeued(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
         """Record that `entry` was requeued as the entry `new`."""
         assert isinstance(new, QuorumEntry)
-        if not self.touched:
-            self._touch()
-        self.came_back.append((entry.seq, new, due, to_the_tail))
+        if not self.dirty:
+            self._mark_dirty()
+        self.requeued.append((entry.seq, new, due, to_the_tail))
 
 
-class StreamPlace(QueuePlace[Stream]):
+class StreamStore(QueueStore[Stream]):
     """The store of a stream, which persists all messages until retention removes them."""
 
-    __slots__ = ("let_go",)
+    __slots__ = ("truncated",)
 
-    keeps_all = True
+    stores_transient = True
 
-    def __init__(self, journal: Journal, number: int) -> None:
-        super().__init__(journal, number)
-        self.let_go = False
+    def __init__(self, journal: Journal, store_id: int) -> None:
+        super().__init__(journal, store_id)
+        self.truncated = False
 
-    def left(self, entry: Entry) -> None:
+    def on_remove(self, entry: Entry) -> None:
         """Record that retention has removed the oldest entry."""
-        self.let_go = True
-        if not self.touched:
-            self._touch()
+        self.truncated = True
+        if not self.dirty:
+            self._mark_dirty()
         self.journal.dropped.append(entry.message)
 
-    def discarded(self, page: Page) -> None:
+    def on_page_discarded(self, page: Page) -> None:
         """Record that retention has removed a page."""
-        self.let_go = True
-        if not self.touched:
-            self._touch()
+        self.truncated = True
+        if not self.dirty:
+            self._mark_dirty()
         self.journal.dropped_pages.append(page)
 
-    def tell(self, outcomes: list[Fact | Callable[[], Fact]]) -> None:
+    def flush_outcomes(self, outcomes: list[JournalRecord | Callable[[], JournalRecord]]) -> None:
         """Add a record with the stream's first offset and size to `outcomes`, if
         retention has run.
         """
-        begins = facts.fact(kinds.STREAM, self.number, self.queue.offsets.first, self.queue.size)
-        if self.let_go:
-            outcomes += [begins]
-        self.let_go = False
-        self.touched = False
+        start_record = journal_records.make_record(
+            kinds.STREAM, self.store_id, self.queue.offsets.first, self.queue.size
+        )
+        if self.truncated:
+            outcomes += [start_record]
+        self.truncated = False
+        self.dirty = False
 
 
 @dataclass(slots=True, eq=False)
-class HeldEntry:
+class DelayedEntry:
     """A message held by a delayed exchange, with the attributes of a queue entry."""
 
-    queue: HeldPlace
+    queue: DelayedExchangeStore
     message: Message
     seq: int
     expires: int
 
 
-class HeldPlace(Place):
+class DelayedExchangeStore(BaseStore):
     """The store of a delayed exchange, which holds messages until they are due."""
 
     __slots__ = ()
 
     @property
-    def place(self) -> HeldPlace:
+    def store(self) -> DelayedExchangeStore:
         """This store itself, so that it can serve as the `queue` of a `DelayedEntry`."""
         return self
 
-    def held(self, message: Message, arrival: int, due: int) -> None:
+    def on_held(self, message: Message, arrival: int, due: int) -> None:
         """Record that the exchange holds a message until the time `due`."""
-        self.entered(cast("Entry", HeldEntry(self, message, arrival, due)))
+        self.on_enqueue(cast("Entry", DelayedEntry(self, message, arrival, due)))
 
-    def released(self, message: Message, arrival: int) -> None:
+    def on_released(self, message: Message, arrival: int) -> None:
         """Record that the exchange has released a message."""
         self.settle(arrival, message)
 
 
-def _returned(number: int, came_back: list[tuple[int, QuorumEntry, int | None, bool]]) -> Fact:
+def _requeue_record(
+    number: int, requeued: list[tuple[int, QuorumEntry, int | None, bool]]
+) -> JournalRecord:
     """Build the record for requeued entries. The messages must already have their positions."""
-    rows = [[seq, *row(entry, due, to_tail)] for seq, entry, due, to_tail in came_back]
-    return facts.fact(kinds.RETURNED, number, rows)
+    rows = [[seq, *requeue_row(entry, due, to_tail)] for seq, entry, due, to_tail in requeued]
+    return journal_records.make_record(kinds.RETURNED, number, rows)
 
 
-def row(entry: Entry, due: int | None, to_the_tail: bool) -> list[object]:
+def requeue_row(entry: Entry, due: int | None, to_the_tail: bool) -> list[object]:
     """Return the values that describe a requeued entry of a quorum queue.
 
     They are the new sequence number, the message's position and share, the `deliveries` and
@@ -367,5 +375,5 @@ def row(entry: Entry, due: int | None, to_the_tail: bool) -> list[object]:
     """
     assert isinstance(entry, QuorumEntry)
     message = entry.published
-    place = entry.seq, message.position, message.stored_size
-    return [*place, entry.deliveries, entry.acquired, due, to_the_tail]
+    location = entry.seq, message.position, message.stored_size
+    return [*location, entry.deliveries, entry.acquired, due, to_the_tail]

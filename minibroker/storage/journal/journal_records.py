@@ -22,17 +22,17 @@ from ...model.queues import BaseQueue
 from ...model.queues.paged import Page
 from ...model.users import User
 from ...wire.amqp import encode_table
-from ..segments.record import numbers, to_bytes
+from ..segments.record import from_bytes, to_bytes
 from . import kinds
 
-Fact = tuple[int, bytes]
+JournalRecord = tuple[int, bytes]
 """The kind and payload of a record."""
-NUMBER = struct.Struct("<I")
-_LEVEL = struct.Struct("<II")
+STORE_ID = struct.Struct("<I")
+_STORE_AND_PRIORITY = struct.Struct("<II")
 """The layout of a store ID followed by a priority."""
 
 
-def packed(values: object) -> bytes:
+def pack_values(values: object) -> bytes:
     """Encode values as MessagePack. Raises `TypeError` or `ValueError` for an unsupported value."""
     try:
         data = msgpack.packb(values)
@@ -42,12 +42,12 @@ def packed(values: object) -> bytes:
     return bytes(data)
 
 
-def fact(kind: int, *values: object) -> Fact:
+def make_record(kind: int, *values: object) -> JournalRecord:
     """Build a record with a MessagePack payload. `kinds.FIELDS` lists the values of each kind."""
-    return kind, packed(values)
+    return kind, pack_values(values)
 
 
-def values_of(kind: int, payload: bytes) -> list[Any]:
+def decode_values(kind: int, payload: bytes) -> list[Any]:
     """Decode a record's payload into the values that `kinds.FIELDS` lists for its kind.
 
     Raises `ValueError` for an unknown kind, and one of `messages.DECODE_ERRORS` for an invalid
@@ -56,12 +56,15 @@ def values_of(kind: int, payload: bytes) -> list[Any]:
     if kind not in kinds.FIELDS:
         raise ValueError(f"unknown record kind: {kind}")
     if kind in {kinds.SETTLED, kinds.DELIVERED}:
-        return [*NUMBER.unpack_from(payload), numbers(payload, NUMBER.size)]
+        return [*STORE_ID.unpack_from(payload), from_bytes(payload, STORE_ID.size)]
     if kind == kinds.PAGES:
-        rows = msgpack.unpackb(payload[_LEVEL.size :])
-        return [*_LEVEL.unpack_from(payload), [_page(*row) for row in rows]]
+        rows = msgpack.unpackb(payload[_STORE_AND_PRIORITY.size :])
+        return [*_STORE_AND_PRIORITY.unpack_from(payload), [_page(*row) for row in rows]]
     if kind == kinds.LOOSE:
-        level, values = _LEVEL.unpack_from(payload), numbers(payload, _LEVEL.size)
+        level, values = (
+            _STORE_AND_PRIORITY.unpack_from(payload),
+            from_bytes(payload, _STORE_AND_PRIORITY.size),
+        )
         third = len(values) // 3
         return [*level, values[:third], values[third : 2 * third], values[2 * third :]]
     found: list[Any] = msgpack.unpackb(payload, strict_map_key=False)
@@ -69,31 +72,31 @@ def values_of(kind: int, payload: bytes) -> list[Any]:
 
 
 def _page(first: int, count: int, weight: int, seqs: bytes | None, positions: bytes) -> Page:
-    found = range(first, first + count) if seqs is None else numbers(seqs)
-    return Page(found, numbers(positions), weight)
+    found = range(first, first + count) if seqs is None else from_bytes(seqs)
+    return Page(found, from_bytes(positions), weight)
 
 
 # -- Queue store entries
 
 
-def settled(place: int, seqs: Iterable[int]) -> Fact:
+def settled(store_id: int, seqs: Iterable[int]) -> JournalRecord:
     """Build the record that marks entries of a store as settled."""
-    return kinds.SETTLED, NUMBER.pack(place) + to_bytes(array("Q", seqs))
+    return kinds.SETTLED, STORE_ID.pack(store_id) + to_bytes(array("Q", seqs))
 
 
-def delivered(place: int, seqs: Iterable[int]) -> Fact:
+def delivered(store_id: int, seqs: Iterable[int]) -> JournalRecord:
     """Build the record that marks entries of a store as delivered to a consumer."""
-    return kinds.DELIVERED, NUMBER.pack(place) + to_bytes(array("Q", seqs))
+    return kinds.DELIVERED, STORE_ID.pack(store_id) + to_bytes(array("Q", seqs))
 
 
-def place(
+def store_record(
     number: int,
     last_seq: int,
     expiring: bool = False,
     first: int = 0,
     size: int = 0,
     rows: Sequence[object] = (),
-) -> Fact:
+) -> JournalRecord:
     """Build the checkpoint record that describes a queue store.
 
     Args:
@@ -105,10 +108,10 @@ def place(
         rows: The requeued entries of a quorum queue (see `requeue_row`), each preceded by 0 as its
             old sequence number.
     """
-    return fact(kinds.PLACE, number, last_seq, expiring, first, size, rows)
+    return make_record(kinds.PLACE, number, last_seq, expiring, first, size, rows)
 
 
-def pages(number: int, priority: int, several: Sequence[Page]) -> Fact:
+def pages(number: int, priority: int, page_list: Sequence[Page]) -> JournalRecord:
     """Build a checkpoint record that lists whole pages of a store's entries."""
     rows = [
         (
@@ -118,26 +121,26 @@ def pages(number: int, priority: int, several: Sequence[Page]) -> Fact:
             None if isinstance(page.seqs, range) else to_bytes(array("Q", page.seqs)),
             to_bytes(page.positions),
         )
-        for page in several
+        for page in page_list
     ]
-    return kinds.PAGES, _LEVEL.pack(number, priority) + packed(rows)
+    return kinds.PAGES, _STORE_AND_PRIORITY.pack(number, priority) + pack_values(rows)
 
 
-def loose(number: int, priority: int, entries: Sequence[tuple[int, int, int]]) -> Fact:
+def loose(number: int, priority: int, entries: Sequence[tuple[int, int, int]]) -> JournalRecord:
     """Build a checkpoint record that lists individual entries of a store.
 
     `entries` contains (sequence number, position, share) tuples in sequence order.
     """
     columns = b"".join(to_bytes(array("Q", column)) for column in zip(*entries, strict=True))
-    return kinds.LOOSE, _LEVEL.pack(number, priority) + columns
+    return kinds.LOOSE, _STORE_AND_PRIORITY.pack(number, priority) + columns
 
 
 # -- Declarations
 
 
-def exchange_added(vhost: str, exchange: Exchange, place: int) -> Fact:
+def exchange_added(vhost: str, exchange: Exchange, store_id: int) -> JournalRecord:
     """Build the record that declares an exchange. `store_id` is 0 unless it holds messages."""
-    return fact(
+    return make_record(
         kinds.EXCHANGE_ADDED,
         vhost,
         exchange.name,
@@ -145,16 +148,16 @@ def exchange_added(vhost: str, exchange: Exchange, place: int) -> Fact:
         exchange.auto_delete,
         exchange.internal,
         encode_table(exchange.arguments),
-        place,
+        store_id,
     )
 
 
-def queue_added(queue: BaseQueue, place: int) -> Fact:
+def queue_added(queue: BaseQueue, store_id: int) -> JournalRecord:
     """Build the record that declares a queue."""
     declaration = queue.declaration
-    return fact(
+    return make_record(
         kinds.QUEUE_ADDED,
-        place,
+        store_id,
         declaration.vhost,
         declaration.name,
         declaration.auto_delete,
@@ -165,9 +168,9 @@ def queue_added(queue: BaseQueue, place: int) -> Fact:
     )
 
 
-def bound(kind: int, vhost: str, binding: Binding) -> Fact:
+def bound(kind: int, vhost: str, binding: Binding) -> JournalRecord:
     """Build the record that adds (`kinds.BOUND`) or removes (`kinds.UNBOUND`) a binding."""
-    return fact(
+    return make_record(
         kind,
         vhost,
         binding.source.name,
@@ -178,19 +181,19 @@ def bound(kind: int, vhost: str, binding: Binding) -> Fact:
     )
 
 
-def user_added(user: User) -> Fact:
+def user_added(user: User) -> JournalRecord:
     """Build the record that adds or updates a user, with its tags and connection limit."""
-    return fact(kinds.USER_ADDED, user.name, sorted(user.tags), user.max_connections)
+    return make_record(kinds.USER_ADDED, user.name, sorted(user.tags), user.max_connections)
 
 
 def permissions_set(
     user: str, vhost: str, permissions: Permissions | None, topics: Iterable[TopicPermissions]
-) -> Fact:
+) -> JournalRecord:
     """Build the record that sets a user's permissions in a virtual host.
 
     If `permissions` is `None`, the user may not connect to the virtual host.
     """
-    return fact(
+    return make_record(
         kinds.PERMISSIONS_SET,
         user,
         vhost,
@@ -199,9 +202,9 @@ def permissions_set(
     )
 
 
-def policy_set(vhost: str, policy: Policy, operator: bool) -> Fact:
+def policy_set(vhost: str, policy: Policy, operator: bool) -> JournalRecord:
     """Build the record that sets a policy or an operator policy."""
-    return fact(
+    return make_record(
         kinds.POLICY_SET,
         vhost,
         policy.name,
@@ -213,6 +216,6 @@ def policy_set(vhost: str, policy: Policy, operator: bool) -> Fact:
     )
 
 
-def limits_set(vhost: str | None, limits: Limits) -> Fact:
+def limits_set(vhost: str | None, limits: Limits) -> JournalRecord:
     """Build the record that sets a virtual host's limits, or the broker's if `vhost` is `None`."""
-    return fact(kinds.LIMITS_SET, vhost, limits.queues, limits.exchanges, limits.connections)
+    return make_record(kinds.LIMITS_SET, vhost, limits.queues, limits.exchanges, limits.connections)
