@@ -17,7 +17,7 @@ from ..server import Server
 from ..server.settings import OptionError, profile_of
 from ..testing import TestBroker
 from ..testing.control import BorrowedServer, Endpoint, HttpError, Target, serve_control
-from ..testing.waiting.heartbeats import keep_beating
+from ..testing.waiting.heartbeats import send_heartbeats
 
 MARKER_FILE = "minibroker-test.json"
 
@@ -93,7 +93,7 @@ class BrokerUnderTest:
     def control(self, method: str, path: str, fields: dict[str, object]) -> object:
         """Forward a request from the web UI to the control endpoint and return its response."""
         try:
-            return self._endpoint.answer(method, path, fields)
+            return self._endpoint.handler(method, path, fields)
         except HttpError as error:
             raise ApiError(error.status, "bad_request", str(error)) from None
 
@@ -101,7 +101,7 @@ class BrokerUnderTest:
         """Open the control endpoint. Call in the server's event loop. Raises `OptionError`."""
         borrowed = BorrowedServer(server)
         self.broker.hosted.append(borrowed)
-        keep_beating(server)
+        send_heartbeats(server)
         on_clock_moved = None if self._data is None else self._data.save_time
         target = Target(self.broker, borrowed, self._values["vhost"], on_clock_moved)
         host, port = self._values["control"]

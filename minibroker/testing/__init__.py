@@ -31,7 +31,7 @@ __all__ = [
     "share_clock",
 ]
 
-_HOMES = {
+_LAZY_MODULES = {
     "AsyncBrokerTestCase": "unittest_cases",
     "BrokerTestCase": "unittest_cases",
     "Consumers": "consumers",
@@ -48,4 +48,4 @@ it.
 """
 
 
-__getattr__ = lazy_getattr(__name__, _HOMES)
+__getattr__ = lazy_getattr(__name__, _LAZY_MODULES)

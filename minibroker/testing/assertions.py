@@ -11,16 +11,16 @@ from typing import Any, TypeVar
 
 from ..common.advice import did_you_mean
 from ..wire.properties import FIELDS, Properties
-from .matching import ANYTHING, difference, differs, matches
-from .texts import counted, listed
+from .formatting import numbered_lines, pluralize
+from .matching import ANYTHING, difference, matches, mismatched_keys
 from .waiting.deadline import Deadline
 from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage, decoded
-from .watching.watcher import WAYS
+from .watching.observer import DEATH_TEXTS
 
 T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
 JSON = Properties(content_type="application/json", content_encoding="utf-8")
-NEAREST = 3
+MAX_DIFFS = 3
 """Maximum number of near matches for which a failure message shows a diff."""
 
 
@@ -33,11 +33,11 @@ class QueueState:
     consumers: int
     messages: Callable[[], list[QueuedMessage]]
     """Returns the ready messages. Called only when they are needed."""
-    is_fragile: bool = False
+    peek_is_unsafe: bool = False
     """Whether reading the messages could lose one of them or skip the test (on a real broker)."""
 
     @property
-    def numbers(self) -> dict[str, int]:
+    def counts(self) -> dict[str, int]:
         """The ready, unacked and consumer counts, by name."""
         return {"ready": self.ready, "unacked": self.unacked, "consumers": self.consumers}
 
@@ -60,7 +60,7 @@ class Assertions(ABC):
         """Return all published messages, oldest first."""
 
     @abstractmethod
-    def _all_given_up(self) -> list[DeadMessage]:
+    def _all_dead_letters(self) -> list[DeadMessage]:
         """Return all messages that queues dead-lettered or dropped, oldest first."""
 
     @abstractmethod
@@ -73,11 +73,11 @@ class Assertions(ABC):
         no activity.
         """
 
-    def _gap(self) -> str:
+    def _history_gap(self) -> str:
         """Return a sentence about history that has been discarded, or "" if it is complete."""
         return ""
 
-    def _catch_up_with(self, holds: Callable[[], bool]) -> None:  # noqa: B027 -- optional hook
+    def _wait_until(self, condition: Callable[[], bool]) -> None:  # noqa: B027 -- optional hook
         """Wait briefly until `condition` is true. Overridden for brokers that lag
         behind clients.
         """
@@ -113,12 +113,14 @@ class Assertions(ABC):
         Raises:
             TypeError: A property name is unknown, or `headers` is not a mapping.
         """
-        found = self._published_as(description(exchange, routing_key, body, headers, properties))
-        _warn_of(self._gap())
+        found = self._matching_published(
+            build_criteria(exchange, routing_key, body, headers, properties)
+        )
+        _warn_about_gap(self._history_gap())
         return found
 
-    def _published_as(self, asked: Mapping[str, object]) -> list[PublishedMessage]:
-        return [each for each in self._all_published() if not _missed(asked, each)]
+    def _matching_published(self, criteria: Mapping[str, object]) -> list[PublishedMessage]:
+        return [each for each in self._all_published() if not _mismatched_fields(criteria, each)]
 
     def assert_published(
         self,
@@ -154,8 +156,8 @@ class Assertions(ABC):
             ValueError: `within` was combined with `times=0`.
         """
         __tracebackhide__ = True
-        asked = description(exchange, routing_key, body, headers, properties)
-        return _come_true(partial(self._assert_published, asked, times), within, times)
+        criteria = build_criteria(exchange, routing_key, body, headers, properties)
+        return _retry_assertion(partial(self._assert_published, criteria, times), within, times)
 
     def assert_not_published(
         self,
@@ -182,29 +184,37 @@ class Assertions(ABC):
             TypeError: A property name is unknown, or `headers` is not a mapping.
         """
         __tracebackhide__ = True
-        self._assert_published(description(exchange, routing_key, body, headers, properties), 0)
+        self._assert_published(build_criteria(exchange, routing_key, body, headers, properties), 0)
 
     def _assert_published(
-        self, asked: Mapping[str, object], times: int | None
+        self, criteria: Mapping[str, object], times: int | None
     ) -> PublishedMessage | None:
         __tracebackhide__ = True
         everything = self._all_published()
-        found = [each for each in everything if not _missed(asked, each)]
+        found = [each for each in everything if not _mismatched_fields(criteria, each)]
         if times == 0 and not found:
-            like = self._published_as({**asked, "body": ANYTHING})
-            found = [each for each in like if _is_undeclared(asked["body"], each)]
-        gap, said = self._gap(), wanted(asked)
-        if _is_as_often(found, times, gap):
+            candidates = self._matching_published({**criteria, "body": ANYTHING})
+            found = [each for each in candidates if _matches_untyped_json(criteria["body"], each)]
+        gap, criteria_text = self._history_gap(), describe_criteria(criteria)
+        if _count_matches(found, times, gap):
             return found[0] if found else None
         if times == 0 and found:
-            count = "a message was" if len(found) == 1 else _were(found)
-            raise _failure([f"{count} unexpectedly published{said}:", *listed(found)])
+            count = "a message was" if len(found) == 1 else _count_phrase(found)
+            raise _failure(
+                [f"{count} unexpectedly published{criteria_text}:", *numbered_lines(found)]
+            )
         if times == 0:
-            lines = [f"cannot determine whether a message was published{said}"]
+            lines = [f"cannot determine whether a message was published{criteria_text}"]
         elif found:
-            lines = [f"{_were(found)} published{said}{_than(found, times)}:", *listed(found)]
+            lines = [
+                f"{_count_phrase(found)} published{criteria_text}{_expected_count_phrase(found, times)}:",
+                *numbered_lines(found),
+            ]
         else:
-            lines = [f"no message was published{said}", *_published_instead(asked, everything)]
+            lines = [
+                f"no message was published{criteria_text}",
+                *_describe_published(criteria, everything),
+            ]
         raise _failure(lines, gap)
 
     # -- queue contents
@@ -260,35 +270,42 @@ class Assertions(ABC):
                 state.
         """
         __tracebackhide__ = True
-        asked = {"ready": ready, "unacked": unacked, "consumers": consumers}
-        _come_true(partial(self._assert_queue, name, asked, bodies), within)
+        criteria = {"ready": ready, "unacked": unacked, "consumers": consumers}
+        _retry_assertion(partial(self._assert_queue, name, criteria, bodies), within)
 
-    def _assert_queue(self, name: str, asked: Mapping[str, object], bodies: object) -> None:
+    def _assert_queue(self, name: str, criteria: Mapping[str, object], bodies: object) -> None:
         __tracebackhide__ = True
         count = len(bodies) if isinstance(bodies, list | tuple) else ANYTHING
 
-        def has_the_numbers() -> bool:
+        def counts_match() -> bool:
             state = self._state(name)
-            return not differs(asked, state.numbers) and matches(count, state.ready)
+            return not mismatched_keys(criteria, state.counts) and matches(count, state.ready)
 
-        self._catch_up_with(has_the_numbers)
+        self._wait_until(counts_match)
         state = self._state(name)
-        actual = state.numbers
-        wrong = [
-            f"  {each}: {actual[each]}, expected {asked[each]!r}" for each in differs(asked, actual)
+        actual = state.counts
+        problems = [
+            f"  {each}: {actual[each]}, expected {criteria[each]!r}"
+            for each in mismatched_keys(criteria, actual)
         ]
-        if wrong and state.is_fragile:
-            raise _failure([f"queue {name!r} is not as expected", *wrong])
-        there = state.messages() if wrong or bodies is not ANYTHING else []
-        if not _bodies_match(bodies, there):
-            wrong += ["  bodies:", *_bodies_difference(bodies, there)]
+        if problems and state.peek_is_unsafe:
+            raise _failure([f"queue {name!r} is not as expected", *problems])
+        messages = state.messages() if problems or bodies is not ANYTHING else []
+        if not _bodies_match(bodies, messages):
+            problems += ["  bodies:", *_bodies_difference(bodies, messages)]
             if isinstance(bodies, str | bytes):
-                wrong.append(f"     bodies must be a list, not a single body: bodies=[{bodies!r}]")
+                problems.append(
+                    f"     bodies must be a list, not a single body: bodies=[{bodies!r}]"
+                )
             elif isinstance(bodies, list | tuple):
-                wrong += _left_out_content_type(bodies, there)
-        if wrong:
-            ready = [f"ready messages in {name!r} ({len(there)}):", *listed(there)] if there else []
-            raise _failure([f"queue {name!r} is not as expected", *wrong, *ready])
+                problems += _content_type_hint(bodies, messages)
+        if problems:
+            ready = (
+                [f"ready messages in {name!r} ({len(messages)}):", *numbered_lines(messages)]
+                if messages
+                else []
+            )
+            raise _failure([f"queue {name!r} is not as expected", *problems, *ready])
 
     # -- dead letters
 
@@ -317,18 +334,18 @@ class Assertions(ABC):
         Raises:
             ValueError: `reason` is an unknown string.
         """
-        _warn_of(self._gap())
-        return self._given_up_as(queue, reason, body, to)
+        _warn_about_gap(self._history_gap())
+        return self._matching_dead_letters(queue, reason, body, to)
 
-    def _given_up_as(
+    def _matching_dead_letters(
         self, queue: object, reason: object, body: object, to: str | None
     ) -> list[DeadMessage]:
-        if isinstance(reason, str) and reason not in WAYS:
-            known = ", ".join(map(repr, WAYS))
+        if isinstance(reason, str) and reason not in DEATH_TEXTS:
+            known = ", ".join(map(repr, DEATH_TEXTS))
             raise ValueError(f"unknown dead-letter reason {reason!r}; expected one of {known}")
         return [
             death
-            for death in self._all_given_up()
+            for death in self._all_dead_letters()
             if matches(queue, death.queue)
             and matches(reason, death.reason)
             and _body_matches(body, death)
@@ -365,37 +382,41 @@ class Assertions(ABC):
             ValueError: `reason` is unknown, or `within` was combined with `times=0`.
         """
         __tracebackhide__ = True
-        given_up = partial(self._given_up_as, queue, reason, body, to)
-        asked = {"queue": queue, "reason": reason, "body": body}
+        matching = partial(self._matching_dead_letters, queue, reason, body, to)
+        criteria = {"queue": queue, "reason": reason, "body": body}
         if to is not None:
-            asked["to"] = to
+            criteria["to"] = to
 
-        def look() -> DeadMessage | None:
+        def check() -> DeadMessage | None:
             __tracebackhide__ = True
-            self._catch_up_with(lambda: len(given_up()) >= (1 if times is None else times))
-            found = [each for each in given_up() if each.dead_lettered]
+            self._wait_until(lambda: len(matching()) >= (1 if times is None else times))
+            found = [each for each in matching() if each.dead_lettered]
             if times == 0 and not found:
-                like = self._given_up_as(queue, reason, ANYTHING, to)
-                found = [each for each in like if each.dead_lettered and _is_undeclared(body, each)]
-            gap = self._gap()
-            if _is_as_often(found, times, gap):
+                candidates = self._matching_dead_letters(queue, reason, ANYTHING, to)
+                found = [
+                    each
+                    for each in candidates
+                    if each.dead_lettered and _matches_untyped_json(body, each)
+                ]
+            gap = self._history_gap()
+            if _count_matches(found, times, gap):
                 return found[0] if found else None
-            than = _than(found, times) if found or times == 0 else ""
-            lines = [f"{_were(found)} dead-lettered{wanted(asked)}{than}"]
-            dead = self._all_given_up()
+            than = _expected_count_phrase(found, times) if found or times == 0 else ""
+            lines = [f"{_count_phrase(found)} dead-lettered{describe_criteria(criteria)}{than}"]
+            dead = self._all_dead_letters()
             lines += (
-                ["dead-lettered or dropped messages:", *listed(dead)]
+                ["dead-lettered or dropped messages:", *numbered_lines(dead)]
                 if dead
                 else ["no queue dead-lettered or dropped any message"]
             )
             if not found:
-                lines += _left_out_content_type([body], dead)
+                lines += _content_type_hint([body], dead)
             raise _failure(lines, gap)
 
-        return _come_true(look, within, times)
+        return _retry_assertion(check, within, times)
 
 
-def _come_true(assertion: Callable[[], T], within: float, times: int | None = None) -> T:
+def _retry_assertion(assertion: Callable[[], T], within: float, times: int | None = None) -> T:
     """Retry `assertion` for up to `within` seconds, then return its result or raise its error."""
     __tracebackhide__ = True
     if within and times == 0:
@@ -412,7 +433,7 @@ def _come_true(assertion: Callable[[], T], within: float, times: int | None = No
                 raise
 
 
-def _is_as_often(found: Sequence[MessageView], times: int | None, gap: str) -> bool:
+def _count_matches(found: Sequence[MessageView], times: int | None, gap: str) -> bool:
     """Return whether exactly `times` messages were found, or at least one for `None`.
 
     An exact count never matches if the history has a gap.
@@ -424,20 +445,20 @@ def _failure(lines: list[str], gap: str = "") -> AssertionError:
     return AssertionError("\n".join([*lines, gap] if gap else lines))
 
 
-def _warn_of(gap: str) -> None:
+def _warn_about_gap(gap: str) -> None:
     if gap:
         warnings.warn(gap, stacklevel=3)
 
 
-def _were(found: Sequence[MessageView]) -> str:
-    return counted(found, "message was", "messages were") if found else "no message was"
+def _count_phrase(found: Sequence[MessageView]) -> str:
+    return pluralize(found, "message was", "messages were") if found else "no message was"
 
 
-def _than(found: Sequence[MessageView], times: int | None) -> str:
+def _expected_count_phrase(found: Sequence[MessageView], times: int | None) -> str:
     return f", expected {times}" if len(found) != times else ", but there may have been more"
 
 
-def description(
+def build_criteria(
     exchange: object,
     routing_key: object,
     body: object,
@@ -453,37 +474,41 @@ def description(
         if name not in PROPERTIES:
             hint = did_you_mean(name, [*PROPERTIES, "exchange", "routing_key"])
             raise TypeError(f"unknown message property {name!r}{hint}")
-    asked = {"exchange": exchange, "routing_key": routing_key, "body": body}
+    criteria = {"exchange": exchange, "routing_key": routing_key, "body": body}
     if headers is not None:
         if not isinstance(headers, Mapping):
             raise TypeError(f"headers must be a mapping of names to values, not {headers!r}")
-        asked["headers"] = headers
-    return {**asked, **properties}
+        criteria["headers"] = headers
+    return {**criteria, **properties}
 
 
-def _missed(asked: Mapping[str, object], message: MessageView) -> list[str]:
+def _mismatched_fields(criteria: Mapping[str, object], message: MessageView) -> list[str]:
     """Return the names of the criteria that a message does not meet.
 
     A body predicate is only called for messages that match otherwise, because it may raise on
     unrelated bodies.
     """
-    missed = [name for name in asked if name != "body" and not _has(name, asked[name], message)]
-    if (missed and callable(asked["body"])) or _body_matches(asked["body"], message):
+    missed = [
+        name
+        for name in criteria
+        if name != "body" and not _field_matches(name, criteria[name], message)
+    ]
+    if (missed and callable(criteria["body"])) or _body_matches(criteria["body"], message):
         return missed
-    return [name for name in asked if name == "body" or name in missed]
+    return [name for name in criteria if name == "body" or name in missed]
 
 
-def _is_undeclared(body: object, message: MessageView) -> bool:
+def _matches_untyped_json(body: object, message: MessageView) -> bool:
     """Return whether a message has no content type and its body matches when parsed as JSON."""
     if not isinstance(body, Mapping | list) or message.properties.content_type is not None:
         return False
     return matches(body, decoded(message.raw, JSON))
 
 
-def _has(name: str, value: object, message: MessageView) -> bool:
+def _field_matches(name: str, value: object, message: MessageView) -> bool:
     if name == "headers":
         assert isinstance(value, Mapping)
-        return not differs(value, message.headers)
+        return not mismatched_keys(value, message.headers)
     return matches(value, _field(name, message))
 
 
@@ -501,30 +526,34 @@ def _body_matches(expected: object, message: MessageView) -> bool:
     return expected is ANYTHING or matches(expected, message.body)
 
 
-def _bodies_match(expected: object, there: Sequence[QueuedMessage]) -> bool:
+def _bodies_match(expected: object, messages: Sequence[QueuedMessage]) -> bool:
     if not isinstance(expected, list | tuple):
-        return matches(expected, [message.body for message in there])
-    return len(expected) == len(there) and all(
-        _body_matches(wanted, message) for wanted, message in zip(expected, there, strict=True)
+        return matches(expected, [message.body for message in messages])
+    return len(expected) == len(messages) and all(
+        _body_matches(body, message) for body, message in zip(expected, messages, strict=True)
     )
 
 
-def _bodies_difference(expected: object, there: Sequence[QueuedMessage]) -> list[str]:
-    bodies = [message.body for message in there]
+def _bodies_difference(expected: object, messages: Sequence[QueuedMessage]) -> list[str]:
+    bodies = [message.body for message in messages]
     if not isinstance(expected, list | tuple):
         return difference(expected, bodies)
     shown = [
-        bodies[at] if at < len(there) and _body_matches(each, there[at]) else each
+        bodies[at] if at < len(messages) and _body_matches(each, messages[at]) else each
         for at, each in enumerate(expected)
     ]
     return difference(shown, bodies)
 
 
-def _published_instead(asked: Mapping[str, object], everything: Sequence[MessageView]) -> list[str]:
+def _describe_published(
+    criteria: Mapping[str, object], everything: Sequence[MessageView]
+) -> list[str]:
     """Return report lines that list the published messages, with diffs for the closest matches."""
     if not everything:
         return ["no messages were published at all"]
-    nearest = sorted(everything, key=lambda message: len(_missed(asked, message)))[:NEAREST]
+    nearest = sorted(everything, key=lambda message: len(_mismatched_fields(criteria, message)))[
+        :MAX_DIFFS
+    ]
     lines = [f"published messages ({len(everything)}):"]
     for number, message in enumerate(everything, 1):
         if len(lines) > 60:
@@ -532,36 +561,36 @@ def _published_instead(asked: Mapping[str, object], everything: Sequence[Message
             break
         lines.append(f"  {number}. {message}")
         if message in nearest:
-            for name in _missed(asked, message):
-                there = _field(name, message)
-                if there is None:
+            for name in _mismatched_fields(criteria, message):
+                actual = _field(name, message)
+                if actual is None:
                     lines.append(f"     {name} is missing: the message was published without it")
                     continue
                 lines.append(f"     {name} differs:")
-                lines += difference(asked[name], there, "       ")
-    return lines + _left_out_content_type([asked["body"]], nearest)
+                lines += difference(criteria[name], actual, "       ")
+    return lines + _content_type_hint([criteria["body"]], nearest)
 
 
-def _left_out_content_type(expected: Sequence[object], there: Sequence[MessageView]) -> list[str]:
+def _content_type_hint(expected: Sequence[object], messages: Sequence[MessageView]) -> list[str]:
     """Return a hint if a decoded body was expected but a message has no content type."""
-    wants_values = any(
+    expects_decoded = any(
         each is not ANYTHING and not callable(each) and not isinstance(each, str | bytes)
         for each in expected
     )
-    if not wants_values or all(each.properties.content_type is not None for each in there):
+    if not expects_decoded or all(each.properties.content_type is not None for each in messages):
         return []
     text = "a message without content_type is not decoded: publish it with"
     return [f"     {text} content_type='application/json', or expect bytes"]
 
 
-def wanted(fields: Mapping[str, object]) -> str:
+def describe_criteria(fields: Mapping[str, object]) -> str:
     """Format criteria for use in a sentence: " with routing_key='a' and body={...}"."""
-    asked = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
-    return f" with {' and '.join(asked)}" if asked else ""
+    criteria = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
+    return f" with {' and '.join(criteria)}" if criteria else ""
 
 
-def no_queue(name: str, known: Iterable[str], these: str = "existing queues") -> str:
+def missing_queue_message(name: str, known: Iterable[str], label: str = "existing queues") -> str:
     """Return the error message for a missing queue, listing the `known` queues after `label`."""
     names = sorted(known)
     hint = did_you_mean(name, names)
-    return f"queue {name!r} does not exist{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"
+    return f"queue {name!r} does not exist{hint}\n{label}: {', '.join(map(repr, names)) or 'none'}"

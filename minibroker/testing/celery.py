@@ -18,9 +18,9 @@ from unittest.mock import patch
 from ..clock import ManualClock
 from ..model.queues import Entry
 from ..wire.amqp.table import EPOCH
+from .formatting import section
 from .kit_broker import TestBroker
 from .patches.program_time import as_datetime
-from .texts import section
 from .waiting.deadline import Deadline
 from .waiting.settling import NotSettled
 from .waiting.unread_bytes import unread_by
@@ -32,9 +32,9 @@ requests: Any = import_module("celery.worker.request")
 state: Any = import_module("celery.worker.state")
 strategy: Any = import_module("celery.worker.strategy")
 MILLISECOND = timedelta(milliseconds=1)
-PAUSE = 0.001
+TASK_POLL_INTERVAL = 0.001
 """Seconds between checks for running tasks."""
-LOOK = 0.01
+WORKER_POLL_INTERVAL = 0.01
 """Seconds between a worker's checks for due tasks. Its loop would otherwise sleep for up to a
 second, even during shutdown, and cannot be woken from another thread.
 """
@@ -69,7 +69,7 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
     if not isinstance(clock, ManualClock):
         getattr(clock, "advance", None)  # skips the test if this is a real broker's clock
         raise ValueError(f"follow_clock() requires a broker with a ManualClock, not {clock!r}")
-    waiting = WaitingTasks()
+    waiting = ScheduledTasks()
     pause = partial(_wait_for_tasks, app, broker, waiting, timeout)
     step = type("ClockStep", (ClockStep,), {"clock": clock, "waiting": waiting})
 
@@ -78,8 +78,10 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
 
     with ExitStack() as stack:
         stack.enter_context(patch.object(app, "now", now))
-        stack.enter_context(patch.object(requests.Request, "maybe_expire", _expiring(app, clock)))
-        stack.enter_context(patch.object(strategy, "to_timestamp", _never_zero))
+        stack.enter_context(
+            patch.object(requests.Request, "maybe_expire", _make_maybe_expire(app, clock))
+        )
+        stack.enter_context(patch.object(strategy, "to_timestamp", _nonzero_timestamp))
         steps: set[type] = app.steps["consumer"]
         steps.add(step)
         stack.callback(steps.discard, step)
@@ -87,11 +89,13 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         stack.callback(clock.detach, waiting)
         clock.settle_hooks.append(pause)
         stack.callback(clock.settle_hooks.remove, pause)
-        stack.enter_context(broker.settler.knowing(waiting.has, lambda: _running_tasks(app)))
+        stack.enter_context(
+            broker.settler.customized(waiting.is_scheduled, lambda: _running_tasks(app))
+        )
         yield
 
 
-def _never_zero(*moment: Any, real: Any = strategy.to_timestamp) -> float:
+def _nonzero_timestamp(*moment: Any, real: Any = strategy.to_timestamp) -> float:
     """Convert a task's ETA to the worker's timestamp, which counts from system boot.
 
     An ETA before boot converts to 0, which Celery would treat as having no ETA.
@@ -100,7 +104,7 @@ def _never_zero(*moment: Any, real: Any = strategy.to_timestamp) -> float:
     return timestamp or 0.001
 
 
-def _expiring(app: Any, clock: ManualClock) -> Any:
+def _make_maybe_expire(app: Any, clock: ManualClock) -> Any:
     real = requests.Request.maybe_expire
 
     def maybe_expire(request: Any) -> bool | None:
@@ -124,27 +128,27 @@ class ClockStep(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no
     """
 
     clock: ManualClock
-    waiting: WaitingTasks
+    waiting: ScheduledTasks
 
     def __init__(self, consumer: Any, **kwargs: Any) -> None:
         super().__init__(consumer, **kwargs)
         self.timer = consumer.timer
         self.due: deque[Any] = deque()
         """Timer entries that are due, for the worker's loop to run."""
-        self.looking = False
+        self.polling = False
         self.timer.call_at = self.call_at
 
     def start(self, consumer: Any) -> None:
         """Start polling for due tasks in a worker without an event loop, whose timer
         has a thread.
         """
-        if consumer.hub is None and not self.looking:
-            self.looking = True
-            self.timer.call_repeatedly(LOOK, self.run_due)
+        if consumer.hub is None and not self.polling:
+            self.polling = True
+            self.timer.call_repeatedly(WORKER_POLL_INTERVAL, self.run_due)
 
     def register_with_event_loop(self, consumer: Any, hub: Any) -> None:
         """Start polling for due tasks when the worker's event loop starts or reconnects."""
-        hub.timer.call_repeatedly(LOOK, self.run_due)
+        hub.timer.call_repeatedly(WORKER_POLL_INTERVAL, self.run_due)
 
     def run_due(self) -> None:
         """Start the tasks that are due. Runs in the worker's thread."""
@@ -163,7 +167,9 @@ class ClockStep(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no
         (request, *_) = args
         entry = self.timer.Entry(fun, args, kwargs)
         due = -(-(request.eta - EPOCH) // MILLISECOND)
-        task = Task(request.id, lambda: self.due.append(entry), lambda: bool(entry.canceled))
+        task = ScheduledTask(
+            request.id, lambda: self.due.append(entry), lambda: bool(entry.canceled)
+        )
         if due <= self.clock.now():
             task.begin()
         else:
@@ -172,7 +178,7 @@ class ClockStep(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no
 
 
 @dataclass(slots=True, eq=False)
-class Task:
+class ScheduledTask:
     """A task that is waiting for its ETA."""
 
     id: str
@@ -182,22 +188,22 @@ class Task:
     """Returns whether the worker has cancelled the task."""
 
 
-class WaitingTasks:
+class ScheduledTasks:
     """The tasks that a `ManualClock` starts when they become due. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._tasks: list[tuple[int, int, Task]] = []
-        self._by_id: dict[str, set[Task]] = {}
+        self._tasks: list[tuple[int, int, ScheduledTask]] = []
+        self._by_id: dict[str, set[ScheduledTask]] = {}
         self._numbers = count()
 
-    def add(self, due: int, task: Task) -> None:
+    def add(self, due: int, task: ScheduledTask) -> None:
         """Schedule a task for `due`, in milliseconds since the epoch."""
         with self._lock:
             heappush(self._tasks, (due, next(self._numbers), task))
             self._by_id.setdefault(task.id, set()).add(task)
 
-    def _take_first(self) -> Task:
+    def _pop_first(self) -> ScheduledTask:
         _, _, task = heappop(self._tasks)
         self._by_id[task.id].remove(task)
         if not self._by_id[task.id]:
@@ -208,18 +214,18 @@ class WaitingTasks:
         """Return the time at which the next task is due, or `None` if there is none."""
         with self._lock:
             while self._tasks and self._tasks[0][2].canceled():
-                self._take_first()
+                self._pop_first()
             return self._tasks[0][0] if self._tasks else None
 
     def run_due(self, now: int) -> None:
         """Start the tasks that are due at `now`."""
         with self._lock:
             while self._tasks and self._tasks[0][0] <= now:
-                task = self._take_first()
+                task = self._pop_first()
                 if not task.canceled():
                     task.begin()
 
-    def has(self, entry: Entry) -> bool:
+    def is_scheduled(self, entry: Entry) -> bool:
         """Return whether a delivery belongs to a task that is waiting for its ETA."""
         with self._lock:
             tasks = self._by_id.get(str(entry.message.headers.get("id")), ())
@@ -236,7 +242,7 @@ def _running_tasks(app: Any) -> list[str]:
 
 
 def _wait_for_tasks(
-    app: Any, broker: TestBroker, waiting: WaitingTasks, timeout: float | None
+    app: Any, broker: TestBroker, waiting: ScheduledTasks, timeout: float | None
 ) -> bool:
     """Block until the only remaining tasks are those scheduled for later.
 
@@ -249,10 +255,10 @@ def _wait_for_tasks(
     deadline, waited = Deadline(timeout), False
     while True:
         before = broker.recorder.changes  # a task may start or be sent between the checks
-        reasons = _unacked(broker, waiting) + _running_tasks(app) + unread_by(broker.hosted)
-        if not reasons and (broker.recorder.changes == before or not deadline.left):
+        reasons = _unacked_tasks(broker, waiting) + _running_tasks(app) + unread_by(broker.hosted)
+        if not reasons and (broker.recorder.changes == before or not deadline.remaining):
             return waited
-        if reasons and not deadline.pause(PAUSE):
+        if reasons and not deadline.pause(TASK_POLL_INTERVAL):
             still = f"did not finish within {deadline.seconds} seconds"
             raise NotSettled(
                 "\n".join(section(f"cannot advance the clock, because tasks {still}", reasons))
@@ -260,11 +266,11 @@ def _wait_for_tasks(
         waited = True
 
 
-def _unacked(broker: TestBroker, waiting: WaitingTasks) -> list[str]:
+def _unacked_tasks(broker: TestBroker, waiting: ScheduledTasks) -> list[str]:
     with broker.model.lock:
         return [
             f"task {entry.message.headers['task']!r} is unacked"
             for vhost in broker.vhosts.values()
             for entry in vhost.unacked_entries()
-            if "task" in entry.message.headers and not waiting.has(entry)
+            if "task" in entry.message.headers and not waiting.is_scheduled(entry)
         ]

@@ -12,11 +12,11 @@ from typing import Any, Protocol, Self
 from ..errors import ConnectionForced
 from ..model.broker_model import BrokerModel
 from ..model.connection import Connection
-from .matching import a_list
-from .waiting.deadline import PAUSE, Deadline
+from .matching import require_list
+from .waiting.deadline import POLL_INTERVAL, Deadline
 from .waiting.threads import current_frames
 
-CLIENTS = frozenset({
+CLIENT_PACKAGES = frozenset({
     "aio_pika", "aiormq", "amqp", "amqpstorm", "kombu", "minibroker", "minibroker_client", "pamqp",
     "pika", "rabbitpy",
 })  # fmt: skip
@@ -34,12 +34,12 @@ class Clients(Protocol):
         """Return the names in `queues` that have no consumer."""
         ...
 
-    def end(self, connections: Collection[Hashable]) -> None:
+    def close_connections(self, connections: Collection[Hashable]) -> None:
         """Close the given connections, as a broker does when it shuts down."""
         ...
 
 
-class OwnClients:
+class VHostClients:
     """The clients of one virtual host of a `TestBroker`.
 
     The virtual host is looked up by name on each call, because a restart replaces the object.
@@ -49,26 +49,29 @@ class OwnClients:
         self._model = model
         self._vhost = vhost
 
-    def _open(self) -> list[Connection]:
+    def _open_connections(self) -> list[Connection]:
         return [each for each in self._model.connections() if each.vhost.name == self._vhost]
 
     def connections(self) -> dict[Hashable, bool]:
         """Return the open connections, each mapped to whether it has a consumer."""
         with self._model.lock:
-            return {each: any(one.consumers for one in each.channels) for each in self._open()}
+            return {
+                each: any(one.consumers for one in each.channels)
+                for each in self._open_connections()
+            }
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
         """Return the names in `queues` that have no consumer."""
         with self._model.lock:
-            there = self._model.vhosts[self._vhost].queues
-            return [name for name in queues if name not in there or not there[name].consumers]
+            existing = self._model.vhosts[self._vhost].queues
+            return [name for name in queues if name not in existing or not existing[name].consumers]
 
-    def end(self, connections: Collection[Hashable]) -> None:
+    def close_connections(self, connections: Collection[Hashable]) -> None:
         """Close the given connections with 320 CONNECTION_FORCED."""
         with self._model.lock:
-            ending = [each for each in self._open() if each in connections]
-            gone = ConnectionForced("the test stopped its consumer")
-            self._model.close_connections(ending, gone)
+            ending = [each for each in self._open_connections() if each in connections]
+            error = ConnectionForced("the test stopped its consumer")
+            self._model.close_connections(ending, error)
 
 
 class Consumers:
@@ -114,14 +117,14 @@ class Consumers:
             TimeoutError: `run` did not start consuming within the default timeout.
             RuntimeError: `run` returned before it was seen consuming.
         """
-        queues = () if isinstance(consumes, bool) else a_list("consumes", consumes)
+        queues = () if isinstance(consumes, bool) else require_list("consumes", consumes)
         started = ConsumerThread(self._clients, run, arguments, stop)
         self._running.append(started)
         if consumes:
-            self._await(started, queues)
+            self._wait_until_consuming(started, queues)
         return started
 
-    def _await(self, started: ConsumerThread, queues: Collection[str]) -> None:
+    def _wait_until_consuming(self, started: ConsumerThread, queues: Collection[str]) -> None:
         deadline = Deadline(None)
         while not any(started.connections().values()) or self._clients.unconsumed(queues):
             if not started.is_alive():
@@ -131,13 +134,13 @@ class Consumers:
                     "skip this wait"
                 )
             if not deadline.pause():
-                what = " and ".join(map(repr, self._clients.unconsumed(queues))) or "any queue"
+                missing = " and ".join(map(repr, self._clients.unconsumed(queues))) or "any queue"
                 raise TimeoutError(
-                    f"{started} did not start consuming from {what} within "
+                    f"{started} did not start consuming from {missing} within "
                     f"{deadline.seconds:g} seconds; pass consumes=False if it polls with "
-                    f"basic.get\n{started.stands()}"
+                    f"basic.get\n{started.format_stack()}"
                 )
-        started.keep_connections()
+        started.claim_connections()
 
     def __enter__(self) -> Self:
         return self
@@ -147,8 +150,8 @@ class Consumers:
         while self._running:
             try:
                 self._running.pop().stop()
-            except BaseException as wrong:  # noqa: BLE001 -- stop the rest, then re-raise
-                errors.append(wrong)
+            except BaseException as error:  # noqa: BLE001 -- stop the rest, then re-raise
+                errors.append(error)
         if len(errors) == 1:
             raise errors[0]
         if errors:
@@ -169,11 +172,11 @@ class ConsumerThread:
         self.error: BaseException | None = None
         """The exception that the consumer raised, until `stop` or `join` re-raises it."""
         self._clients = clients
-        self._before = set(clients.connections())
-        self._own: set[Hashable] | None = None
+        self._earlier_connections = set(clients.connections())
+        self._own_connections: set[Hashable] | None = None
         """The consumer's connections, once `claim_connections` has identified them."""
         self._stop = stop
-        self._ending = False
+        self._stopping = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[object] | None = None
         self._thread = threading.Thread(
@@ -185,13 +188,17 @@ class ConsumerThread:
         try:
             outcome = run(*arguments)
             if inspect.iscoroutine(outcome):
-                asyncio.run(self._follow(outcome))
+                asyncio.run(self._run_coroutine(outcome))
         except asyncio.CancelledError as error:
-            self.error = None if self._ending else error
+            self.error = None if self._stopping else error
         except BaseException as error:  # noqa: BLE001 -- `stop` re-raises it in the test's thread
-            self.error = None if self._ending and self._stop is None and _is_lost(error) else error
+            self.error = (
+                None
+                if self._stopping and self._stop is None and _is_connection_error(error)
+                else error
+            )
 
-    async def _follow(self, work: Coroutine[Any, Any, object]) -> None:
+    async def _run_coroutine(self, work: Coroutine[Any, Any, object]) -> None:
         self._task, self._loop = asyncio.current_task(), asyncio.get_running_loop()
         await work
 
@@ -199,12 +206,16 @@ class ConsumerThread:
         """Return the connections opened since the start, each mapped to whether it has
         a consumer.
         """
-        there = self._clients.connections()
-        return {each: consumes for each, consumes in there.items() if each not in self._before}
+        current = self._clients.connections()
+        return {
+            each: consumes
+            for each, consumes in current.items()
+            if each not in self._earlier_connections
+        }
 
-    def keep_connections(self) -> None:
+    def claim_connections(self) -> None:
         """Attribute the connections opened since the start, but no later ones, to this consumer."""
-        self._own = set(self.connections())
+        self._own_connections = set(self.connections())
 
     def is_alive(self) -> bool:
         """Return whether the consumer's thread is still running."""
@@ -220,7 +231,7 @@ class ConsumerThread:
             TimeoutError: The consumer is still running. The message includes its stack.
         """
         deadline = Deadline(timeout)
-        self._await_end(deadline, f"after {deadline.seconds:g} seconds")
+        self._wait_for_exit(deadline, f"after {deadline.seconds:g} seconds")
 
     def stop(self) -> None:
         """Stop the consumer, wait for it to exit, and re-raise its exception (only once).
@@ -229,8 +240,8 @@ class ConsumerThread:
             TimeoutError: The consumer is still running. The message includes its stack.
         """
         deadline = Deadline(None)
-        if not self._ending:
-            self._ending = True
+        if not self._stopping:
+            self._stopping = True
             if self._stop is not None:
                 self._stop()
         hint = (
@@ -238,27 +249,29 @@ class ConsumerThread:
             if self._stop
             else "; pass stop=... for a consumer that survives losing its connection"
         )
-        self._await_end(deadline, f"{deadline.seconds:g} seconds after it was stopped{hint}")
+        self._wait_for_exit(deadline, f"{deadline.seconds:g} seconds after it was stopped{hint}")
 
-    def _await_end(self, deadline: Deadline, since: str) -> None:
+    def _wait_for_exit(self, deadline: Deadline, since: str) -> None:
         while self._thread.is_alive():
-            if self._ending and self._stop is None:
-                self._end()
-            self._thread.join(PAUSE)
-            if not deadline.left and self._thread.is_alive():
-                raise TimeoutError(f"{self} is still running {since}\n{self.stands()}")
+            if self._stopping and self._stop is None:
+                self._interrupt()
+            self._thread.join(POLL_INTERVAL)
+            if not deadline.remaining and self._thread.is_alive():
+                raise TimeoutError(f"{self} is still running {since}\n{self.format_stack()}")
         error, self.error = self.error, None
         if error is not None:
             raise error
 
-    def _end(self) -> None:
+    def _interrupt(self) -> None:
         loop, task = self._loop, self._task
         if loop is None or task is None:
-            self._clients.end(self.connections() if self._own is None else self._own)
+            self._clients.close_connections(
+                self.connections() if self._own_connections is None else self._own_connections
+            )
         elif not loop.is_closed() and not task.cancelling():
             loop.call_soon_threadsafe(task.cancel)
 
-    def stands(self) -> str:
+    def format_stack(self) -> str:
         """Format the innermost three frames of the consumer's current stack."""
         frame = current_frames().get(self._thread.ident or 0)
         return "" if frame is None else "".join(traceback.format_stack(frame)[-3:])
@@ -267,6 +280,6 @@ class ConsumerThread:
         return f"consumer {self.name!r}"
 
 
-def _is_lost(error: BaseException) -> bool:
+def _is_connection_error(error: BaseException) -> bool:
     """Return whether an exception could be a client's report of a lost connection."""
-    return isinstance(error, OSError) or type(error).__module__.partition(".")[0] in CLIENTS
+    return isinstance(error, OSError) or type(error).__module__.partition(".")[0] in CLIENT_PACKAGES

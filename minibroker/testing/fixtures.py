@@ -16,7 +16,7 @@ from .faults.trigger import describe_unused
 from .kit_broker import TestBroker
 from .kit_vhost import TestVHost, VHostInspector
 from .lint import describe
-from .matching import a_list, between_commas
+from .matching import require_list, split_commas
 from .patches.program_time import share_clock
 from .snapshots import Snapshot
 
@@ -36,7 +36,7 @@ def fresh_broker(
     request: pytest.FixtureRequest, clock: ManualClock, topology: Topology | None
 ) -> Iterator[TestBroker]:
     """Create the broker for one test, configured by its markers and the pytest options."""
-    settings = {**_settings(request.config), **marked(request)}
+    settings = {**_settings(request.config), **marker_settings(request)}
     kind = settings.pop("clock", "manual")
     if kind not in CLOCKS:
         raise pytest.UsageError(f"@pytest.mark.broker(clock={kind!r}): expected one of {CLOCKS}")
@@ -47,37 +47,44 @@ def fresh_broker(
     time: Clock = clock
     if kind == "system":
         time = SystemClock()
-        clock.before_advance.append(_refuse_to_move)
-        request.addfinalizer(lambda: clock.before_advance.remove(_refuse_to_move))
+        clock.before_advance.append(_reject_advance)
+        request.addfinalizer(lambda: clock.before_advance.remove(_reject_advance))
     if topology is not None and "data" not in settings:
-        settings["state"] = _state(topology, request.config, settings)
+        settings["state"] = _topology_snapshot(topology, request.config, settings)
     moving = share_clock(clock) if kind == "shared" else nullcontext()
-    with moving, TestBroker(clock=time, **settings) as made:
+    with moving, TestBroker(clock=time, **settings) as broker:
         if topology is not None and "data" in settings:
-            topology(made)
-            made.recorder.clear()
-        yield made
+            topology(broker)
+            broker.recorder.clear()
+        yield broker
 
 
-def _refuse_to_move() -> None:
+def _reject_advance() -> None:
     raise ValueError(
         "the clock cannot be advanced with clock='system': use clock='manual' or 'shared'"
     )
 
 
-def _state(topology: Topology, config: pytest.Config, settings: dict[str, Any]) -> Snapshot:
+def _topology_snapshot(
+    topology: Topology, config: pytest.Config, settings: dict[str, Any]
+) -> Snapshot:
     """Return the snapshot that a topology function produces, cached for the test session."""
     states = config.stash.setdefault(STATES, {})
-    like = {name: settings[name] for name in ("profile", "strict", "plugins")}
-    key = topology, get_profile(like["profile"]).name, bool(like["strict"]), tuple(like["plugins"])
+    options = {name: settings[name] for name in ("profile", "strict", "plugins")}
+    key = (
+        topology,
+        get_profile(options["profile"]).name,
+        bool(options["strict"]),
+        tuple(options["plugins"]),
+    )
     if key not in states:
-        with TestBroker(**like) as broker:
+        with TestBroker(**options) as broker:
             topology(broker)
             states[key] = broker.save()
     return states[key]
 
 
-def marked(request: pytest.FixtureRequest) -> dict[str, Any]:
+def marker_settings(request: pytest.FixtureRequest) -> dict[str, Any]:
     """Return the settings from a test's `broker` markers. Raises UsageError for unknown ones."""
     settings: dict[str, Any] = {}
     for marker in reversed(list(request.node.iter_markers("broker"))):  # the closest marker wins
@@ -105,12 +112,12 @@ def _settings(config: pytest.Config) -> dict[str, Any]:
     return {
         "profile": profile,
         "strict": config.getoption("--minibroker-strict") or config.getini("minibroker_strict"),
-        "plugins": _listed(config, "minibroker_plugins"),
+        "plugins": _ini_list(config, "minibroker_plugins"),
     }
 
 
-def _listed(config: pytest.Config, name: str) -> list[str]:
-    return between_commas(",".join(config.getini(name)))
+def _ini_list(config: pytest.Config, name: str) -> list[str]:
+    return split_commas(",".join(config.getini(name)))
 
 
 def shared_broker(request: pytest.FixtureRequest) -> TestBroker:
@@ -123,26 +130,28 @@ def fresh_vhost(_: pytest.FixtureRequest, broker: TestBroker) -> AbstractContext
     return broker.fresh_vhost()
 
 
-def judge(request: pytest.FixtureRequest, asked: VHostInspector, has_passed: bool) -> None:
+def check_after_test(
+    request: pytest.FixtureRequest, target: VHostInspector, has_passed: bool
+) -> None:
     """Fail a passing test if it has lint findings or, in strict mode, unused faults.
 
     A test that has already failed is not checked, because the failure explains the state that it
     left behind.
     """
-    broker = asked._broker
+    broker = target._broker
     unused = broker.faults.take_unused()
     if not has_passed:
         return
-    wrong = [_lint(request, asked)]
+    problems = [_lint(request, target)]
     if broker.strict:
-        wrong.append(describe_unused(unused))
+        problems.append(describe_unused(unused))
     else:
         broker.report_unused(unused)
-    if any(wrong):
-        pytest.fail("\n".join(each for each in wrong if each), pytrace=False)
+    if any(problems):
+        pytest.fail("\n".join(each for each in problems if each), pytrace=False)
 
 
-def _lint(request: pytest.FixtureRequest, asked: VHostInspector) -> str:
+def _lint(request: pytest.FixtureRequest, target: VHostInspector) -> str:
     """Return the formatted lint findings, or "" if lint is not enabled for this test."""
     marker = request.node.get_closest_marker("broker_lint")
     config = request.config
@@ -152,8 +161,11 @@ def _lint(request: pytest.FixtureRequest, asked: VHostInspector) -> str:
     if marker is not None and (marker.args or given.keys() - {"ignore", "also"}):
         text = "@pytest.mark.broker_lint only accepts the keyword arguments ignore and also"
         warn_at(text, (str(request.node.path), request.node.location[1] + 1))
-    findings = asked.lint(
-        [*a_list("ignore", given.get("ignore", ())), *_listed(config, "minibroker_lint_ignore")],
-        [*a_list("also", given.get("also", ())), *_listed(config, "minibroker_lint_also")],
+    findings = target.lint(
+        [
+            *require_list("ignore", given.get("ignore", ())),
+            *_ini_list(config, "minibroker_lint_ignore"),
+        ],
+        [*require_list("also", given.get("also", ())), *_ini_list(config, "minibroker_lint_also")],
     )
     return describe(findings)

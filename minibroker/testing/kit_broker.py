@@ -26,24 +26,24 @@ from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
 from ..storage.segments import FileSystem
 from .faults import Faults
-from .faults.case import TEXT
+from .faults.case import DEFAULT_REPLY_TEXT
 from .faults.faults import RefusingUsers
-from .faults.faulty_channel import FaultyChannel, FaultyOutbox
+from .faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from .faults.faulty_socket import FaultySocket
-from .faults.kill import kill, let_go_of_ports, restart
+from .faults.kill import kill, release_ports, restart
 from .faults.trigger import UnusedFault, describe_unused
 from .kit_vhost import TestVHost, VHostInspector
 from .lint.rules import missing_plugin
-from .matching import a_list
+from .matching import require_list
 from .patches.addresses import redirected
 from .snapshots import Snapshot, apply, take
 from .snapshots.to_broker import close_all
 from .waiting.clock_waits import ClockWaits
-from .waiting.heartbeats import hear_all, keep_beating
+from .waiting.heartbeats import mark_clients_alive, send_heartbeats
 from .waiting.pika_connections import close_loops, track_connections
 from .waiting.settling import Settler
-from .watching import Recorder, RecordingWatcher
-from .watching.recorder import set_back
+from .watching import Recorder, RecordingObserver
+from .watching.recorder import recording_net_changes
 
 if TYPE_CHECKING:
     import ssl
@@ -52,7 +52,7 @@ AMQP_PORT = 5672
 """The port for a URL that does not specify one."""
 FOREVER = 10**9
 """A timeout, in seconds, that is longer than any test advances its clock."""
-PATIENCE = 0.005
+CLOSE_TIMEOUT = 0.005
 """Seconds that clients get to complete the close handshake when a test ends.
 
 A client with its own I/O thread needs a millisecond or two. A client whose I/O loop no longer runs
@@ -101,7 +101,7 @@ class TestBroker(Broker, VHostInspector):
 
     clock: ManualClock  # pyright: ignore[reportIncompatibleVariableOverride]  # never reassigned
     """The broker's clock: a `ManualClock`, unless another kind was passed to the constructor."""
-    log_is_open = False
+    log_needs_reopen = False
     """Whether the broker was killed and has not yet recovered from its data directory."""
 
     def __init__(  # noqa: PLR0913 -- keyword-only settings
@@ -122,14 +122,14 @@ class TestBroker(Broker, VHostInspector):
             profile = DEFAULT if state is None else state.profile
         self._broker, self._vhost_name = self, "/"
         self._numbers = count(1)
-        self._waits: ClockWaits | None = None
+        self._clock_waits: ClockWaits | None = None
         self.data = data
         self.strict = strict
-        self.plugins = frozenset(a_list("plugins", plugins))
+        self.plugins = frozenset(require_list("plugins", plugins))
         self.hosted: list[HostedServer] = []
         """The broker's servers that run in background threads."""
         clock = ManualClock() if clock is None else clock
-        self.excuses = isinstance(clock, ManualClock)
+        self.ignores_missed_heartbeats = isinstance(clock, ManualClock)
         """Whether clients count as alive regardless of how far the clock jumps."""
         super().__init__(
             clock=clock,
@@ -141,20 +141,20 @@ class TestBroker(Broker, VHostInspector):
         )
         self.settler = Settler(self)
         if isinstance(clock, ManualClock):
-            self._waits = ClockWaits(self)
+            self._clock_waits = ClockWaits(self)
         if state is not None:
             apply(self, state)
 
     def _prepare(self) -> None:
         self.recorder = Recorder(self.clock.now, self._lock)
-        self.model.observer = RecordingWatcher(self.recorder)
-        self.life = threading.RLock()
+        self.model.observer = RecordingObserver(self.recorder)
+        self.lifecycle_lock = threading.RLock()
         """Held while the broker is being killed or restarted."""
-        self.kept_ports: list[socket.socket] = []
+        self.reserved_ports: list[socket.socket] = []
         """The sockets that reserve the servers' ports while the broker is killed."""
         self.faults = Faults(self)
         """The broker's fault injection interface and fault history."""
-        self.model.users = RefusingUsers(self.faults.refuses)
+        self.model.users = RefusingUsers(self.faults.refuses_login)
 
     # -- connections
 
@@ -175,8 +175,10 @@ class TestBroker(Broker, VHostInspector):
             AMQPError: A `connect` fault closed the connection, or `Broker.connect` failed.
         """
         with self._lock:
-            if self.faults.refuses(user):
-                raise AccessRefused(f"the login of user '{user}' was refused by {TEXT}")
+            if self.faults.refuses_login(user):
+                raise AccessRefused(
+                    f"the login of user '{user}' was refused by {DEFAULT_REPLY_TEXT}"
+                )
             return super().connect(vhost, user)
 
     def _admit(self, vhost: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
@@ -188,13 +190,13 @@ class TestBroker(Broker, VHostInspector):
 
     def _register(self, connection: Connection) -> None:
         connection.name = f"connection {next(self._numbers)}"
-        connection.delivery_queue = FaultyOutbox(self.faults, connection)
+        connection.delivery_queue = FaultyDeliveryQueue(self.faults, connection)
         connection.channel_type = FaultyChannel
         self.recorder.errors.connected(connection)
-        self.faults.opened(connection)
+        self.faults.on_connect(connection)
         super()._register(connection)
 
-    def check_stock(self, kind: str, arguments: Mapping[str, object]) -> None:
+    def check_plugins(self, kind: str, arguments: Mapping[str, object]) -> None:
         """In strict mode, reject an exchange type that requires a plugin not listed in `plugins`.
 
         Raises the profile's error for an unknown exchange type.
@@ -273,7 +275,7 @@ class TestBroker(Broker, VHostInspector):
         server = super().listen(
             host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt
         )
-        server.call_soon(keep_beating)
+        server.call_soon(send_heartbeats)
         self.hosted.append(server)
         return server
 
@@ -312,13 +314,13 @@ class TestBroker(Broker, VHostInspector):
             for user in self.users.by_name.keys() & {GUEST, parts.user or GUEST}:
                 self.set_permissions(user, vhost)
         if parts.user is not None and not self.users.exists(parts.user):
-            self._let_in(parts.user, parts.password or "", vhost)
-        here = read_url(self.server.url).port
-        assert here is not None
-        with redirected(parts.host or "localhost", parts.port or AMQP_PORT, here):
+            self._add_url_user(parts.user, parts.password or "", vhost)
+        port = read_url(self.server.url).port
+        assert port is not None
+        with redirected(parts.host or "localhost", parts.port or AMQP_PORT, port):
             yield
 
-    def _let_in(self, user: str, password: str, vhost: str) -> None:
+    def _add_url_user(self, user: str, password: str, vhost: str) -> None:
         """Add a user, and preserve the full access that guest has while no users are defined."""
         if not self.users.by_name:
             self.add_user(GUEST, password=GUEST)
@@ -336,8 +338,8 @@ class TestBroker(Broker, VHostInspector):
         connected client as alive. With the system clock, clients that miss heartbeats are
         disconnected as usual.
         """
-        for server in self.hosted if self.excuses else ():
-            hear_all(server)
+        for server in self.hosted if self.ignores_missed_heartbeats else ():
+            mark_clients_alive(server)
         return super().next_deadline()
 
     # -- snapshots
@@ -366,7 +368,7 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             ValueError: The snapshot has a different profile, or the broker has a data directory.
         """
-        with self._lock, set_back(self, self.recorder, "the test restored a snapshot"):
+        with self._lock, recording_net_changes(self, self.recorder, "the test restored a snapshot"):
             apply(self, snapshot)
 
     def fork(self) -> TestBroker:
@@ -402,14 +404,14 @@ class TestBroker(Broker, VHostInspector):
             ValueError: `keep` is false and the broker has a data directory.
             RuntimeError: Called from a `Fault.call` callback. Use `Fault.kill` instead.
         """
-        self._ensure_waiting_ends("kill")
-        with self.life:
+        self._check_not_in_fault_callback("kill")
+        with self.lifecycle_lock:
             kill(self, keep)
 
-    def _ensure_waiting_ends(self, what: str) -> None:
+    def _check_not_in_fault_callback(self, method: str) -> None:
         if self.faults.caller == threading.get_ident():
             raise RuntimeError(
-                f"{what}() would deadlock in a fault callback: use faults.after(...).kill() "
+                f"{method}() would deadlock in a fault callback: use faults.after(...).kill() "
                 "instead, and call restart() from the test"
             )
 
@@ -420,8 +422,8 @@ class TestBroker(Broker, VHostInspector):
             OSError: Another program now listens on one of the ports. The broker stays killed.
             RuntimeError: Called from a `Fault.call` callback.
         """
-        self._ensure_waiting_ends("restart")
-        with self.life:
+        self._check_not_in_fault_callback("restart")
+        with self.lifecycle_lock:
             restart(self)
 
     # -- reset and close
@@ -439,10 +441,10 @@ class TestBroker(Broker, VHostInspector):
         if self.killed:
             self.restart()
         unused = self.faults.take_unused()
-        with self._lock, self.recorder.aside():
+        with self._lock, self.recorder.paused():
             self.faults.clear()
             self.faults.forget()
-            self.faults.clients.cut_half_open()
+            self.faults.clients.abort_half_open()
             close_all(self.model, ConnectionForced("the broker was reset by the test"))
             for vhost in list(self.vhosts):
                 self._clear(self.vhosts[vhost])
@@ -470,12 +472,12 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
-        if self._waits is not None:
-            self._waits.close()
+        if self._clock_waits is not None:
+            self._clock_waits.close()
         for server in self.hosted:
-            server.close(PATIENCE)
-        close_loops(PATIENCE)
-        let_go_of_ports(self)
+            server.close(CLOSE_TIMEOUT)
+        close_loops(CLOSE_TIMEOUT)
+        release_ports(self)
         unused = self.faults.take_unused()
         super().close()
         self.report_unused(unused)

@@ -14,11 +14,11 @@ from ..model.queues import BaseQueue, Entry
 from ..model.vhost import VHost
 from ..wire.fields import Table
 from ..wire.properties import PLAIN, Properties
-from .assertions import Assertions, QueueState, description, no_queue
-from .consumers import Consumers, OwnClients
+from .assertions import Assertions, QueueState, build_criteria, missing_queue_message
+from .consumers import Consumers, VHostClients
 from .faults import Faults
 from .lint import Finding, lint
-from .matching import ANYTHING, a_list, matches
+from .matching import ANYTHING, matches, require_list
 from .reports import Journey, journeys, summary
 from .watching import SentError
 from .watching.messages import (
@@ -60,7 +60,7 @@ class VHostInspector(Assertions):
         with self._current() as vhost:
             return self._broker.recorder.publications(vhost.name)
 
-    def _all_given_up(self) -> list[DeadMessage]:
+    def _all_dead_letters(self) -> list[DeadMessage]:
         with self._current() as vhost:
             return self._broker.recorder.dead_letters(vhost.name)
 
@@ -70,15 +70,15 @@ class VHostInspector(Assertions):
         with self._current() as vhost:
             return summary(self._broker, vhost)
 
-    def _gap(self) -> str:
-        return self._broker.recorder.gap(self._vhost_name)
+    def _history_gap(self) -> str:
+        return self._broker.recorder.history_gap(self._vhost_name)
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True
         with self._current() as vhost:
-            found = self._looked_at(vhost, queue)
-            there = [self._queued(entry) for entry in ready_entries(found)]
-            return QueueState(len(there), found.unacked, len(found.consumers), lambda: there)
+            found = self._inspect_queue(vhost, queue)
+            ready = [self._queued(entry) for entry in ready_entries(found)]
+            return QueueState(len(ready), found.unacked, len(found.consumers), lambda: ready)
 
     def unacked(self, queue: str) -> list[QueuedMessage]:
         """Return the messages of a queue that have been delivered but not acked.
@@ -94,21 +94,21 @@ class VHostInspector(Assertions):
         """
         __tracebackhide__ = True
         with self._current() as vhost:
-            found = self._looked_at(vhost, queue)
+            found = self._inspect_queue(vhost, queue)
             return [self._queued(each) for each in vhost.unacked_entries() if each.queue is found]
 
-    def _looked_at(self, vhost: VHost, name: str) -> BaseQueue:
+    def _inspect_queue(self, vhost: VHost, name: str) -> BaseQueue:
         """Return a queue and mark it as inspected, which exempts it from the
         `unread-queue` rule.
         """
         __tracebackhide__ = True
         if name not in vhost.queues:
-            raise AssertionError(no_queue(name, vhost.queues))
-        self._broker.recorder.looked_at.add((vhost.name, name))
+            raise AssertionError(missing_queue_message(name, vhost.queues))
+        self._broker.recorder.inspected.add((vhost.name, name))
         return vhost.queues[name]
 
     def _queued(self, entry: Entry) -> QueuedMessage:
-        trail = self._broker.recorder.known_in(entry)
+        trail = self._broker.recorder.find_entry_trail(entry)
         requeued = None if trail is None else trail.count("requeued")
         return QueuedMessage(original_of(entry), entry.redelivered, entry.expires, requeued)
 
@@ -119,14 +119,14 @@ class VHostInspector(Assertions):
         """The AMQP URL of the virtual host. First access starts a server on a free port of
         127.0.0.1.
         """
-        return self._at(self._broker.server.url)
+        return self._vhost_url(self._broker.server.url)
 
     @property
     def native_url(self) -> str:
         """The URL of the virtual host for MiniBroker's native protocol."""
-        return self._at(self._broker.server.native_url)
+        return self._vhost_url(self._broker.server.native_url)
 
-    def _at(self, url: str) -> str:
+    def _vhost_url(self, url: str) -> str:
         scheme, _, rest = url.partition("://")
         return f"{scheme}://guest:guest@{rest}/{quote(self._vhost_name, safe='')}"
 
@@ -157,7 +157,9 @@ class VHostInspector(Assertions):
                 their consumers.
         """
         __tracebackhide__ = True
-        self._broker.settler.settle(self._settling, timeout, drive, a_list("consumed", consumed))
+        self._broker.settler.settle(
+            self._vhosts_to_settle, timeout, drive, require_list("consumed", consumed)
+        )
 
     async def settle_async(
         self,
@@ -174,10 +176,10 @@ class VHostInspector(Assertions):
         Raises:
             NotSettled: The timeout expired first.
         """
-        consumed = a_list("consumed", consumed)
-        await self._broker.settler.settle_async(self._settling, timeout, consumed)
+        consumed = require_list("consumed", consumed)
+        await self._broker.settler.settle_async(self._vhosts_to_settle, timeout, consumed)
 
-    def _settling(self) -> list[VHost]:
+    def _vhosts_to_settle(self) -> list[VHost]:
         vhost = self._broker.vhosts.get(self._vhost_name)
         return [] if vhost is None else [vhost]
 
@@ -192,7 +194,7 @@ class VHostInspector(Assertions):
         Returns:
             A `Consumers` object for this virtual host.
         """
-        return Consumers(OwnClients(self._broker.model, self._vhost_name))
+        return Consumers(VHostClients(self._broker.model, self._vhost_name))
 
     # -- between tests
 
@@ -227,7 +229,7 @@ class VHostInspector(Assertions):
         broker.report_unused(unused)
 
     def _purge(self) -> None:
-        with self._current() as vhost, self._broker.recorder.aside():
+        with self._current() as vhost, self._broker.recorder.paused():
             for exchange in vhost.exchanges.values():
                 if isinstance(exchange, DelayedExchange):
                     exchange.delete()  # only drops the delayed messages; the exchange remains
@@ -249,10 +251,10 @@ class VHostInspector(Assertions):
             received the error).
         """
         with self._current() as vhost:
-            sent = self._broker.recorder.errors.of(vhost.name)
+            sent = self._broker.recorder.errors.for_vhost(vhost.name)
             found = [each for each in sent if matches(code, each.code)]
             for each in found:
-                each.looked_at = True
+                each.inspected = True
             return found
 
     def explain(
@@ -311,10 +313,12 @@ class VHostInspector(Assertions):
             LookupError: No matching message was published.
             TypeError: A property name is unknown.
         """
-        asked = {"message_id": message_id, **properties}
-        found = self._published_as(description(ANYTHING, ANYTHING, ANYTHING, None, asked))
+        criteria = {"message_id": message_id, **properties}
+        found = self._matching_published(
+            build_criteria(ANYTHING, ANYTHING, ANYTHING, None, criteria)
+        )
         with self._broker.model.lock:
-            return journeys(self._broker.recorder, self._vhost_name, found, asked)
+            return journeys(self._broker.recorder, self._vhost_name, found, criteria)
 
 
 Questions = VHostInspector

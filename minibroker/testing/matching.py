@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 Many = TypeVar("Many", bound=Iterable[str])
 WIDTH = 88
 """The line width for pretty-printing values."""
-BLOCK = 10
+MAX_DIFF_LINES = 10
 """Maximum number of consecutive lines that a diff shows."""
 
 
@@ -38,11 +38,11 @@ def matches(expected: object, actual: object) -> bool:
     # Compare element by element, because == would treat a nested True as equal to 1.
     if isinstance(expected, Mapping) and isinstance(actual, Mapping):
         return expected.keys() == actual.keys() and all(
-            matches(wanted, actual[name]) for name, wanted in expected.items()
+            matches(value, actual[name]) for name, value in expected.items()
         )
     if isinstance(expected, list | tuple) and isinstance(actual, list | tuple):
         return len(expected) == len(actual) and all(
-            matches(wanted, got) for wanted, got in zip(expected, actual, strict=True)
+            matches(value, got) for value, got in zip(expected, actual, strict=True)
         )
     if _equal(expected, actual):
         return True
@@ -63,23 +63,23 @@ def _is_predicate(expected: object) -> bool:
     return callable(expected) and not isinstance(expected, type)
 
 
-def differs(expected: Mapping[str, object], actual: Mapping[str, object]) -> list[str]:
+def mismatched_keys(expected: Mapping[str, object], actual: Mapping[str, object]) -> list[str]:
     """Return the keys of `expected` that are missing or do not match in `actual`."""
     return [
         name
-        for name, wanted in expected.items()
-        if name not in actual or not matches(wanted, actual[name])
+        for name, value in expected.items()
+        if name not in actual or not matches(value, actual[name])
     ]
 
 
-def a_list(name: str, given: Many) -> Many:
+def require_list(name: str, given: Many) -> Many:
     """Return a collection argument unchanged. Raises TypeError if it is a single string."""
     if isinstance(given, str | bytes):
         raise TypeError(f"{name} must be a list, not a single string: use {name}=[{given!r}]")
     return given
 
 
-def between_commas(text: str) -> list[str]:
+def split_commas(text: str) -> list[str]:
     """Split a comma-separated list, removing whitespace and empty items."""
     return [each.strip() for each in text.split(",") if each.strip()]
 
@@ -101,13 +101,15 @@ def _changes(left: list[str], right: list[str]) -> Iterator[str]:
 
     A full `ndiff` takes minutes when a few hundred lines differ.
     """
-    for group in difflib.SequenceMatcher(None, left, right).get_grouped_opcodes(BLOCK // 2):
+    for group in difflib.SequenceMatcher(None, left, right).get_grouped_opcodes(
+        MAX_DIFF_LINES // 2
+    ):
         if group[0][1]:
             yield "..."
         for _, begin, end, other_begin, other_end in group:
             one, other = left[begin:end], right[other_begin:other_end]
-            yield from difflib.ndiff(one[:BLOCK], other[:BLOCK])
-            if one[BLOCK:] or other[BLOCK:]:
+            yield from difflib.ndiff(one[:MAX_DIFF_LINES], other[:MAX_DIFF_LINES])
+            if one[MAX_DIFF_LINES:] or other[MAX_DIFF_LINES:]:
                 yield "..."
 
 

@@ -103,26 +103,26 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Check the real broker up front, so that a failure is reported once and not by every test."""
-    if _reaches_out(session.config) and not hasattr(session.config, "workerinput"):
-        from .real.pytest_option import begin  # noqa: PLC0415 -- lazy import
+    if _uses_real_broker(session.config) and not hasattr(session.config, "workerinput"):
+        from .real.pytest_option import connect_server  # noqa: PLC0415 -- lazy import
 
-        begin(session.config)
+        connect_server(session.config)
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
     """Name the real broker in the report header, if the tests run against one."""
-    if not _reaches_out(config):
+    if not _uses_real_broker(config):
         return None
-    from .real.pytest_option import header  # noqa: PLC0415 -- lazy import
+    from .real.pytest_option import report_header  # noqa: PLC0415 -- lazy import
 
-    return header(config)
+    return report_header(config)
 
 
-def _reaches_out(config: pytest.Config) -> bool:
+def _uses_real_broker(config: pytest.Config) -> bool:
     return bool(config.getoption(REAL)) and not config.getoption("collectonly")
 
 
-def _makers(config: pytest.Config) -> Any:
+def _fixture_module(config: pytest.Config) -> Any:
     """Return the module that implements the fixtures, for MiniBroker or for a real broker."""
     if config.getoption(REAL):
         from .real import pytest_option  # noqa: PLC0415 -- lazy import
@@ -133,10 +133,12 @@ def _makers(config: pytest.Config) -> Any:
     return fixtures
 
 
-def _judge(request: pytest.FixtureRequest, used: Any) -> None:
+def _check_after_test(request: pytest.FixtureRequest, used: Any) -> None:
     """Run the end-of-test checks, except on a real broker, which exposes too little for them."""
     if not request.config.getoption(REAL):
-        _makers(request.config).judge(request, used, request.node.stash.get(HAS_PASSED, False))
+        _fixture_module(request.config).check_after_test(
+            request, used, request.node.stash.get(HAS_PASSED, False)
+        )
 
 
 @pytest.fixture
@@ -144,8 +146,8 @@ def broker_clock(request: pytest.FixtureRequest) -> ManualClock | RealClock:
     """The clock of `broker`. It only moves when the test calls `advance`, as in
     `advance("30m")`.
     """
-    made: ManualClock | RealClock = _makers(request.config).fresh_clock()
-    return made
+    value: ManualClock | RealClock = _fixture_module(request.config).fresh_clock()
+    return value
 
 
 @pytest.fixture(scope="session")
@@ -165,9 +167,11 @@ def broker(
     broker_topology: Callable[[Any], object] | None,
 ) -> Iterator[TestBroker | RealBroker]:
     """An in-memory broker for this test only; see `minibroker.testing.TestBroker`."""
-    with _makers(request.config).fresh_broker(request, broker_clock, broker_topology) as made:
-        yield made
-        _judge(request, made)
+    with _fixture_module(request.config).fresh_broker(
+        request, broker_clock, broker_topology
+    ) as value:
+        yield value
+        _check_after_test(request, value)
 
 
 @pytest.fixture
@@ -190,8 +194,8 @@ def broker_connection(request: pytest.FixtureRequest, broker: TestBroker) -> Ite
 @pytest.fixture(scope="session")
 def broker_server(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
     """A broker shared by the whole test session. Use `broker_vhost` to isolate each test."""
-    with _makers(request.config).shared_broker(request) as made:
-        yield made
+    with _fixture_module(request.config).shared_broker(request) as value:
+        yield value
 
 
 @pytest.fixture
@@ -199,9 +203,9 @@ def broker_vhost(
     request: pytest.FixtureRequest, broker_server: TestBroker | RealBroker
 ) -> Iterator[TestVHost | RealBroker]:
     """A virtual host on `broker_server` for this test only. Connect to `broker_vhost.url`."""
-    with _makers(request.config).fresh_vhost(request, broker_server) as made:
-        yield made
-        _judge(request, made)
+    with _fixture_module(request.config).fresh_vhost(request, broker_server) as value:
+        yield value
+        _check_after_test(request, value)
 
 
 @pytest.fixture
@@ -239,6 +243,6 @@ def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Any:
 
         for name in FIXTURES:
             # A project may define its own fixture with the same name.
-            if isinstance(asked := used.get(name), Assertions) and (text := asked._summary()):
+            if isinstance(fixture := used.get(name), Assertions) and (text := fixture._summary()):
                 report.sections.append((f"{name} activity", text))
     return report

@@ -12,8 +12,16 @@ from ..model.explaining.hints import suggestion
 from ..model.naming import describe_exchange
 from ..model.queues import BaseQueue, Queue
 from ..model.vhost import VHost
+from .formatting import (
+    MAX_RECENT,
+    format_time,
+    latest_published,
+    numbered_lines,
+    pluralize,
+    requeued_text,
+    section,
+)
 from .matching import ANYTHING
-from .texts import LATEST, counted, latest_published, listed, requeued_text, section, shown_time
 from .waiting.settling import in_flight
 from .watching import Recorder, Step, Trail
 from .watching.messages import PublishedMessage
@@ -21,9 +29,9 @@ from .watching.messages import PublishedMessage
 if TYPE_CHECKING:
     from .kit_broker import TestBroker
 
-MOST = 200
+MAX_JOURNEY_LINES = 200
 """Maximum number of lines shown for one message, half from each end."""
-NAMES = 20
+MAX_LISTED_IDS = 20
 """Maximum number of known message IDs to list when the requested one is not found."""
 
 
@@ -57,42 +65,46 @@ class Journey:
 
 
 def _shortened(lines: list[str]) -> list[str]:
-    if len(lines) <= MOST:
+    if len(lines) <= MAX_JOURNEY_LINES:
         return lines
-    half = MOST // 2
-    return [*lines[:half], f"... {len(lines) - MOST} more steps ...", *lines[-half:]]
+    half = MAX_JOURNEY_LINES // 2
+    return [*lines[:half], f"... {len(lines) - MAX_JOURNEY_LINES} more steps ...", *lines[-half:]]
 
 
 def journeys(
     recorder: Recorder,
     vhost: str,
     found: Sequence[PublishedMessage],
-    asked: Mapping[str, object],
+    criteria: Mapping[str, object],
 ) -> Journey:
     """Return the journey of the messages in `found`. Call with the broker's lock held.
 
     Raises:
         LookupError: There are none. The message shows the `criteria` and the known message IDs.
     """
-    known = [recorder.known(each.message) for each in found]
+    known = [recorder.find_trail(each.message) for each in found]
     trails = [trail for trail in known if trail is not None]
     if trails:
         return Journey(trails)
-    said = " and ".join(
-        f"{name} {value!r}" for name, value in asked.items() if value is not ANYTHING
+    criteria_text = " and ".join(
+        f"{name} {value!r}" for name, value in criteria.items() if value is not ANYTHING
     )
-    known_are = _known(recorder, vhost, asked.get("message_id"))
-    raise LookupError(f"no message with {said or 'any properties'} was published; {known_are}")
+    known_ids = _describe_known_ids(recorder, vhost, criteria.get("message_id"))
+    raise LookupError(
+        f"no message with {criteria_text or 'any properties'} was published; {known_ids}"
+    )
 
 
-def _known(recorder: Recorder, vhost: str, message_id: object) -> str:
+def _describe_known_ids(recorder: Recorder, vhost: str, message_id: object) -> str:
     """List the known message IDs, with a note if old messages have been discarded."""
     ids = {each.message_id for each in recorder.publications(vhost)}
     names = sorted(name for name in ids if name is not None)
     near = suggestion(message_id, names) if isinstance(message_id, str) else ""
-    more = f" and {len(names) - NAMES} more" if len(names) > NAMES else ""
-    known = f"known message IDs: {', '.join(map(repr, names[:NAMES])) or 'none'}{more}{near}"
-    gap = recorder.gap(vhost)
+    more = f" and {len(names) - MAX_LISTED_IDS} more" if len(names) > MAX_LISTED_IDS else ""
+    known = (
+        f"known message IDs: {', '.join(map(repr, names[:MAX_LISTED_IDS])) or 'none'}{more}{near}"
+    )
+    gap = recorder.history_gap(vhost)
     return f"{known}\n{gap}" if gap else known
 
 
@@ -102,31 +114,35 @@ def summary(broker: TestBroker, vhost: VHost) -> str:
     Returns "" if there is nothing to report. Call with the broker's lock held.
     """
     recorder, faults = broker.recorder, broker.faults
-    lines = latest_published(recorder.publications(vhost.name), lambda each: _route(each, recorder))
+    lines = latest_published(
+        recorder.publications(vhost.name), lambda each: _describe_route(each, recorder)
+    )
     if dead := recorder.dead_letters(vhost.name):
-        lines += [f"dead-lettered or dropped ({len(dead)}):", *listed(dead)]
-    errors = recorder.errors.of(vhost.name)
-    lines += section(f"errors sent to clients ({len(errors)})", errors[-LATEST:])
-    lines += section("queues", (_state(vhost.queues[name]) for name in sorted(vhost.queues)))
+        lines += [f"dead-lettered or dropped ({len(dead)}):", *numbered_lines(dead)]
+    errors = recorder.errors.for_vhost(vhost.name)
+    lines += section(f"errors sent to clients ({len(errors)})", errors[-MAX_RECENT:])
+    lines += section(
+        "queues", (_describe_queue(vhost.queues[name]) for name in sorted(vhost.queues))
+    )
     if held := section("in flight", in_flight(vhost)):
         lines += [*held, *broker.settler.celery_hint([vhost])]
     clock: Clock = broker.clock
-    if isinstance(clock, ManualClock) and _waits_for_time(vhost):
-        now = shown_time(clock.now())
+    if isinstance(clock, ManualClock) and _has_pending_deadline(vhost):
+        now = format_time(clock.now())
         lines.append(f"the clock is stopped at {now}; call `broker.clock.advance` to move it")
-    lines += section("injected faults", faults.happened[-LATEST:])
+    lines += section("injected faults", faults.happened[-MAX_RECENT:])
     lines += section("faults that have not fired", faults.not_happened)
-    if gap := recorder.gap(vhost.name):
+    if gap := recorder.history_gap(vhost.name):
         lines.append(gap)
     return "\n".join(lines)
 
 
-def _state(queue: BaseQueue) -> str:
+def _describe_queue(queue: BaseQueue) -> str:
     when = _deadline(queue)
-    expiry = "" if when is None else f"; the next message expires at {shown_time(when)}"
+    expiry = "" if when is None else f"; the next message expires at {format_time(when)}"
     return (
         f"{queue.name!r}: {queue.message_count} ready, {queue.unacked} unacked, "
-        f"{counted(len(queue.consumers), 'consumer')}{expiry}"
+        f"{pluralize(len(queue.consumers), 'consumer')}{expiry}"
     )
 
 
@@ -136,7 +152,7 @@ def _deadline(queue: BaseQueue) -> int | None:
     return None
 
 
-def _waits_for_time(vhost: VHost) -> bool:
+def _has_pending_deadline(vhost: VHost) -> bool:
     """Return whether advancing the clock would expire a message or release a delayed one."""
     return any(_deadline(queue) is not None for queue in vhost.queues.values()) or any(
         isinstance(exchange, DelayedExchange) and exchange.held
@@ -144,7 +160,7 @@ def _waits_for_time(vhost: VHost) -> bool:
     )
 
 
-def _route(message: PublishedMessage, recorder: Recorder) -> str:
+def _describe_route(message: PublishedMessage, recorder: Recorder) -> str:
     """Describe a message, the queues that it was routed to, and how often it was requeued."""
     taken = ", ".join(map(repr, message.queues))
     where = "; ".join(filter(None, [taken, *dict.fromkeys(message.refusals.values())]))

@@ -7,15 +7,15 @@ from contextlib import ExitStack
 import pytest
 
 from minibroker.testing import TestBroker
-from minibroker.testing.consumers import OwnClients
+from minibroker.testing.consumers import VHostClients
 from minibroker_client import Connection
 
 CLIENTS = 6
 
 
 def end_the_consumers_of_the_test(broker, _server):
-    clients = OwnClients(broker.model, "/")
-    clients.end(clients.connections())
+    clients = VHostClients(broker.model, "/")
+    clients.close_connections(clients.connections())
 
 
 ENDINGS = {

@@ -244,8 +244,8 @@ INTERNAL = {
     "minibroker.server.hosting.HostedServer": "call_in_loop management call_soon",
     "minibroker.server.listener.Server": "buffer close_soon forked remove_connection abort_all listen_again mark_dirty "
     "wake",
-    "minibroker.testing.faults.faults.Faults": "died forget hit note opened refuses take_unused",
-    "minibroker.testing.kit_broker.TestBroker": "check_stock excuses hosted killed log_is_open "
+    "minibroker.testing.faults.faults.Faults": "on_kill forget hit record on_connect refuses_login take_unused",
+    "minibroker.testing.kit_broker.TestBroker": "check_plugins ignores_missed_heartbeats hosted killed log_needs_reopen "
     "report_unused",
     "minibroker.wire.properties.Properties": "checked encoded inspect is_plain packed reused "
     "sections",

@@ -9,7 +9,7 @@ from dataclasses import fields
 from api_pages import cell
 from minibroker.recording.events import KINDS, Event, Published
 from minibroker.testing.control import routes
-from minibroker.testing.control.question_routes import BODIES, NAMES
+from minibroker.testing.control.query_routes import BODY_FIELDS, PROPERTY_NAMES
 from minibroker.testing.lint import RULES
 
 __all__ = ["testing_tables"]
@@ -52,16 +52,18 @@ def testing_tables(table: Callable[[str, Iterable[Iterable[str]]], str]) -> str:
 def _rules(*, optional: bool) -> Iterator[tuple[str, ...]]:
     for rule in RULES.values():
         if rule.optional == optional:
-            yield f"`{rule.code}`", cell(rule.about), cell(rule.remedy)
+            yield f"`{rule.code}`", cell(rule.description), cell(rule.remedy)
 
 
 def _routes() -> Iterator[tuple[str, ...]]:
     for route in routes().routes:
-        has_any = set(NAMES) <= set(route.fields)
-        hidden = {*BODIES, *(NAMES if has_any else ())}
+        has_any = set(PROPERTY_NAMES) <= set(route.fields)
+        hidden = {*BODY_FIELDS, *(PROPERTY_NAMES if has_any else ())}
         named = [f"`{each}`" for each in route.fields if each not in hidden]
-        named += ["a body field"] * (set(BODIES) <= set(route.fields)) + ["any property"] * has_any
-        yield f"`{route.method} {route.path}`", cell(route.said), ", ".join(named)
+        named += ["a body field"] * (set(BODY_FIELDS) <= set(route.fields)) + [
+            "any property"
+        ] * has_any
+        yield f"`{route.method} {route.path}`", cell(route.description), ", ".join(named)
 
 
 def _events() -> Iterator[tuple[str, ...]]:

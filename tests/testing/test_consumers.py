@@ -13,7 +13,7 @@ import pytest
 from minibroker import Broker
 from minibroker.testing import TestBroker
 from minibroker.testing.real import RealBroker, RealServer
-from minibroker.testing.waiting.deadline import PATIENCE, set_default_timeout
+from minibroker.testing.waiting.deadline import DEFAULT_TIMEOUT, set_default_timeout
 from minibroker_client import Connection, Consumer, Queue
 
 ORDERS, DONE = Queue("orders"), Queue("done")
@@ -37,7 +37,7 @@ def broker(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
 def impatient() -> Iterator[None]:
     set_default_timeout(0.1)
     yield
-    set_default_timeout(PATIENCE)
+    set_default_timeout(DEFAULT_TIMEOUT)
 
 
 def place(broker: TestBroker | RealBroker, order: object) -> None:

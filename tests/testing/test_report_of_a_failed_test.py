@@ -89,7 +89,7 @@ def test_incomplete_history_is_mentioned(broker: TestBroker, channel: Channel) -
     broker.recorder.limit = 1
     for _ in range(2):
         channel.publish("", "q", b"1")
-    assert broker._summary().endswith(f"\n{broker.recorder.gap('/')}")
+    assert broker._summary().endswith(f"\n{broker.recorder.history_gap('/')}")
 
 
 def test_virtual_host_shows_only_its_own_activity(broker: TestBroker, channel: Channel) -> None:

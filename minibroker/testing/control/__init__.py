@@ -6,25 +6,27 @@
 from __future__ import annotations
 
 from ..waiting.settling import NotSettled
-from .broker_routes import BROKER, CLOCK, SNAPSHOTS
+from .broker_routes import BROKER_ROUTES, CLOCK_ROUTES, SNAPSHOT_ROUTES
 from .endpoint import Endpoint, HttpError
-from .fault_routes import FAULTS
-from .question_routes import QUESTIONS
-from .routing import Request, Route, Table
+from .fault_routes import FAULT_ROUTES
+from .query_routes import QUERY_ROUTES
+from .routing import Request, Route, Router
 from .target import BorrowedServer, Target
 
 __all__ = ["BorrowedServer", "Endpoint", "HttpError", "Target", "routes", "serve_control"]
 
 
-def routes() -> Table:
+def routes() -> Router:
     """Return the router with all routes of the control API."""
     index = Route("GET", "/", _index, "list all routes")
-    return Table([index, *CLOCK, *BROKER, *QUESTIONS, *FAULTS, *SNAPSHOTS])
+    return Router(
+        [index, *CLOCK_ROUTES, *BROKER_ROUTES, *QUERY_ROUTES, *FAULT_ROUTES, *SNAPSHOT_ROUTES]
+    )
 
 
 def _index(_: Target, __: Request) -> object:
     listed = [
-        {"method": each.method, "path": each.path, "does": each.said, "fields": each.fields}
+        {"method": each.method, "path": each.path, "does": each.description, "fields": each.fields}
         for each in routes().routes
     ]
     return {"minibroker": "test", "routes": listed}
@@ -38,10 +40,10 @@ def serve_control(target: Target, host: str = "127.0.0.1", port: int = 0) -> End
     """
     table = routes()
 
-    def answer(method: str, path: str, fields: dict[str, object]) -> object:
+    def handle(method: str, path: str, fields: dict[str, object]) -> object:
         try:
             target.barrier()
-            found = table.answer(target, method, path, fields)
+            found = table.dispatch(target, method, path, fields)
             target.barrier()
         except NotSettled as error:
             holds = [line.strip() for line in str(error).splitlines()[1:]]
@@ -56,4 +58,4 @@ def serve_control(target: Target, host: str = "127.0.0.1", port: int = 0) -> End
             raise HttpError(404, str(error)) from None
         return found
 
-    return Endpoint(answer, host, port)
+    return Endpoint(handle, host, port)

@@ -13,39 +13,39 @@ from ...errors import AMQPError, NotFound, PublisherBlocked
 from ...wire.amqp import encode_properties
 from ...wire.properties import FIELDS, Properties
 from ..snapshots import Snapshot
-from ..waiting.heartbeats import excused
+from ..waiting.heartbeats import heartbeat_checks_suspended
 from . import views
 from .endpoint import HttpError
-from .routing import BODIES, Request, Route
-from .target import Target, number_of
+from .routing import BODY_FIELDS, Request, Route
+from .target import Target, connection_number
 
 DEFAULT_LIMIT = 1000
 """The number of messages listed when the request has no `limit`."""
-AT_ONCE = 0.0
+PUBLISH_TIMEOUT = 0.0
 """Seconds that a publish waits while publishers are blocked. Zero, so the request fails at once."""
 
 
 def _queues(target: Target, request: Request) -> object:
     vhost = target.vhost(request.vhost)
     with vhost.lock:
-        return {"queues": [views.of_queue(queue) for queue in vhost.queues.values()]}
+        return {"queues": [views.queue_view(queue) for queue in vhost.queues.values()]}
 
 
 def _queue(target: Target, request: Request) -> object:
     with target.broker.model.lock:
         queue = target.queue(request.vhost, request.name)
-        consumers = [views.of_consumer(each) for each in queue.consumers.all]
-        return {**views.of_queue(queue), "consumer_details": consumers}
+        consumers = [views.consumer_view(each) for each in queue.consumers.all]
+        return {**views.queue_view(queue), "consumer_details": consumers}
 
 
 def _messages(target: Target, request: Request) -> object:
-    limit = request.count("limit", DEFAULT_LIMIT)
+    limit = request.integer("limit", DEFAULT_LIMIT)
     with target.broker.model.lock:
-        where, name = target.at(request.vhost), target.queue(request.vhost, request.name).name
-        ready, unacked = where.messages(name), where.unacked(name)
+        test_vhost, name = target.at(request.vhost), target.queue(request.vhost, request.name).name
+        ready, unacked = test_vhost.messages(name), test_vhost.unacked(name)
         return {
-            "messages": [views.of_queued(each) for each in ready[:limit]],
-            "unacked": [views.of_queued(each) for each in unacked[:limit]],
+            "messages": [views.queued_view(each) for each in ready[:limit]],
+            "unacked": [views.queued_view(each) for each in unacked[:limit]],
             "ready_count": len(ready),
             "unacked_count": len(unacked),
         }
@@ -59,29 +59,31 @@ def _purge(target: Target, request: Request) -> object:
 def _exchanges(target: Target, request: Request) -> object:
     vhost = target.vhost(request.vhost)
     with vhost.lock:
-        return {"exchanges": [views.of_exchange(each) for each in vhost.exchanges.values()]}
+        return {"exchanges": [views.exchange_view(each) for each in vhost.exchanges.values()]}
 
 
 def _bindings(target: Target, request: Request) -> object:
     vhost = target.vhost(request.vhost)
     with vhost.lock:
-        return {"bindings": views.of_bindings(vhost)}
+        return {"bindings": views.bindings_view(vhost)}
 
 
 def _connections(target: Target, request: Request) -> object:
     names = [request.vhost] if request.has("vhost") else list(target.broker.vhosts)
     with target.broker.model.lock:
         found = [each for name in names for each in target.vhost(name).connections]
-        found.sort(key=number_of)
-        listed = [{"number": number_of(each), **views.of_connection(each)} for each in found]
+        found.sort(key=connection_number)
+        listed = [
+            {"number": connection_number(each), **views.connection_view(each)} for each in found
+        ]
         return {"connections": listed}
 
 
 def _close_connection(target: Target, request: Request) -> object:
     with target.broker.model.lock:
-        gone = target.connection(request.name)
-    target.broker.close_connection(gone.address, "closed by the test")
-    return {"closed": gone.name}
+        connection = target.connection(request.name)
+    target.broker.close_connection(connection.address, "closed by the test")
+    return {"closed": connection.name}
 
 
 # -- Publishing
@@ -89,18 +91,20 @@ def _close_connection(target: Target, request: Request) -> object:
 
 def _publish(target: Target, request: Request) -> object:
     vhost = target.vhost(request.vhost)
-    exchange, key = request.text("exchange", ""), request.text("routing_key", "")
-    body, properties = request.content() or b"", _properties(request)
-    mandatory = request.flag("mandatory")
-    user = request.text("user", target.user())
+    exchange, key = request.string("exchange", ""), request.string("routing_key", "")
+    body, properties = request.message_body() or b"", _properties(request)
+    mandatory = request.boolean("mandatory")
+    user = request.string("user", target.default_user())
     try:
         encode_properties(properties)  # an in-process broker would only warn
         with target.broker.connect(request.vhost, user) as connection:
             channel = connection.channel()
             with vhost.lock:
-                channel.publish(exchange, key, body, properties, mandatory, AT_ONCE)
+                channel.publish(exchange, key, body, properties, mandatory, PUBLISH_TIMEOUT)
                 trails = reversed(target.broker.recorder.trails.values())
-                return views.of_published(next(each.published for each in trails if each.published))
+                return views.published_view(
+                    next(each.published for each in trails if each.published)
+                )
     except NotFound as error:
         raise HttpError(404, error.reply_text) from None
     except (AMQPError, PublisherBlocked) as error:
@@ -110,28 +114,28 @@ def _publish(target: Target, request: Request) -> object:
 
 
 def _properties(request: Request) -> Properties:
-    said = dict(request.table("properties"))
+    values = dict(request.table("properties"))
     headers = request.table("headers")
     if "body_json" in request.fields:
-        said.setdefault("content_type", "application/json")
-    for name, value in said.items():
+        values.setdefault("content_type", "application/json")
+    for name, value in values.items():
         if name not in FIELDS or name == "headers":
             known = ", ".join(each for each in FIELDS if each != "headers")
             raise HttpError(400, f"unknown message property {name!r}; valid properties: {known}")
-        wanted = int if name in {"delivery_mode", "priority", "timestamp"} else str
-        if not isinstance(value, wanted) or isinstance(value, bool):
-            what = "a string" if wanted is str else "an integer"
-            raise HttpError(400, f"property {name!r} must be {what}, got {value!r}")
-    if "timestamp" in said:
-        seconds = said["timestamp"]
+        expected_type = int if name in {"delivery_mode", "priority", "timestamp"} else str
+        if not isinstance(value, expected_type) or isinstance(value, bool):
+            expected = "a string" if expected_type is str else "an integer"
+            raise HttpError(400, f"property {name!r} must be {expected}, got {value!r}")
+    if "timestamp" in values:
+        seconds = values["timestamp"]
         try:
-            said["timestamp"] = datetime.fromtimestamp(seconds, UTC)
+            values["timestamp"] = datetime.fromtimestamp(seconds, UTC)
         except (OverflowError, ValueError, OSError):
             raise HttpError(
                 400,
                 f"property 'timestamp' must be a valid time in seconds since 1970, got {seconds}",
             ) from None
-    return Properties(headers=headers or None, **said)
+    return Properties(headers=headers or None, **values)
 
 
 # -- Reset and virtual hosts
@@ -152,7 +156,7 @@ def _vhost_view(target: Target, name: str) -> dict[str, str]:
 
 
 def _add_vhost(target: Target, request: Request) -> object:
-    name = request.text("name") if request.has("name") else target.fresh_name()
+    name = request.string("name") if request.has("name") else target.unused_vhost_name()
     if name in target.broker.vhosts:
         raise HttpError(409, f"virtual host {name!r} already exists")
     try:
@@ -169,7 +173,7 @@ def _delete_vhost(target: Target, request: Request) -> object:
     return {"deleted": request.name}
 
 
-BROKER = (
+BROKER_ROUTES = (
     Route(
         "GET",
         "/queues",
@@ -215,7 +219,16 @@ BROKER = (
         "/publish",
         _publish,
         "publish a message and report how it was routed",
-        ("vhost", "exchange", "routing_key", *BODIES, "properties", "headers", "mandatory", "user"),
+        (
+            "vhost",
+            "exchange",
+            "routing_key",
+            *BODY_FIELDS,
+            "properties",
+            "headers",
+            "mandatory",
+            "user",
+        ),
     ),
     Route(
         "POST",
@@ -248,11 +261,11 @@ def _snapshots(target: Target, _: Request) -> object:
 
 def _snapshot_view(name: str, snapshot: Snapshot) -> dict[str, object]:
     queues = sum(len(vhost.queues) for vhost in snapshot.vhosts)
-    return {"name": name, **views.of_time(snapshot.time), "queues": queues}
+    return {"name": name, **views.time_view(snapshot.time), "queues": queues}
 
 
 def _save(target: Target, request: Request) -> object:
-    name = request.text("name")
+    name = request.string("name")
     snapshot = target.snapshots[name] = target.broker.save()
     return _snapshot_view(name, snapshot)
 
@@ -272,7 +285,7 @@ def _delete_snapshot(target: Target, request: Request) -> object:
     return {"deleted": request.name}
 
 
-SNAPSHOTS = (
+SNAPSHOT_ROUTES = (
     Route("GET", "/snapshots", _snapshots, "list the saved snapshots"),
     Route("POST", "/snapshots", _save, "save the broker's entire state under a name", ("name",)),
     Route(
@@ -287,11 +300,11 @@ SNAPSHOTS = (
 
 # -- Clock
 
-END_OF_TIME = 253_402_300_799_999
+MAX_TIME_MS = 253_402_300_799_999
 """The last millisecond of the year 9999."""
 
 
-def _time(target: Target, _: Request) -> object:
+def _clock_view(target: Target, _: Request) -> object:
     now = target.broker.clock.now()
     deadline = target.deadline
     return {
@@ -305,8 +318,8 @@ def _time(target: Target, _: Request) -> object:
 def _advance(target: Target, request: Request) -> object:
     by = request.fields.get("by")
     if not isinstance(by, str | int | float) or isinstance(by, bool):
-        wanted = "a duration such as '30m', '1h30m' or '250ms', or a number of seconds"
-        raise HttpError(400, f"field 'by' must be {wanted}, got {by!r}")
+        expected = "a duration such as '30m', '1h30m' or '250ms', or a number of seconds"
+        raise HttpError(400, f"field 'by' must be {expected}, got {by!r}")
     return _advance_by(target, request, by)
 
 
@@ -319,28 +332,28 @@ def _advance_to_next(target: Target, request: Request) -> object:
 
 
 def _advance_by(target: Target, request: Request, by: str | float) -> object:
-    heartbeats = request.flag("heartbeats")
+    heartbeats = request.boolean("heartbeats")
     clock = target.manual_clock()
     try:
-        if clock.now() + parse_duration(by) > END_OF_TIME:
+        if clock.now() + parse_duration(by) > MAX_TIME_MS:
             raise ValueError(f"{by!r} would advance the clock beyond the year 9999")
-        target.broker.excuses = not heartbeats
-        with nullcontext() if heartbeats else excused(target.server):
+        target.broker.ignores_missed_heartbeats = not heartbeats
+        with nullcontext() if heartbeats else heartbeat_checks_suspended(target.server):
             clock.advance(by)
     except ValueError as error:
         raise HttpError(400, f"invalid field 'by': {error}") from None
     finally:
-        target.broker.excuses = True
-    if target.moved is not None:
-        target.moved(clock.now())
-    return _time(target, request)
+        target.broker.ignores_missed_heartbeats = True
+    if target.on_clock_advance is not None:
+        target.on_clock_advance(clock.now())
+    return _clock_view(target, request)
 
 
-CLOCK = (
+CLOCK_ROUTES = (
     Route(
         "GET",
         "/clock",
-        _time,
+        _clock_view,
         "show the current time (`now` in milliseconds since 1970, and `iso`) and the time of the "
         "next timer (`next_deadline`)",
     ),

@@ -22,11 +22,11 @@ from urllib.parse import parse_qsl, urlsplit
 
 from ...common.failures import FailureLog
 
-POLL = 0.05
+POLL_INTERVAL = 0.05
 """Seconds between checks for shutdown, and the delay before a failed operation is retried."""
-MAX_BODY = 64 << 20
+MAX_BODY_SIZE = 64 << 20
 """The maximum size of a request body, in bytes."""
-OWN_NAMES = ("127.0.0.1", "localhost", "[::1]")
+LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 """The host names accepted in the `Host` header. A web page that reaches this port through DNS
 rebinding sends its own host name and is rejected.
 """
@@ -36,10 +36,10 @@ logger = logging.getLogger("minibroker.control")
 class HttpError(Exception):
     """An HTTP error response with a status and a message. `extra` is merged into the JSON body."""
 
-    def __init__(self, status: int, text: str, more: Mapping[str, object] | None = None) -> None:
+    def __init__(self, status: int, text: str, extra: Mapping[str, object] | None = None) -> None:
         super().__init__(text)
         self.status = status
-        self.more = dict(more or {})
+        self.extra = dict(extra or {})
 
 
 class Endpoint(ThreadingHTTPServer):
@@ -55,21 +55,21 @@ class Endpoint(ThreadingHTTPServer):
         OSError: The address cannot be bound.
     """
 
-    timeout = POLL
+    timeout = POLL_INTERVAL
     request_queue_size = 64
 
     def __init__(
         self,
-        answer: Callable[[str, str, dict[str, object]], object],
+        handler: Callable[[str, str, dict[str, object]], object],
         host: str = "127.0.0.1",
         port: int = 0,
     ) -> None:
-        self.answer = answer
+        self.handler = handler
         self._failures = FailureLog()
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _Handler)
-        shown = f"[{host}]" if ":" in host else host
-        self.url = f"http://{shown}:{self.server_port}"
+        url_host = f"[{host}]" if ":" in host else host
+        self.url = f"http://{url_host}:{self.server_port}"
         """The base URL, without a trailing slash."""
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="minibroker-control", daemon=True)
@@ -81,7 +81,7 @@ class Endpoint(ThreadingHTTPServer):
                 self.handle_request()  # returns after `timeout` if no request arrives
             except Exception as error:  # noqa: BLE001 -- logged, and the server keeps running
                 self._failures.report("the control API", error)
-                time.sleep(POLL)
+                time.sleep(POLL_INTERVAL)
 
     def close(self) -> None:
         """Stop listening, without waiting for requests in progress. Idempotent."""
@@ -104,7 +104,7 @@ class Endpoint(ThreadingHTTPServer):
             return super().get_request()
         except OSError as error:
             self._failures.report("accepting a request", error)
-            time.sleep(POLL)
+            time.sleep(POLL_INTERVAL)
             raise
 
     def handle_error(self, request: object, client_address: object) -> None:
@@ -126,24 +126,24 @@ class _Handler(BaseHTTPRequestHandler):
     def _handle(self) -> None:
         endpoint = cast("Endpoint", self.server)
         try:
-            self._guard(endpoint.server_port)
-            answer = endpoint.answer(self.command, urlsplit(self.path).path, self._fields())
+            self._check_host_and_origin(endpoint.server_port)
+            result = endpoint.handler(self.command, urlsplit(self.path).path, self._fields())
         except HttpError as error:
-            self._send(error.status, {"error": str(error), **error.more})
+            self._send(error.status, {"error": str(error), **error.extra})
         except Exception as error:
             logger.exception("%s %s: internal error", self.command, self.path)
             self._send(
                 500, {"error": f"internal error, see the broker's log for details: {error!r}"}
             )
         else:
-            self._send(200, answer)
+            self._send(200, result)
 
     do_GET = do_POST = do_DELETE = _handle  # noqa: N815 -- http.server's method names
 
-    def _guard(self, port: int) -> None:
+    def _check_host_and_origin(self, port: int) -> None:
         """Reject requests that could come from a browser or that are addressed to another host."""
         hosts = self.headers.get_all("Host", [])
-        if len(hosts) != 1 or hosts[0].lower() not in [f"{name}:{port}" for name in OWN_NAMES]:
+        if len(hosts) != 1 or hosts[0].lower() not in [f"{name}:{port}" for name in LOOPBACK_HOSTS]:
             self.close_connection = True
             raise HttpError(403, f"the Host header must be localhost:{port}, got {hosts}")
         if "Origin" in self.headers:
@@ -151,7 +151,7 @@ class _Handler(BaseHTTPRequestHandler):
             raise HttpError(403, "requests from browsers (with an Origin header) are not allowed")
 
     def _fields(self) -> dict[str, object]:
-        content = self._content()
+        content = self._json_body()
         query = parse_qsl(urlsplit(self.path).query, keep_blank_values=True)
         if content and self.command != "POST":
             raise HttpError(
@@ -164,9 +164,9 @@ class _Handler(BaseHTTPRequestHandler):
                 raise HttpError(400, f"field {name!r} appears in both the query and the body")
         return {**dict(query), **content}
 
-    def _content(self) -> dict[str, object]:
+    def _json_body(self) -> dict[str, object]:
         """Parse the JSON body. It is read even if invalid, so the connection stays usable."""
-        body = self._body()
+        body = self._read_body()
         if self.command == "POST" and self.headers.get_content_type() != "application/json":
             raise HttpError(415, "Content-Type must be application/json")
         try:
@@ -179,7 +179,7 @@ class _Handler(BaseHTTPRequestHandler):
             raise HttpError(400, "the request body must be a JSON object: {...}")
         return cast("dict[str, object]", content)
 
-    def _body(self) -> bytes:
+    def _read_body(self) -> bytes:
         lengths = self.headers.get_all("Content-Length", ["0"])
         length = lengths[0].strip()
         if "Transfer-Encoding" in self.headers or len(lengths) > 1 or not _is_number(length):
@@ -188,9 +188,11 @@ class _Handler(BaseHTTPRequestHandler):
                 411,
                 "exactly one Content-Length is required, and Transfer-Encoding is not supported",
             )
-        if int(length) > MAX_BODY:
+        if int(length) > MAX_BODY_SIZE:
             self.close_connection = True
-            raise HttpError(413, f"the request body has {length} bytes; the limit is {MAX_BODY}")
+            raise HttpError(
+                413, f"the request body has {length} bytes; the limit is {MAX_BODY_SIZE}"
+            )
         return self.rfile.read(int(length))
 
     def _send(self, status: int, content: object) -> None:

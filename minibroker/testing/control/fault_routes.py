@@ -12,9 +12,9 @@ from .endpoint import HttpError
 from .routing import Request, Route
 from .target import Target
 
-WHEN = ("at", "number", "every", "times", "chance")
-FILTERS = ("exchange", "queue", "routing_key", "connection", "vhost")
-HOW = ("do", "code", "text", "duration", "keep", "seed")
+TRIGGER_FIELDS = ("at", "number", "every", "times", "chance")
+FILTER_FIELDS = ("exchange", "queue", "routing_key", "connection", "vhost")
+ACTION_FIELDS = ("do", "code", "text", "duration", "keep", "seed")
 
 
 # -- Actions
@@ -40,14 +40,14 @@ def _required_duration(request: Request) -> str | float:
 
 ACTIONS: dict[str, Callable[[Fault, Request], Fault]] = {
     "close_connection": lambda fault, request: fault.close_connection(
-        request.count("code", 320), request.text("text", "")
+        request.integer("code", 320), request.string("text", "")
     ),
     "close_channel": lambda fault, request: fault.close_channel(
-        request.count("code"), request.text("text", "")
+        request.integer("code"), request.string("text", "")
     ),
     "abort": lambda fault, _: fault.abort(),
     "half_open": lambda fault, _: fault.half_open(),
-    "kill": lambda fault, request: fault.kill(request.flag("keep", True)),
+    "kill": lambda fault, request: fault.kill(request.boolean("keep", True)),
     "block": lambda fault, request: fault.block(_required_duration(request)),
     "nack": lambda fault, _: fault.nack(),
     "drop_message": lambda fault, _: fault.drop_message(),
@@ -55,18 +55,18 @@ ACTIONS: dict[str, Callable[[Fault, Request], Fault]] = {
     "delay_confirm": lambda fault, request: fault.delay_confirm(_duration(request)),
     "deliver_twice": lambda fault, _: fault.deliver_twice(),
     "lose_ack": lambda fault, _: fault.lose_ack(),
-    "out_of_order": lambda fault, request: fault.out_of_order(request.count("seed", 0)),
+    "out_of_order": lambda fault, request: fault.out_of_order(request.integer("seed", 0)),
 }
-AT_ONCE = ("close_connection", "abort", "half_open")
+IMMEDIATE_ACTIONS = ("close_connection", "abort", "half_open")
 
 
-def _wanted_actions(request: Request, known: tuple[str, ...]) -> list[str]:
-    said = request.fields.get("do")
-    names = said if isinstance(said, list) else [said]
+def _requested_actions(request: Request, known: tuple[str, ...]) -> list[str]:
+    requested = request.fields.get("do")
+    names = requested if isinstance(requested, list) else [requested]
     for name in names or [None]:
         if name not in known:
             raise HttpError(
-                400, f"field 'do' must be one or more of {', '.join(known)}, got {said!r}"
+                400, f"field 'do' must be one or more of {', '.join(known)}, got {requested!r}"
             )
     return cast("list[str]", names)
 
@@ -75,14 +75,14 @@ def _wanted_actions(request: Request, known: tuple[str, ...]) -> list[str]:
 
 
 def _add(target: Target, request: Request) -> object:
-    names = _wanted_actions(request, tuple(ACTIONS))
+    names = _requested_actions(request, tuple(ACTIONS))
     faults = target.broker.faults
     with faults.guard:
         fault = _new_fault(target, request)
         fault.line = "POST /faults", 0
         try:
             if request.has("times"):
-                fault.times(request.count("times"))
+                fault.times(request.integer("times"))
             for name in names:
                 ACTIONS[name](fault, request)
         except BaseException:
@@ -94,31 +94,31 @@ def _add(target: Target, request: Request) -> object:
 
 def _new_fault(target: Target, request: Request) -> Fault:
     faults, filters = target.broker.faults, _filters(request)
-    kind = checked_kind(request.text("at"))
+    kind = checked_kind(request.string("at"))
     if request.has("chance"):
         return faults.randomly(
-            kind, chance=request.number("chance"), seed=request.count("seed", 0), **filters
+            kind, chance=request.number("chance"), seed=request.integer("seed", 0), **filters
         )
-    number: dict[str, Any] = {kind: request.count("number", 1)}
-    return faults.after(**number, every=request.flag("every"), **filters)
+    number: dict[str, Any] = {kind: request.integer("number", 1)}
+    return faults.after(**number, every=request.boolean("every"), **filters)
 
 
 def _filters(request: Request) -> dict[str, Any]:
-    filters = request.texts(*FILTERS)
+    filters = request.strings(*FILTER_FIELDS)
     if filters.get("connection", "").isdigit():
         filters["connection"] = f"connection {filters['connection']}"
     return filters
 
 
-def _now(target: Target, request: Request) -> object:
-    (name, *more) = _wanted_actions(request, AT_ONCE)
+def _run_now(target: Target, request: Request) -> object:
+    (name, *more) = _requested_actions(request, IMMEDIATE_ACTIONS)
     if more:
         raise HttpError(400, f"field 'do' must be a single action, got {request.fields['do']!r}")
     faults = target.broker.faults
     with faults.guard:
         before, now = faults.count, faults.now(**_filters(request))
         if name == "close_connection":
-            now.close_connection(request.count("code", 320), request.text("text", ""))
+            now.close_connection(request.integer("code", 320), request.string("text", ""))
         else:
             getattr(now, name)()
         happened = faults.happened
@@ -140,12 +140,12 @@ def _release(target: Target, request: Request) -> object:
 
 
 def _refuse_logins(target: Target, request: Request) -> object:
-    target.broker.faults.refuse_logins(**request.counts("times"), **request.texts("user"))
+    target.broker.faults.refuse_logins(**request.integers("times"), **request.strings("user"))
     return _faults(target, request)
 
 
 def _split_writes(target: Target, request: Request) -> object:
-    target.broker.faults.split_writes(**request.counts("size", "seed"))
+    target.broker.faults.split_writes(**request.integers("size", "seed"))
     return _faults(target, request)
 
 
@@ -163,7 +163,7 @@ def _faults(target: Target, _: Request) -> object:
     with faults.guard:
         return {
             "killed": target.broker.killed,
-            "waiting": [_fault_view(each) for some in faults.at.values() for each in some],
+            "waiting": [_fault_view(each) for of_kind in faults.at.values() for each in of_kind],
             "happened": [_record_view(each) for each in faults.happened],
         }
 
@@ -174,13 +174,13 @@ def _fault_view(fault: Fault) -> dict[str, object]:
         "at": trigger.kind,
         "number": trigger.first,
         "seen": trigger.seen,
-        "left": trigger.left,
+        "left": trigger.remaining,
         "do": [action.text for action in fault.actions],
     }
 
 
 def _record_view(record: FaultRecord) -> dict[str, object]:
-    return {**views.of_time(record.time), "what": record.what, "text": record.text}
+    return {**views.time_view(record.time), "what": record.what, "text": record.text}
 
 
 # -- Kill and restart
@@ -188,7 +188,7 @@ def _record_view(record: FaultRecord) -> dict[str, object]:
 
 def _kill(target: Target, request: Request) -> object:
     try:
-        target.broker.kill(request.flag("keep", True))
+        target.broker.kill(request.boolean("keep", True))
     except ValueError as error:
         raise HttpError(409, str(error)) from None
     return _faults(target, request)
@@ -202,7 +202,7 @@ def _restart(target: Target, request: Request) -> object:
     return _faults(target, request)
 
 
-FAULTS = (
+FAULT_ROUTES = (
     Route(
         "POST",
         "/faults",
@@ -211,12 +211,12 @@ FAULTS = (
         "fires at the next such event, or at the event with this `number`, counted from now; "
         "with `every`, at each multiple of `number`. It can also fire several `times` in a row, "
         "or randomly with a `chance` from 0 to 1. `do` is one action or a list of actions",
-        (*WHEN, *FILTERS, *HOW),
+        (*TRIGGER_FIELDS, *FILTER_FIELDS, *ACTION_FIELDS),
     ),
     Route(
         "POST",
         "/faults/now",
-        _now,
+        _run_now,
         "immediately close, drop or freeze one connection or all connections: `do` is "
         "close_connection, abort or half_open",
         ("connection", "do", "code", "text"),

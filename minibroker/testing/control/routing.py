@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from .endpoint import HttpError
 from .target import Target
 
-BODIES = ("body", "body_base64", "body_json")
+BODY_FIELDS = ("body", "body_base64", "body_json")
 """The request fields that can hold a message body."""
 
 
@@ -33,17 +33,17 @@ class Request:
     @property
     def vhost(self) -> str:
         """The virtual host that the request refers to; `/` by default."""
-        return self.text("vhost", "/")
+        return self.string("vhost", "/")
 
     def has(self, name: str) -> bool:
         """Return whether a field is present and not null."""
         return self.fields.get(name) is not None
 
-    def text(self, name: str, default: str | None = None) -> str:
+    def string(self, name: str, default: str | None = None) -> str:
         """Return a string field. Without a default, the field is required."""
         value = self._value(name, default)
         if not isinstance(value, str):
-            raise _wrong(name, value, "a string")
+            raise _invalid_field(name, value, "a string")
         return value
 
     def number(self, name: str, default: float | None = None) -> float:
@@ -53,60 +53,60 @@ class Request:
             with suppress(ValueError):
                 value = float(value)
         if isinstance(value, bool) or not isinstance(value, int | float):
-            raise _wrong(name, value, "a number")
+            raise _invalid_field(name, value, "a number")
         if not 0 <= value <= sys.float_info.max:
-            raise _wrong(name, value, "a non-negative number")
+            raise _invalid_field(name, value, "a non-negative number")
         return value
 
-    def count(self, name: str, default: int | None = None) -> int:
+    def integer(self, name: str, default: int | None = None) -> int:
         """Return a non-negative integer field."""
         value = self.number(name, default)
         if value != int(value):
-            raise _wrong(name, value, "an integer")
+            raise _invalid_field(name, value, "an integer")
         return int(value)
 
-    def flag(self, name: str, default: bool = False) -> bool:
+    def boolean(self, name: str, default: bool = False) -> bool:
         """Return a boolean field. The strings `true` and `false`, as in a query, are accepted."""
         value = self._value(name, default)
         if isinstance(value, str):
             value = {"true": True, "false": False}.get(value.lower(), value)
         if not isinstance(value, bool):
-            raise _wrong(name, value, "true or false")
+            raise _invalid_field(name, value, "true or false")
         return value
 
     def table(self, name: str) -> dict[str, Any]:
         """Return a JSON object field, or an empty dict if it is missing."""
         value = self._value(name, {})
         if isinstance(value, str):
-            raise _wrong(name, value, "an object in the request body")
+            raise _invalid_field(name, value, "an object in the request body")
         if not isinstance(value, dict):
-            raise _wrong(name, value, "an object")
+            raise _invalid_field(name, value, "an object")
         return value
 
-    def texts(self, *names: str) -> dict[str, Any]:
+    def strings(self, *names: str) -> dict[str, Any]:
         """Return the given string fields that are present, as keyword arguments."""
-        return {name: self.text(name) for name in names if self.has(name)}
+        return {name: self.string(name) for name in names if self.has(name)}
 
-    def counts(self, *names: str) -> dict[str, Any]:
+    def integers(self, *names: str) -> dict[str, Any]:
         """Return the given integer fields that are present, as keyword arguments."""
-        return {name: self.count(name) for name in names if self.has(name)}
+        return {name: self.integer(name) for name in names if self.has(name)}
 
-    def content(self) -> bytes | None:
+    def message_body(self) -> bytes | None:
         """Return the message body, or `None` if the request has no body field.
 
         `body` is a string, `body_base64` holds bytes, and `body_json` is any JSON value.
         """
-        said = [name for name in BODIES if name in self.fields]
-        if len(said) > 1:
-            raise HttpError(400, f"only one body field is allowed, got {' and '.join(said)}")
-        if not said:
+        present = [name for name in BODY_FIELDS if name in self.fields]
+        if len(present) > 1:
+            raise HttpError(400, f"only one body field is allowed, got {' and '.join(present)}")
+        if not present:
             return None
-        if said == ["body_json"]:
+        if present == ["body_json"]:
             return json.dumps(self.fields["body_json"]).encode()
-        if said == ["body"]:
-            return self.text("body").encode()
+        if present == ["body"]:
+            return self.string("body").encode()
         try:
-            return base64.b64decode(self.text("body_base64"), validate=True)
+            return base64.b64decode(self.string("body_base64"), validate=True)
         except ValueError as error:
             raise HttpError(400, f"field 'body_base64' is not valid base64: {error}") from None
 
@@ -119,8 +119,8 @@ class Request:
         return default
 
 
-def _wrong(name: str, value: object, wanted: str) -> HttpError:
-    return HttpError(400, f"field {name!r} must be {wanted}, got {value!r}")
+def _invalid_field(name: str, value: object, expected: str) -> HttpError:
+    return HttpError(400, f"field {name!r} must be {expected}, got {value!r}")
 
 
 @dataclass(slots=True)
@@ -130,35 +130,36 @@ class Route:
     method: str
     path: str
     """The URL path. One segment may be a placeholder: `/queues/{name}`."""
-    answer: Callable[[Target, Request], object]
+    handler: Callable[[Target, Request], object]
     """Handles the request and returns a JSON-serializable response. May raise `HttpError`."""
-    said: str
+    description: str
     """A short description, shown by `GET /` and in the reference."""
     fields: tuple[str, ...] = ()
     """The fields allowed in the query of a GET or DELETE, or in the body of a POST."""
 
 
 @dataclass(slots=True)
-class Table:
+class Router:
     """A collection of routes. It is never modified, so it is thread-safe."""
 
     routes: Sequence[Route]
 
-    def answer(self, target: Target, method: str, path: str, fields: dict[str, object]) -> object:
+    def dispatch(self, target: Target, method: str, path: str, fields: dict[str, object]) -> object:
         """Call the handler of the route that matches a request, and return its result.
 
         Raises:
             HttpError: 404 for an unknown path, 405 for a wrong method, 400 for an unknown field, or
                 the handler's own error.
         """
-        route, named = self._find(method, path)
+        route, path_name = self._find(method, path)
         for name in fields:
             if name not in route.fields:
-                has = ", ".join(route.fields) or "none"
+                allowed = ", ".join(route.fields) or "none"
                 raise HttpError(
-                    400, f"unknown field {name!r} for {method} {route.path}; valid fields: {has}"
+                    400,
+                    f"unknown field {name!r} for {method} {route.path}; valid fields: {allowed}",
                 )
-        return route.answer(target, Request(named, fields))
+        return route.handler(target, Request(path_name, fields))
 
     def _find(self, method: str, path: str) -> tuple[Route, str]:
         allowed: list[str] = []

@@ -24,7 +24,7 @@ from ..snapshots import Snapshot
 from .endpoint import HttpError
 
 T = TypeVar("T")
-FAR = 10 * 365 * 86_400_000
+DEADLINE_HORIZON_MS = 10 * 365 * 86_400_000
 """Deadlines further away than this many milliseconds are treated as no deadline."""
 
 
@@ -43,15 +43,15 @@ class Target:
         self,
         broker: TestBroker,
         server: HostedServer,
-        kept: Iterable[str] = (),
-        moved: Callable[[int], None] | None = None,
+        initial_vhosts: Iterable[str] = (),
+        on_clock_advance: Callable[[int], None] | None = None,
     ) -> None:
         self.broker = broker
         self.server = server
-        self.moved = moved
+        self.on_clock_advance = on_clock_advance
         self.snapshots: dict[str, Snapshot] = {}
         """Saved snapshots by name. They survive a reset."""
-        self._kept = tuple(kept)
+        self._initial_vhosts = tuple(initial_vhosts)
         self._numbers = count(1)
 
     # -- Lookups; each raises HttpError 404 with the known names
@@ -73,7 +73,7 @@ class Target:
         """Return the connection with this name or number. The caller holds the broker's lock."""
         connections = list(self.broker.model.connections())
         for each in connections:
-            if name == str(number_of(each)):
+            if name == str(connection_number(each)):
                 return each
         return _look_up("connection", name, {each.name: each for each in connections})
 
@@ -96,7 +96,7 @@ class Target:
     def deadline(self) -> int | None:
         """The time of the next timer in milliseconds since the epoch, or `None`."""
         deadline = self.broker.next_deadline()
-        if deadline is None or deadline - self.broker.clock.now() > FAR:
+        if deadline is None or deadline - self.broker.clock.now() > DEADLINE_HORIZON_MS:
             return None  # a handshake timeout, which effectively never expires
         return deadline
 
@@ -124,11 +124,11 @@ class Target:
         """
         self.broker.add_vhost(name)
         for user in list(self.broker.users.by_name.values()):
-            self._allow(user, name, "/")
+            self._copy_permissions(user, name, "/")
 
-    def _allow(self, user: User, vhost: str, place: str) -> None:
+    def _copy_permissions(self, user: User, vhost: str, source_vhost: str) -> None:
         """Give a user the permissions in `vhost` that `user` lists for `source_vhost`, if any."""
-        allowed = user.permissions.get(place)
+        allowed = user.permissions.get(source_vhost)
         if allowed is not None:
             self.broker.set_permissions(
                 user.name,
@@ -136,17 +136,17 @@ class Target:
                 configure=allowed.configure,
                 write=allowed.write,
                 read=allowed.read,
-                topics=user.topics.get(place, ()),
+                topics=user.topics.get(source_vhost, ()),
             )
 
-    def fresh_name(self) -> str:
+    def unused_vhost_name(self) -> str:
         """Return a virtual host name that has not been used yet."""
         while True:
             name = f"fresh-{next(self._numbers)}"
             if name not in self.broker.vhosts:
                 return name
 
-    def user(self) -> str:
+    def default_user(self) -> str:
         """Return the user that publishes when a request names none: the first user, or guest."""
         return next(iter(self.broker.users.by_name), GUEST)
 
@@ -158,25 +158,25 @@ class Target:
         """Restore the broker's initial state, except for the time; see `TestBroker.reset`."""
         users = [user.copy() for user in self.broker.users.by_name.values()]
         self.broker.reset()
-        for name in self._kept:
+        for name in self._initial_vhosts:
             self.broker.add_vhost(name)
             for user in users:  # permissions were deleted with the virtual host
-                self._allow(user, name, name)
+                self._copy_permissions(user, name, name)
 
 
-def number_of(connection: Connection) -> int:
+def connection_number(connection: Connection) -> int:
     """Return the sequence number that is part of a connection's name, or 0 if it has none."""
     found = re.search(r"[0-9]+", connection.name)
     return 0 if found is None else int(found[0])
 
 
-def _look_up(what: str, name: str, known: Mapping[str, T], where: str = "") -> T:
+def _look_up(kind: str, name: str, known: Mapping[str, T], where: str = "") -> T:
     found = known.get(name)
     if found is not None:
         return found
     names = sorted(known)
     hint = did_you_mean(name, names)
-    raise HttpError(404, f"{what} {name!r} does not exist{where}{hint}", {"known": names[:100]})
+    raise HttpError(404, f"{kind} {name!r} does not exist{where}{hint}", {"known": names[:100]})
 
 
 class BorrowedServer(HostedServer):

@@ -12,7 +12,7 @@ from ..patches.program_time import as_datetime
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 
 
-def of_value(value: object) -> object:
+def value_view(value: object) -> object:
     """Convert a field value: bytes to `{"base64": ...}`, times to ISO 8601, decimals to strings."""
     return for_people(value, lambda data: {"base64": bytes_to_json(data)})
 
@@ -25,12 +25,12 @@ def iso_time(time: int) -> str | None:
         return None
 
 
-def of_time(time: int) -> dict[str, object]:
+def time_view(time: int) -> dict[str, object]:
     """Return a time both in milliseconds since the epoch and in ISO 8601."""
     return {"time": time, "iso": iso_time(time)}
 
 
-def of_message(message: Message) -> dict[str, object]:
+def message_view(message: Message) -> dict[str, object]:
     """Describe a message. `body` is null unless it is valid UTF-8; `body_base64` is always set."""
     properties = message.properties.as_dict()
     headers = properties.pop("headers", {})
@@ -41,27 +41,27 @@ def of_message(message: Message) -> dict[str, object]:
     return {
         "exchange": message.exchange,
         "routing_key": message.routing_key,
-        "properties": of_value(properties),
-        "headers": of_value(headers),
+        "properties": value_view(properties),
+        "headers": value_view(headers),
         "body": text,
         "body_base64": bytes_to_json(message.body),
         "size": len(message.body),
     }
 
 
-def of_queued(record: QueuedMessage) -> dict[str, object]:
+def queued_view(record: QueuedMessage) -> dict[str, object]:
     """Describe a message in a queue."""
     return {
-        **of_message(record.message),
+        **message_view(record.message),
         "redelivered": record.redelivered,
         "expires": record.expires,
     }
 
 
-def of_published(record: PublishedMessage) -> dict[str, object]:
+def published_view(record: PublishedMessage) -> dict[str, object]:
     """Describe a published message and how it was routed."""
     return {
-        **of_message(record.message),
+        **message_view(record.message),
         "time": record.time,
         "queues": list(record.queues),
         "refused": list(record.refused),
@@ -71,10 +71,10 @@ def of_published(record: PublishedMessage) -> dict[str, object]:
     }
 
 
-def of_dead_letter(record: DeadMessage) -> dict[str, object]:
+def dead_letter_view(record: DeadMessage) -> dict[str, object]:
     """Describe a message that a queue dead-lettered or dropped."""
     return {
-        **of_message(record.message),
+        **message_view(record.message),
         "time": record.time,
         "queue": record.queue,
         "reason": record.reason,
@@ -83,7 +83,7 @@ def of_dead_letter(record: DeadMessage) -> dict[str, object]:
     }
 
 
-def of_queue(queue: BaseQueue) -> dict[str, object]:
+def queue_view(queue: BaseQueue) -> dict[str, object]:
     """Describe a queue with its declaration and counts."""
     declaration = queue.declaration
     return {
@@ -92,14 +92,14 @@ def of_queue(queue: BaseQueue) -> dict[str, object]:
         "durable": declaration.durable,
         "exclusive": declaration.exclusive,
         "auto_delete": declaration.auto_delete,
-        "arguments": of_value(declaration.arguments),
+        "arguments": value_view(declaration.arguments),
         "ready": queue.message_count,
         "unacked": queue.unacked,
         "consumers": len(queue.consumers),
     }
 
 
-def of_exchange(exchange: Exchange) -> dict[str, object]:
+def exchange_view(exchange: Exchange) -> dict[str, object]:
     """Describe an exchange."""
     return {
         "name": exchange.name,
@@ -107,11 +107,11 @@ def of_exchange(exchange: Exchange) -> dict[str, object]:
         "durable": exchange.durable,
         "auto_delete": exchange.auto_delete,
         "internal": exchange.internal,
-        "arguments": of_value(exchange.arguments),
+        "arguments": value_view(exchange.arguments),
     }
 
 
-def of_bindings(vhost: VHost) -> list[dict[str, object]]:
+def bindings_view(vhost: VHost) -> list[dict[str, object]]:
     """Describe all bindings of a virtual host, except the default exchange's implicit ones."""
     return [
         {
@@ -119,7 +119,7 @@ def of_bindings(vhost: VHost) -> list[dict[str, object]]:
             "destination": each.destination.name,
             "destination_type": "exchange" if isinstance(each.destination, Exchange) else "queue",
             "routing_key": each.routing_key,
-            "arguments": of_value(each.arguments),
+            "arguments": value_view(each.arguments),
         }
         for name, exchange in vhost.exchanges.items()
         if name
@@ -127,7 +127,7 @@ def of_bindings(vhost: VHost) -> list[dict[str, object]]:
     ]
 
 
-def of_connection(connection: Connection) -> dict[str, object]:
+def connection_view(connection: Connection) -> dict[str, object]:
     """Describe a connection with its channels and consumers."""
     return {
         "name": connection.name,
@@ -138,14 +138,14 @@ def of_connection(connection: Connection) -> dict[str, object]:
                 "number": channel.number,
                 "unacked": len(channel.unacked),
                 "confirms": channel.confirm_mode,
-                "consumers": [of_consumer(each) for each in channel.consumers.values()],
+                "consumers": [consumer_view(each) for each in channel.consumers.values()],
             }
             for channel in connection.channels
         ],
     }
 
 
-def of_consumer(consumer: Consumer) -> dict[str, object]:
+def consumer_view(consumer: Consumer) -> dict[str, object]:
     """Describe a consumer."""
     return {
         "tag": consumer.tag,

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ...wire.amqp import spec
 from ...wire.as_json import Json
 
-UNKNOWN = "?"
+UNKNOWN_QUEUE = "?"
 """The queue name used for a delivery with an unknown consumer tag."""
 
 
@@ -45,22 +45,22 @@ class ChannelView:
         """The names of the outstanding replies."""
         self.barriers = 0
         """The number of unanswered barriers (`channel.flow` requests)."""
-        self.opening = 0
+        self.implicit_opens = 0
         """The number of unanswered `channel.open` requests that are not in the program."""
         self.confirming = self.transactional = False
         self.published = 0
         self.unconfirmed: set[int] = set()
         self.consumers: dict[str, tuple[str, bool]] = {}
         """The queue (by its name in the program) and `no_ack` flag of each consumer tag."""
-        self.starting: list[tuple[str, bool]] = []
-        self.getting: list[tuple[str, bool]] = []
+        self.pending_consumes: list[tuple[str, bool]] = []
+        self.pending_gets: list[tuple[str, bool]] = []
         """The queue and `no_ack` flag of each unanswered `basic.consume` and `basic.get`."""
         self.tags: dict[int, int] = {}
         """Real delivery tags by normalized tag."""
-        self.ends: dict[int, int] = {}
+        self.batch_end_tags: dict[int, int] = {}
         """For deliveries whose order was arbitrary: the last real tag of their operation."""
         self.unsettled: list[int] = []
-        self.pending: list[int] = []
+        self.settled_in_tx: list[int] = []
         """The normalized tags that were settled in the current transaction."""
 
     @property
@@ -70,7 +70,7 @@ class ChannelView:
 
     # -- Publishing
 
-    def note_mode(self, method: str) -> None:
+    def track_mode(self, method: str) -> None:
         """Track confirm mode and transaction state for a method that is being sent."""
         if method == "confirm.select":
             self.confirming = not self.transactional
@@ -78,8 +78,8 @@ class ChannelView:
             self.transactional = not self.confirming
         elif method in {"tx.commit", "tx.rollback"}:
             if method == "tx.rollback":  # the deliveries become unacked again
-                self.unsettled = sorted(self.unsettled + self.pending)
-            self.pending = []
+                self.unsettled = sorted(self.unsettled + self.settled_in_tx)
+            self.settled_in_tx = []
 
     def count_publish(self) -> None:
         """Count a publish, and expect a confirm for it if the channel is in confirm mode."""
@@ -99,12 +99,12 @@ class ChannelView:
 
     def delivered(self, method: spec.BasicDeliver, event: Json) -> None:
         """Record a `basic.deliver`."""
-        queue, no_ack = self.consumers.get(method.consumer_tag, (UNKNOWN, False))
+        queue, no_ack = self.consumers.get(method.consumer_tag, (UNKNOWN_QUEUE, False))
         self.arrivals.append(Arrival(event, queue, no_ack, method.delivery_tag))
 
     def got(self, method: spec.BasicGetOk, event: Json) -> None:
         """Record a `basic.get-ok`."""
-        queue, no_ack = self.getting.pop(0) if self.getting else (UNKNOWN, False)
+        queue, no_ack = self.pending_gets.pop(0) if self.pending_gets else (UNKNOWN_QUEUE, False)
         self.arrivals.append(Arrival(event, queue, no_ack, method.delivery_tag))
 
     def take_deliveries(self) -> dict[str, list[Json]]:
@@ -114,34 +114,40 @@ class ChannelView:
         real = sorted(each.tag for each in deliveries)
         found: dict[str, list[Json]] = {}
         deliveries.sort(key=lambda each: each.queue or "")
-        for shown, each in zip(real, deliveries, strict=True):
-            self.tags[shown] = each.tag
+        for normalized, each in zip(real, deliveries, strict=True):
+            self.tags[normalized] = each.tag
             if not each.no_ack and self.open:
-                self.unsettled.append(shown)
-            found.setdefault(each.queue or "", []).append({**each.event, "delivery_tag": shown})
+                self.unsettled.append(normalized)
+            found.setdefault(each.queue or "", []).append(
+                {**each.event, "delivery_tag": normalized}
+            )
         if len(found) > 1:
-            self.ends.update(dict.fromkeys(real, real[-1]))
+            self.batch_end_tags.update(dict.fromkeys(real, real[-1]))
         return found
 
     # -- Settling
 
-    def resolve(self, wanted: Json, multiple: bool) -> int | None:
+    def resolve(self, reference: Json, multiple: bool) -> int | None:
         """Return the real tag for an operation's delivery tag, or `None` if it matches nothing."""
-        if not isinstance(wanted, list):
-            return self.tags.get(wanted, int(wanted))
-        which, index = wanted
+        if not isinstance(reference, list):
+            return self.tags.get(reference, int(reference))
+        which, index = reference
         if index >= len(self.unsettled):
             return None
-        shown = self.unsettled[index if which == "oldest" else -1 - index]
-        return self.ends.get(shown, self.tags[shown]) if multiple else self.tags[shown]
+        normalized = self.unsettled[index if which == "oldest" else -1 - index]
+        return (
+            self.batch_end_tags.get(normalized, self.tags[normalized])
+            if multiple
+            else self.tags[normalized]
+        )
 
     def settle(self, tag: int, multiple: bool) -> None:
         """Mark a real tag as settled; with `multiple`, all tags up to it (0 means all)."""
-        gone = {
+        settled = {
             each
             for each in self.unsettled
             if self.tags[each] == tag or (multiple and (tag == 0 or self.tags[each] <= tag))
         }
-        self.unsettled = [each for each in self.unsettled if each not in gone]
+        self.unsettled = [each for each in self.unsettled if each not in settled]
         if self.transactional:
-            self.pending += sorted(gone)
+            self.settled_in_tx += sorted(settled)

@@ -90,7 +90,7 @@ def _lines(observed: Json) -> list[str]:
 EQUAL, DIFFERENT, UNSTEADY, BROKEN = "equal", "different", "unsteady", "broken"
 
 QUICK = WaitLimits()
-PATIENT = WaitLimits(rounds=3, pause=0.01, timeout=10.0)
+THOROUGH = WaitLimits(rounds=3, pause=0.01, timeout=10.0)
 INTERNAL_ERROR = '"reply_code": 541'
 REPETITIONS = 3
 """How often a program is rerun on the reference broker to check that it is deterministic."""
@@ -125,69 +125,69 @@ class Comparison:
     The constructor and all methods may raise `CannotConnect`.
     """
 
-    def __init__(self, measure: Address, target: Address) -> None:
+    def __init__(self, reference: Address, target: Address) -> None:
         self.token = f"d{secrets.token_hex(3)}"
         self._number = 0
-        self._measure = Observer(measure, self.token)
+        self._reference = Observer(reference, self.token)
         try:
             self._target = Observer(target, self.token)
         except BaseException:
-            self._measure.close()
+            self._reference.close()
             raise
 
     def close(self) -> None:
         """Clean up on both brokers and disconnect."""
-        self._measure.close()
+        self._reference.close()
         self._target.close()
 
     def compare(self, program: Program) -> Outcome:
         """Run a program on both brokers, and shrink it if the results differ."""
         self._number += 1
-        expected = self._record(self._measure, program, QUICK)
+        expected = self._record(self._reference, program, QUICK)
         if expected == self._record(self._target, program, QUICK):
             return Outcome(EQUAL, program)
-        outcome = self._judge(program)
+        outcome = self._classify(program)
         if outcome.kind != DIFFERENT:
             return outcome
-        smaller = self._judge(shrink(program, self._differs))
+        smaller = self._classify(shrink(program, self._differs))
         return smaller if smaller.kind == DIFFERENT else outcome
 
-    def _judge(self, program: Program) -> Outcome:
+    def _classify(self, program: Program) -> Outcome:
         """Rerun a program carefully, check that it is deterministic, and return the outcome."""
-        expected = self._record(self._measure, program, PATIENT)
-        found = self._record(self._target, program, PATIENT)
+        expected = self._record(self._reference, program, THOROUGH)
+        found = self._record(self._target, program, THOROUGH)
         if INTERNAL_ERROR in json.dumps(expected):
             return Outcome(BROKEN, program)
         difference = first_difference(expected, found)
         for _ in range(REPETITIONS):
-            if self._record(self._measure, program, PATIENT) != expected:
+            if self._record(self._reference, program, THOROUGH) != expected:
                 return Outcome(UNSTEADY, program)
         if difference is None:
             return Outcome(EQUAL, program)
-        if self._only_at_once(program):
+        if self._differs_only_in_timing(program):
             return Outcome(UNSTEADY, program)
         return Outcome(DIFFERENT, program, difference, expected)
 
-    def _only_at_once(self, program: Program) -> bool:
+    def _differs_only_in_timing(self, program: Program) -> bool:
         """Return whether the brokers agree once each message is published and settled separately.
 
         If so, they differ only in timing: a side effect of the first of several messages, such as a
         dead letter, may arrive before or after the second message.
         """
-        slower = program.one_by_one()
+        slower = program.split_publishes()
         if len(slower.operations) == len(program.operations):
             return False
-        expected = self._record(self._measure, slower, PATIENT)
-        return expected == self._record(self._target, slower, PATIENT)
+        expected = self._record(self._reference, slower, THOROUGH)
+        return expected == self._record(self._target, slower, THOROUGH)
 
     def _differs(self, program: Program) -> bool:
         """Run a fast, inconclusive check for a difference; shrinking needs many of them."""
-        expected = self._record(self._measure, program, QUICK)
+        expected = self._record(self._reference, program, QUICK)
         if expected == self._record(self._target, program, QUICK):
             return False
         if INTERNAL_ERROR in json.dumps(expected):
             return False
-        return expected == self._record(self._measure, program, QUICK)
+        return expected == self._record(self._reference, program, QUICK)
 
     def _record(self, observer: Observer, program: Program, limits: WaitLimits) -> list[Json]:
         prefix = f"{self.token}{self._number % 10000:04}-"

@@ -21,8 +21,8 @@ from .client import Client, wait_for
 from .observer import Counts, Observer
 from .program import Operation, Program, Symbols
 
-MOST_ROUNDS = 60
-AFTER_DROP = 0.03
+MAX_ROUNDS = 60
+DROP_DELAY = 0.03
 """Seconds to let the server notice a closed socket before the next request."""
 
 
@@ -65,7 +65,7 @@ class _Run:
         self.quorum = program.uses_quorum()
         self.queues: dict[str, str] = {}
         """The queues that may currently exist: real names by symbol."""
-        self.made: set[str] = set()
+        self.declared: set[str] = set()
         """The real names of all queues that may have existed at any point."""
         self.counts: Counts = {}
         """The latest queue counts, by real name."""
@@ -75,7 +75,7 @@ class _Run:
     def record(self) -> list[Json]:
         found = [self._operation(each) for each in self.program.operations]
         found += [self._close(client) for client in self.clients]
-        return [*found, self._left()]
+        return [*found, self._final_state()]
 
     # -- Operations
 
@@ -85,39 +85,39 @@ class _Run:
             time.sleep(operation.times / 1000)
         else:
             if operation.method == "queue.declare" and not operation.arguments.get("passive"):
-                self._may_exist(str(operation.arguments.get("queue", "")))
+                self._track_queue(str(operation.arguments.get("queue", "")))
             if operation.method in {"connection.close", "connection.drop"}:
                 self._close_channels(client)
             if not client.perform(operation):
                 return {"left out": True}
         if operation.more:
             return {}
-        self._settle(AFTER_DROP if operation.method == "connection.drop" else 0.0)
+        self._settle(DROP_DELAY if operation.method == "connection.drop" else 0.0)
         return self._observation()
 
-    def _may_exist(self, symbol: str) -> None:
+    def _track_queue(self, symbol: str) -> None:
         if symbol and not symbol.startswith("amq."):
             self.queues[symbol] = self.symbols.actual(symbol)
-            self.made.add(self.queues[symbol])
+            self.declared.add(self.queues[symbol])
 
     def _settle(self, pause: float = 0.0) -> None:
         quiet = 0
         wait_for(self.clients, self.limits.timeout)
         pause = max(pause, self.limits.pause)
-        for _ in range(MOST_ROUNDS):
+        for _ in range(MAX_ROUNDS):
             if quiet >= self.limits.rounds:
                 return
             if pause:
                 time.sleep(pause)
-            quiet = 0 if self._round() else quiet + 1
+            quiet = 0 if self._poll() else quiet + 1
 
-    def _round(self) -> bool:
+    def _poll(self) -> bool:
         """Poll all channels and queues once, and return whether anything changed."""
         events = sum(each.events for each in self.clients)
         if self.quorum:
             self.observer.settle_quorum()
         for client in self.clients:
-            client.ask()
+            client.send_barriers()
         wait_for(self.clients, self.limits.timeout)
         counts = self.observer.counts(self.queues.values(), self.clients)
         changed = counts != self.counts or events != sum(each.events for each in self.clients)
@@ -132,7 +132,7 @@ class _Run:
             for channel, view in sorted(client.channels.items()):
                 self._observe(found, f"{number}.{channel}", view, client.ended)
             client.ended = False
-        changes = self._changes()
+        changes = self._changed_counts()
         if changes:
             found["queues"] = changes
         return found
@@ -146,7 +146,7 @@ class _Run:
         replies = [each for each in events if each["method"] != "basic.cancel"]
         for reply in replies:
             if reply["method"] == "queue.declare-ok" and reply["queue"].startswith("<"):
-                self._may_exist(reply["queue"])
+                self._track_queue(reply["queue"])
         if replies:
             found[where] = replies
         if cancelled:
@@ -158,7 +158,7 @@ class _Run:
                 found[f"{where} {name}"] = sorted(tags)
         view.arrivals, view.acked, view.nacked = [], [], []
 
-    def _changes(self) -> dict[str, Json]:
+    def _changed_counts(self) -> dict[str, Json]:
         """Return the queues whose counts changed since they were last recorded."""
         changes: dict[str, Json] = {}
         for symbol, name in sorted(self.queues.items()):
@@ -175,7 +175,7 @@ class _Run:
     # -- Cleanup
 
     def _close(self, client: Client) -> Json:
-        if client.link is None:
+        if client.connection is None:
             return {}
         self._close_channels(client)
         client.close()
@@ -184,19 +184,19 @@ class _Run:
 
     def _close_channels(self, client: Client) -> None:
         """Close the channels one at a time if the order of closing affects the result."""
-        for number in client.competing():
+        for number in client.competing_channels():
             if client.channels[number].open:
                 client.close_channel(number)
                 self._settle()
 
-    def _left(self) -> Json:
+    def _final_state(self) -> Json:
         found: Json = {}
         for symbol, name in sorted(self.queues.items()):
             found[f"left in {symbol}"] = self.symbols.symbolic(list(self.observer.drain(name)))
         exchanges = self.program.names("exchange")
-        there = [each for each in exchanges if self.observer.exists(self.symbols.actual(each))]
-        if there:
-            found["exchanges"] = there
+        existing = [each for each in exchanges if self.observer.exists(self.symbols.actual(each))]
+        if existing:
+            found["exchanges"] = existing
         return found
 
     def clean(self) -> None:
@@ -204,4 +204,4 @@ class _Run:
             client.close()
         wait_for(self.clients, self.limits.timeout)
         exchanges = self.symbols.actual(self.program.names("exchange"))
-        self.observer.clean(sorted(self.made), exchanges)
+        self.observer.clean(sorted(self.declared), exchanges)

@@ -17,7 +17,7 @@ from .values import (
     Chooser,
 )
 
-Where: TypeAlias = tuple[int, int]
+ChannelId: TypeAlias = tuple[int, int]
 """A connection index and a channel number."""
 _NAMES = ("~q1", "~q2", "~q3", "~q4")
 _TTLS = (0, HOUR, HOUR, {"$l": HOUR}, {"$b": 0})
@@ -162,22 +162,26 @@ class ProgramBuilder:
         self.types = {f"~x{n}": random.choice(EXCHANGE_TYPES) for n in range(1, 5)}
         """The type that each exchange is usually declared with."""
         self.operations: list[Operation] = []
-        self.receiving: list[Where] = []
+        self.receiving: list[ChannelId] = []
         """The channels that may have deliveries to settle."""
         self.tags: list[tuple[int, int, str]] = []
         """The connection, channel and tag of each consumer."""
 
     def add(
-        self, method: str, arguments: dict[str, Json], where: Where | None = None, **content: Json
+        self,
+        method: str,
+        arguments: dict[str, Json],
+        where: ChannelId | None = None,
+        **content: Json,
     ) -> None:
         """Append an operation, on a random channel unless one is given."""
-        connection, channel = where or self.where()
+        connection, channel = where or self.pick_channel()
         operation = Operation(connection, channel, method, arguments, more=self.brief, **content)
         self.operations.append(operation)
         if self.brief:
             self.operations.append(Operation(connection, channel, "pause", times=PAUSE))
 
-    def where(self) -> Where:
+    def pick_channel(self) -> ChannelId:
         """Return a random connection index and channel number."""
         connection = self.random.weighted({0: 6, 1: 3, 2: 1})
         return connection, self.random.weighted({1: 7, 2: 2, 3: 1})
@@ -189,8 +193,8 @@ class ProgramBuilder:
         if self.random.chance(8):
             return self.random.choice(("amq.direct", "amq.topic", "amq.fanout", "amq.headers"))
         declared = [each.arguments for each in self._all("exchange.declare")]
-        made = sorted({str(each["exchange"]) for each in declared if not each.get("passive")})
-        return self.random.choice(made or ["amq.direct", "amq.topic", "amq.headers"])
+        names = sorted({str(each["exchange"]) for each in declared if not each.get("passive")})
+        return self.random.choice(names or ["amq.direct", "amq.topic", "amq.headers"])
 
     def queue(self) -> str:
         """Return a random queue name, usually that of a declared queue."""
@@ -209,11 +213,11 @@ class ProgramBuilder:
             return self.random.choice(PATTERNS)
         return self.random.choice(KEYS)
 
-    def busy_channel(self) -> Where:
+    def busy_channel(self) -> ChannelId:
         """Return a channel that probably has deliveries to settle."""
         if self.receiving and self.random.chance(96):
             return self.random.choice(self.receiving[-4:])
-        return self.where()
+        return self.pick_channel()
 
     def _all(self, *methods: str) -> list[Operation]:
         return [each for each in self.operations if each.method in methods]
@@ -318,7 +322,7 @@ class ProgramBuilder:
     def _mode(self) -> None:
         method = self.random.weighted({"confirm.select": 5, "tx.select": 3})
         fields = self.random.flags(nowait=10) if method == "confirm.select" else {}
-        where = self.where()
+        where = self.pick_channel()
         self.add(method, fields, where)
         if self.random.chance(60):
             self.receiving.append(where)
@@ -333,13 +337,13 @@ class ProgramBuilder:
     # -- Receiving
 
     def _get(self) -> None:
-        where = self.busy_channel() if self.random.chance(50) else self.where()
+        where = self.busy_channel() if self.random.chance(50) else self.pick_channel()
         self.add("basic.get", {"queue": self.queue()} | self.random.flags(no_ack=30), where)
         self.receiving.append(where)
 
     def _consume(self) -> None:
         random = self.random
-        where = self.where()
+        where = self.pick_channel()
         fields: dict[str, Json] = {"queue": self.queue()}
         tag = f"t{len(self.tags) + 1}"
         if self.tags and random.chance(3):
@@ -361,11 +365,11 @@ class ProgramBuilder:
         self.add("basic.consume", fields, where)
         self.receiving.append(where)
 
-    def _compete(self) -> None:
+    def _competing_consumers(self) -> None:
         random = self.random
         queue = self.queue()
         for _ in range(random.randint(2, 4)):
-            where = self.where()
+            where = self.pick_channel()
             self.add("basic.qos", {"prefetch_count": random.randint(0, 2)}, where)
             tag = f"t{len(self.tags) + 1}"
             self.tags.append((*where, tag))
@@ -416,7 +420,7 @@ class ProgramBuilder:
 
     def _reply_to(self) -> None:
         random = self.random
-        where = self.where()
+        where = self.pick_channel()
         no_ack = not random.chance(8)
         self.add("basic.consume", {"queue": REPLY_TO, "no_ack": no_ack}, where)
         request = {"reply_to": REPLY_TO, "correlation_id": "c"}
@@ -433,7 +437,7 @@ class ProgramBuilder:
 
     # -- Other operations
 
-    def _leave(self) -> None:
+    def _close(self) -> None:
         method = self.random.weighted(
             {"channel.close": 6, "connection.close": 3, "connection.drop": 1}
         )
@@ -447,7 +451,7 @@ class ProgramBuilder:
         method = self.random.weighted(
             {"channel.flow": 4, "access.request": 1, "channel.open": 0.5, "basic.ack": 0.5}
         )
-        where = self.where()
+        where = self.pick_channel()
         if method == "channel.flow":
             self.add(method, {"active": not self.random.chance(10)}, where)
         elif method == "basic.ack":
@@ -472,7 +476,7 @@ TRAFFIC: dict[Callable[[ProgramBuilder], None], float] = {
     ProgramBuilder._backlog: 2,
     ProgramBuilder._get: 8,
     ProgramBuilder._consume: 8,
-    ProgramBuilder._compete: 2,
+    ProgramBuilder._competing_consumers: 2,
     ProgramBuilder._cancel: 2.5,
     ProgramBuilder._qos: 3,
     ProgramBuilder._settle: 18,
@@ -480,7 +484,7 @@ TRAFFIC: dict[Callable[[ProgramBuilder], None], float] = {
     ProgramBuilder._mode: 2.5,
     ProgramBuilder._transact: 2,
     ProgramBuilder._reply_to: 1.5,
-    ProgramBuilder._leave: 2,
+    ProgramBuilder._close: 2,
     ProgramBuilder._oddity: 0.6,
 }
 """Message and channel operations with their weights."""
@@ -493,12 +497,12 @@ def generate(seed: int) -> Program:
     random = Chooser(seed)
     flavour = random.weighted(FLAVOURS)
     builder = ProgramBuilder(random, flavour)
-    for operation, least, most in (
+    for operation, minimum, maximum in (
         (ProgramBuilder._queue_declare, 1, 3),
         (ProgramBuilder._exchange_declare, 0, 3),
         (ProgramBuilder._queue_bind, 0, 4),
     ):
-        for _ in range(random.randint(least, most)):
+        for _ in range(random.randint(minimum, maximum)):
             operation(builder)
     for _ in range(random.randint(6, 14 if flavour == "quorum" else 24)):
         random.weighted(TOPOLOGY | TRAFFIC)(builder)

@@ -11,19 +11,19 @@ from hashlib import sha256
 from ...wire.amqp import decode_properties, spec
 from ...wire.as_json import Json, properties_to_json
 
-SHOWN = 100
+MAX_BODY_BYTES = 100
 """The number of body bytes to record. A longer body is identified by its length and hash."""
 
 _NAMES = {record: spec.method_name(*ids) for ids, record in spec.BY_ID.items()}
 _RECORDS = {name: record for record, name in _NAMES.items()}
 
 
-def name_of(method: spec.MethodRecord) -> str:
+def method_name_of(method: spec.MethodRecord) -> str:
     """Return the name of a method, such as "queue.declare-ok"."""
     return _NAMES[type(method)]
 
 
-def method_called(name: str) -> type[spec.MethodRecord]:
+def method_by_name(name: str) -> type[spec.MethodRecord]:
     """Return the method class with this name, or raise `ValueError`."""
     try:
         return _RECORDS[name]
@@ -31,7 +31,7 @@ def method_called(name: str) -> type[spec.MethodRecord]:
         raise ValueError(f"unknown AMQP method {name!r}") from None
 
 
-def reply_of(name: str) -> str | None:
+def reply_name(name: str) -> str | None:
     """Return the name of a method's reply, or `None` if it has no reply."""
     return f"{name}-ok" if f"{name}-ok" in _RECORDS else None
 
@@ -40,7 +40,7 @@ def as_event(
     method: spec.MethodRecord, properties: bytes | None = None, body: bytes | None = None
 ) -> Json:
     """Convert a method, with its content if it has any, to a JSON event."""
-    event: Json = {"method": name_of(method)}
+    event: Json = {"method": method_name_of(method)}
     event.update(zip(getattr(method, "_fields", ()), method, strict=True))
     if isinstance(method, spec.ChannelClose | spec.ConnectionClose):
         ids = event.pop("class_id"), event.pop("method_id")
@@ -64,7 +64,7 @@ def _readable(encoded: bytes) -> Json:
 
 
 def _shortened(body: bytes) -> str:
-    text = body[:SHOWN].decode("utf-8", "surrogateescape")
-    if len(body) <= SHOWN:
+    text = body[:MAX_BODY_BYTES].decode("utf-8", "surrogateescape")
+    if len(body) <= MAX_BODY_BYTES:
         return text
     return f"{text}... ({len(body)} bytes, sha256 {sha256(body).hexdigest()[:16]})"

@@ -21,7 +21,7 @@ from .raw_connection import END, TIMEOUT, Address
 Counts: TypeAlias = dict[str, tuple[int, int] | None]
 """The ready-message and consumer counts by queue name; `None` if the queue does not exist."""
 _NO_ANSWER = Command(0, spec.ConnectionClose(0, "no answer"))
-MOST_DRAINED = 500
+MAX_DRAINED = 500
 """The maximum number of messages read from one queue at the end of a program."""
 
 
@@ -82,7 +82,7 @@ class Observer:
 
     def drain(self, queue: str) -> Iterator[Json]:
         """Fetch and yield every message of a queue; the last event shows why there are no more."""
-        for _ in range(MOST_DRAINED):
+        for _ in range(MAX_DRAINED):
             incoming = self._call(spec.BasicGet(queue, no_ack=True))
             if incoming is END:
                 yield {"method": "end of connection"}

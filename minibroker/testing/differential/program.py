@@ -49,29 +49,29 @@ class Operation:
 
     def to_json(self) -> Json:
         """Convert the operation to JSON, omitting default values."""
-        shown: Json = {"on": [self.connection, self.channel], "do": self.method}
-        for name, usual in _DEFAULTS.items():
+        data: Json = {"on": [self.connection, self.channel], "do": self.method}
+        for name, default in _DEFAULTS.items():
             value = getattr(self, name)
-            if value != usual:
-                shown[name] = value
-        return shown
+            if value != default:
+                data[name] = value
+        return data
 
     @classmethod
-    def from_json(cls, shown: Json) -> Operation:
+    def from_json(cls, data: Json) -> Operation:
         """Parse an operation from JSON. Raises `ValueError` if it is invalid."""
         try:
-            connection, channel = map(operator.index, shown["on"])
-            method = shown["do"]
+            connection, channel = map(operator.index, data["on"])
+            method = data["do"]
             known = {"on", "do", *_DEFAULTS}
-            if not known.issuperset(shown):
+            if not known.issuperset(data):
                 raise ValueError(
-                    f"operation {shown!r} has unknown fields; valid fields: {sorted(known)}"
+                    f"operation {data!r} has unknown fields; valid fields: {sorted(known)}"
                 )
-            rest = {name: shown[name] for name in _DEFAULTS if name in shown}
+            rest = {name: data[name] for name in _DEFAULTS if name in data}
             for name in rest.keys() & {"arguments", "properties"}:
-                rest[name] = _upgraded(rest[name])
+                rest[name] = _upgrade_tables(rest[name])
         except (AttributeError, KeyError, TypeError) as error:
-            raise ValueError(f"invalid operation {shown!r}: {error}") from None
+            raise ValueError(f"invalid operation {data!r}: {error}") from None
         return cls(connection, channel, method, **rest)
 
     def __str__(self) -> str:
@@ -98,27 +98,27 @@ class Program:
         return {"seed": self.seed, "operations": [each.to_json() for each in self.operations]}
 
     @classmethod
-    def from_json(cls, shown: Json) -> Program:
+    def from_json(cls, data: Json) -> Program:
         """Parse a program from JSON. Raises `ValueError` if it is invalid."""
-        if not isinstance(shown, dict) or not isinstance(shown.get("operations"), list):
+        if not isinstance(data, dict) or not isinstance(data.get("operations"), list):
             raise ValueError("invalid program: expected an object with a list of operations")
-        operations = [Operation.from_json(each) for each in shown["operations"]]
-        return cls(operations, shown.get("seed", 0))
+        operations = [Operation.from_json(each) for each in data["operations"]]
+        return cls(operations, data.get("seed", 0))
 
-    def without(self, left_out: set[int]) -> Program:
+    def without(self, indexes: set[int]) -> Program:
         """Return a copy without the operations at the given indexes."""
-        kept = [each for index, each in enumerate(self.operations) if index not in left_out]
+        kept = [each for index, each in enumerate(self.operations) if index not in indexes]
         return Program(kept, self.seed)
 
-    def one_by_one(self) -> Program:
+    def split_publishes(self) -> Program:
         """Return a copy in which each repeated publish is split into separate operations."""
-        apart: list[Operation] = []
+        operations: list[Operation] = []
         for each in self.operations:
             if each.method == "basic.publish":
-                apart += [replace(each, body=body, times=1) for body in each.bodies()]
+                operations += [replace(each, body=body, times=1) for body in each.bodies()]
             else:
-                apart.append(each)
-        return Program(apart, self.seed)
+                operations.append(each)
+        return Program(operations, self.seed)
 
     def names(self, kind: str) -> list[str]:
         """Return the names that the program may declare; `kind` is "queue" or "exchange"."""
@@ -137,7 +137,7 @@ class Program:
         )
 
 
-def _upgraded(fields: dict[str, Json]) -> dict[str, Json]:
+def _upgrade_tables(fields: dict[str, Json]) -> dict[str, Json]:
     """Convert tables from the older saved format: a list of names with type letter and value."""
     return {name: _table(each) if name in _TABLES else each for name, each in fields.items()}
 
@@ -163,7 +163,9 @@ def _value(letter: str, value: Json) -> Json:
     return {f"${letter}": value}
 
 
-_MADE = re.compile(r"amq\.gen-[\w-]+|amq\.ctag-[\w-]+|amq\.rabbitmq\.reply-to\.[^\s'\"]+", re.ASCII)
+_SERVER_GENERATED = re.compile(
+    r"amq\.gen-[\w-]+|amq\.ctag-[\w-]+|amq\.rabbitmq\.reply-to\.[^\s'\"]+", re.ASCII
+)
 _KINDS = {"amq.gen": "queue", "amq.ctag": "tag", "amq.rabbitmq.reply": "reply"}
 
 
@@ -178,7 +180,7 @@ class Symbols:
         self.prefix = prefix
         self.user = user
         self.vhost = vhost
-        self.made: dict[str, str] = {}
+        self.generated: dict[str, str] = {}
         """The server-generated names, by symbol."""
         self._symbols: dict[str, str] = {}
         self._counts = dict.fromkeys(_KINDS.values(), 0)
@@ -198,8 +200,8 @@ class Symbols:
         text = text.replace("~", self.prefix)
         if "<" not in text:
             return text
-        for symbol, made in self.made.items():
-            text = text.replace(symbol, made)
+        for symbol, name in self.generated.items():
+            text = text.replace(symbol, name)
         return text.replace("<user>", self.user)
 
     def _symbolic_text(self, text: str) -> str:
@@ -209,16 +211,16 @@ class Symbols:
         text = text.replace(f"vhost '{self.vhost}'", "vhost '<vhost>'")
         text = text.replace(f"user '{self.user}'", "user '<user>'")
         text = text.replace(f"user was '{self.user}'", "user was '<user>'")
-        return _MADE.sub(self._symbol, text) if "amq." in text else text
+        return _SERVER_GENERATED.sub(self._symbol, text) if "amq." in text else text
 
     def _symbol(self, match: re.Match[str]) -> str:
-        made = match[0]
-        symbol = self._symbols.get(made)
+        name = match[0]
+        symbol = self._symbols.get(name)
         if symbol is None:
-            kind = next(kind for start, kind in _KINDS.items() if made.startswith(start))
+            kind = next(kind for start, kind in _KINDS.items() if name.startswith(start))
             self._counts[kind] += 1
-            symbol = self._symbols[made] = f"<{kind}-{self._counts[kind]}>"
-            self.made[symbol] = made
+            symbol = self._symbols[name] = f"<{kind}-{self._counts[kind]}>"
+            self.generated[symbol] = name
         return symbol
 
 

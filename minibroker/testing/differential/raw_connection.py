@@ -70,12 +70,12 @@ class RawConnection:
     """An open, logged-in connection. The constructor raises `CannotConnect` on failure."""
 
     def __init__(self, address: Address) -> None:
-        self.over = False
+        self.closed = False
         """Whether the socket has been closed, by either side."""
         self.version = ""
         """The version that the server announced."""
         self._contents = Contents()
-        self._reader = FrameReader(self._take)
+        self._reader = FrameReader(self._on_frame)
         self._received: list[Command] = []
         where = f"{address.host}:{address.port}"
         try:
@@ -128,19 +128,19 @@ class RawConnection:
 
     def close(self) -> None:
         """Close the socket without the AMQP closing handshake."""
-        self.over = True
+        self.closed = True
         self._socket.close()
 
     def receive(self, deadline: float) -> list[Command]:
         """Return the received methods, waiting for one until the deadline or the socket closes."""
-        while not self._received and not self.over:
+        while not self._received and not self.closed:
             remaining = deadline - monotonic()
             if remaining <= 0:
                 break
             self._socket.settimeout(remaining)
             self._read()
-        came, self._received = self._received, []
-        return came
+        commands, self._received = self._received, []
+        return commands
 
     def _read(self) -> None:
         try:
@@ -155,7 +155,7 @@ class RawConnection:
             self.close()
             self._received.append(END)
 
-    def _take(self, kind: int, channel: int, payload: bytes) -> None:
+    def _on_frame(self, kind: int, channel: int, payload: bytes) -> None:
         command = self._contents.take(kind, channel, payload)
         if command is not None:
             self._received.append(command)

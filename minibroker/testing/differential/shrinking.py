@@ -10,7 +10,7 @@ from ...wire.as_json import Json
 from .program import Operation, Program
 
 
-def shrink(program: Program, holds: Callable[[Program], bool], most_tries: int = 250) -> Program:
+def shrink(program: Program, predicate: Callable[[Program], bool], max_tries: int = 250) -> Program:
     """Return a shorter, simpler program that still satisfies `predicate`, as `program` does.
 
     Operations are removed by halves, then by quarters and so on, and finally one at a time. Each
@@ -19,7 +19,7 @@ def shrink(program: Program, holds: Callable[[Program], bool], most_tries: int =
     tries = count()
 
     def still_holds(candidate: Program) -> bool:
-        return next(tries) < most_tries and holds(candidate)
+        return next(tries) < max_tries and predicate(candidate)
 
     while True:
         smaller = _simplify(_shorten(program, still_holds), still_holds)
@@ -28,24 +28,24 @@ def shrink(program: Program, holds: Callable[[Program], bool], most_tries: int =
         program = smaller
 
 
-def _shorten(program: Program, holds: Callable[[Program], bool]) -> Program:
+def _shorten(program: Program, predicate: Callable[[Program], bool]) -> Program:
     size = max(len(program.operations) // 2, 1)
     while size:
         for end in range(len(program.operations), 0, -size):
             candidate = program.without(set(range(end - size, end)))
-            if candidate.operations and holds(candidate):
+            if candidate.operations and predicate(candidate):
                 program = candidate
         size //= 2
     return program
 
 
-def _simplify(program: Program, holds: Callable[[Program], bool]) -> Program:
+def _simplify(program: Program, predicate: Callable[[Program], bool]) -> Program:
     index = 0
     while index < len(program.operations):
         before, after = program.operations[:index], program.operations[index + 1 :]
         for simpler in _simpler(program.operations[index]):
             candidate = Program([*before, simpler, *after], program.seed)
-            if holds(candidate):
+            if predicate(candidate):
                 program = candidate
                 break
         else:

@@ -87,9 +87,9 @@ class Chooser(Random):
         """Return a field value of a random type."""
         return self.choice(_NUMBERS if self.chance(50) else _OTHERS)
 
-    def headers(self, most: int = 3) -> Json:
+    def headers(self, max_count: int = 3) -> Json:
         """Return a random header table."""
-        names = self.sample(_HEADER_NAMES, self.randint(0, most))
+        names = self.sample(_HEADER_NAMES, self.randint(0, max_count))
         usual = (1, "one", True)
         return {name: self.choice(usual) if self.chance(60) else self.any_value() for name in names}
 
@@ -110,7 +110,7 @@ class Chooser(Random):
         if self.chance(35):
             found["headers"] = self.headers()
         if self.chance(7):
-            found.setdefault("headers", {}).update(self._copies(keys))
+            found.setdefault("headers", {}).update(self._routing_headers(keys))
         if self.chance(15):
             found["priority"] = self.weighted({0: 1, 1: 3, 2: 3, 5: 2, 9: 1, 255: 1})
         if self.chance(12):
@@ -121,10 +121,10 @@ class Chooser(Random):
         if self.chance(4):
             found["user_id"] = self.weighted({"<user>": 5, "nobody": 1})
         if self.chance(15):
-            found |= self._texts()
+            found |= self._descriptive_properties()
         return found
 
-    def _texts(self) -> dict[str, Json]:
+    def _descriptive_properties(self) -> dict[str, Json]:
         every: dict[str, Json] = {
             "content_type": "text/plain",
             "content_encoding": "utf-8",
@@ -137,7 +137,7 @@ class Chooser(Random):
         }
         return {name: every[name] for name in self.sample(sorted(every), self.randint(1, 4))}
 
-    def _copies(self, keys: Sequence[str]) -> Json:
+    def _routing_headers(self, keys: Sequence[str]) -> Json:
         """Return a random `CC`, `BCC` or `x-death` header."""
         name = self.weighted({"CC": 5, "BCC": 4, "x-death": 1.5})
         if name == "x-death":

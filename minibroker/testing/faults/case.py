@@ -19,7 +19,7 @@ from ...model.naming import (
     describe_queues,
 )
 from ...model.queues import Entry
-from ..watching import RecordingWatcher
+from ..watching import RecordingObserver
 
 Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "requeue", "connect"]
 """The kinds of event that can trigger a fault.
@@ -33,7 +33,7 @@ Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "reque
 - connect: A connection is opened.
 """
 KINDS: tuple[Kind, ...] = get_args(Kind)
-TEXT = "an injected fault"
+DEFAULT_REPLY_TEXT = "an injected fault"
 """The reply text that clients receive unless the test specifies another."""
 
 
@@ -51,15 +51,15 @@ class Action:
 
     text: str
     """The call that added the action, such as `close_connection(320)`."""
-    early: Callable[[Case], None] | None = None
-    late: Callable[[Case], None] | None = None
+    before: Callable[[Case], None] | None = None
+    after: Callable[[Case], None] | None = None
     applies: Callable[[Case], bool] = lambda _: True
     """Returns whether the action has any effect on a given event."""
-    needs: str = ""
+    precondition: str = ""
     """A description of the condition that `applies` checks, for use in warnings."""
 
     @property
-    def what(self) -> str:
+    def name(self) -> str:
         """The action's name, without arguments."""
         return self.text.partition("(")[0]
 
@@ -84,10 +84,10 @@ class Case:
     """The actions of all triggered faults, in the order in which they were added."""
     dropped: bool = False
     """Whether the event is suppressed: a publish reaches no queue, or an ack is ignored."""
-    repeated: bool = False
+    is_duplicate: bool = False
     """Whether this delivery is itself a duplicate that `deliver_twice()` created."""
-    twice: bool = False
-    fate: ConfirmOutcome | None = None
+    duplicate: bool = False
+    confirm_outcome: ConfirmOutcome | None = None
     """The effect on the publisher confirm. `None` sends it normally."""
     delay: int | None = None
     """The confirm's delay in milliseconds. `None` holds it until it is released."""
@@ -99,8 +99,8 @@ class Case:
     def prepare(self) -> Case:
         """Run the `before` hooks of the actions, which decide the outcome of the event."""
         for action in self.actions:
-            if action.early is not None:
-                action.early(self)
+            if action.before is not None:
+                action.before(self)
         return self
 
     def finish(self) -> None:
@@ -110,12 +110,14 @@ class Case:
         connection is closed directly.
         """
         for action in self.actions:
-            if action.late is not None:
-                action.late(self)
+            if action.after is not None:
+                action.after(self)
         error, self.error = self.error, None
         if error is None:
             return
-        cast("RecordingWatcher", self.connection.vhost.observer).recorder.errors.by_test.add(error)
+        cast("RecordingObserver", self.connection.vhost.observer).recorder.errors.injected.add(
+            error
+        )
         if self.kind != "delivery":
             raise error
         if self.channel is not None and isinstance(error, ChannelException):

@@ -11,10 +11,10 @@ from ...model.flow_control import DISK, MEMORY
 from ...model.naming import describe_channel
 from ...model.timers import Timer
 from ...model.vhost import VHost
-from ..texts import shown_time
+from ..formatting import format_time
 
 
-class LateConfirms:
+class DelayedConfirms:
     """The publisher confirms that faults are holding back. Call with the broker's lock held."""
 
     def __init__(self, model: BrokerModel) -> None:
@@ -26,19 +26,19 @@ class LateConfirms:
         """Send a confirm after `delay` milliseconds on the broker's clock, or on `release` if
         `None`.
         """
-        timer: Timer = self._model.timers.new(lambda _: self._tell(timer))
+        timer: Timer = self._model.timers.new(lambda _: self._send(timer))
         self._held[timer] = event
         if delay is not None:
             timer.set(self._model.now() + delay)
 
-    def release(self, but: Container[str] = ()) -> None:
+    def release(self, except_vhosts: Container[str] = ()) -> None:
         """Send the held confirms in publish order, except for those in `except_vhosts`."""
         for timer, event in list(self._held.items()):
-            if event.channel.connection.vhost.name not in but:
+            if event.channel.connection.vhost.name not in except_vhosts:
                 timer.clear()
-                self._tell(timer)
+                self._send(timer)
 
-    def _tell(self, timer: Timer) -> None:
+    def _send(self, timer: Timer) -> None:
         event = self._held.pop(timer)
         if not event.channel.closed:
             event.channel.connection.send(event)
@@ -46,26 +46,26 @@ class LateConfirms:
     def reasons(self, vhosts: Container[VHost]) -> list[str]:
         """Describe each confirm that is held for an open channel in these virtual hosts."""
         return [
-            _shown(event, timer)
+            _describe_held(event, timer)
             for timer, event in self._held.items()
             if not event.channel.closed and event.channel.connection.vhost in vhosts
         ]
 
 
-def _shown(event: Confirmed, timer: Timer) -> str:
+def _describe_held(event: Confirmed, timer: Timer) -> str:
     name = f"the confirm of publish {event.tag} on {describe_channel(event.channel)}"
     if timer.when is None:
         return f"{name} is held until faults.release()"
-    return f"{name} is delayed until {shown_time(timer.when)}"
+    return f"{name} is delayed until {format_time(timer.when)}"
 
 
-class Block:
+class PublisherBlock:
     """A simulated resource alarm that blocks publishers. Call with the broker's lock held."""
 
     def __init__(self, model: BrokerModel) -> None:
         self._model = model
-        self._end = model.timers.new(lambda _: self.end())
-        self.on = False
+        self._end_timer = model.timers.new(lambda _: self.end())
+        self.active = False
 
     @property
     def reason(self) -> str:
@@ -78,17 +78,17 @@ class Block:
         This replaces the end time of an earlier call. Raises ValueError for an invalid duration.
         """
         milliseconds = None if duration is None else parse_duration(duration)
-        self._end.clear()
+        self._end_timer.clear()
         if milliseconds is not None:
-            self._end.set(self._model.now() + milliseconds)
-        self.on = True
+            self._end_timer.set(self._model.now() + milliseconds)
+        self.active = True
         self._model.flow_control.block(
             self.reason, lambda: "publishers are blocked by an injected fault"
         )
 
     def end(self) -> None:
         """Clear the simulated alarm, if it is active."""
-        self._end.clear()
-        if self.on:
-            self.on = False
+        self._end_timer.clear()
+        if self.active:
+            self.active = False
             self._model.flow_control.unblock(self.reason)

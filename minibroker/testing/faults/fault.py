@@ -10,64 +10,64 @@ from typing import TYPE_CHECKING
 from ...clock import Duration, parse_duration
 from ...common.advice import caller_location
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
-from ..watching.client_errors import KINDS_OF_ERRORS
-from .case import KINDS, TEXT, Action, Case, ConfirmOutcome, Kind
-from .faulty_socket import cut
-from .kill import check_kill, die
+from ..watching.client_errors import ERROR_CLASSES
+from .case import DEFAULT_REPLY_TEXT, KINDS, Action, Case, ConfirmOutcome, Kind
+from .faulty_socket import abort_connection
+from .kill import check_kill, kill_nowait
 from .trigger import Trigger
 
 if TYPE_CHECKING:
     from .faults import Faults
 
 
-ERRORS = {
-    what: {each.reply_code: each for each in KINDS_OF_ERRORS if issubclass(each, base)}
+ERRORS_BY_SCOPE = {
+    what: {each.reply_code: each for each in ERROR_CLASSES if issubclass(each, base)}
     for what, base in (("connection", ConnectionException), ("channel", ChannelException))
 }
 """The exception classes that close a "connection" or a "channel", by reply code."""
 
 
-def error_of(what: str, code: int, text: str = "") -> AMQPError:
+def error_for_code(scope: str, code: int, text: str = "") -> AMQPError:
     """Return the error that closes a "connection" or "channel" (`scope`) with a reply code.
 
     Raises:
         ValueError: The code does not close that scope.
     """
-    these = ERRORS[what]
-    if code in these:
-        return these[code](text or TEXT)
-    known = ", ".join(f"{each} {these[each].reply_name}" for each in sorted(these))
-    for other, kinds in ERRORS.items():
+    classes = ERRORS_BY_SCOPE[scope]
+    if code in classes:
+        return classes[code](text or DEFAULT_REPLY_TEXT)
+    known = ", ".join(f"{each} {classes[each].reply_name}" for each in sorted(classes))
+    for other, kinds in ERRORS_BY_SCOPE.items():
         if code in kinds:
             raise ValueError(
-                f"{code} {kinds[code].reply_name} closes a {other}, not a {what}: use "
+                f"{code} {kinds[code].reply_name} closes a {other}, not a {scope}: use "
                 f"close_{other}({code}), or one of {known}"
             )
-    raise ValueError(f"{code!r} is not a reply code that closes a {what}; use one of {known}")
+    raise ValueError(f"{code!r} is not a reply code that closes a {scope}; use one of {known}")
 
 
 def _lose_confirm(case: Case) -> None:
     """Suppress the confirm, unless another action has already decided its outcome."""
-    case.fate = case.fate or ConfirmOutcome.LOST
+    case.confirm_outcome = case.confirm_outcome or ConfirmOutcome.LOST
 
 
 def _drop(case: Case) -> None:
     case.dropped = True
 
 
-def _on_confirm(text: str, early: Callable[[Case], None]) -> Action:
+def _confirm_action(text: str, before_event: Callable[[Case], None]) -> Action:
     """Return an action that only applies to channels in confirm mode."""
     return Action(
         text,
-        early,
+        before_event,
         applies=lambda case: case.channel is not None and case.channel.confirm_mode,
-        needs="publisher confirms to be enabled on the channel",
+        precondition="publisher confirms to be enabled on the channel",
     )
 
 
-ANY: tuple[Kind, ...] = ("publish", "delivery", "ack", "get", "declare", "connect")
+CONNECTION_KINDS: tuple[Kind, ...] = ("publish", "delivery", "ack", "get", "declare", "connect")
 """The kinds of event at which a connection can be closed."""
-ON_A_CHANNEL = ANY[:-1]
+CHANNEL_KINDS = CONNECTION_KINDS[:-1]
 
 
 class Fault:
@@ -111,7 +111,7 @@ class Fault:
         if count < 1:
             raise ValueError(f"times({count}): the count must be at least 1")
         with self._faults.guard:
-            self.trigger.left = count
+            self.trigger.remaining = count
             self.trigger.every = self.trigger.every or 1
         return self
 
@@ -142,12 +142,14 @@ class Fault:
         Raises:
             ValueError: `code` is not a connection error, or the trigger is a requeue.
         """
-        error_of("connection", code, text)
+        error_for_code("connection", code, text)
 
-        def late(case: Case) -> None:
-            case.error = error_of("connection", code, text)
+        def after_event(case: Case) -> None:
+            case.error = error_for_code("connection", code, text)
 
-        return self._do(Action(f"close_connection({code})", _lose_confirm, late), ANY)
+        return self._add_action(
+            Action(f"close_connection({code})", _lose_confirm, after_event), CONNECTION_KINDS
+        )
 
     def close_channel(self, code: int, text: str = "") -> Fault:
         """Close the client's channel with an error.
@@ -162,12 +164,14 @@ class Fault:
         Raises:
             ValueError: `code` is not a channel error, or the trigger is a requeue or a connect.
         """
-        error_of("channel", code, text)
+        error_for_code("channel", code, text)
 
-        def late(case: Case) -> None:
-            case.error = case.error or error_of("channel", code, text)
+        def after_event(case: Case) -> None:
+            case.error = case.error or error_for_code("channel", code, text)
 
-        return self._do(Action(f"close_channel({code})", _lose_confirm, late), ON_A_CHANNEL)
+        return self._add_action(
+            Action(f"close_channel({code})", _lose_confirm, after_event), CHANNEL_KINDS
+        )
 
     def abort(self) -> Fault:
         """Drop the client's socket without a close handshake.
@@ -181,11 +185,11 @@ class Fault:
             ValueError: The trigger is a requeue.
         """
 
-        def late(case: Case) -> None:
-            cut(case.connection)
-            case.error = ConnectionForced(TEXT)
+        def after_event(case: Case) -> None:
+            abort_connection(case.connection)
+            case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
-        return self._do(Action("abort()", _lose_confirm, late), ANY)
+        return self._add_action(Action("abort()", _lose_confirm, after_event), CONNECTION_KINDS)
 
     def half_open(self) -> Fault:
         """Stop reading from and writing to the client's socket, but leave it open.
@@ -201,7 +205,9 @@ class Fault:
                 connection, which has no socket.
         """
         freeze = self._faults.clients.freeze
-        return self._do(Action("half_open()", late=lambda case: freeze(case.connection)), ANY)
+        return self._add_action(
+            Action("half_open()", after=lambda case: freeze(case.connection)), CONNECTION_KINDS
+        )
 
     def kill(self, keep: bool = True) -> Fault:
         """Kill the broker, like `TestBroker.kill`. Call `TestBroker.restart` to start it again.
@@ -220,12 +226,12 @@ class Fault:
         """
         check_kill(self._faults.broker, keep)
 
-        def late(case: Case) -> None:
-            die(self._faults.broker, keep)
-            case.error = ConnectionForced(TEXT)
+        def after_event(case: Case) -> None:
+            kill_nowait(self._faults.broker, keep)
+            case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
         text = "kill()" if keep else "kill(keep=False)"
-        return self._do(Action(text, _lose_confirm, late), ANY)
+        return self._add_action(Action(text, _lose_confirm, after_event), CONNECTION_KINDS)
 
     def block(self, duration: Duration) -> Fault:
         """Block all publishers for a time; see `Faults.block`.
@@ -240,8 +246,8 @@ class Fault:
             ValueError: `duration` is invalid.
         """
         parse_duration(duration)
-        action = Action(f"block({duration!r})", late=lambda _: self._faults.block(duration))
-        return self._do(action, KINDS)
+        action = Action(f"block({duration!r})", after=lambda _: self._faults.block(duration))
+        return self._add_action(action, KINDS)
 
     # -- publishes
 
@@ -255,10 +261,10 @@ class Fault:
             ValueError: The trigger is not a publish.
         """
 
-        def early(case: Case) -> None:
-            case.dropped, case.fate = True, ConfirmOutcome.NACKED
+        def before_event(case: Case) -> None:
+            case.dropped, case.confirm_outcome = True, ConfirmOutcome.NACKED
 
-        return self._do(Action("nack()", early), ("publish",))
+        return self._add_action(Action("nack()", before_event), ("publish",))
 
     def drop_message(self) -> Fault:
         """Discard the published message, but confirm it anyway.
@@ -269,7 +275,7 @@ class Fault:
         Raises:
             ValueError: The trigger is not a publish.
         """
-        return self._do(Action("drop_message()", _drop), ("publish",))
+        return self._add_action(Action("drop_message()", _drop), ("publish",))
 
     def lose_confirm(self) -> Fault:
         """Enqueue the published message, but never confirm it.
@@ -281,10 +287,10 @@ class Fault:
             ValueError: The trigger is not a publish.
         """
 
-        def early(case: Case) -> None:
-            case.fate = ConfirmOutcome.LOST
+        def before_event(case: Case) -> None:
+            case.confirm_outcome = ConfirmOutcome.LOST
 
-        return self._do(_on_confirm("lose_confirm()", early), ("publish",))
+        return self._add_action(_confirm_action("lose_confirm()", before_event), ("publish",))
 
     def delay_confirm(self, duration: Duration | None = None) -> Fault:
         """Enqueue the published message, but delay its confirm.
@@ -301,11 +307,13 @@ class Fault:
         """
         delay = None if duration is None else parse_duration(duration)
 
-        def early(case: Case) -> None:
-            case.fate, case.delay = ConfirmOutcome.DELAYED, delay
+        def before_event(case: Case) -> None:
+            case.confirm_outcome, case.delay = ConfirmOutcome.DELAYED, delay
 
         shown = "" if duration is None else repr(duration)
-        return self._do(_on_confirm(f"delay_confirm({shown})", early), ("publish",))
+        return self._add_action(
+            _confirm_action(f"delay_confirm({shown})", before_event), ("publish",)
+        )
 
     # -- deliveries
 
@@ -323,12 +331,12 @@ class Fault:
             ValueError: The trigger is neither a publish nor a delivery.
         """
 
-        def early(case: Case) -> None:
-            case.twice = True
+        def before_event(case: Case) -> None:
+            case.duplicate = True
 
         # A duplicate is not duplicated again.
-        action = Action("deliver_twice()", early, applies=lambda case: not case.repeated)
-        return self._do(action, ("publish", "delivery"))
+        action = Action("deliver_twice()", before_event, applies=lambda case: not case.is_duplicate)
+        return self._add_action(action, ("publish", "delivery"))
 
     def lose_ack(self) -> Fault:
         """Ignore the ack, so that the delivery stays unacked until its channel closes.
@@ -339,7 +347,7 @@ class Fault:
         Raises:
             ValueError: The trigger is not an ack.
         """
-        return self._do(Action("lose_ack()", _drop), ("ack",))
+        return self._add_action(Action("lose_ack()", _drop), ("ack",))
 
     def out_of_order(self, seed: int = 0) -> Fault:
         """Change the order of requeued messages.
@@ -364,10 +372,10 @@ class Fault:
             )
         generator = random.Random(seed)
 
-        def early(case: Case) -> None:
-            case.shuffle = lambda count: _another_order(count, generator)
+        def before_event(case: Case) -> None:
+            case.shuffle = lambda count: _shuffled_order(count, generator)
 
-        return self._do(Action("out_of_order()", early), ("requeue",))
+        return self._add_action(Action("out_of_order()", before_event), ("requeue",))
 
     # -- callbacks
 
@@ -386,7 +394,7 @@ class Fault:
             This fault.
         """
 
-        def late(case: Case) -> None:
+        def after_event(case: Case) -> None:
             before, self._faults.caller = self._faults.caller, threading.get_ident()
             try:
                 function(case)
@@ -399,9 +407,9 @@ class Fault:
                 self._faults.caller = before
 
         name = getattr(function, "__name__", repr(function))
-        return self._do(Action(f"call({name})", late=late), KINDS)
+        return self._add_action(Action(f"call({name})", after=after_event), KINDS)
 
-    def _do(self, action: Action, kinds: tuple[Kind, ...]) -> Fault:
+    def _add_action(self, action: Action, kinds: tuple[Kind, ...]) -> Fault:
         kind = self.trigger.kind
         if kind not in kinds:
             raise ValueError(
@@ -419,7 +427,7 @@ class Fault:
         return f"<Fault at {self.trigger.kind} {self.trigger.first}: {actions}>"
 
 
-def _another_order(count: int, generator: random.Random) -> list[int]:
+def _shuffled_order(count: int, generator: random.Random) -> list[int]:
     """Return a permutation of `range(count)` that is not the identity, if one exists."""
     usual = list(range(count))
     order = usual.copy()

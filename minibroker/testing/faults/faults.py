@@ -16,19 +16,19 @@ from ...model.message import Message
 from ...model.naming import describe_connection
 from ...model.queues import BaseQueue
 from ...model.users import Users
+from ..formatting import format_time
 from ..matching import ANYTHING, matches
-from ..texts import shown_time
 from ..watching.messages import original_of
 from .case import KINDS, Case, Kind
-from .delays import Block, LateConfirms
-from .fault import Fault, error_of
-from .faulty_socket import ClientSockets, Split, cut
-from .trigger import Filters, Trigger, UnusedFault, checked_kind, is_of, why_unused
+from .delays import DelayedConfirms, PublisherBlock
+from .fault import Fault, error_for_code
+from .faulty_socket import ClientSockets, Split, abort_connection
+from .trigger import Filters, Trigger, UnusedFault, checked_kind, connection_matches, explain_unused
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
-KEPT = 10_000
+MAX_RECORDS = 10_000
 """Maximum length of the history. A fault may fire on every publish for days."""
 
 
@@ -46,16 +46,16 @@ class FaultRecord:
     """The affected virtual host, or `None` for an action on the whole broker."""
 
     def __str__(self) -> str:
-        return f"{shown_time(self.time)}  {self.text}"
+        return f"{format_time(self.time)}  {self.text}"
 
 
 @dataclass(slots=True, eq=False)
-class Refusal:
+class LoginRefusal:
     """A pending `Faults.refuse_logins` request."""
 
     user: object
     """The filter for the user name."""
-    left: int | None
+    remaining: int | None
     """The number of logins still to reject, or `None` for all."""
     line: tuple[str, int]
     """The file name and line number of the request."""
@@ -82,26 +82,26 @@ class Faults:
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """The faults that can still fire, by kind of event."""
         self.clients = ClientSockets()
-        self.late_confirms = LateConfirms(broker.model)
+        self.delayed_confirms = DelayedConfirms(broker.model)
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """The duplicates that `deliver_twice()` created, with their queues."""
         self.caller: int | None = None
         """The ID of the thread that is running a `Fault.call` callback, if any."""
-        self._happened: deque[FaultRecord] = deque(maxlen=KEPT)
+        self._happened: deque[FaultRecord] = deque(maxlen=MAX_RECORDS)
         self.count = 0
         """The number of actions recorded so far, including any no longer in `happened`."""
-        self.awaited: dict[Fault | Refusal, None] = {}
+        self.awaited: dict[Fault | LoginRefusal, None] = {}
         """The faults that are expected to fire and have not fired yet."""
-        self._refusals: list[Refusal] = []
-        self._block = Block(broker.model)
+        self._refusals: list[LoginRefusal] = []
+        self._block = PublisherBlock(broker.model)
 
-    def _by_now(self) -> BrokerLock:
+    def _synced_guard(self) -> BrokerLock:
         """Read pending client data, then return the broker's lock.
 
         A publish or ack has no reply, so it may still be in a socket after the client's call has
         returned.
         """
-        self.broker.settler.take_in()
+        self.broker.settler.read_pending()
         return self.guard
 
     # -- triggers
@@ -150,7 +150,7 @@ class Faults:
             ValueError: Not exactly one kind of event was given, its number is less than 1, or a
                 filter does not apply to that kind.
         """
-        kind, number = _only_one(publish, delivery, ack, get, declare, requeue, connect)
+        kind, number = _single_kind(publish, delivery, ack, get, declare, requeue, connect)
         filters = Filters(exchange, queue, routing_key, connection, vhost)
         trigger = Trigger(kind, filters, number, number if every else 0, None if every else 1)
         return self._add(trigger, f"after({kind}={number}{filters}{', every=True' * every})")
@@ -228,7 +228,7 @@ class Faults:
         trigger.filters.check(trigger.kind)
         trigger.text = text
         fault = Fault(trigger, self)
-        with self._by_now():
+        with self._synced_guard():
             self.at[trigger.kind].append(fault)
             self.awaited[fault] = None
         return fault
@@ -260,13 +260,13 @@ class Faults:
         Raises:
             ValueError: `duration` is invalid.
         """
-        with self._by_now():
+        with self._synced_guard():
             self._block.begin(duration)
 
     def release(self) -> None:
         """Send all delayed confirms and unblock publishers."""
-        with self._by_now():
-            self.late_confirms.release()
+        with self._synced_guard():
+            self.delayed_confirms.release()
             self._block.end()
 
     def refuse_logins(self, times: int | None = None, user: object = ANYTHING) -> None:
@@ -286,7 +286,7 @@ class Faults:
                 f"refuse_logins(times={times}): times must be at least 1, or None for all logins"
             )
         with self.guard:
-            refusal = Refusal(user, times, caller_location())
+            refusal = LoginRefusal(user, times, caller_location())
             self._refusals.append(refusal)
             self.awaited[refusal] = None
 
@@ -318,17 +318,17 @@ class Faults:
             vhost: If given, other virtual hosts keep their delayed confirms and the faults whose
                 `vhost` filter names them.
         """
-        with self._by_now():
-            others = self._others(vhost)
+        with self._synced_guard():
+            others = self._other_vhosts(vhost)
             for faults in self.at.values():
                 faults[:] = [each for each in faults if _vhost_of(each) in others]
             self._refusals.clear()
             self.copies = {each for each in self.copies if each[0].vhost.name in others}
             self.clients.split = None
-            self.late_confirms.release(but=others)
+            self.delayed_confirms.release(except_vhosts=others)
             self._block.end()
 
-    def _others(self, vhost: str | None) -> set[str]:
+    def _other_vhosts(self, vhost: str | None) -> set[str]:
         return set() if vhost is None else self.broker.vhosts.keys() - {vhost}
 
     # -- history
@@ -336,7 +336,7 @@ class Faults:
     @property
     def happened(self) -> list[FaultRecord]:
         """The last 10,000 actions that faults performed, oldest first."""
-        with self._by_now():
+        with self._synced_guard():
             return list(self._happened)
 
     @property
@@ -344,50 +344,56 @@ class Faults:
         """A description of each fault that has not fired yet, with the closest matching event.
         Includes faults that `clear` has removed.
         """
-        with self._by_now():
-            return [text for each in self.awaited if (text := self._why(each))]
+        with self._synced_guard():
+            return [text for each in self.awaited if (text := self._unused_reason(each))]
 
     def take_unused(self, vhost: str | None = None) -> list[UnusedFault]:
         """Return the faults that never fired, and stop tracking them.
 
         If `vhost` is given, faults whose filter names another virtual host are left alone.
         """
-        with self._by_now():
-            others = self._others(vhost)
+        with self._synced_guard():
+            others = self._other_vhosts(vhost)
             taken = [each for each in self.awaited if _vhost_of(each) not in others]
             for each in taken:
                 del self.awaited[each]
-            return [UnusedFault(text, each.line) for each in taken if (text := self._why(each))]
+            return [
+                UnusedFault(text, each.line)
+                for each in taken
+                if (text := self._unused_reason(each))
+            ]
 
-    def _why(self, awaited: Fault | Refusal) -> str:
-        if isinstance(awaited, Refusal):
+    def _unused_reason(self, awaited: Fault | LoginRefusal) -> str:
+        if isinstance(awaited, LoginRefusal):
             return f"{awaited} never fired: there was no matching login"
         if awaited.raised:
             return f"{awaited} raised {awaited.raised}"
         if not awaited.actions:
             return f"{awaited} has no action: add one, such as .abort()"
         trigger = awaited.trigger
-        needs = [action.needs for action in awaited.actions if action.needs]
+        needs = [action.precondition for action in awaited.actions if action.precondition]
         if trigger.seen >= trigger.first and needs:
             return f"{awaited} had no effect: it requires {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # a random fault is allowed to miss every time
-        return f"{awaited} never fired: {why_unused(trigger, self.broker.model.vhosts)}"
+        return f"{awaited} never fired: {explain_unused(trigger, self.broker.model.vhosts)}"
 
     def forget(self, vhost: str | None = None) -> None:
         """Clear `happened`. If `vhost` is given, keep the records of other virtual hosts."""
         with self.guard:
-            others = self._others(vhost)
-            self._happened = deque([each for each in self._happened if each.vhost in others], KEPT)
+            others = self._other_vhosts(vhost)
+            self._happened = deque(
+                [each for each in self._happened if each.vhost in others], MAX_RECORDS
+            )
             self.count = len(self._happened)
 
-    def note(self, what: str, text: str, vhost: str | None = None) -> None:
+    def record(self, name: str, text: str, vhost: str | None = None) -> None:
         """Append a record to `happened`. Call with the broker's lock held."""
-        self._happened.append(FaultRecord(self.broker.model.now(), what, text, vhost))
+        self._happened.append(FaultRecord(self.broker.model.now(), name, text, vhost))
         self.count += 1
 
     def __str__(self) -> str:
-        with self._by_now():
+        with self._synced_guard():
             happened, forgotten = list(map(str, self._happened)), self.count - len(self._happened)
         if forgotten:
             happened.insert(0, f"({forgotten} earlier records omitted)")
@@ -408,10 +414,10 @@ class Faults:
             case.actions += actions
             if actions and not fault.raised:
                 self.awaited.pop(fault, None)
-            if fault.trigger.left == 0:
+            if fault.trigger.remaining == 0:
                 faults.remove(fault)
         for action in case.actions:
-            self.note(action.what, f"{action.text} at {case}", case.connection.vhost.name)
+            self.record(action.name, f"{action.text} at {case}", case.connection.vhost.name)
         if case.actions and case.message is not None:
             done = ", ".join(action.text for action in case.actions)
             text = f"fault injected at {case.kind}: {done}"
@@ -419,30 +425,30 @@ class Faults:
             self.broker.recorder.note(message, case.connection.vhost.name, "fault", text)
         return case.prepare()
 
-    def died(self, keep: bool) -> None:
+    def on_kill(self, keep: bool) -> None:
         """Discard duplicates and delays after a kill, and record it. Call with the lock held."""
         self.copies.clear()
         self.release()
         data = "keeping" if keep else "discarding"
-        self.note("kill", f"killed the broker, {data} its data")
+        self.record("kill", f"killed the broker, {data} its data")
 
-    def opened(self, connection: Connection) -> None:
+    def on_connect(self, connection: Connection) -> None:
         """Apply faults to a new connection, and raise the error that they produce, if any.
 
         Call with the broker's lock held.
         """
         self.hit(Case("connect", connection)).finish()
 
-    def refuses(self, user: str) -> bool:
+    def refuses_login(self, user: str) -> bool:
         """Return whether a fault rejects this login, and count it. Call with the lock held."""
         for refusal in self._refusals:
             if matches(refusal.user, user):
-                if refusal.left is not None:
-                    refusal.left -= 1
-                if refusal.left == 0:
+                if refusal.remaining is not None:
+                    refusal.remaining -= 1
+                if refusal.remaining == 0:
                     self._refusals.remove(refusal)
                 self.awaited.pop(refusal, None)
-                self.note("refuse_logins", f"refused a login of user {user!r}")
+                self.record("refuse_logins", f"refused a login of user {user!r}")
                 return True
         return False
 
@@ -455,20 +461,20 @@ class ChosenConnections:
 
     def __init__(self, faults: Faults, connection: object) -> None:
         self._faults = faults
-        self._wanted = connection
+        self._filter = connection
 
     def close_connection(self, code: int = 320, text: str = "") -> None:
         """Close the connections with a reply code, which must be that of a connection error."""
-        error = error_of("connection", code, text)
-        with self._faults._by_now():
-            chosen = self._connections(f"close_connection({code})")
+        error = error_for_code("connection", code, text)
+        with self._faults._synced_guard():
+            chosen = self._select(f"close_connection({code})")
             self._faults.broker.model.close_connections(chosen, error)
 
     def abort(self) -> None:
         """Drop the connections' sockets without a close handshake."""
-        with self._faults._by_now():
-            for each in self._faults.broker.model.stop_deliveries(self._connections("abort()")):
-                cut(each)
+        with self._faults._synced_guard():
+            for each in self._faults.broker.model.stop_deliveries(self._select("abort()")):
+                abort_connection(each)
 
     def half_open(self) -> None:
         """Stop all traffic on the connections' sockets, but leave them open.
@@ -476,21 +482,21 @@ class ChosenConnections:
         Raises:
             ValueError: A connection is in-process and has no socket.
         """
-        with self._faults._by_now():
-            for each in self._connections("half_open()"):
+        with self._faults._synced_guard():
+            for each in self._select("half_open()"):
                 self._faults.clients.freeze(each)
 
-    def _connections(self, text: str) -> list[Connection]:
-        there = list(self._faults.broker.model.connections())
-        found = [each for each in there if is_of(self._wanted, each)]
+    def _select(self, text: str) -> list[Connection]:
+        all_connections = list(self._faults.broker.model.connections())
+        found = [each for each in all_connections if connection_matches(self._filter, each)]
         if not found:
-            names = ", ".join(sorted(map(describe_connection, there))) or "none"
+            names = ", ".join(sorted(map(describe_connection, all_connections))) or "none"
             raise LookupError(
-                f"no open connection matches {self._wanted!r}; open connections: {names}"
+                f"no open connection matches {self._filter!r}; open connections: {names}"
             )
-        what = text.partition("(")[0]
+        action = text.partition("(")[0]
         for each in found:
-            self._faults.note(what, f"{text} of {describe_connection(each)}", each.vhost.name)
+            self._faults.record(action, f"{text} of {describe_connection(each)}", each.vhost.name)
         return found
 
 
@@ -506,26 +512,26 @@ class RefusingUsers(Users):
         return not self._refuses(name) and super().verify(name, password)
 
 
-def _vhost_of(asked: Fault | Refusal) -> str | None:
+def _vhost_of(fault: Fault | LoginRefusal) -> str | None:
     """Return the virtual host that a fault's filter names, or `None`."""
-    wanted = asked.trigger.filters.vhost if isinstance(asked, Fault) else None
-    return wanted if isinstance(wanted, str) else None
+    vhost = fault.trigger.filters.vhost if isinstance(fault, Fault) else None
+    return vhost if isinstance(vhost, str) else None
 
 
-def _only_one(*numbers: int | None) -> tuple[Kind, int]:
+def _single_kind(*numbers: int | None) -> tuple[Kind, int]:
     """Return the only kind of event that has a number, and that number.
 
     `numbers` are in the order of `KINDS`.
     """
-    asked: dict[Kind, int] = {
+    given: dict[Kind, int] = {
         kind: each for kind, each in zip(KINDS, numbers, strict=True) if each is not None
     }
-    if len(asked) != 1:
-        named = " and ".join(asked)
+    if len(given) != 1:
+        named = " and ".join(given)
         raise ValueError(
             f"after({named}): specify exactly one of {', '.join(KINDS)}, with a number"
         )
-    ((kind, number),) = asked.items()
+    ((kind, number),) = given.items()
     if number < 1:
         raise ValueError(f"after({kind}={number}): events are numbered from 1")
     return kind, number

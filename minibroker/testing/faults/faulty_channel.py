@@ -19,7 +19,7 @@ from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.settlement import Settlement
 from ...model.transaction import Destinations, Transaction
-from ..watching import RecordingWatcher, tells_errors
+from ..watching import RecordingObserver, records_errors
 from ..watching.messages import original_of
 from .case import Case, ConfirmOutcome
 from .faults import Faults
@@ -33,35 +33,42 @@ def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> l
     not change after it has been delivered. Queues sort by sequence number, by delivery tag or by
     arrival, so all three are rearranged.
     """
-    made = [copy(entries[number]) for number in order]
-    places = sorted((entry.seq, entry.tag) for entry in entries)
-    for entry, (seq, tag) in zip(made, places, strict=True):
+    copies = [copy(entries[number]) for number in order]
+    positions = sorted((entry.seq, entry.tag) for entry in entries)
+    for entry, (seq, tag) in zip(copies, positions, strict=True):
         entry.seq, entry.tag = seq, tag
-    following = queue.ready.take() if len(made) == 1 else None
+    following = queue.ready.take() if len(copies) == 1 else None
     if following is not None:
-        following.seq, made[0].seq = made[0].seq, following.seq
+        following.seq, copies[0].seq = copies[0].seq, following.seq
         queue.ready.requeue(following)
-    return made
+    return copies
 
 
-@tells_errors
+@records_errors
 class FaultyChannel(Channel):
     """A `Channel` that records its activity and applies faults.
 
     Its connection must have a `FaultyDeliveryQueue`.
     """
 
-    __slots__ = ("again", "fates", "faults", "recorder", "unconfirmed", "watcher")
+    __slots__ = (
+        "confirm_faults",
+        "duplicate_tags",
+        "faults",
+        "observer",
+        "recorder",
+        "unconfirmed",
+    )
 
     def __init__(self, connection: Connection, number: int) -> None:
-        self.faults = cast("FaultyOutbox", connection.delivery_queue).faults
-        self.watcher = cast("RecordingWatcher", connection.vhost.observer)
-        self.recorder = self.watcher.recorder
-        self.fates: dict[int, Case] = {}
+        self.faults = cast("FaultyDeliveryQueue", connection.delivery_queue).faults
+        self.observer = cast("RecordingObserver", connection.vhost.observer)
+        self.recorder = self.observer.recorder
+        self.confirm_faults: dict[int, Case] = {}
         """The publishes whose confirm a fault changes, by publish tag."""
         self.unconfirmed: set[int] = set()
         """The publish tags that storage will confirm later, possibly with `multiple`."""
-        self.again: set[int] = set()
+        self.duplicate_tags: set[int] = set()
         """The tags of deliveries that are to be redelivered after their ack."""
         super().__init__(connection, number)
 
@@ -76,15 +83,15 @@ class FaultyChannel(Channel):
         """Record a validated and routed message, apply faults and enqueue it."""
         if self.confirm_mode and self.journal is not None:
             self.unconfirmed.add(self.published + 1)
-        case = self._published(message, queues, mandatory)
+        case = self._before_publish(message, queues, mandatory)
         if case is None:
             return super().enqueue(message, queues, mandatory)
-        if self.confirm_mode and case.fate is not None:
-            self.fates[self.published + 1] = case
+        if self.confirm_mode and case.confirm_outcome is not None:
+            self.confirm_faults[self.published + 1] = case
         tag = super().enqueue(
             message, () if case.dropped else queues, mandatory and not case.dropped
         )
-        self._finish(case, message, queues)
+        self._after_publish(case, message, queues)
         return tag
 
     def publish_all(
@@ -97,33 +104,33 @@ class FaultyChannel(Channel):
         hit: list[tuple[Case, Message, tuple[BaseQueue, ...]]] = []
         for message, way in published:
             queues = transaction.queues_of(message, way)
-            case = self._published(message, queues, way.mandatory)
+            case = self._before_publish(message, queues, way.mandatory)
             if case is not None:
                 hit.append((case, message, queues))
             if case is None or not case.dropped:
                 accepted = super().publish_all(transaction, [(message, way)]) and accepted
         for case, message, queues in hit:
-            accepted = accepted and case.fate is not ConfirmOutcome.NACKED
-            self._finish(case, message, queues)
+            accepted = accepted and case.confirm_outcome is not ConfirmOutcome.NACKED
+            self._after_publish(case, message, queues)
         return accepted
 
-    def _published(
+    def _before_publish(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> Case | None:
         """Record a publish and trigger faults. Return `None` if there are no publish faults."""
-        self.watcher.published(self, message, queues, mandatory)
+        self.observer.on_publish(self, message, queues, mandatory)
         if not self.faults.at["publish"]:
             return None
         names = tuple(queue.name for queue in queues)
         route = message.exchange, message.routing_key
         case = self.faults.hit(Case("publish", self.connection, self, *route, names, message))
         if case.dropped:
-            how = "nacked" if case.fate is ConfirmOutcome.NACKED else "dropped"
-            self.watcher.dropped(message, self.vhost.name, how)
+            how = "nacked" if case.confirm_outcome is ConfirmOutcome.NACKED else "dropped"
+            self.observer.on_fault_drop(message, self.vhost.name, how)
         return case
 
-    def _finish(self, case: Case, message: Message, queues: tuple[BaseQueue, ...]) -> None:
-        if case.twice:
+    def _after_publish(self, case: Case, message: Message, queues: tuple[BaseQueue, ...]) -> None:
+        if case.duplicate:
             again = self._copy_of(message)
             text = "duplicated by an injected fault"
             self.recorder.note(again, self.vhost.name, "published", text)
@@ -133,32 +140,32 @@ class FaultyChannel(Channel):
     def _copy_of(self, message: Message) -> Message:
         """Return a copy of a message that shares the original's trail."""
         again = copy_message(message)
-        self.recorder.name(self.recorder.trail(message, self.vhost.name), again)
+        self.recorder.add_alias(self.recorder.trail(message, self.vhost.name), again)
         return again
 
     # -- confirms
 
-    def answers(self, event: Confirmed) -> list[Confirmed]:
+    def filter_confirm(self, event: Confirmed) -> list[Confirmed]:
         """Apply faults to a confirm, and return the confirms to send now in its place."""
         tags = [event.tag]
         if event.multiple:
             tags = sorted(tag for tag in self.unconfirmed if tag <= event.tag)
         self.unconfirmed.difference_update(tags)
-        if self.fates.keys().isdisjoint(tags):
+        if self.confirm_faults.keys().isdisjoint(tags):
             return [event]
-        answers = (self._answer(tag, event.ok) for tag in tags)
+        answers = (self._confirm_for(tag, event.ok) for tag in tags)
         return [answer for answer in answers if answer is not None]
 
-    def _answer(self, tag: int, ok: bool) -> Confirmed | None:
-        case = self.fates.pop(tag, None)
-        fate = None if case is None else case.fate
-        if fate is ConfirmOutcome.LOST:
+    def _confirm_for(self, tag: int, ok: bool) -> Confirmed | None:
+        case = self.confirm_faults.pop(tag, None)
+        outcome = None if case is None else case.confirm_outcome
+        if outcome is ConfirmOutcome.LOST:
             return None
-        ok = ok and fate is not ConfirmOutcome.NACKED
+        ok = ok and outcome is not ConfirmOutcome.NACKED
         answer = Confirmed(self, tag, multiple=False, ok=ok)
-        if case is None or fate is not ConfirmOutcome.DELAYED:
+        if case is None or outcome is not ConfirmOutcome.DELAYED:
             return answer
-        self.faults.late_confirms.hold(answer, case.delay)
+        self.faults.delayed_confirms.hold(answer, case.delay)
         return None
 
     # -- consuming
@@ -166,13 +173,13 @@ class FaultyChannel(Channel):
     def get(self, queue: str, no_ack: bool = False) -> GetOk | None:
         """Fetch the next message from a queue, and apply `get` faults."""
         with self.lock:
-            self.watcher.getter = self
+            self.observer.getter = self
             try:
                 got = super().get(queue, no_ack)
             finally:
-                self.watcher.getter = None
+                self.observer.getter = None
             if got is not None and self.faults.at["get"]:
-                self.faults.hit(self._about("get", got.entry)).finish()
+                self.faults.hit(self._case_for("get", got.entry)).finish()
             return got
 
     def _cancel_overdue(self, consumer: Consumer) -> None:
@@ -188,31 +195,35 @@ class FaultyChannel(Channel):
     def accept(self, tags: Iterable[int]) -> None:
         """Accept deliveries for an AMQP 1.0 client, and apply `ack` faults."""
         with self.lock:
-            there = [tag for tag in tags if tag in self.unacked]
-            again = self.again.intersection(there)
+            known = [tag for tag in tags if tag in self.unacked]
+            again = self.duplicate_tags.intersection(known)
 
             def settle() -> None:
-                self._come_again(again)
+                self._mark_duplicates(again)
                 credit.settle(self, again, "nack", requeue=True)
-                super(FaultyChannel, self).accept([tag for tag in there if tag not in again])
+                super(FaultyChannel, self).accept([tag for tag in known if tag not in again])
 
-            self._ack_unless_lost(self.unacked[there[-1]] if there else None, settle)
+            self._ack_unless_lost(self.unacked[known[-1]] if known else None, settle)
 
     def _ack_unless_lost(self, entry: Entry | None, settle: Callable[[], None]) -> None:
         """Trigger `ack` faults for `entry`, and call `settle` unless a fault drops the ack."""
         if entry is None or not self.faults.at["ack"]:
             settle()
             return
-        case = self.faults.hit(self._about("ack", entry))
+        case = self.faults.hit(self._case_for("ack", entry))
         if not case.dropped:
             settle()
         case.finish()
 
     def _ack(self, tag: int, multiple: bool) -> None:
-        again = self.again.intersection(self._resolve_tags(tag, multiple)) if self.again else ()
+        again = (
+            self.duplicate_tags.intersection(self._resolve_tags(tag, multiple))
+            if self.duplicate_tags
+            else ()
+        )
         if again:
             settled = [each for each in self._resolve_tags(tag, multiple) if each not in again]
-            self._come_again(again)
+            self._mark_duplicates(again)
             for each in again:
                 self.nack(each)
             if not settled:
@@ -221,13 +232,13 @@ class FaultyChannel(Channel):
         entry = None if multiple or self.transaction is not None else self.unacked.get(tag)
         super().ack(tag, multiple)
         if entry is not None and entry.queue.kind == "stream":
-            self.watcher.answered(self, entry, "ack")
+            self.observer.on_stream_settle(self, entry, "ack")
 
-    def _come_again(self, tags: Collection[int]) -> None:
+    def _mark_duplicates(self, tags: Collection[int]) -> None:
         """Mark deliveries as duplicates before they are requeued, so they are not
         duplicated again.
         """
-        self.again.difference_update(tags)
+        self.duplicate_tags.difference_update(tags)
         for each in tags:
             entry = self.unacked[each]
             self.faults.copies.add((entry.queue, original_of(entry)))
@@ -236,24 +247,24 @@ class FaultyChannel(Channel):
         """Record a settlement and apply `requeue` faults. Single acks do not pass through here."""
         cases: list[Case] = []
         if settlement.requeue and self.faults.at["requeue"]:
-            back: dict[BaseQueue, list[Entry]] = {}
+            by_queue: dict[BaseQueue, list[Entry]] = {}
             for entry in settlement.entries:
-                back.setdefault(entry.queue, []).append(entry)
-            cases = [self._goes_back(queue, entries) for queue, entries in back.items()]
-            settlement.entries = [entry for entries in back.values() for entry in entries]
-        self.watcher.settling(self, settlement)
+                by_queue.setdefault(entry.queue, []).append(entry)
+            cases = [self._requeue_case(queue, entries) for queue, entries in by_queue.items()]
+            settlement.entries = [entry for entries in by_queue.values() for entry in entries]
+        self.observer.begin_settlement(self, settlement)
         super().settle(settlement)
-        self.watcher.settled()
+        self.observer.end_settlement()
         for case in cases:
             case.finish()
 
-    def _goes_back(self, queue: BaseQueue, entries: list[Entry]) -> Case:
+    def _requeue_case(self, queue: BaseQueue, entries: list[Entry]) -> Case:
         case = self.faults.hit(Case("requeue", self.connection, self, queues=(queue.name,)))
         if case.shuffle is not None and isinstance(queue, Queue):
             entries[:] = reordered(queue, entries, case.shuffle(len(entries)))
         return case
 
-    def _about(self, kind: Literal["get", "ack", "delivery"], entry: Entry) -> Case:
+    def _case_for(self, kind: Literal["get", "ack", "delivery"], entry: Entry) -> Case:
         message = entry.message
         route = message.exchange, message.routing_key
         return Case(kind, self.connection, self, *route, (entry.queue.name,), message, entry)
@@ -264,7 +275,7 @@ class FaultyChannel(Channel):
         """Declare an exchange, checking for required plugins, and apply `declare` faults."""
         with self.lock:
             if not fields.get("passive"):
-                self.faults.broker.check_stock(type, fields.get("arguments") or {})
+                self.faults.broker.check_plugins(type, fields.get("arguments") or {})
             super().declare_exchange(name, type, **fields)
             self.faults.hit(Case("declare", self.connection, self, name)).finish()
 
@@ -281,10 +292,12 @@ class FaultyChannel(Channel):
             exchange = self.exchanges.get(name)
             held = exchange.all_held() if isinstance(exchange, DelayedExchange) else []
             super().delete_exchange(name, if_unused)
-            self.watcher.lost(self.vhost.name, name, [message for _, _, message in held])
+            self.observer.on_exchange_delete(
+                self.vhost.name, name, [message for _, _, message in held]
+            )
 
 
-class FaultyOutbox(deque["Entry | Event"]):
+class FaultyDeliveryQueue(deque["Entry | Event"]):
     """A connection's delivery queue that records outgoing items and applies faults.
 
     Items are appended with the broker's lock held; `popleft` acquires the lock when necessary. A
@@ -295,49 +308,55 @@ class FaultyOutbox(deque["Entry | Event"]):
     def __init__(self, faults: Faults, connection: Connection) -> None:
         super().__init__()
         self.faults = faults
-        self._watcher = cast("RecordingWatcher", connection.vhost.observer)
-        self._recorder = self._watcher.recorder
-        self._hit: dict[Entry, Case] = {}
+        self._observer = cast("RecordingObserver", connection.vhost.observer)
+        self._recorder = self._observer.recorder
+        self._pending_cases: dict[Entry, Case] = {}
         """The faults to finish for deliveries that have not been popped yet."""
 
     def append(self, item: Any, /) -> None:
         """Record a delivery or event for the client and append it."""
         channel: Any = item.channel if type(item) is Confirmed else None
-        for each in (item,) if channel is None else channel.answers(item):
-            self._recorder.told += 1
+        for each in (item,) if channel is None else channel.filter_confirm(item):
+            self._recorder.sent_to_clients += 1
             if isinstance(each, Entry):
-                self._watcher.delivered(each)
+                self._observer.on_consumer_delivery(each)
                 if self.faults.at["delivery"]:
-                    self._delivered(each)  # before appending: items are popped without the lock
+                    self._match_delivery_faults(
+                        each
+                    )  # before appending: items are popped without the lock
             elif type(each) is Returned:
-                self._watcher.returned(each)
+                self._observer.on_return(each)
             else:
                 if type(each) is ChannelClosed:
                     self._recorder.errors.on_channel(each.channel, each.error, awaited=False)
                 self._recorder.changed()
             super().append(each)
 
-    def _delivered(self, entry: Entry) -> None:
+    def _match_delivery_faults(self, entry: Entry) -> None:
         consumer = entry.consumer
         assert consumer is not None
         channel = cast("FaultyChannel", consumer.channel)
-        case = channel._about("delivery", entry)
-        case.repeated = (entry.queue, original_of(entry)) in self.faults.copies
+        case = channel._case_for("delivery", entry)
+        case.is_duplicate = (entry.queue, original_of(entry)) in self.faults.copies
         if self.faults.hit(case).actions:
-            if case.twice and not consumer.no_ack:
-                channel.again.add(entry.tag)
-            self._hit[entry] = case
+            if case.duplicate and not consumer.no_ack:
+                channel.duplicate_tags.add(entry.tag)
+            self._pending_cases[entry] = case
 
     def popleft(self) -> Entry | Event:
         """Pop the next delivery or event and finish its faults. Raises IndexError if empty."""
         item = super().popleft()
-        if self._hit and isinstance(item, Entry) and (case := self._hit.pop(item, None)):
-            self._taken(case, item)
+        if (
+            self._pending_cases
+            and isinstance(item, Entry)
+            and (case := self._pending_cases.pop(item, None))
+        ):
+            self._finish_delivery(case, item)
         return item
 
-    def _taken(self, case: Case, entry: Entry) -> None:
+    def _finish_delivery(self, case: Case, entry: Entry) -> None:
         with self.faults.guard:
-            if case.twice and entry.consumer is not None and entry.consumer.no_ack:
+            if case.duplicate and entry.consumer is not None and entry.consumer.no_ack:
                 again = cast("FaultyChannel", case.channel)._copy_of(original_of(entry))
                 self.faults.copies.add((entry.queue, again))
                 entry.queue.push(again)

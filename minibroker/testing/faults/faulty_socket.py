@@ -16,11 +16,11 @@ from ...model.connection import Connection
 from ...model.naming import describe_connection
 from ...server.listener import Server, _Socket
 from ..watching.client_errors import ErrorLog
-from .case import TEXT
+from .case import DEFAULT_REPLY_TEXT
 
-SILENT = "missed heartbeats"
+MISSED_HEARTBEATS = "missed heartbeats"
 """The reason that the server gives when it drops a client without notifying it."""
-MOST = 40
+MAX_RANDOM_PIECE = 40
 """Maximum size of a piece, in bytes, when writes are split at random."""
 
 
@@ -35,7 +35,7 @@ class Split:
         """Yield the pieces of one write, in order."""
         at = 0
         while at < len(data):
-            size = self.size or generator.randint(1, MOST)
+            size = self.size or generator.randint(1, MAX_RANDOM_PIECE)
             yield data[at : at + size]
             at += size
 
@@ -60,23 +60,23 @@ class FaultyTransport(asyncio.Transport):
         split: Callable[[], Split | None],
     ) -> None:
         super().__init__()
-        self.dead = False
+        self.frozen = False
         """Whether all traffic has been stopped."""
         self._inner = inner
         self._loop = loop
         self._number = number
         self._split = split
-        self._cut_by: Split | None = None
+        self._current_split: Split | None = None
         self._generator = random.Random(0)
         self._pieces: deque[bytes] = deque()
         self._closing = False
 
-    def die(self) -> None:
+    def freeze(self) -> None:
         """Stop all traffic in both directions, but leave the socket open. Thread-safe.
 
         Data that was already written still arrives.
         """
-        self.dead = True
+        self.frozen = True
         self._loop.call_soon_threadsafe(self._stop_reading)
 
     def _stop_reading(self) -> None:
@@ -87,27 +87,27 @@ class FaultyTransport(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Write data immediately, or in pieces at one piece per event-loop iteration."""
-        if self.dead:
+        if self.frozen:
             return
         split = self._split()
         if self._pieces:  # earlier pieces are still being sent
-            self._pieces.extend(self._cut(bytes(data), split))
+            self._pieces.extend(self._split_data(bytes(data), split))
         elif split is None:
             self._inner.write(data)
         else:
-            self._pieces.extend(self._cut(bytes(data), split))
+            self._pieces.extend(self._split_data(bytes(data), split))
             self._send()
 
-    def _cut(self, data: bytes, split: Split | None) -> Iterable[bytes]:
+    def _split_data(self, data: bytes, split: Split | None) -> Iterable[bytes]:
         if split is None:
             return (data,)
-        if split is not self._cut_by:
-            self._cut_by = split
+        if split is not self._current_split:
+            self._current_split = split
             self._generator = random.Random(f"{split.seed}/{self._number}")
         return split.pieces(data, self._generator)
 
     def _send(self) -> None:
-        if self.dead or self._inner.is_closing():
+        if self.frozen or self._inner.is_closing():
             self._pieces.clear()
         if self._pieces:
             self._inner.write(self._pieces.popleft())
@@ -125,7 +125,7 @@ class FaultyTransport(asyncio.Transport):
     def close(self) -> None:
         """Close the transport once all data is written. A frozen transport stays open."""
         self._closing = True
-        if not self._pieces and not self.dead:
+        if not self._pieces and not self.frozen:
             self._inner.close()
 
     def abort(self) -> None:
@@ -149,7 +149,7 @@ class FaultyTransport(asyncio.Transport):
 
     def resume_reading(self) -> None:
         """Resume reading, unless the transport is frozen."""
-        if not self.dead:
+        if not self.frozen:
             self._inner.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
@@ -174,7 +174,7 @@ class FaultySocket(_Socket):
     @property
     def half_open(self) -> bool:
         """Whether a fault has stopped all traffic on the socket."""
-        return self.wire.dead
+        return self.wire.frozen
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wrap the transport of a newly accepted client."""
@@ -192,18 +192,22 @@ class FaultySocket(_Socket):
         connection, reason = self.protocol.model, str(fields.get("reason"))
         errors = self._errors
         if event == "channel closed" and connection is not None:
-            errors.told(connection, reason, f"channel {fields['channel']} of {connection.name}")
+            errors.sent_by_server(
+                connection, reason, f"channel {fields['channel']} of {connection.name}"
+            )
         elif event == "login refused":
-            errors.told(None, f"ACCESS_REFUSED - {reason}", f"a client of user {fields['user']!r}")
+            errors.sent_by_server(
+                None, f"ACCESS_REFUSED - {reason}", f"a client of user {fields['user']!r}"
+            )
         elif event == "closing" and (connection is None or connection.error is None):
             # If the connection has an error, the broker closed it (by a fault or a reset), and that
             # is recorded elsewhere.
             if connection is not None:
-                errors.told(connection, reason, connection.name)
+                errors.sent_by_server(connection, reason, connection.name)
             elif not reason.startswith("ACCESS_REFUSED"):  # already recorded as a refused login
-                errors.told(None, reason, f"a client of user {fields['user']!r}")
-        elif event == "closed" and connection is not None and reason == SILENT:
-            errors.lost(connection, reason, by_test=self.half_open)
+                errors.sent_by_server(None, reason, f"a client of user {fields['user']!r}")
+        elif event == "closed" and connection is not None and reason == MISSED_HEARTBEATS:
+            errors.lost(connection, reason, injected=self.half_open)
         super().log(event, **fields)
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -218,7 +222,7 @@ def socket_of(connection: Connection) -> FaultySocket | None:
     return outlet if isinstance(outlet, FaultySocket) else None
 
 
-def cut(connection: Connection, text: str = TEXT) -> None:
+def abort_connection(connection: Connection, text: str = DEFAULT_REPLY_TEXT) -> None:
     """Drop a connection without a close handshake. Call with the broker's lock held."""
     socket = socket_of(connection)
     if socket is not None:
@@ -244,11 +248,11 @@ class ClientSockets:
         if socket is None:
             name = describe_connection(connection)
             raise ValueError(f"{name} is an in-process connection: half_open() requires a socket")
-        socket.wire.die()
+        socket.wire.freeze()
         self._half_open.add(socket)
 
-    def cut_half_open(self) -> None:
+    def abort_half_open(self) -> None:
         """Abort all half-open sockets, whose clients cannot receive a close frame."""
         for socket in list(self._half_open):
-            socket.protocol.abort(TEXT)
+            socket.protocol.abort(DEFAULT_REPLY_TEXT)
         self._half_open.clear()

@@ -12,16 +12,16 @@ from ...errors import ConnectionForced
 from ...server import HostedServer, Server
 from ...storage.commit import DurabilityOptions
 from ..snapshots import after_restart, apply, take
-from ..watching.recorder import set_back
-from .faulty_socket import cut
+from ..watching.recorder import recording_net_changes
+from .faulty_socket import abort_connection
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
-OPTIONS = DurabilityOptions("never")
+DURABILITY = DurabilityOptions("never")
 """The durability options for a test broker's data directory."""
 KILLED = "the broker was killed by the test"
-ANSWER = 5.0
+SERVER_REPLY_TIMEOUT = 5.0
 """Seconds to wait for a server's reply. Its loop may be waiting for a lock that the test holds."""
 
 
@@ -37,18 +37,18 @@ def check_kill(broker: TestBroker, keep: bool) -> None:
 def kill(broker: TestBroker, keep: bool) -> None:
     """Kill a broker, wait until its servers have dropped their clients, and reserve its ports."""
     check_kill(broker, keep)
-    broker.settler.take_in()
-    die(broker, keep)
+    broker.settler.read_pending()
+    kill_nowait(broker, keep)
     for server in list(broker.hosted):
         with suppress(RuntimeError):  # the server is closed
-            while server.call_in_loop(lambda asked: bool(asked.connections), ANSWER):
+            while server.call_in_loop(lambda asked: bool(asked.connections), SERVER_REPLY_TIMEOUT):
                 pass  # a transport reports its closure one loop iteration later
-            broker.kept_ports += server.call_in_loop(_keep_ports, ANSWER)
-    if broker.log_is_open:
+            broker.reserved_ports += server.call_in_loop(_reserve_ports, SERVER_REPLY_TIMEOUT)
+    if broker.log_needs_reopen:
         _reopen(broker)
 
 
-def die(broker: TestBroker, keep: bool) -> None:
+def kill_nowait(broker: TestBroker, keep: bool) -> None:
     """Perform the non-blocking part of `kill`. Safe in any thread, including a server's.
 
     With a data directory, non-durable state remains until `kill` or `restart` finishes the job.
@@ -62,12 +62,12 @@ def die(broker: TestBroker, keep: bool) -> None:
             snapshot = after_restart(take(broker)) if keep else take(broker).emptied()
         broker.faults.clients.down = True
         for connection in list(broker.model.connections()):
-            cut(connection, KILLED)
-        broker.faults.died(keep)
+            abort_connection(connection, KILLED)
+        broker.faults.on_kill(keep)
         if snapshot is not None:
-            with set_back(broker, broker.recorder, KILLED):
+            with recording_net_changes(broker, broker.recorder, KILLED):
                 apply(broker, snapshot)
-        broker.log_is_open = logged
+        broker.log_needs_reopen = logged
         for server in broker.hosted:
             with suppress(RuntimeError):  # the server is closed
                 server.call_soon(lambda asked: asked.abort_all())
@@ -76,22 +76,24 @@ def die(broker: TestBroker, keep: bool) -> None:
 def restart(broker: TestBroker) -> None:
     """Restart a broker on the same ports, killing it first if it is running."""
     kill(broker, keep=True)
-    let_go_of_ports(broker)
+    release_ports(broker)
     broker.faults.clients.down = False
     try:
         for hosted in list(broker.hosted):
             _listen_again(hosted)
     except OSError:
-        die(broker, keep=True)
+        kill_nowait(broker, keep=True)
         raise
     with broker.model.lock:
-        broker.faults.note("restart", "restarted the broker")
+        broker.faults.record("restart", "restarted the broker")
 
 
 def _listen_again(hosted: HostedServer) -> None:
     with suppress(RuntimeError):  # the server is closed
-        server = hosted.call_in_loop(lambda asked: asked, ANSWER)
-        asyncio.run_coroutine_threadsafe(server.listen_again(), server.loop).result(ANSWER)
+        server = hosted.call_in_loop(lambda asked: asked, SERVER_REPLY_TIMEOUT)
+        asyncio.run_coroutine_threadsafe(server.listen_again(), server.loop).result(
+            SERVER_REPLY_TIMEOUT
+        )
 
 
 def _reopen(broker: TestBroker) -> None:
@@ -100,33 +102,33 @@ def _reopen(broker: TestBroker) -> None:
     assert broker.data is not None
     broker._durability.close()
     model = broker.model
-    with model.lock, set_back(broker, broker.recorder, KILLED):
+    with model.lock, recording_net_changes(broker, broker.recorder, KILLED):
         model.journal = None
         for vhost in list(broker.vhosts.values()):
             model.remove_vhost(vhost, ConnectionForced(KILLED))  # even if it is protected
         model.add_vhost("/")
-        broker._open(broker.data, OPTIONS)
-        broker.log_is_open = False
+        broker._open(broker.data, DURABILITY)
+        broker.log_needs_reopen = False
 
 
-def _keep_ports(server: Server) -> list[socket.socket]:
+def _reserve_ports(server: Server) -> list[socket.socket]:
     """Bind non-listening sockets to a server's ports, and return them.
 
     Connections are then refused, and no other program can take a port before the restart.
     """
-    kept: list[socket.socket] = []
+    reserved: list[socket.socket] = []
     for address, family, *_ in server._endpoints:
         if family != AF_UNIX:
-            made = socket.socket(family, socket.SOCK_STREAM)
-            kept.append(made)
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock = socket.socket(family, socket.SOCK_STREAM)
+            reserved.append(sock)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             with suppress(OSError):  # another socket already took the port
-                made.bind(address)
-    return kept
+                sock.bind(address)
+    return reserved
 
 
-def let_go_of_ports(broker: TestBroker) -> None:
+def release_ports(broker: TestBroker) -> None:
     """Close the sockets that reserve a killed broker's ports."""
-    kept, broker.kept_ports = broker.kept_ports, []
+    kept, broker.reserved_ports = broker.reserved_ports, []
     for each in kept:
         each.close()

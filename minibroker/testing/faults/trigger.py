@@ -19,7 +19,7 @@ from .case import KINDS, Case, Kind
 
 Miss: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
 """The filters that an event failed, each with the event's actual values."""
-MOST = 1000
+MAX_MISSES = 1000
 """Maximum number of distinct misses that a trigger stores."""
 
 
@@ -59,26 +59,26 @@ class Filters:
             missed.append(("queue", case.queues))
         if not matches(self.vhost, vhost):
             missed.append(("vhost", (vhost,)))
-        if not is_of(self.connection, connection):
+        if not connection_matches(self.connection, connection):
             missed.append(("connection", (describe_connection(connection),)))
         return tuple(missed)
 
     def given(self) -> list[tuple[str, object]]:
         """Return the name and value of each filter that is set."""
-        all_of_them = ((each.name, getattr(self, each.name)) for each in fields(self))
-        return [(name, wanted) for name, wanted in all_of_them if wanted is not ANYTHING]
+        items = ((each.name, getattr(self, each.name)) for each in fields(self))
+        return [(name, expected) for name, expected in items if expected is not ANYTHING]
 
     def __str__(self) -> str:
-        return "".join(f", {name}={wanted!r}" for name, wanted in self.given())
+        return "".join(f", {name}={expected!r}" for name, expected in self.given())
 
     def check(self, kind: Kind) -> None:
         """Raise ValueError if a filter is set that does not apply to this kind of event."""
-        for name in LACKS.get(kind, ()):
+        for name in UNSUPPORTED_FILTERS.get(kind, ()):
             if getattr(self, name) is not ANYTHING:
                 raise ValueError(f"the {name} filter does not apply to {kind} events")
 
 
-LACKS: dict[Kind, tuple[str, ...]] = {
+UNSUPPORTED_FILTERS: dict[Kind, tuple[str, ...]] = {
     "declare": ("routing_key",),
     "requeue": ("exchange", "routing_key"),
     "connect": ("exchange", "routing_key", "queue"),
@@ -86,15 +86,15 @@ LACKS: dict[Kind, tuple[str, ...]] = {
 """The filters that do not apply to each kind of event."""
 
 
-def is_of(wanted: object, connection: Connection) -> bool:
+def connection_matches(expected: object, connection: Connection) -> bool:
     """Return whether a connection matches a filter, by identity or by name."""
-    if wanted is ANYTHING or wanted is connection:
+    if expected is ANYTHING or expected is connection:
         return True
-    if isinstance(wanted, Connection):
+    if isinstance(expected, Connection):
         return False
     name = connection.name
-    number, _, said = name.partition(" (")
-    return any(matches(wanted, each) for each in (name, number, said.removesuffix(")")))
+    number, _, client_name = name.partition(" (")
+    return any(matches(expected, each) for each in (name, number, client_name.removesuffix(")")))
 
 
 @dataclass(slots=True, eq=False)
@@ -107,7 +107,7 @@ class Trigger:
     """The number of the first matching event at which to fire, counting from 1."""
     every: int = 0
     """The interval for firing again: 0 never repeats, and 1 fires at every later event."""
-    left: int | None = None
+    remaining: int | None = None
     """The number of times left to fire, or `None` for no limit."""
     chance: float = 1.0
     generator: random.Random = field(default_factory=lambda: random.Random(0))
@@ -120,25 +120,25 @@ class Trigger:
 
     def hits(self, case: Case) -> bool:
         """Count an event if it matches the filters, and return whether the fault fires."""
-        if self.left == 0:
+        if self.remaining == 0:
             return False
         miss = self.filters.misses(case)
         if miss:
-            if not self.seen and len(self.missed) < MOST:
+            if not self.seen and len(self.missed) < MAX_MISSES:
                 self.missed[miss] = None
             return False
         self.seen += 1
-        behind = self.seen - self.first
-        if behind < 0 or (behind % self.every if self.every else behind):
+        past_first = self.seen - self.first
+        if past_first < 0 or (past_first % self.every if self.every else past_first):
             return False
         if self.chance < 1 and self.generator.random() >= self.chance:
             return False
-        if self.left is not None:
-            self.left -= 1
+        if self.remaining is not None:
+            self.remaining -= 1
         return True
 
 
-FEW = 3
+MAX_EXAMPLES = 3
 """Maximum number of actual values that a warning lists."""
 
 
@@ -158,7 +158,7 @@ def describe_unused(unused: Iterable[UnusedFault]) -> str:
     return "\n".join([*lines, "if a fault does not have to fire, add .optional()"] if lines else [])
 
 
-def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
+def explain_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
     """Explain why a trigger never fired, naming the events that occurred instead."""
     if trigger.seen:
         return (
@@ -167,35 +167,43 @@ def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
         )
     if not trigger.missed:
         lines = [f"there was no {trigger.kind}"]
-        for name, wanted in trigger.filters.given():
-            known = _names(vhosts, name)
-            if isinstance(wanted, str) and wanted not in known and closest_match(wanted, known):
-                lines.append(_instead(name, wanted, known))
+        for name, expected in trigger.filters.given():
+            known = _existing_names(vhosts, name)
+            if (
+                isinstance(expected, str)
+                and expected not in known
+                and closest_match(expected, known)
+            ):
+                lines.append(_describe_mismatch(name, expected, known))
         return "; ".join(lines)
     fewest = min(map(len, trigger.missed))
     wrong: dict[str, dict[str, None]] = {}
     for miss in trigger.missed:
         if len(miss) == fewest:
-            for name, there in miss:
-                wrong.setdefault(name, {}).update(dict.fromkeys(there))
-    wanted = dict(trigger.filters.given())
-    reasons = [_instead(name, wanted[name], list(there)) for name, there in wrong.items()]
+            for name, actual in miss:
+                wrong.setdefault(name, {}).update(dict.fromkeys(actual))
+    expected = dict(trigger.filters.given())
+    reasons = [
+        _describe_mismatch(name, expected[name], list(actual)) for name, actual in wrong.items()
+    ]
     return f"no {trigger.kind} matched " + ", or ".join(reasons)
 
 
-def _instead(name: str, wanted: object, there: list[str]) -> str:
+def _describe_mismatch(name: str, expected: object, actual: list[str]) -> str:
     """Describe a filter's expected value together with the most similar actual values."""
-    near = closest_match(wanted, there) if isinstance(wanted, str) else None
+    near = closest_match(expected, actual) if isinstance(expected, str) else None
     if near is not None:
-        return f"{name} {wanted!r} (did you mean {near!r}?)"
-    few = ", ".join(map(repr, there[:FEW])) + (", ..." if len(there) > FEW else "")
-    return f"{name} {wanted!r}" + (f" (seen: {few})" if few else "")
+        return f"{name} {expected!r} (did you mean {near!r}?)"
+    few = ", ".join(map(repr, actual[:MAX_EXAMPLES])) + (
+        ", ..." if len(actual) > MAX_EXAMPLES else ""
+    )
+    return f"{name} {expected!r}" + (f" (seen: {few})" if few else "")
 
 
-def _names(vhosts: Mapping[str, VHost], what: str) -> list[str]:
+def _existing_names(vhosts: Mapping[str, VHost], filter_name: str) -> list[str]:
     """Return the names of all existing virtual hosts, queues or exchanges, for a filter."""
-    if what == "vhost":
+    if filter_name == "vhost":
         return list(vhosts)
-    if what in {"queue", "exchange"}:
-        return [name for vhost in vhosts.values() for name in getattr(vhost, f"{what}s")]
+    if filter_name in {"queue", "exchange"}:
+        return [name for vhost in vhosts.values() for name in getattr(vhost, f"{filter_name}s")]
     return []

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from ...model.vhost import VHost
-from ..matching import a_list
+from ..matching import require_list
 from ..watching import Recorder
 from .rules import RULES, Usage
 
@@ -47,13 +47,13 @@ def lint(
         ValueError: A rule is unknown. The message lists the known rules.
         TypeError: `ignore` or `also` is a single string instead of a list.
     """
-    silenced = [_parsed(text) for text in a_list("ignore", ignore)]
-    wanted = {_known(code) for code in a_list("also", also)}
+    silenced = [_parse_ignore(text) for text in require_list("ignore", ignore)]
+    enabled = {_checked_code(code) for code in require_list("also", also)}
     usage = Usage(vhost, recorder, plugins)
     found = [
         Finding(rule.code, subject, text)
         for rule in RULES.values()
-        if rule.code in wanted or not rule.optional
+        if rule.code in enabled or not rule.optional
         for subject, text in rule.check(usage)
     ]
     return [finding for finding in found if not _is_silenced(finding, silenced)]
@@ -73,13 +73,13 @@ def describe(findings: Sequence[Finding]) -> str:
     return "\n".join(lines)
 
 
-def _parsed(text: str) -> tuple[str, str]:
+def _parse_ignore(text: str) -> tuple[str, str]:
     """Split an `ignore` entry into a rule code and a name pattern."""
     code, colon, pattern = text.partition(":")
-    return _known(code), pattern if colon else "*"
+    return _checked_code(code), pattern if colon else "*"
 
 
-def _known(code: str) -> str:
+def _checked_code(code: str) -> str:
     if code not in RULES:
         raise ValueError(f"unknown lint rule {code!r}; valid rules: {', '.join(RULES)}")
     return code

@@ -20,15 +20,15 @@ from ...model.naming import (
 )
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
-from ..texts import counted
+from ..formatting import pluralize
 from ..watching import Recorder, SentError
 from ..watching.messages import DeadMessage, PublishedMessage, original_of, ready_entries
 
 Findings = Iterator[tuple[str, str]]
 """The subject and description of each finding of a rule."""
-FEW = 3
+MAX_REASONS = 3
 """Maximum number of non-matching bindings that a finding explains."""
-MOST = 10
+MAX_EXPLAINED_KEYS = 10
 """Maximum number of routing keys to explain per exchange. Each requires a scan of its bindings."""
 
 
@@ -47,9 +47,9 @@ class Usage:
         """Return whether a queue has a consumer, was read by a client or was inspected
         by the test.
         """
-        place = self.vhost.name, queue.name
+        key = self.vhost.name, queue.name
         recorder = self.recorder
-        return bool(queue.consumers.all) or place in recorder.read or place in recorder.looked_at
+        return bool(queue.consumers.all) or key in recorder.read or key in recorder.inspected
 
 
 Check = Callable[[Usage], Findings]
@@ -60,7 +60,7 @@ class Rule:
     """A lint rule."""
 
     code: str
-    about: str
+    description: str
     """The problem that the rule finds, for the reference table."""
     remedy: str
     """How to fix the problem, as a lowercase phrase."""
@@ -100,12 +100,12 @@ def unread_queue(usage: Usage) -> Findings:
     for queue in usage.vhost.queues.values():
         if not queue.message_count or usage.was_read(queue):
             continue
-        goes_on = queue.settings.dead_letter_exchange is not None
+        has_dlx = queue.settings.dead_letter_exchange is not None
         if any(
-            not original_of(entry).deaths and not (goes_on and entry.expires is not None)
+            not original_of(entry).deaths and not (has_dlx and entry.expires is not None)
             for entry in ready_entries(queue)
         ):
-            text = f"queue {queue.name!r} has {counted(queue.message_count, 'message')}, but no"
+            text = f"queue {queue.name!r} has {pluralize(queue.message_count, 'message')}, but no"
             yield queue.name, f"{text} client has read from it"
 
 
@@ -118,20 +118,23 @@ def unroutable_publish(usage: Usage) -> Findings:
         if each.exchange not in unbound:
             groups[each.exchange].setdefault(each.routing_key, []).append(each)
     for exchange, by_key in groups.items():
-        for key, lost in list(by_key.items())[:MOST]:
-            why = _why(explain(usage.vhost, exchange, key, properties=lost[-1].message.properties))
+        for key, lost in list(by_key.items())[:MAX_EXPLAINED_KEYS]:
+            why = _unroutable_reason(
+                explain(usage.vhost, exchange, key, properties=lost[-1].message.properties)
+            )
             text = (
-                f"{counted(lost, 'message')} {_was(len(lost))} published to "
+                f"{pluralize(lost, 'message')} {_was_or_were(len(lost))} published to "
                 f"{describe_exchange(exchange)} with routing key {key!r} by {lost[-1].by}, but no "
                 f"queue received {'it' if len(lost) == 1 else 'them'}: {why}"
             )
             yield exchange or key, text
-        if len(by_key) > MOST:
-            more = sum(map(len, list(by_key.values())[MOST:]))
-            text = (
-                f"{counted(more, 'more message')} to {describe_exchange(exchange)} reached no queue"
+        if len(by_key) > MAX_EXPLAINED_KEYS:
+            more = sum(map(len, list(by_key.values())[MAX_EXPLAINED_KEYS:]))
+            text = f"{pluralize(more, 'more message')} to {describe_exchange(exchange)} reached no queue"
+            yield (
+                exchange,
+                f"{text}, with {pluralize(len(by_key) - MAX_EXPLAINED_KEYS, 'other routing key')}",
             )
-            yield exchange, f"{text}, with {counted(len(by_key) - MOST, 'other routing key')}"
 
 
 @rule("bind a queue before the first publish")
@@ -140,13 +143,13 @@ def unbound_exchange(usage: Usage) -> Findings:
     published: defaultdict[str, list[PublishedMessage]] = defaultdict(list)
     for each in usage.publications:
         published[each.message.exchange].append(each)
-    for name, all_of_it in published.items():
+    for name, messages in published.items():
         exchange = usage.vhost.exchanges.get(name)
         if not name or exchange is None or exchange.is_bound or exchange.alternate:
             continue
         # Skip an exchange that did route messages to queues that have since been deleted.
-        if all(each.unroutable for each in all_of_it):
-            text = f"{counted(all_of_it, 'message')} {_was(len(all_of_it))} published to exchange"
+        if all(each.unroutable for each in messages):
+            text = f"{pluralize(messages, 'message')} {_was_or_were(len(messages))} published to exchange"
             yield name, f"{text} {name!r}, which has no bindings"
 
 
@@ -155,10 +158,10 @@ def refused_without_confirms(usage: Usage) -> Findings:
     """A full queue rejected a message, and the publisher was not using confirms."""
     lost: Counter[str] = Counter()
     for each in usage.publications:
-        if not each.heard and usage.recorder.count(each.message, "refused"):
+        if not each.expects_confirm and usage.recorder.count(each.message, "refused"):
             lost.update(each.refused)
     for name, number in lost.items():
-        text = f"queue {name!r} was full and rejected {counted(number, 'message')}"
+        text = f"queue {name!r} was full and rejected {pluralize(number, 'message')}"
         yield name, f"{text}; the publisher was not notified, because confirms are not enabled"
 
 
@@ -168,10 +171,10 @@ def unconfirmed_publish(usage: Usage) -> Findings:
     unconfirmed = Counter(
         each.by
         for each in usage.publications
-        if each.message.persistent and not each.heard and _durable_queues(usage, each)
+        if each.message.persistent and not each.expects_confirm and _durable_queues(usage, each)
     )
     for by, sent in unconfirmed.items():
-        text = f"{by} published {counted(sent, 'persistent message')} to durable queues without"
+        text = f"{by} published {pluralize(sent, 'persistent message')} to durable queues without"
         yield by, f"{text} confirms, so it cannot detect lost messages"
 
 
@@ -186,7 +189,7 @@ def transient_in_durable(usage: Usage) -> Findings:
         if queue.kind == "classic"  # quorum queues and streams also persist transient messages
     )
     for name, number in lost.items():
-        text = f"durable queue {name!r} received {counted(number, 'transient message')}"
+        text = f"durable queue {name!r} received {pluralize(number, 'transient message')}"
         yield name, f"{text}; without delivery_mode=2, a message does not survive a broker restart"
 
 
@@ -202,23 +205,25 @@ def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
             yield each
 
 
-def _why(told: Explanation) -> str:
+def _unroutable_reason(explanation: Explanation) -> str:
     """Explain why a message is unroutable, or how the topology has changed since the publish."""
-    if told.refused is not None:
+    if explanation.refused is not None:
         return "the exchange has since been deleted"
-    if told.queues or told.later:
-        where = ", ".join(map(repr, (*told.queues, *told.later)))
+    if explanation.queues or explanation.later:
+        where = ", ".join(map(repr, (*explanation.queues, *explanation.later)))
         return f"it would now be routed to {where}, so the binding was created too late"
-    hops = [*told.hops, *(later for hop in told.hops for later in hop.later)]
-    several = len(told.hops) > 1
+    hops = [*explanation.hops, *(later for hop in explanation.hops for later in hop.later)]
+    several = len(explanation.hops) > 1
     notes = [
         f"{describe_exchange(hop.exchange)}: {note}" if several else note
         for hop in hops
         for note in hop.notes
     ]
     misses = [binding.because for hop in hops for binding in hop.bindings if not binding.matched]
-    more = f"; and {len(misses) - FEW} more bindings" if len(misses) > FEW else ""
-    return "; ".join([*notes, *misses[:FEW]]) + more or "the bindings do not lead to any queue"
+    more = f"; and {len(misses) - MAX_REASONS} more bindings" if len(misses) > MAX_REASONS else ""
+    return (
+        "; ".join([*notes, *misses[:MAX_REASONS]]) + more or "the bindings do not lead to any queue"
+    )
 
 
 def _durable_queues(usage: Usage, published: PublishedMessage) -> list[BaseQueue]:
@@ -226,15 +231,15 @@ def _durable_queues(usage: Usage, published: PublishedMessage) -> list[BaseQueue
     return [queue for queue in queues if queue is not None and queue.survives_restart]
 
 
-def _was(number: int) -> str:
+def _was_or_were(number: int) -> str:
     return "was" if number == 1 else "were"
 
 
-LOOP = 10
+REQUEUE_LOOP_THRESHOLD = 10
 """The number of requeues of one message that counts as a loop."""
 
 
-def _without_dlx(usage: Usage, reason: str, what: str) -> Findings:
+def _without_dlx(usage: Usage, reason: str, phrase: str) -> Findings:
     """Yield a finding for each queue that dropped messages for lack of a dead-letter exchange.
 
     `reason` is the `x-death` reason to report, and `phrase` describes it in the finding.
@@ -242,10 +247,12 @@ def _without_dlx(usage: Usage, reason: str, what: str) -> Findings:
     lost: Counter[str] = Counter(
         death.queue
         for death in usage.deaths
-        if death.reason == reason and death.wanted is None and not _is_expendable(usage, death)
+        if death.reason == reason
+        and death.dead_letter_exchange is None
+        and not _is_expendable(usage, death)
     )
     for queue, number in lost.items():
-        text = f"{counted(number, 'message')} {_was(number)} dropped from queue {queue!r} {what}"
+        text = f"{pluralize(number, 'message')} {_was_or_were(number)} dropped from queue {queue!r} {phrase}"
         yield queue, f"{text}, and the queue has no dead-letter exchange"
 
 
@@ -281,19 +288,19 @@ def delivery_limit_without_dlx(usage: Usage) -> Findings:
 def dead_letter_exchange_missing(usage: Usage) -> Findings:
     """A queue's dead-letter exchange does not exist, or did not exist when it was needed."""
     lost = Counter(
-        (death.queue, death.wanted)
+        (death.queue, death.dead_letter_exchange)
         for death in usage.deaths
-        if death.wanted is not None and death.letter is None
+        if death.dead_letter_exchange is not None and death.letter is None
     )
     for queue in usage.vhost.queues.values():
-        wanted = queue.settings.dead_letter_exchange
-        if wanted is not None and wanted not in usage.vhost.exchanges:
-            lost.setdefault((queue.name, wanted), 0)
+        dlx = queue.settings.dead_letter_exchange
+        if dlx is not None and dlx not in usage.vhost.exchanges:
+            lost.setdefault((queue.name, dlx), 0)
     for (name, exchange), number in lost.items():
-        there = exchange in usage.vhost.exchanges
+        exists = exchange in usage.vhost.exchanges
         text = f"queue {name!r} dead-letters to exchange {exchange!r}, which "
-        text += "did not exist when it was needed" if there else "does not exist"
-        yield name, f"{text}: {counted(number, 'message')} lost" if number else text
+        text += "did not exist when it was needed" if exists else "does not exist"
+        yield name, f"{text}: {pluralize(number, 'message')} lost" if number else text
 
 
 @rule("bind a queue to the dead-letter exchange")
@@ -307,17 +314,17 @@ def dead_letter_unroutable(usage: Usage) -> Findings:
         if letter is not None and not death.to and not death.held:
             groups[death.queue, letter.exchange, letter.routing_key, death.cycle] += 1
     for (queue, exchange, key, cycle), number in groups.items():
-        letters = f"{counted(number, 'dead letter')} from queue {queue!r}"
+        letters = f"{pluralize(number, 'dead letter')} from queue {queue!r}"
         they, them = ("it", "it") if number == 1 else ("they", "them")
         if cycle:
             text = (
-                f"{letters} {_was(number)} dropped to end a dead-letter cycle: {they} would "
+                f"{letters} {_was_or_were(number)} dropped to end a dead-letter cycle: {they} would "
                 f"have returned to {describe_queues(cycle)}, and no consumer rejected {them} on "
                 "the way"
             )
         else:
             text = (
-                f"{letters} {_was(number)} lost: {they} went to {describe_exchange(exchange)} "
+                f"{letters} {_was_or_were(number)} lost: {they} went to {describe_exchange(exchange)} "
                 f"with routing key {key!r}, but no queue received {them}"
             )
         yield queue, text
@@ -328,12 +335,12 @@ def requeue_loop(usage: Usage) -> Findings:
     """A message was requeued ten or more times."""
     for each in usage.publications:
         times = usage.recorder.count(each.message, "requeued")
-        if times >= LOOP:
+        if times >= REQUEUE_LOOP_THRESHOLD:
             queue = each.queues[0] if each.queues else ""
             name = each.message.properties.message_id
-            what = "a message" if name is None else f"message {name!r}"
+            subject = "a message" if name is None else f"message {name!r}"
             text = (
-                f"{what} with routing key {each.message.routing_key!r} was requeued {times} "
+                f"{subject} with routing key {each.message.routing_key!r} was requeued {times} "
                 "times; if it cannot be processed, reject it without requeue and set a "
                 "dead-letter exchange"
             )
@@ -349,7 +356,7 @@ def _is_expendable(usage: Usage, death: DeadMessage) -> bool:
     return declaration.auto_delete or declaration.exclusive or queue.settings.expires is not None
 
 
-SINCE = ", and the client has not opened a new channel or reconnected since"
+NOT_RECOVERED = ", and the client has not opened a new channel or reconnected since"
 
 
 @rule("close the connection, for example by using it as a context manager")
@@ -357,9 +364,9 @@ def leaked_connection(usage: Usage) -> Findings:
     """A connection is still open at the end of the test."""
     for connection in sorted(usage.vhost.connections, key=describe_connection):
         name = describe_connection(connection)
-        there = counted(connection.channels, "channel")
+        channels = pluralize(connection.channels, "channel")
         consumers = sum(len(channel.consumers) for channel in connection.channels)
-        yield name, f"{name} is still open, with {there} and {counted(consumers, 'consumer')}"
+        yield name, f"{name} is still open, with {channels} and {pluralize(consumers, 'consumer')}"
 
 
 @rule(
@@ -368,9 +375,9 @@ def leaked_connection(usage: Usage) -> Findings:
 )
 def unhandled_error(usage: Usage) -> Findings:
     """A client received an asynchronous error, and did not open a new channel or reconnect."""
-    for each in _errors(usage):
+    for each in _unhandled_errors(usage):
         if not each.awaited:
-            text = f"{each.to} received the asynchronous error {_error(each)}{SINCE}"
+            text = f"{each.to} received the asynchronous error {_format_error(each)}{NOT_RECOVERED}"
             yield _subject(each), text
 
 
@@ -382,14 +389,14 @@ def swallowed_error(usage: Usage) -> Findings:
     """A client's call failed with an error, and the client did not open a new channel
     or reconnect.
     """
-    for each in _errors(usage):
+    for each in _unhandled_errors(usage):
         if each.awaited:
-            yield _subject(each), f"{each.to} received {_error(each)}{SINCE}"
+            yield _subject(each), f"{each.to} received {_format_error(each)}{NOT_RECOVERED}"
 
 
-def _errors(usage: Usage) -> Iterator[SentError]:
-    for each in usage.recorder.errors.of(usage.vhost.name):
-        if each.unhandled and not each.by_test and not each.looked_at:
+def _unhandled_errors(usage: Usage) -> Iterator[SentError]:
+    for each in usage.recorder.errors.for_vhost(usage.vhost.name):
+        if each.unhandled and not each.injected and not each.inspected:
             yield each
 
 
@@ -398,7 +405,7 @@ def _subject(error: SentError) -> str:
     return str(error.code or "cancelled")
 
 
-def _error(error: SentError) -> str:
+def _format_error(error: SentError) -> str:
     return f"{error.code} {error.text}" if error.code else error.text
 
 
@@ -409,8 +416,11 @@ def leaked_unacked(usage: Usage) -> Findings:
         for channel in connection.channels:
             held = Counter(entry.queue.name for entry in channel.unacked.values())
             for queue, number in held.items():
-                text = f"{counted(number, 'delivery', 'deliveries')} from queue {queue!r} on"
-                yield queue, f"{text} {describe_channel(channel)} {_was(number)} never acked"
+                text = f"{pluralize(number, 'delivery', 'deliveries')} from queue {queue!r} on"
+                yield (
+                    queue,
+                    f"{text} {describe_channel(channel)} {_was_or_were(number)} never acked",
+                )
 
 
 @rule("make the queue `exclusive`, or set `x-expires`")
@@ -455,7 +465,7 @@ def priority_with_max_length(usage: Usage) -> Findings:
     for queue in usage.vhost.queues.values():
         settings = queue.settings
         limits = {"max-length": settings.max_length, "max-length-bytes": settings.max_length_bytes}
-        limit = ", ".join(f"{name} {most}" for name, most in limits.items() if most is not None)
+        limit = ", ".join(f"{name} {value}" for name, value in limits.items() if value is not None)
         if settings.max_priority and limit and settings.overflow == "drop-head":
             text = (
                 f"queue {queue.name!r} has x-max-priority {settings.max_priority} and "
@@ -471,10 +481,10 @@ def alternate_exchange_missing(usage: Usage) -> Findings:
     exchanges = usage.vhost.exchanges
     near = cache(partial(suggestion, names=[name for name in exchanges if name]))
     for exchange in exchanges.values():
-        wanted = exchange.alternate
-        if wanted and wanted not in exchanges:
-            text = f"exchange {exchange.name!r} has the alternate exchange {wanted!r}, which"
-            yield exchange.name, f"{text} does not exist{near(wanted)}"
+        alternate = exchange.alternate
+        if alternate and alternate not in exchanges:
+            text = f"exchange {exchange.name!r} has the alternate exchange {alternate!r}, which"
+            yield exchange.name, f"{text} does not exist{near(alternate)}"
 
 
 PLUGINS = {

@@ -17,18 +17,18 @@ from math import inf
 from typing import Any, TypeAlias
 from weakref import WeakKeyDictionary
 
-Place: TypeAlias = tuple[str, int]
-HERE = "127.0.0.1"
-MAPPED = f"::ffff:{HERE}"
+Address: TypeAlias = tuple[str, int]
+LOOPBACK = "127.0.0.1"
+LOOPBACK_V6_MAPPED = f"::ffff:{LOOPBACK}"
 """The loopback address for an IPv6 socket."""
-LOCAL = ("localhost", HERE, "::1")
+LOCAL_HOSTS = ("localhost", LOOPBACK, "::1")
 
 # There are no locks, because a signal, garbage collection or fork can interrupt a thread in this
 # module. Each update to the following variables is a single atomic operation.
-_led: list[tuple[Place, int]] = []
+_redirects: list[tuple[Address, int]] = []
 """The active redirects, each from an address to a local port. The last matching one wins."""
-_moments = count()
-_ended: dict[Place, int] = {}
+_sequence = count()
+_ended: dict[Address, int] = {}
 """The addresses whose redirect has ended, each with the sequence number at that time."""
 _threads: WeakKeyDictionary[threading.Thread, int] = WeakKeyDictionary()
 """The threads started during a redirect, each with the sequence number at that time.
@@ -47,15 +47,15 @@ def redirected(host: str, port: int, target: int) -> Iterator[None]:
     again. This keeps a test's leftover threads away from a real server at that address.
     """
     _install()
-    names = LOCAL if host.lower() in LOCAL else (host.lower(),)
-    led = [((name, port), target) for name in names]
-    _led.extend(led)
+    names = LOCAL_HOSTS if host.lower() in LOCAL_HOSTS else (host.lower(),)
+    redirects = [((name, port), target) for name in names]
+    _redirects.extend(redirects)
     try:
         yield
     finally:
-        for each in led:
-            _ended[each[0]] = next(_moments)
-            _led.remove(each)
+        for each in redirects:
+            _ended[each[0]] = next(_sequence)
+            _redirects.remove(each)
 
 
 def _target(host: object, port: object) -> int | None:
@@ -68,11 +68,11 @@ def _target(host: object, port: object) -> int | None:
         host = host.decode("ascii", "replace")
     if not isinstance(host, str) or not str(port).isdecimal():
         return None
-    place = host.lower().removesuffix("."), int(str(port))
-    for there, target in _led[::-1]:
-        if there == place:
+    address = host.lower().removesuffix("."), int(str(port))
+    for source, target in _redirects[::-1]:
+        if source == address:
             return target
-    if _threads.get(threading.current_thread(), inf) < _ended.get(place, -1):
+    if _threads.get(threading.current_thread(), inf) < _ended.get(address, -1):
         raise ConnectionRefusedError(
             f"{host}:{port} was redirected to the broker of a test that has finished, but a "
             "thread from that test is still connecting to it"
@@ -85,56 +85,56 @@ def _install() -> None:
     """Patch sockets, name resolution and thread start for this process. Runs only once."""
     kind: Any = socket.socket
     thread: Any = threading.Thread
-    kind.connect, kind.connect_ex = _leading(kind.connect), _leading(kind.connect_ex)
-    socket.getaddrinfo = _resolving(socket.getaddrinfo)
-    thread.start = _noting(thread.start)
+    kind.connect, kind.connect_ex = _wrap_connect(kind.connect), _wrap_connect(kind.connect_ex)
+    socket.getaddrinfo = _wrap_getaddrinfo(socket.getaddrinfo)
+    thread.start = _wrap_thread_start(thread.start)
     if find_spec("uvloop") is not None:  # uvloop bypasses Python's sockets
         loop: Any = import_module("uvloop").Loop
-        loop.create_connection = _creating(loop.create_connection)
+        loop.create_connection = _wrap_create_connection(loop.create_connection)
 
 
-def _leading(real: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_connect(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     def connect(self: socket.socket, address: Any) -> Any:
         if self.family in {socket.AF_INET, socket.AF_INET6} and isinstance(address, tuple):
             port = _target(*address[:2])
             if port is not None:
-                address = (HERE if self.family == socket.AF_INET else MAPPED, port)
+                address = (LOOPBACK if self.family == socket.AF_INET else LOOPBACK_V6_MAPPED, port)
         return real(self, address)
 
     return connect
 
 
-def _resolving(real: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_getaddrinfo(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
-    def getaddrinfo(host: Any, port: Any, family: int = 0, *more: Any, **named: Any) -> Any:
+    def getaddrinfo(host: Any, port: Any, family: int = 0, *args: Any, **kwargs: Any) -> Any:
         target = _target(host, port)
         if target is None:
-            return real(host, port, family, *more, **named)
-        return real(HERE, target, socket.AF_INET, *more, **named)
+            return real(host, port, family, *args, **kwargs)
+        return real(LOOPBACK, target, socket.AF_INET, *args, **kwargs)
 
     return getaddrinfo
 
 
-def _creating(real: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_create_connection(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     async def create_connection(
-        self: Any, factory: Any, host: Any = None, port: Any = None, **named: Any
+        self: Any, factory: Any, host: Any = None, port: Any = None, **kwargs: Any
     ) -> Any:
         target = _target(host, port)
         if target is not None:
-            host, port = HERE, target
-        return await real(self, factory, host, port, **named)
+            host, port = LOOPBACK, target
+        return await real(self, factory, host, port, **kwargs)
 
     return create_connection
 
 
-def _noting(real: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_thread_start(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     def start(self: threading.Thread) -> None:
         inherited = _threads.get(threading.current_thread())
-        if inherited is not None or _led:
-            _threads[self] = next(_moments) if inherited is None else inherited
+        if inherited is not None or _redirects:
+            _threads[self] = next(_sequence) if inherited is None else inherited
         real(self)
 
     return start

@@ -25,11 +25,11 @@ from ..waiting.deadline import Deadline
 from ..watching.messages import QueuedMessage
 from .skips import FetchedMessage
 
-PATIENCE = 10.0
+DELETE_TIMEOUT = 10.0
 """Seconds to wait for the broker to release an exclusive queue whose connection was dropped."""
-AT_ONCE = 16
+REQUEUE_BATCH_SIZE = 16
 """Messages requeued at a time in a quorum queue, which reorders them if over 32 are in flight."""
-BACK = 2.0
+REQUEUE_TIMEOUT = 2.0
 """Seconds to wait for a requeued batch. Expired or redelivered messages never become
 ready again.
 """
@@ -49,15 +49,15 @@ class ControlConnection:
         self._lock = threading.RLock()
 
     @contextmanager
-    def _asking(self) -> Iterator[TransportChannel]:
+    def _locked_channel(self) -> Iterator[TransportChannel]:
         with self._lock:
             try:
-                yield self._opened()
+                yield self._open_channel()
             except (ConnectionException, OSError) as error:
                 # The cause is suppressed because its traceback frames contain the password.
                 raise OSError(str(error)) from None
 
-    def _opened(self) -> TransportChannel:
+    def _open_channel(self) -> TransportChannel:
         try:
             self._connection.connect()
         except MiniBrokerClientError as error:  # such as a rejected login
@@ -68,14 +68,16 @@ class ControlConnection:
 
     def product(self) -> str:
         """Return the broker's product name and version."""
-        with self._asking():
+        with self._locked_channel():
             link: Any = self._connection.link
-            said = link.protocol.server_properties
-            return f"{said.get('product', 'a broker')} {said.get('version', '')}".strip()
+            properties = link.protocol.server_properties
+            return (
+                f"{properties.get('product', 'a broker')} {properties.get('version', '')}".strip()
+            )
 
     def call(self, method: spec.MethodRecord) -> Any:
         """Send a method and return the reply. Raises `ChannelException` if it is rejected."""
-        with self._asking() as channel:
+        with self._locked_channel() as channel:
             return channel.call(method)
 
     def state(self, queue: str) -> spec.QueueDeclareOk:
@@ -105,10 +107,10 @@ class ControlConnection:
             return False
         return True
 
-    def look(
+    def peek(
         self,
         queue: str,
-        seen: Callable[[list[QueuedMessage]], object] = lambda _: None,
+        on_fetched: Callable[[list[QueuedMessage]], object] = lambda _: None,
         is_quorum: bool = False,
     ) -> list[QueuedMessage]:
         """Return a queue's ready messages in order, by fetching and then requeuing them.
@@ -119,28 +121,28 @@ class ControlConnection:
         Raises:
             ChannelException: The queue is missing or exclusive, or the broker rejected `basic.get`.
         """
-        with self._asking() as channel:
-            there = self.state(queue).message_count
+        with self._locked_channel() as channel:
+            ready = self.state(queue).message_count
             found: dict[int, QueuedMessage] = {}
             try:
-                while len(found) < there and (fetched := channel.get(queue)) is not None:
+                while len(found) < ready and (fetched := channel.get(queue)) is not None:
                     found[fetched.delivery.tag] = _queued(fetched.delivery)
-                seen(list(found.values()))
+                on_fetched(list(found.values()))
             finally:
                 if found and not channel.closed:
-                    self._give_back(channel, queue, list(found), is_quorum)
+                    self._requeue(channel, queue, list(found), is_quorum)
             return list(found.values())
 
-    def _give_back(
-        self, channel: TransportChannel, queue: str, tags: list[int], slowly: bool
+    def _requeue(
+        self, channel: TransportChannel, queue: str, tags: list[int], in_batches: bool
     ) -> None:
-        while slowly and tags:
-            some, tags = tags[:AT_ONCE], tags[AT_ONCE:]
-            all_back = self.state(queue).message_count + len(some)
-            channel.nack(some[-1], multiple=True, requeue=True)
-            deadline = Deadline(BACK)
-            while slowly and self.state(queue).message_count < all_back:
-                slowly = deadline.pause()
+        while in_batches and tags:
+            batch, tags = tags[:REQUEUE_BATCH_SIZE], tags[REQUEUE_BATCH_SIZE:]
+            expected = self.state(queue).message_count + len(batch)
+            channel.nack(batch[-1], multiple=True, requeue=True)
+            deadline = Deadline(REQUEUE_TIMEOUT)
+            while in_batches and self.state(queue).message_count < expected:
+                in_batches = deadline.pause()
         if tags:
             channel.nack(tags[-1], multiple=True, requeue=True)
             self.state(queue)  # a round trip, so the nack has been processed
@@ -154,7 +156,7 @@ class ControlConnection:
         Raises:
             ResourceLocked: The exclusive queue did not disappear in time.
         """
-        deadline = Deadline(PATIENCE)
+        deadline = Deadline(DELETE_TIMEOUT)
         while True:
             try:
                 # without permission, the test did not create it

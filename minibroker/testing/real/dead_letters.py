@@ -16,7 +16,7 @@ from typing import TypeAlias
 from ...model.message import Message
 from ..watching.messages import DeadMessage, QueuedMessage
 
-ADDED = ("x-death", "x-first-death-", "x-last-death-")
+DEATH_HEADER_PREFIXES = ("x-death", "x-first-death-", "x-last-death-")
 """The prefixes of the headers that dead-lettering adds."""
 
 
@@ -44,10 +44,10 @@ class _Row:
 
 History: TypeAlias = tuple[_Row, ...]
 Content: TypeAlias = tuple[bytes, str | None, str | None]
-Likeness: TypeAlias = tuple[Content, History, str, str]
+Fingerprint: TypeAlias = tuple[Content, History, str, str]
 
 
-class Letters:
+class DeadLetterTracker:
     """A record of the dead letters seen in queues, each counted once. Not thread-safe.
 
     The redelivered flag does not prove that a message was seen before: on RabbitMQ 4, a message
@@ -57,54 +57,54 @@ class Letters:
 
     def __init__(self) -> None:
         self.arrivals: list[Arrival] = []
-        self._there: Counter[tuple[str, Likeness]] = Counter()
-        self._published: set[Likeness] = set()
+        self._in_queue: Counter[tuple[str, Fingerprint]] = Counter()
+        self._published: set[Fingerprint] = set()
 
-    def published(self, message: Message) -> None:
+    def note_published(self, message: Message) -> None:
         """Record a client's publish, which is never a dead letter even if it has `x-death`."""
-        if like := _likeness(message):
-            self._published.add(like)
+        if fingerprint := _fingerprint(message):
+            self._published.add(fingerprint)
 
-    def seen(self, queue: str, messages: Iterable[QueuedMessage]) -> None:
+    def note_delivered(self, queue: str, messages: Iterable[QueuedMessage]) -> None:
         """Record messages that a queue delivered together."""
-        met: Counter[Likeness] = Counter()
+        counts: Counter[Fingerprint] = Counter()
         for each in messages:
-            like = _likeness(each.message)
-            if like is None or like in self._published:
+            fingerprint = _fingerprint(each.message)
+            if fingerprint is None or fingerprint in self._published:
                 continue
-            met[like] += 1
-            if not each.redelivered or met[like] > self._there[queue, like]:
-                self._there[queue, like] += 1
+            counts[fingerprint] += 1
+            if not each.redelivered or counts[fingerprint] > self._in_queue[queue, fingerprint]:
+                self._in_queue[queue, fingerprint] += 1
                 self.arrivals.append(Arrival(queue, each.message))
 
-    def gone(self, queue: str, message: Message) -> None:
+    def note_removed(self, queue: str, message: Message) -> None:
         """Record that a client permanently removed a message from a queue."""
-        like = _likeness(message)
-        if like is not None and self._there[queue, like]:
-            self._there[queue, like] -= 1
+        fingerprint = _fingerprint(message)
+        if fingerprint is not None and self._in_queue[queue, fingerprint]:
+            self._in_queue[queue, fingerprint] -= 1
 
 
-def _likeness(message: Message) -> Likeness | None:
+def _fingerprint(message: Message) -> Fingerprint | None:
     """Return a key that identifies a dead letter, or `None` for any other message."""
     history = _history(message)
     return (_content(message), history, message.exchange, message.routing_key) if history else None
 
 
-def given_up(arrivals: Iterable[Arrival], vhost: str) -> list[DeadMessage]:
+def reconstruct_deaths(arrivals: Iterable[Arrival], vhost: str) -> list[DeadMessage]:
     """Return the deaths that the arrivals imply, oldest first.
 
     Messages with the same body and ids can be distinguished only if they reached the same queue
     with the same history. One that died twice and one that died once may be counted as one message.
     """
-    alike: dict[tuple[Content, str, History], list[Message]] = {}
+    groups: dict[tuple[Content, str, History], list[Message]] = {}
     for arrival in arrivals:
         if history := _history(arrival.message):
             key = _content(arrival.message), arrival.queue, history
-            alike.setdefault(key, []).append(arrival.message)
+            groups.setdefault(key, []).append(arrival.message)
     deaths: dict[tuple[Content, str, str, int, int], list[DeadMessage]] = {}
-    for (content, queue, history), letters in alike.items():
-        ways = (queue, *(row.queue for row in history))
-        for to, row in reversed(list(zip(ways, history, strict=False))):
+    for (content, queue, history), letters in groups.items():
+        destinations = (queue, *(row.queue for row in history))
+        for to, row in reversed(list(zip(destinations, history, strict=False))):
             for number in range(1, row.count + 1):
                 found = deaths.setdefault((content, row.queue, row.reason, row.time, number), [])
                 found += [_death(row, each, vhost) for each in letters[len(found) :]]
@@ -141,7 +141,11 @@ def _row(row: Mapping[str, object]) -> _Row:
 
 def _death(row: _Row, letter: Message, vhost: str) -> DeadMessage:
     """Build one death, with the message as it was in the queue that dead-lettered it."""
-    headers = {name: value for name, value in letter.headers.items() if not name.startswith(ADDED)}
+    headers = {
+        name: value
+        for name, value in letter.headers.items()
+        if not name.startswith(DEATH_HEADER_PREFIXES)
+    }
     properties = letter.properties.replace(headers=headers or None, expiration=row.expiration)
     message = Message(row.exchange, row.routing_key, properties, letter.body)
     return DeadMessage(message, row.time, vhost, row.queue, row.reason, letter)

@@ -12,19 +12,19 @@ import pytest
 
 from minibroker_client.exceptions import MiniBrokerClientError
 
-from ..fixtures import marked
+from ..fixtures import marker_settings
 from .real_broker import RealBroker
 from .server import RealServer
 from .skips import OPTION, RealClock, skip
 
-WORKER = "{worker}"
+WORKER_PLACEHOLDER = "{worker}"
 """The placeholder in the URL for the pytest-xdist worker name: `gw0`, `gw1`, ..."""
 SERVER = pytest.StashKey[RealServer]()
-HARMLESS = {"clock", "plugins", "strict"}
+ALLOWED_MARKER_SETTINGS = {"clock", "plugins", "strict"}
 """The settings of the `broker` marker that do not prevent running on a real broker."""
 
 
-def begin(config: pytest.Config) -> None:
+def connect_server(config: pytest.Config) -> None:
     """Connect to the broker before the first test. Raises `UsageError`, which aborts the run."""
     try:
         _server(config)
@@ -32,7 +32,7 @@ def begin(config: pytest.Config) -> None:
         raise pytest.UsageError(f"{OPTION}: {error}") from None
 
 
-def header(config: pytest.Config) -> str:
+def report_header(config: pytest.Config) -> str:
     """Return the line in pytest's report header that names the broker."""
     server = _server(config)
     return f"minibroker: running tests on {server.product}, {server.url}"
@@ -49,7 +49,7 @@ def _url(config: pytest.Config) -> str:
     worker = getattr(config, "workerinput", {}).get("workerid")
     if worker is None:  # the xdist controller uses the URL of its first worker
         worker = "gw0" if config.getoption("dist", "no") != "no" else "master"
-    return str(config.getoption(OPTION)).replace(WORKER, worker)
+    return str(config.getoption(OPTION)).replace(WORKER_PLACEHOLDER, worker)
 
 
 # -- Fixture factories
@@ -65,17 +65,17 @@ def fresh_broker(
     request: pytest.FixtureRequest, _: RealClock, topology: Callable[[RealBroker], object] | None
 ) -> Iterator[RealBroker]:
     """Create the broker for one test, or skip the test if its markers need MiniBroker."""
-    settings = marked(request)
-    for name in settings.keys() - HARMLESS:
+    settings = marker_settings(request)
+    for name in settings.keys() - ALLOWED_MARKER_SETTINGS:
         skip(
             f"@pytest.mark.broker({name}={settings[name]!r})",
             "a test cannot configure a real broker",
         )
-    _refuse_lint(request)
-    with _broker(request.config) as made:
+    _skip_if_linted(request)
+    with _broker(request.config) as broker:
         if topology is not None:
-            made.begin_with(topology)
-        yield made
+            broker.apply_topology(topology)
+        yield broker
 
 
 def shared_broker(request: pytest.FixtureRequest) -> AbstractContextManager[RealBroker]:
@@ -92,11 +92,11 @@ def fresh_vhost(
             "broker_vhost together with broker",
             "on a real broker, both fixtures are the same virtual host",
         )
-    _refuse_lint(request)
+    _skip_if_linted(request)
     return _broker(request.config)
 
 
-def _refuse_lint(request: pytest.FixtureRequest) -> None:
+def _skip_if_linted(request: pytest.FixtureRequest) -> None:
     if request.node.get_closest_marker("broker_lint") is not None:
         skip("broker_lint")
 
@@ -106,7 +106,7 @@ def _broker(config: pytest.Config) -> Iterator[RealBroker]:
     try:
         server = _server(config)
         server.control.product()  # fails if the broker is no longer reachable
-        with RealBroker(server) as made:
-            yield made
+        with RealBroker(server) as broker:
+            yield broker
     except (OSError, MiniBrokerClientError) as error:
         raise pytest.fail.Exception(f"{OPTION}: {error}", pytrace=False) from None

@@ -14,32 +14,32 @@ from typing import Any, NoReturn, Self
 from minibroker_client.exceptions import ChannelException, NotFound, ResourceLocked
 
 from ...wire.amqp.spec import QueuePurge
-from ..assertions import Assertions, QueueState, no_queue
+from ..assertions import Assertions, QueueState, missing_queue_message
 from ..consumers import Consumers
+from ..formatting import latest_published, section
 from ..kit_broker import TestBroker
-from ..matching import a_list
-from ..texts import latest_published, section
+from ..matching import require_list
 from ..waiting.deadline import Deadline
 from ..waiting.pika_connections import close_loops, track_connections
 from ..waiting.settling import blocked_loop_hint, not_settled
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
-from .dead_letters import given_up
-from .looks import Looks
+from .dead_letters import reconstruct_deaths
+from .peeking import Peeker
 from .real_proxy import RealProxy
 from .server import RealServer
 from .skips import RealClock, skip
 
-FIELDS = frozenset({
-    "clock", "closed", "contents", "data", "directory", "excuses", "faults", "hosted", "model",
-    "kept_ports", "life", "listeners", "plugins", "profile", "recorder", "settler", "started_at",
+TEST_BROKER_ATTRIBUTES = frozenset({
+    "clock", "closed", "contents", "data", "directory", "ignores_missed_heartbeats", "faults", "hosted", "model",
+    "reserved_ports", "lifecycle_lock", "listeners", "plugins", "profile", "recorder", "settler", "started_at",
     "strict", "timers", "users", "vhosts", "location",
 })  # fmt: skip
 """The instance attributes of `TestBroker`, which `hasattr` on the class does not find."""
-PATIENCE = 1.0
+ASSERTION_TIMEOUT = 1.0
 """Seconds to wait for an assertion about queues to become true."""
-QUIET = 0.05
+QUIET_PERIOD = 0.05
 """Seconds without an event after which the clients and the broker count as settled."""
-LOOK = 0.01
+POLL_INTERVAL = 0.01
 """Seconds between checks while settling."""
 
 
@@ -61,7 +61,7 @@ class RealBroker(Assertions):
         self._control = server.control
         self._proxy = RealProxy(server)
         self._traffic = self._proxy.traffic
-        self._looks = Looks(self._control, self._traffic)
+        self._peeker = Peeker(self._control, self._traffic)
 
     @property
     def url(self) -> str:
@@ -69,11 +69,11 @@ class RealBroker(Assertions):
         track_connections()
         return self._proxy.guest_url
 
-    def begin_with(self, topology: Callable[[RealBroker], object]) -> None:
+    def apply_topology(self, topology: Callable[[RealBroker], object]) -> None:
         """Call a function that declares the initial topology, and exclude its traffic."""
         topology(self)
         self._proxy.catch_up()
-        self._traffic.forget()
+        self._traffic.clear_history()
 
     # -- Data sources for the assertions
 
@@ -81,28 +81,30 @@ class RealBroker(Assertions):
         self._proxy.catch_up()
         return [*self._traffic.published]
 
-    def _all_given_up(self) -> list[DeadMessage]:
+    def _all_dead_letters(self) -> list[DeadMessage]:
         self._proxy.catch_up()
-        self._looks.into_all()
-        return given_up(list(self._traffic.letters.arrivals), self.name)
+        self._peeker.peek_all()
+        return reconstruct_deaths(list(self._traffic.dead_letters.arrivals), self.name)
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True
         self._proxy.catch_up()
-        state = self._ask(queue, self._control.state)
+        state = self._query(queue, self._control.state)
         held = len(self._traffic.unacked(queue))
-        look = partial(self._ask, queue, self._looks.into)
-        is_fragile = self._traffic.kind(queue) in ("quorum", "stream")
-        return QueueState(state.message_count, held, state.consumer_count, look, is_fragile)
+        peek = partial(self._query, queue, self._peeker.peek)
+        is_fragile = self._traffic.queue_type(queue) in ("quorum", "stream")
+        return QueueState(state.message_count, held, state.consumer_count, peek, is_fragile)
 
-    def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
+    def _query(self, queue: str, query: Callable[[str], Any]) -> Any:
         """Run a query on a queue. A missing queue fails the test; any other error skips it."""
         __tracebackhide__ = True
         try:
-            return ask(queue)
+            return query(queue)
         except NotFound:
-            these = "this test's declared or consumed queues"
-            raise AssertionError(no_queue(queue, self._traffic.queues, these)) from None
+            heading = "this test's declared or consumed queues"
+            raise AssertionError(
+                missing_queue_message(queue, self._traffic.queues, heading)
+            ) from None
         except ChannelException as error:
             locked = "the queue is exclusive, so only its own connection can inspect it"
             is_locked = isinstance(error, ResourceLocked) and "exclusive" in str(error)
@@ -127,10 +129,10 @@ class RealBroker(Assertions):
         lines += section("existed before the test and will not be deleted", preexisting)
         return "\n".join(lines)
 
-    def _catch_up_with(self, holds: Callable[[], bool]) -> None:
+    def _wait_until(self, condition: Callable[[], bool]) -> None:
         __tracebackhide__ = True
-        deadline, pause = Deadline(PATIENCE), 0.01
-        while not holds() and deadline.pause(pause):
+        deadline, pause = Deadline(ASSERTION_TIMEOUT), 0.01
+        while not condition() and deadline.pause(pause):
             pause *= 2
 
     # -- Queries and waiting
@@ -161,12 +163,12 @@ class RealBroker(Assertions):
         __tracebackhide__ = True
         deadline = Deadline(timeout)
         while reasons := self._in_flight(consumed):
-            if not deadline.left:
+            if not deadline.remaining:
                 raise not_settled(deadline, reasons, blocked_loop_hint())
             if drive is not None:
                 drive()
             else:
-                self._traffic.wait(LOOK)
+                self._traffic.wait(POLL_INTERVAL)
 
     async def settle_async(
         self,
@@ -178,9 +180,9 @@ class RealBroker(Assertions):
         __tracebackhide__ = True
         deadline = Deadline(timeout)
         while reasons := await asyncio.to_thread(self._in_flight, consumed):
-            if not deadline.left:
+            if not deadline.remaining:
                 raise not_settled(deadline, reasons)
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(POLL_INTERVAL)
 
     def _in_flight(self, consumed: Collection[str]) -> list[str]:
         """Return the reasons why the broker is not settled, one sentence each."""
@@ -191,9 +193,9 @@ class RealBroker(Assertions):
             for name, state in self._control.states(self._traffic.without_streams()).items()
             if state.message_count and state.consumer_count
         ]
-        unconsumed = self._proxy.unconsumed(a_list("consumed", consumed))
+        unconsumed = self._proxy.unconsumed(require_list("consumed", consumed))
         reasons += [f"queue {name!r} has no consumer" for name in unconsumed]
-        if not reasons and self._traffic.idle() < QUIET:
+        if not reasons and self._traffic.idle() < QUIET_PERIOD:
             return ["new activity keeps occurring"]
         return reasons
 
@@ -211,8 +213,8 @@ class RealBroker(Assertions):
         self.settle(timeout)
         self._purge()
         self._proxy.catch_up()
-        self._traffic.forget()
-        self._looks.forget()
+        self._traffic.clear_history()
+        self._peeker.clear()
 
     def _purge(self) -> None:
         self._proxy.catch_up()
@@ -224,10 +226,12 @@ class RealBroker(Assertions):
 
     def __getattr__(self, name: str) -> NoReturn:
         __tracebackhide__ = True
-        what = f"broker.{name}"
-        if name.startswith("_") or not (name in FIELDS or hasattr(TestBroker, name)):
+        feature = f"broker.{name}"
+        if name.startswith("_") or not (
+            name in TEST_BROKER_ATTRIBUTES or hasattr(TestBroker, name)
+        ):
             raise AttributeError(f"the test broker has no attribute {name!r}")
-        skip(what)
+        skip(feature)
 
     # -- Closing
 

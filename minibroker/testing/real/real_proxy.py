@@ -27,11 +27,11 @@ from ..waiting.pika_connections import wait_until_sent
 from .server import RealServer
 from .traffic import Traffic
 
-PATIENCE = 1.0
+FLUSH_TIMEOUT = 1.0
 """Seconds to wait for clients to flush their pending writes."""
-TURNS = 5
+CATCH_UP_ITERATIONS = 5
 """Event-loop iterations after which data that was already in a socket has been processed."""
-LONGEST = 1 << 20
+MAX_LOGIN_FRAME = 1 << 20
 """The maximum size of a login frame, in bytes."""
 
 
@@ -44,15 +44,15 @@ class RealProxy(RecordingProxy):
 
     def __init__(self, server: RealServer) -> None:
         settings = ProxySettings(now=lambda: time.time() * 1000)
-        super().__init__(server.url_with_login, self._take, settings)
+        super().__init__(server.url_with_login, self._on_event, settings)
         self._real = server
         self.traffic = Traffic(server.vhost)
         self.preexisting: dict[str, None] = {}
         """Descriptions of the queues and exchanges that existed before the test declared them."""
-        self._made: set[tuple[ResourceKind, str]] = set()
+        self._created: set[tuple[ResourceKind, str]] = set()
         self._clients: dict[int, asyncio.Task[None]] = {}
         """The task that serves each open connection, by connection number."""
-        self._asking = asyncio.Lock()
+        self._declare_lock = asyncio.Lock()
         """Held while a declaration is delayed for the existence check."""
         server.run(self.start())
         where = f"{GUEST}:{GUEST}@{settings.host}:{self.port}"
@@ -61,8 +61,8 @@ class RealProxy(RecordingProxy):
 
     def catch_up(self) -> None:
         """Block until the proxy has processed everything that clients have sent so far."""
-        wait_until_sent(PATIENCE)
-        self._real.run(self._caught_up())
+        wait_until_sent(FLUSH_TIMEOUT)
+        self._real.run(self._drain_loop())
 
     def connections(self) -> dict[Hashable, bool]:
         """Return the numbers of the open connections, and whether each has started a consumer."""
@@ -73,9 +73,9 @@ class RealProxy(RecordingProxy):
         states = self._real.control.states(queues)
         return [name for name in queues if name not in states or not states[name].consumer_count]
 
-    def end(self, connections: Collection[Hashable]) -> None:
+    def close_connections(self, connections: Collection[Hashable]) -> None:
         """Drop the given connections and wait until they are closed."""
-        self._real.run(self._cut(connections))
+        self._real.run(self._abort(connections))
 
     def clean_up(self) -> None:
         """Close all connections and delete the queues and exchanges created through the proxy.
@@ -84,16 +84,16 @@ class RealProxy(RecordingProxy):
         """
         self._real.run(self.close())
         with ExitStack() as stack:  # one failed deletion must not prevent the rest
-            for kind, name in sorted(self._made):
+            for kind, name in sorted(self._created):
                 stack.callback(self._real.control.delete, kind, name)
-        self._made.clear()
+        self._created.clear()
 
     # -- In the event loop
 
     async def _serve(
         self, number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        client = ClientReader(reader, self._real.login, self._declaring)
+        client = ClientReader(reader, self._real.login, self._before_declare)
         task = asyncio.current_task()
         assert task is not None
         self._clients[number] = task
@@ -102,41 +102,41 @@ class RealProxy(RecordingProxy):
         finally:
             del self._clients[number]
 
-    async def _declaring(self, vhost: str, kind: ResourceKind, name: str) -> None:
+    async def _before_declare(self, vhost: str, kind: ResourceKind, name: str) -> None:
         """Record whether a declaration creates its object. Raises `OSError` without a broker."""
-        if vhost != self._real.vhost or not name or (kind, name) in self._made:
+        if vhost != self._real.vhost or not name or (kind, name) in self._created:
             return
-        async with self._asking:
+        async with self._declare_lock:
             if not await asyncio.to_thread(self._real.control.has, kind, name):
-                self._made.add((kind, name))
-            elif (kind, name) not in self._made:  # another client may have created it meanwhile
+                self._created.add((kind, name))
+            elif (kind, name) not in self._created:  # another client may have created it meanwhile
                 self.preexisting[f"{kind} {name!r}"] = None
 
-    def _take(self, event: Event) -> None:
+    def _on_event(self, event: Event) -> None:
         """Track server-named queues and deletions for cleanup, and pass the event to `traffic`."""
         if event.vhost != self._real.vhost:
             return
         if isinstance(event, QueueDeclared) and event.server_named:
-            self._made.add(("queue", event.queue))
+            self._created.add(("queue", event.queue))
         elif isinstance(event, QueueDeleted):
-            self._made.discard(("queue", event.queue))
+            self._created.discard(("queue", event.queue))
         elif isinstance(event, ExchangeDeleted):
-            self._made.discard(("exchange", event.exchange))
-        self.traffic.take(event)
+            self._created.discard(("exchange", event.exchange))
+        self.traffic.on_event(event)
 
-    async def _cut(self, numbers: Collection[Hashable]) -> None:
+    async def _abort(self, numbers: Collection[Hashable]) -> None:
         tasks = [task for number, task in self._clients.items() if number in numbers]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _caught_up(self) -> None:
+    async def _drain_loop(self) -> None:
         while True:
-            for _ in range(TURNS):
+            for _ in range(CATCH_UP_ITERATIONS):
                 await asyncio.sleep(0)
-            if not self._asking.locked():
+            if not self._declare_lock.locked():
                 return
-            async with self._asking:  # wait for delayed declarations; more may follow
+            async with self._declare_lock:  # wait for delayed declarations; more may follow
                 pass
 
 
@@ -154,12 +154,12 @@ class ClientReader(asyncio.StreamReader):
         self,
         reader: asyncio.StreamReader,
         login: tuple[str, str],
-        declaring: Callable[[str, ResourceKind, str], Awaitable[None]],
+        before_declare: Callable[[str, ResourceKind, str], Awaitable[None]],
     ) -> None:
         super().__init__()
         self._reader = reader
         self._response = "\0".join(("", *login)).encode()
-        self._declaring = declaring
+        self._before_declare = before_declare
         self._next: Callable[[int], Awaitable[bytes]] = self._greeting
         self._vhost = ""
         self._stream: Stream | None = Stream(from_client=True, keep_bodies=False)
@@ -171,7 +171,7 @@ class ClientReader(asyncio.StreamReader):
             data = await self._next(n)
         except asyncio.IncompleteReadError:
             return b""
-        await self._look(data)
+        await self._inspect(data)
         return data
 
     async def _greeting(self, _: int) -> bytes:
@@ -183,7 +183,7 @@ class ClientReader(asyncio.StreamReader):
         self._next = self._reader.read
         head = await self._reader.readexactly(7)  # frame header: type, channel and size
         size = int.from_bytes(head[3:], "big")
-        if head[0] != METHOD or not 4 <= size <= LONGEST:
+        if head[0] != METHOD or not 4 <= size <= MAX_LOGIN_FRAME:
             return head
         rest = await self._reader.readexactly(size + 1)
         try:
@@ -194,16 +194,16 @@ class ClientReader(asyncio.StreamReader):
             return method_frame(0, method._replace(mechanism="PLAIN", response=self._response))
         return head + rest
 
-    async def _look(self, data: bytes) -> None:
+    async def _inspect(self, data: bytes) -> None:
         try:
             for command in () if self._stream is None else self._stream.feed(data):
                 match command.method:
                     case spec.ConnectionOpen(virtual_host=vhost):
                         self._vhost = vhost
                     case spec.QueueDeclare(queue=name, passive=False):
-                        await self._declaring(self._vhost, "queue", name)
+                        await self._before_declare(self._vhost, "queue", name)
                     case spec.ExchangeDeclare(exchange=name, passive=False):
-                        await self._declaring(self._vhost, "exchange", name)
+                        await self._before_declare(self._vhost, "exchange", name)
         except Unreadable:  # the data is still forwarded; the recorder reports the error
             self._stream = None
 

@@ -16,7 +16,7 @@ from ...server.hosting import run_to_end
 from .control_connection import ControlConnection
 
 T = TypeVar("T")
-LONGEST = 60.0
+CALL_TIMEOUT = 60.0
 """Seconds to wait for a call into the proxies' event loop, in case the broker hangs."""
 
 
@@ -52,7 +52,7 @@ class RealServer:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the proxies' event loop and return its result, or time out."""
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(LONGEST)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(CALL_TIMEOUT)
 
     def close(self) -> None:
         """Stop the event loop and close the control connection. Idempotent."""

@@ -12,27 +12,27 @@ from ...wire.properties import STREAM_OFFSET
 from ..watching.messages import QueuedMessage
 
 OPTION = "--minibroker-real"
-ELSEWHERE = "not available on a real broker, which runs in another process"
-TOPOLOGY = "a real broker does not expose its exchanges and bindings over AMQP"
-STATE = "the state of a real broker cannot be saved or restored"
+DEFAULT_REASON = "not available on a real broker, which runs in another process"
+TOPOLOGY_REASON = "a real broker does not expose its exchanges and bindings over AMQP"
+STATE_REASON = "the state of a real broker cannot be saved or restored"
 REASONS = {
     "broker_clock.advance": "the clock of a real broker cannot be advanced",
     "broker.at": "only the virtual host in the option's URL is available",
     "broker.connect": "a real broker can only be reached by URL; use broker_url",
-    "broker.explain": TOPOLOGY,
+    "broker.explain": TOPOLOGY_REASON,
     "broker.faults": "faults cannot be injected into a real broker",
-    "broker.fork": STATE,
+    "broker.fork": STATE_REASON,
     "broker.fresh_vhost": "only the virtual host in the option's URL is available",
     "broker.instead_of": "connections cannot be redirected to a real broker; use broker_url",
     "broker.journey": "messages cannot be traced inside a real broker",
     "broker.kill": "a test cannot kill a real broker",
-    "broker.lint": TOPOLOGY,
+    "broker.lint": TOPOLOGY_REASON,
     "broker.native_url": "a real broker does not support the native protocol",
     "broker.reset": "a real broker is cleaned up after each test, not during one",
     "broker.restart": "a test cannot restart a real broker",
-    "broker.restore": STATE,
-    "broker.save": STATE,
-    "broker_lint": TOPOLOGY,
+    "broker.restore": STATE_REASON,
+    "broker.save": STATE_REASON,
+    "broker_lint": TOPOLOGY_REASON,
     "QueuedMessage.expires": "a real broker does not report when a message expires",
     "PublishedMessage.queues": "a real broker does not report how a message was routed",
     "PublishedMessage.refused": "a real broker does not report how a message was routed",
@@ -41,10 +41,10 @@ REASONS = {
 """Skip reasons by feature. Any other feature gets `DEFAULT_REASON`."""
 
 
-def skip(what: str, why: str = "") -> NoReturn:
+def skip(feature: str, reason: str = "") -> NoReturn:
     """Skip the running test with a reason that names the unsupported feature."""
     __tracebackhide__ = True
-    pytest.skip(f"{what}: {why or REASONS.get(what, ELSEWHERE)} ({OPTION})")
+    pytest.skip(f"{feature}: {reason or REASONS.get(feature, DEFAULT_REASON)} ({OPTION})")
 
 
 class RealClock(SystemClock):

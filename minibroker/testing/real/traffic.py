@@ -29,9 +29,9 @@ from ...recording.events import (
 )
 from ...wire.fields import Table
 from ...wire.properties import PLAIN
-from ..texts import samples
+from ..formatting import samples
 from ..watching.messages import PublishedMessage, QueuedMessage
-from .dead_letters import Letters
+from .dead_letters import DeadLetterTracker
 from .skips import FetchedMessage, skip
 
 T = TypeVar("T")
@@ -45,8 +45,10 @@ class SentMessage(PublishedMessage):
     def __init__(self, event: Published) -> None:
         """Wrap an event whose `at` is in milliseconds since the epoch."""
         message = _message_of(event)
-        heard, by = bool(event.number), _name_of_channel(event)
-        super().__init__(message, int(event.at), event.vhost, (), False, event.mandatory, heard, by)
+        has_confirms, by = bool(event.number), _name_of_channel(event)
+        super().__init__(
+            message, int(event.at), event.vhost, (), False, event.mandatory, has_confirms, by
+        )
 
     def __getattribute__(self, name: str) -> Any:
         __tracebackhide__ = True
@@ -72,7 +74,7 @@ class Traffic:
     def __init__(self, vhost: str) -> None:
         self._vhost = vhost
         self.published: list[SentMessage] = []
-        self.letters = Letters()
+        self.dead_letters = DeadLetterTracker()
         self.queues: dict[str, QueueDeclared | None] = {}
         """The queues that clients declared, or only consumed from (then the value is `None`)."""
         self.consuming: set[int] = set()
@@ -85,7 +87,7 @@ class Traffic:
         self._channels: dict[tuple[int, int], _Channel] = {}
         self._changed = threading.Condition()
 
-    def take(self, event: Event) -> None:
+    def on_event(self, event: Event) -> None:
         """Update the state from one proxy event."""
         if event.vhost != self._vhost:
             return
@@ -99,14 +101,14 @@ class Traffic:
             if channel.transaction is not None and isinstance(event, Published | Settled):
                 channel.transaction.append(event)
             else:
-                self._take(event, channel)
+                self._apply(event, channel)
             self._changed.notify_all()
 
-    def _take(self, event: Event, channel: _Channel) -> None:
+    def _apply(self, event: Event, channel: _Channel) -> None:
         match event:
             case Published():
                 self.published.append(SentMessage(event))
-                self.letters.published(self.published[-1].message)
+                self.dead_letters.note_published(self.published[-1].message)
                 if event.number:
                     channel.unconfirmed[event.number] = event
             case Confirmed():
@@ -116,20 +118,20 @@ class Traffic:
             case Settled():
                 for each in _settle(channel.unacked, event.delivery_tag, event.multiple):
                     if not event.requeue:
-                        self.letters.gone(each.queue, _message_of(each))
+                        self.dead_letters.note_removed(each.queue, _message_of(each))
             case Recovered():
                 channel.unacked.clear()
             case _:
-                self._take_other(event, channel)
+                self._apply_other(event, channel)
 
     def _delivered(self, event: Delivered, channel: _Channel) -> None:
-        self.letters.seen(event.queue, [_fetched(event)])
+        self.dead_letters.note_delivered(event.queue, [_fetched(event)])
         if event.no_ack:
-            self.letters.gone(event.queue, _message_of(event))
+            self.dead_letters.note_removed(event.queue, _message_of(event))
         else:
             channel.unacked[event.delivery_tag] = event
 
-    def _take_other(self, event: Event, channel: _Channel) -> None:
+    def _apply_other(self, event: Event, channel: _Channel) -> None:
         """Apply an event that is not about an individual message."""
         match event:
             case Selected(mode="tx"):
@@ -137,7 +139,7 @@ class Traffic:
             case Transacted():
                 held, channel.transaction = channel.transaction or [], []
                 for each in held if event.outcome == "commit" else ():
-                    self._take(each, channel)
+                    self._apply(each, channel)
             case Closed() | NotRecorded():
                 self._close(event)
             case QueueDeclared() if not event.passive or event.queue not in self.queues:
@@ -160,22 +162,22 @@ class Traffic:
 
     def without_streams(self) -> list[str]:
         """Return the known queues except streams, which keep their messages after delivery."""
-        return [name for name in list(self.queues) if self.kind(name) != "stream"]
+        return [name for name in list(self.queues) if self.queue_type(name) != "stream"]
 
-    def kind(self, queue: str) -> object:
+    def queue_type(self, queue: str) -> object:
         """Return the `x-queue-type` that a client declared a queue with, or `None`."""
         return self.arguments(queue).get("x-queue-type")
 
-    def looked(self, queue: str, there: Iterable[QueuedMessage]) -> None:
+    def note_peek(self, queue: str, messages: Iterable[QueuedMessage]) -> None:
         """Record the messages that a peek fetched from a queue and is about to requeue."""
         with self._changed:
-            self.letters.seen(queue, there)
+            self.dead_letters.note_delivered(queue, messages)
 
-    def forget(self) -> None:
+    def clear_history(self) -> None:
         """Clear the published messages and dead letters. Unacked deliveries are still tracked."""
         with self._changed:
             self.published.clear()
-            self.letters = Letters()
+            self.dead_letters = DeadLetterTracker()
 
     # -- In-flight state
 
@@ -202,7 +204,7 @@ class Traffic:
     def in_flight(self) -> list[str]:
         """Describe the unacked, unconfirmed and uncommitted work, one sentence each."""
         with self._changed:
-            return [text for each in self._channels.values() for text in _open_on(each)]
+            return [text for each in self._channels.values() for text in _describe_in_flight(each)]
 
 
 def _name_of_channel(event: Event) -> str:
@@ -225,14 +227,14 @@ def _message_of(event: Delivered | Published) -> Message:
     return Message(event.exchange, event.routing_key, properties, event.body or b"")
 
 
-def _open_on(channel: _Channel) -> Iterator[str]:
+def _describe_in_flight(channel: _Channel) -> Iterator[str]:
     groups: dict[tuple[str, str], list[Delivered]] = {}
     for each in channel.unacked.values():
         groups.setdefault((each.consumer_tag, each.queue), []).append(each)
     for (tag, queue), held in groups.items():
-        who = f"consumer {tag!r} on {channel.name}" if tag else channel.name
+        holder = f"consumer {tag!r} on {channel.name}" if tag else channel.name
         bodies = samples([each.body for each in held])
-        yield f"{who} holds {len(held)} unacked from queue {queue!r}{bodies}"
+        yield f"{holder} holds {len(held)} unacked from queue {queue!r}{bodies}"
     if channel.unconfirmed:
         waiting = list(channel.unconfirmed.values())
         bodies = samples([each.body for each in waiting])

@@ -34,7 +34,9 @@ from .images import (
 )
 
 
-def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: message) -> Snapshot:
+def take(
+    broker: Broker, map_message: Callable[[Message], Message] = lambda message: message
+) -> Snapshot:
     """Take a snapshot of a broker as if all its connections had just been lost. Thread-safe.
 
     Unacked messages become ready and are marked as redelivered. Exclusive queues, and auto-delete
@@ -49,7 +51,7 @@ def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: me
     """
     model = broker.model
     with model.lock:
-        builder = _SnapshotBuilder(model.now(), kept)
+        builder = _SnapshotBuilder(model.now(), map_message)
         vhosts = [builder.vhost(vhost) for vhost in model.vhosts.values()]
         return Snapshot(
             broker.profile,
@@ -59,24 +61,24 @@ def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: me
             {name: user.copy() for name, user in broker.users.by_name.items()},
             vhosts,
             [builder.due[timer] for timer in model.timers if timer in builder.due],
-            builder.left,
-            builder.returned,
+            builder.abandoned,
+            builder.requeued,
         )
 
 
 class _SnapshotBuilder:
     """Accumulates the parts of one snapshot."""
 
-    def __init__(self, now: int, kept: Callable[[Message], Message]) -> None:
+    def __init__(self, now: int, map_message: Callable[[Message], Message]) -> None:
         self.now = now
-        self.kept = kept
+        self.map_message = map_message
         self.due: dict[Timer, Deadline] = {}
-        self.left: list[QueueImage] = []
-        self.returned: list[tuple[QueueImage, list[Row]]] = []
+        self.abandoned: list[QueueImage] = []
+        self.requeued: list[tuple[QueueImage, list[Row]]] = []
 
     def vhost(self, vhost: VHost) -> VHostImage:
         """Return the image of a virtual host, omitting objects that are deleted on disconnect."""
-        gone = _ending(vhost)
+        gone = _deleted_on_disconnect(vhost)
         exchanges = {
             each: self._exchange(each) for each in vhost.exchanges.values() if each not in gone
         }
@@ -87,12 +89,12 @@ class _SnapshotBuilder:
                 if end not in gone:
                     destination = exchanges[end] if isinstance(end, Exchange) else queues[end]
                     image.bindings.append((destination, binding.routing_key, binding.arguments))
-        for queue in _consumed(vhost):
+        for queue in _consumed_queues(vhost):
             if queue in queues and queue.settings.expires is not None:
-                self.left.append(queues[queue])
-        for queue, entries in _coming_back(vhost):
+                self.abandoned.append(queues[queue])
+        for queue, entries in _requeued_on_disconnect(vhost):
             if queue in queues and isinstance(queue, Queue) and (entries or queue.expiring):
-                self.returned.append((queues[queue], self._rows(entries)))
+                self.requeued.append((queues[queue], self._rows(entries)))
         limits, policies = replace(vhost.limits), vhost.policies.copy()
         return VHostImage(vhost.name, limits, policies, [*exchanges.values()], [*queues.values()])
 
@@ -108,16 +110,16 @@ class _SnapshotBuilder:
         image = ExchangeImage(declaration, exchange.alternate)
         if isinstance(exchange, DelayedExchange):
             held = [
-                (due - self.now, arrival, self.kept(message))
+                (due - self.now, arrival, self.map_message(message))
                 for due, arrival, message in exchange.all_held()
             ]
             if held:
-                self._note(exchange.timer, image, HeldMessages(held, exchange.arrivals))
+                self._add_deadline(exchange.timer, image, HeldMessages(held, exchange.arrivals))
         return image
 
     def _queue(self, queue: BaseQueue) -> QueueImage:
         image = QueueImage(queue.declaration, queue.declared_settings, queue.settings, queue.seq)
-        self._note(queue.expiry_timer, image, "unused")
+        self._add_deadline(queue.expiry_timer, image, "unused")
         if isinstance(queue, Stream):
             image.next_offset = queue.offsets.next
             image.levels[0] = self._rows(ready_entries(queue))
@@ -126,16 +128,16 @@ class _SnapshotBuilder:
         return image
 
     def _fill(self, image: QueueImage, queue: Queue) -> None:
-        self._note(queue.head_timer, image, "head")
+        self._add_deadline(queue.head_timer, image, "head")
         image.expiring = queue.expiring
         for priority, came_back, piece in queue.ready.pieces():
-            rows = image.came_back if came_back else image.levels.setdefault(priority, [])
+            rows = image.requeued if came_back else image.levels.setdefault(priority, [])
             rows += self._rows(_entries(queue, piece))
         if isinstance(queue.ready, TwoPriorityLevels):
             image.turn = queue.ready.turn
         if isinstance(queue, QuorumQueue):
             for entry, timer in queue.delayed.items():
-                self._note(timer, image, self._row(entry))
+                self._add_deadline(timer, image, self._row(entry))
 
     def _rows(self, entries: Iterable[Entry]) -> list[Row]:
         return [self._row(entry) for entry in entries]
@@ -143,12 +145,14 @@ class _SnapshotBuilder:
     def _row(self, entry: Entry) -> Row:
         time = None if entry.expires is None else entry.expires - self.now
         acquired = entry.acquired if isinstance(entry, QuorumEntry) else 0
-        message = self.kept(entry.queue.original_message(entry))
+        message = self.map_message(entry.queue.original_message(entry))
         return Row(message, entry.seq, time, entry.redelivered, entry.deliveries, acquired)
 
-    def _note(self, timer: Timer | None, where: QueueImage | ExchangeImage, what: Due) -> None:
+    def _add_deadline(
+        self, timer: Timer | None, owner: QueueImage | ExchangeImage, due: Due
+    ) -> None:
         if timer is not None and timer.when is not None:
-            self.due[timer] = Deadline(where, timer.when - self.now, what)
+            self.due[timer] = Deadline(owner, timer.when - self.now, due)
 
 
 def _entries(queue: BaseQueue, piece: PageOrEntry) -> list[Entry]:
@@ -159,7 +163,7 @@ def _entries(queue: BaseQueue, piece: PageOrEntry) -> list[Entry]:
     return queue.store.load(piece)
 
 
-def _ending(vhost: VHost) -> set[Destination]:
+def _deleted_on_disconnect(vhost: VHost) -> set[Destination]:
     """Return the queues and exchanges that would be deleted if all connections closed."""
     gone: set[Destination] = {
         queue
@@ -178,23 +182,23 @@ def _ending(vhost: VHost) -> set[Destination]:
     return gone
 
 
-def _consumed(vhost: VHost) -> Iterable[BaseQueue]:
+def _consumed_queues(vhost: VHost) -> Iterable[BaseQueue]:
     """Return the distinct queues that have consumers. Their `x-expires` starts on disconnect."""
     return dict.fromkeys(
         consumer.queue
-        for connection in _in_order(vhost)
+        for connection in _sorted_connections(vhost)
         for channel in connection.channels
         for consumer in channel.consumers.values()
     )
 
 
-def _coming_back(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
+def _requeued_on_disconnect(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
     """Yield each queue with the entries that lost connections would requeue to it, in order.
 
     A queue that loses a consumer is yielded with no entries, because it rechecks its ready entries
     at that point.
     """
-    for connection in _in_order(vhost):
+    for connection in _sorted_connections(vhost):
         for channel in connection.channels:
             entries = sorted(channel.unacked_entries(), key=attrgetter("tag"))
             for group in group_by_consumer(Settlement(entries, "lost", requeue=True)):
@@ -203,7 +207,7 @@ def _coming_back(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
                 yield consumer.queue, []
 
 
-def _in_order(vhost: VHost) -> list[Connection]:
+def _sorted_connections(vhost: VHost) -> list[Connection]:
     """Return the connections in an order that makes requeueing deterministic."""
     return sorted(vhost.connections, key=_first_held)
 

@@ -81,7 +81,7 @@ class QueueImage:
     """The sequence number of the most recent entry."""
     levels: dict[int, list[Row]] = field(default_factory=dict)
     """The entries that were never requeued, by priority level, oldest first."""
-    came_back: list[Row] = field(default_factory=list)
+    requeued: list[Row] = field(default_factory=list)
     expiring: bool = False
     turn: int = 0
     """For a queue with two priority levels: its position in the cycle between them."""
@@ -103,9 +103,9 @@ class VHostImage:
 class Deadline(NamedTuple):
     """A pending timer of a queue or exchange."""
 
-    where: QueueImage | ExchangeImage
+    owner: QueueImage | ExchangeImage
     when: int
-    what: Due
+    due: Due
 
 
 @dataclass(slots=True, eq=False)
@@ -124,9 +124,9 @@ class Snapshot:
     vhosts: list[VHostImage]
     deadlines: list[Deadline]
     """The pending timers, sorted by due time and then by the order in which they were set."""
-    left: list[QueueImage]
+    abandoned: list[QueueImage]
     """The queues whose `x-expires` period starts now, because their consumers are gone."""
-    returned: list[tuple[QueueImage, list[Row]]]
+    requeued: list[tuple[QueueImage, list[Row]]]
     """The entries that lost connections requeue, by queue and in order. The list of entries is
     empty for a queue that only loses a consumer.
     """
@@ -141,7 +141,7 @@ class Snapshot:
                 if each.declaration.name in {"", *PREDECLARED}
             ]
             vhosts.append(replace(vhost, exchanges=exchanges, queues=[]))
-        return replace(self, vhosts=vhosts, deadlines=[], left=[], returned=[])
+        return replace(self, vhosts=vhosts, deadlines=[], abandoned=[], requeued=[])
 
     def __repr__(self) -> str:
         queues = sum(len(vhost.queues) for vhost in self.vhosts)

@@ -17,7 +17,7 @@ from .from_broker import take
 from .images import Snapshot
 from .to_broker import apply, fill
 
-SEGMENT = 256 << 10
+SEGMENT_SIZE = 256 << 10
 """The segment size in bytes. It is small because each segment is allocated in full."""
 
 
@@ -31,7 +31,7 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
 
     def opened(data: MemoryFiles | None) -> Broker:
         clock = ManualClock(snapshot.time)
-        return Broker(clock=clock, profile=snapshot.profile, data=data, segment_size=SEGMENT)
+        return Broker(clock=clock, profile=snapshot.profile, data=data, segment_size=SEGMENT_SIZE)
 
     def for_the_log(message: Message) -> Message:
         copy = copy_message(message)  # storage writes its position into the message

@@ -36,7 +36,7 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
     with broker.model.lock:
         if broker.closed:
             raise ConnectionForced("the broker is closed")
-        _check_fit(broker, snapshot)
+        _check_compatible(broker, snapshot)
         fill(broker.model, snapshot, _clear(broker))
 
 
@@ -57,7 +57,7 @@ def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> No
     builder.lose_connections(snapshot)
 
 
-def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
+def _check_compatible(broker: Broker, snapshot: Snapshot) -> None:
     if broker.model.journal is not None:
         raise ValueError(
             "cannot restore a snapshot into a broker with a data directory (data=...): use "
@@ -72,16 +72,16 @@ def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
 
 def _clear(broker: Broker) -> dict[str, VHost]:
     """Delete all virtual hosts, and return the pristine ones for reuse."""
-    gone = ConnectionForced("the broker is being restored from a snapshot")
-    close_all(broker.model, gone)
+    error = ConnectionForced("the broker is being restored from a snapshot")
+    close_all(broker.model, error)
     vhosts = broker.model.vhosts
-    unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_new(vhosts[name])}
+    unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_pristine(vhosts[name])}
     for vhost in list(vhosts.values()):
-        broker.model.remove_vhost(vhost, gone)  # even if it is protected
+        broker.model.remove_vhost(vhost, error)  # even if it is protected
     return unused
 
 
-def _is_new(vhost: VHost) -> bool:
+def _is_pristine(vhost: VHost) -> bool:
     exchanges = vhost.exchanges
     return (
         not (vhost.queues or vhost.connections or vhost.policies)
@@ -96,7 +96,7 @@ class _BrokerBuilder:
     def __init__(self, model: BrokerModel) -> None:
         self.model = model
         self.now = model.now()
-        self.made: dict[QueueImage | ExchangeImage, Destination] = {}
+        self.objects: dict[QueueImage | ExchangeImage, Destination] = {}
 
     # -- virtual hosts
 
@@ -119,12 +119,12 @@ class _BrokerBuilder:
         if exchange is None:
             exchange = vhost.add_exchange(image.declaration)
         exchange.alternate = image.alternate
-        self.made[image] = exchange
+        self.objects[image] = exchange
         return exchange
 
     def _bindings(self, source: Exchange, image: ExchangeImage) -> Iterator[Binding]:
         for destination, key, arguments in image.bindings:
-            yield Binding(source, self.made[destination], key, arguments)
+            yield Binding(source, self.objects[destination], key, arguments)
 
     def _add_queue(self, vhost: VHost, image: QueueImage) -> None:
         journal, declaration = self.model.journal, image.declaration
@@ -132,13 +132,13 @@ class _BrokerBuilder:
         queue = vhost.install_queue(declaration, image.settings, None, place)
         if isinstance(queue, Stream):
             self._fill_stream(queue, image)
-        elif image.levels or image.came_back:
+        elif image.levels or image.requeued:
             assert isinstance(queue, Queue)
             self._fill(queue, image)
         queue.declared_settings = image.declared
         queue.seq = queue.initial_seq = image.seq
         queue.discarded = -queue.message_count
-        self.made[image] = queue
+        self.objects[image] = queue
 
     # -- entries
 
@@ -147,8 +147,8 @@ class _BrokerBuilder:
             priority: cast("list[PageOrEntry]", self._entries(queue, rows))
             for priority, rows in image.levels.items()
         }
-        came_back = self._entries(queue, image.came_back)
-        queue.refill(levels, came_back, image.seq)
+        requeued = self._entries(queue, image.requeued)
+        queue.refill(levels, requeued, image.seq)
         queue.expiring = image.expiring
         if isinstance(queue.ready, TwoPriorityLevels):
             queue.ready.turn = image.turn
@@ -166,7 +166,7 @@ class _BrokerBuilder:
         else:
             assert isinstance(queue, QuorumQueue)
             entries = [_quorum_entry(queue, row, now) for row in rows]
-        self._count(entries)
+        self._account_memory(entries)
         return entries
 
     def _fill_stream(self, stream: Stream, image: QueueImage) -> None:
@@ -174,11 +174,11 @@ class _BrokerBuilder:
             StreamEntry(stream, row.message, row.seq, self.now + (row.time or 0))
             for row in image.levels[0]
         ]
-        self._count(entries)
+        self._account_memory(entries)
         size = sum(len(entry.message.body) for entry in entries)
         stream.restore([], image.next_offset, size, entries)
 
-    def _count(self, entries: Sequence[Entry]) -> None:
+    def _account_memory(self, entries: Sequence[Entry]) -> None:
         """Count entries toward the memory alarm. They are not recorded, as this is
         not a publish.
         """
@@ -191,14 +191,14 @@ class _BrokerBuilder:
 
     def set_deadline(self, deadline: Deadline) -> None:
         """Set a timer with the time that remained when the snapshot was taken."""
-        where, when = self.made[deadline.where], deadline.when + self.now
-        match where, deadline.what:
+        where, when = self.objects[deadline.owner], deadline.when + self.now
+        match where, deadline.due:
             case DelayedExchange() as exchange, HeldMessages(rows, arrivals):
                 held = [(time + self.now, arrival, message) for time, arrival, message in rows]
                 exchange.restore(held, arrivals)
             case QuorumQueue() as quorum, Row() as row:
                 entry = _quorum_entry(quorum, row, self.now)
-                self._count([entry])
+                self._account_memory([entry])
                 quorum.delay_retry(entry, when)
             case Queue() as queue, "head":
                 queue.set_head_timer(when)
@@ -210,11 +210,11 @@ class _BrokerBuilder:
         """Requeue unacked messages and start queue expiry, as if the connections had just been
         lost.
         """
-        for image in snapshot.left:
+        for image in snapshot.abandoned:
             assert image.settings.expires is not None
             self.set_deadline(Deadline(image, image.settings.expires, "unused"))
-        for image, rows in snapshot.returned:
-            queue = self.made[image]
+        for image, rows in snapshot.requeued:
+            queue = self.objects[image]
             assert isinstance(queue, Queue)
             if rows:
                 queue.requeue(self._entries(queue, rows), "lost")
@@ -228,9 +228,9 @@ def _quorum_entry(queue: QuorumQueue, row: Row, now: int) -> QuorumEntry:
     return queue.restore_entry(message, seq, expires, deliveries, acquired)
 
 
-def close_all(model: BrokerModel, gone: ConnectionForced) -> None:
+def close_all(model: BrokerModel, error: ConnectionForced) -> None:
     """Close all connections and process the effects immediately, such as MQTT will messages."""
     for connection in model.stop_deliveries(model.connections()):
-        connection.close(gone)
+        connection.close(error)
         if connection.server_connection is not None:
             connection.server_connection.poll_broker()

@@ -8,20 +8,20 @@ import time
 from ...common.real_time import monotonic
 from .threads import callers, current_frames, module_of
 
-PATIENCE = 5.0
+DEFAULT_TIMEOUT = 5.0
 """The initial default timeout, in seconds."""
-PAUSE = 0.005
+POLL_INTERVAL = 0.005
 """Seconds between checks."""
-MOMENT = 0.001
+FINAL_CHECK_TIME = 0.001
 """Seconds allowed for one last check after the deadline."""
-AGAIN = 1.0
+DEBUGGER_EXTENSION = 1.0
 """Seconds that always remain while a debugger is attached."""
 DEBUGGERS = frozenset({
     "bdb", "pdb", "_pydevd_bundle", "_pydevd_frame_eval", "pydevd", "pydevd_frame_evaluator",
 })  # fmt: skip
 """Packages that run in a thread, or trace it, while it is being debugged."""
 
-_patience = [PATIENCE]
+_default_timeout = [DEFAULT_TIMEOUT]
 
 
 def set_default_timeout(seconds: float) -> None:
@@ -38,7 +38,7 @@ def set_default_timeout(seconds: float) -> None:
     """
     if not seconds >= 0:
         raise ValueError(f"the default timeout must be at least 0 seconds, not {seconds!r}")
-    _patience[0] = seconds
+    _default_timeout[0] = seconds
 
 
 set_patience = set_default_timeout
@@ -55,13 +55,13 @@ class Deadline:
     def __init__(self, timeout: float | None) -> None:
         if not isinstance(timeout, int | float | None):
             raise TypeError(f"the timeout must be a number of seconds (real time), not {timeout!r}")
-        self.seconds = _patience[0] if timeout is None else timeout
-        self._is_set = timeout is not None
+        self.seconds = _default_timeout[0] if timeout is None else timeout
+        self._is_explicit = timeout is not None
         self._end = monotonic() + self.seconds
-        self._was_over = not self.seconds
+        self._expired = not self.seconds
 
     @property
-    def left(self) -> float:
+    def remaining(self) -> float:
         """The remaining time in seconds, or 0 once the deadline has passed.
 
         The first access after the deadline still returns a small positive value. The caller may not
@@ -70,16 +70,16 @@ class Deadline:
         left = self._end - monotonic()
         if left > 0:
             return left
-        if not self._is_set and is_debugged():
-            return AGAIN
-        was_over, self._was_over = self._was_over, True
-        return 0.0 if was_over else MOMENT
+        if not self._is_explicit and is_debugged():
+            return DEBUGGER_EXTENSION
+        was_over, self._expired = self._expired, True
+        return 0.0 if was_over else FINAL_CHECK_TIME
 
-    def pause(self, seconds: float = PAUSE) -> bool:
+    def pause(self, seconds: float = POLL_INTERVAL) -> bool:
         """Sleep until the next check and return True, or return False if the deadline
         has passed.
         """
-        if not self.left:
+        if not self.remaining:
             return False
         time.sleep(seconds)
         return True

@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from ...server import HostedServer, Server
 from .unread_bytes import clients_of, is_half_open
 
-ANSWER = 5.0
+SERVER_REPLY_TIMEOUT = 5.0
 """Seconds to wait for a server's reply."""
-EVERY = 0.1
+HEARTBEAT_INTERVAL = 0.1
 """Seconds of real time between heartbeats.
 
 No client can request more than one per second. However, Celery only checks for pending acks and for
@@ -22,7 +22,7 @@ shutdown when data arrives, or else after up to ten seconds.
 """
 
 
-def keep_beating(server: Server, every: float = EVERY) -> None:
+def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> None:
     """Send heartbeats now, and periodically in real time, to all clients that requested them.
 
     Connections that are still in the handshake are skipped, because aiormq accepts only the
@@ -32,10 +32,10 @@ def keep_beating(server: Server, every: float = EVERY) -> None:
         for each in server.connections:
             if each.protocol.heartbeats._half_interval and each.protocol.model is not None:
                 each.protocol._send_heartbeat()
-    server.loop.call_later(every, keep_beating, server, every)
+    server.loop.call_later(interval, send_heartbeats, server, interval)
 
 
-def hear_all(server: HostedServer) -> None:
+def mark_clients_alive(server: HostedServer) -> None:
     """Treat all clients, except half-open ones, as having just sent a heartbeat. Thread-safe."""
     for each in clients_of([server]):
         if not is_half_open(each):
@@ -43,16 +43,16 @@ def hear_all(server: HostedServer) -> None:
 
 
 @contextmanager
-def excused(server: HostedServer) -> Iterator[None]:
+def heartbeat_checks_suspended(server: HostedServer) -> Iterator[None]:
     """Suspend heartbeat timeouts within a `with` block. Do not call in the server's event loop."""
-    connections = server.call_in_loop(lambda asked: list(asked.connections), ANSWER)
+    connections = server.call_in_loop(lambda asked: list(asked.connections), SERVER_REPLY_TIMEOUT)
     protocols = [each.protocol for each in connections if not is_half_open(each)]
-    those = [each for each in protocols if not each.heartbeats.paused]
-    for each in those:
+    suspended = [each for each in protocols if not each.heartbeats.paused]
+    for each in suspended:
         each.heartbeats.paused = True
     try:
         yield
     finally:
-        for each in those:
+        for each in suspended:
             # A connection stays exempt while the server is not reading from it.
             each.heartbeats.paused = each.held is not None

@@ -16,10 +16,10 @@ from typing import Any
 from .deadline import Deadline
 
 MODULE = "pika.adapters.thread_safe_connection"
-TURNS = 2
+LOOP_ITERATIONS = 2
 """The loop iterations needed to send: the first picks up the data, and the second writes it."""
 
-_made: list[Any] = []
+_tracked: list[Any] = []
 """Connections whose loops are still open. Strong references prevent a ResourceWarning."""
 
 
@@ -31,57 +31,57 @@ def track_connections() -> None:
 
 @cache
 def _track(kind: Any) -> None:
-    begin = kind.__init__
+    original_init = kind.__init__
 
-    @wraps(begin)
+    @wraps(original_init)
     def first(self: Any, *args: Any, **kwargs: Any) -> None:
         close_loops()  # of earlier connections, so that they do not accumulate
         try:
-            begin(self, *args, **kwargs)
+            original_init(self, *args, **kwargs)
         finally:
-            _made.append(self)
+            _tracked.append(self)
 
     kind.__init__ = first
     if hasattr(os, "register_at_fork"):
         # A child shares its parent's poller, so it must not unregister the parent's sockets.
-        os.register_at_fork(after_in_child=_made.clear)
+        os.register_at_fork(after_in_child=_tracked.clear)
 
 
-def wait_until_sent(patience: float) -> None:
+def wait_until_sent(timeout: float) -> None:
     """Block until all tracked connections have written their pending data.
 
     Returns after `timeout` seconds at the latest, because a blocking callback can stall a
     connection.
     """
-    deadline = Deadline(patience)
-    for connection in _made[:]:
+    deadline = Deadline(timeout)
+    for connection in _tracked[:]:
         if threading.current_thread() is not getattr(connection, "_ioloop_thread", None):
-            _turn(connection, deadline)
+            _wait_for_loop(connection, deadline)
 
 
-def _turn(connection: Any, deadline: Deadline) -> None:
-    for _ in range(TURNS):
-        turned = threading.Event()
+def _wait_for_loop(connection: Any, deadline: Deadline) -> None:
+    for _ in range(LOOP_ITERATIONS):
+        ran = threading.Event()
         try:
-            connection.add_callback_threadsafe(turned.set)
+            connection.add_callback_threadsafe(ran.set)
         except Exception:  # noqa: BLE001 -- a closed connection raises its close reason
             return
-        while not turned.wait(0.05):
-            if connection.is_closed or not deadline.left:
+        while not ran.wait(0.05):
+            if connection.is_closed or not deadline.remaining:
                 return
 
 
-def close_loops(patience: float = 0) -> None:
+def close_loops(timeout: float = 0) -> None:
     """Close the I/O loops of connections that have ended or that end within `timeout` seconds."""
-    deadline = Deadline(patience)
-    for connection in _made[:]:
+    deadline = Deadline(timeout)
+    for connection in _tracked[:]:
         thread = getattr(connection, "_ioloop_thread", None)
         if thread is not None and thread.ident is not None:
-            thread.join(deadline.left)
+            thread.join(deadline.remaining)
             if thread.is_alive():
                 continue
         try:
-            _made.remove(connection)
+            _tracked.remove(connection)
         except ValueError:  # another thread is closing it
             continue
         inner = getattr(connection, "_connection", None)

@@ -20,20 +20,26 @@ from ...model.connection import Connection
 from ...model.naming import describe_channel, describe_connection, describe_consumer
 from ...model.queues import Entry
 from ...model.vhost import VHost
-from ..texts import LATEST, requeued_text, samples, section, shown_time
+from ..formatting import MAX_RECENT, format_time, requeued_text, samples, section
 from ..watching.messages import MessageView
 from .deadline import Deadline
-from .threads import is_alone, wait_for_rest
-from .unread_bytes import QUIET, outsiders, take_in, unread_by, wait_until_read
+from .threads import has_no_other_threads, wait_until_idle
+from .unread_bytes import (
+    QUIET_ITERATIONS,
+    external_connections,
+    read_pending,
+    unread_by,
+    wait_until_read,
+)
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
-LOOK = 0.02
+POLL_INTERVAL = 0.02
 """Seconds until the next check, unless the broker's state changes first."""
-SOON = 0.001
+SHORT_POLL_INTERVAL = 0.001
 """Seconds until the next check when only socket data is pending."""
-BUSY = 0.05
+BUSY_THREAD_TIMEOUT = 0.05
 """Seconds that a query waits for busy threads. The wait is halved each time that it expires."""
 
 
@@ -56,13 +62,13 @@ class Settler:
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self._extra: list[Callable[[], list[str]]] = []
+        self._extra_reasons: list[Callable[[], list[str]]] = []
         self._parked: list[Callable[[Entry], bool]] = []
-        self._patience = BUSY
+        self._busy_timeout = BUSY_THREAD_TIMEOUT
         self._changed = broker.recorder.activity
 
     @contextmanager
-    def knowing(
+    def customized(
         self, parked: Callable[[Entry], bool], extra: Callable[[], list[str]]
     ) -> Iterator[None]:
         """Adjust the definition of "settled" within a `with` block.
@@ -72,12 +78,12 @@ class Settler:
             extra: Returns additional reasons why the broker is not settled.
         """
         self._parked.append(parked)
-        self._extra.append(extra)
+        self._extra_reasons.append(extra)
         try:
             yield
         finally:
             self._parked.remove(parked)
-            self._extra.remove(extra)
+            self._extra_reasons.remove(extra)
 
     def catch_up(self) -> bool:
         """Wait until the broker has received the data that clients are sending.
@@ -94,21 +100,23 @@ class Settler:
             return False
         advancing = getattr(self.broker.clock, "advancing_thread", None)
         if advancing not in {None, threading.get_ident()}:
-            resting = False  # the thread that advances the clock is waiting for this one
+            idle = False  # the thread that advances the clock is waiting for this one
         else:
-            resting = is_alone() or wait_for_rest(self._patience)
-            self._patience = BUSY if resting else self._patience / 2
+            idle = has_no_other_threads() or wait_until_idle(self._busy_timeout)
+            self._busy_timeout = BUSY_THREAD_TIMEOUT if idle else self._busy_timeout / 2
         changes, hosted = self.broker.recorder.changes, self.broker.hosted
         # With all threads idle, split data has fully arrived, unless its sender is another process.
-        wait_until_read(hosted, quiet=1 if resting and not outsiders(hosted) else QUIET)
-        return resting and self.broker.recorder.changes == changes
+        wait_until_read(
+            hosted, quiet=1 if idle and not external_connections(hosted) else QUIET_ITERATIONS
+        )
+        return idle and self.broker.recorder.changes == changes
 
-    def take_in(self) -> None:
+    def read_pending(self) -> None:
         """Let the servers read the data that clients have already sent, without waiting for
         threads.
         """
         if self.broker.hosted and not self.holds_lock():
-            take_in(self.broker.hosted)
+            read_pending(self.broker.hosted)
 
     def holds_lock(self) -> bool:
         """Return whether the calling thread holds the broker's lock."""
@@ -130,13 +138,13 @@ class Settler:
         self.catch_up()
         deadline = Deadline(timeout)
         while not self._is_settled(vhosts(), consumed):
-            left = deadline.left
+            left = deadline.remaining
             if not left:
                 raise self._not_settled(vhosts(), deadline, consumed, blocked_loop_hint())
             if drive is not None:
                 drive()
             else:
-                self._wait(min(left, LOOK), vhosts())
+                self._wait(min(left, POLL_INTERVAL), vhosts())
 
     async def settle_async(
         self,
@@ -150,20 +158,24 @@ class Settler:
         deadline = Deadline(timeout)
         self.catch_up()
         while not self._is_settled(vhosts(), consumed):
-            if not deadline.left:
+            if not deadline.remaining:
                 raise self._not_settled(vhosts(), deadline, consumed)
-            await asyncio.sleep(SOON)
+            await asyncio.sleep(SHORT_POLL_INTERVAL)
 
     def wait_for_change(self) -> None:
         """Block until the broker's state changes, but for at most a millisecond."""
         with self._changed:
-            self._changed.wait(SOON)
+            self._changed.wait(SHORT_POLL_INTERVAL)
 
     def _wait(self, seconds: float, vhosts: list[VHost]) -> None:
         with self._changed:
-            self._changed.wait(seconds if self._is_held(vhosts) else min(seconds, SOON))
+            self._changed.wait(
+                seconds
+                if self._has_deliveries_in_flight(vhosts)
+                else min(seconds, SHORT_POLL_INTERVAL)
+            )
 
-    def _is_held(self, vhosts: list[VHost]) -> bool:
+    def _has_deliveries_in_flight(self, vhosts: list[VHost]) -> bool:
         """Return whether any delivery is in flight.
 
         This stops at the first one, because it runs once for every delivery that is settled.
@@ -172,13 +184,13 @@ class Settler:
             clients = [each for vhost in vhosts for each in vhost.connections]
             channels = (channel for each in clients for channel in each.channels)
             held = (entry for channel in channels for entry in channel.unacked_entries())
-            return not all(map(self._is_parked, held)) or any(map(any, map(_not_taken, clients)))
+            return not all(map(self._is_parked, held)) or any(map(any, map(_undrained, clients)))
 
     def _is_settled(self, vhosts: list[VHost], consumed: Collection[str]) -> bool:
         if isinstance(self.broker.clock, ManualClock):
             self.broker.clock.run_due_now()
         before = self.broker.recorder.changes
-        is_busy = self._is_held(vhosts) or self._reasons(vhosts, consumed)
+        is_busy = self._has_deliveries_in_flight(vhosts) or self._reasons(vhosts, consumed)
         if is_busy or unread_by(self.broker.hosted):
             return False
         return not self._reasons(vhosts, consumed) and self.broker.recorder.changes == before
@@ -189,11 +201,11 @@ class Settler:
         """
         with self._changed:
             held = [reason for vhost in vhosts for reason in in_flight(vhost, self._is_parked)]
-            held += self.broker.faults.late_confirms.reasons(vhosts)
+            held += self.broker.faults.delayed_confirms.reasons(vhosts)
             queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
             busy = {queue.name for queue in queues if queue.consumers} if consumed else ()
         held += [f"queue {name!r} has no consumer" for name in consumed if name not in busy]
-        for more in self._extra:
+        for more in self._extra_reasons:
             held += more()
         return held
 
@@ -210,10 +222,12 @@ class Settler:
                 if (entry := next(filterfalse(self._is_parked, channel.unacked.values()), None))
             }
 
-    def holders(self, channels: Iterable[Channel]) -> list[str]:
+    def describe_unacked(self, channels: Iterable[Channel]) -> list[str]:
         """Describe the unacked deliveries on these channels, one line per consumer and queue."""
         with self._changed:
-            return [each for channel in channels for each in _held_by(channel, self._is_parked)]
+            return [
+                each for channel in channels for each in _describe_unacked(channel, self._is_parked)
+            ]
 
     def celery_hint(self, vhosts: list[VHost]) -> list[str]:
         """Return a hint if Celery workers hold ETA tasks that do not follow the test's clock.
@@ -245,14 +259,14 @@ class Settler:
         lines: list[str] = []
         due = self.broker.next_deadline()
         if due is not None:
-            now = shown_time(self.broker.clock.now())
-            lines.append(f"next deadline: {shown_time(due)}; current clock time: {now}")
+            now = format_time(self.broker.clock.now())
+            lines.append(f"next deadline: {format_time(due)}; current clock time: {now}")
         with self._changed:
             lines += self.celery_hint(vhosts)
             message, times = self.broker.recorder.most_requeued([vhost.name for vhost in vhosts])
         if message is not None and times > 1:
             lines.append(f"most often requeued: {MessageView(message)}{requeued_text(times)}")
-        lines += section("injected faults", self.broker.faults.happened[-LATEST:])
+        lines += section("injected faults", self.broker.faults.happened[-MAX_RECENT:])
         return not_settled(deadline, reasons, *lines, hint)
 
 
@@ -275,31 +289,31 @@ def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -
     """
     for connection in vhost.connections:
         for channel in connection.channels:
-            yield from _held_by(channel, parked)
+            yield from _describe_unacked(channel, parked)
             if channel.transaction is not None and channel.transaction.published:
                 count = len(channel.transaction.published)
                 yield f"{describe_channel(channel)} has not committed {count} publishes"
-        if waiting := list(_not_taken(connection)):
+        if waiting := list(_undrained(connection)):
             name = describe_connection(connection)
             bodies = samples([item.message.body for item in waiting])
             yield f"{len(waiting)} auto-ack deliveries for {name} have not been read yet{bodies}"
 
 
-def _not_taken(connection: Connection) -> Iterator[Entry]:
+def _undrained(connection: Connection) -> Iterator[Entry]:
     """Yield the auto-ack deliveries that are still in a connection's delivery queue."""
     for item in list(connection.delivery_queue):  # a copy: the client pops items without the lock
         if isinstance(item, Entry) and item.consumer is not None and item.consumer.no_ack:
             yield item
 
 
-def _held_by(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]:
+def _describe_unacked(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]:
     groups: dict[tuple[object, object], list[Entry]] = {}
     for entry in channel.unacked_entries():
         if not parked(entry):
             groups.setdefault((entry.consumer, entry.queue), []).append(entry)
     for entries in groups.values():
         consumer, queue = entries[0].consumer, entries[0].queue
-        who = describe_channel(channel) if consumer is None else describe_consumer(consumer)
+        holder = describe_channel(channel) if consumer is None else describe_consumer(consumer)
         held = samples([each.message.body for each in entries])
         behind = f", {queue.message_count} more are ready" if queue.message_count else ""
-        yield f"{who} holds {len(entries)} unacked from queue {queue.name!r}{held}{behind}"
+        yield f"{holder} holds {len(entries)} unacked from queue {queue.name!r}{held}{behind}"

@@ -23,17 +23,17 @@ from typing import Any, TypeAlias
 from ...common.real_time import monotonic
 
 TASKS = "/proc/self/task"
-SHORTEST, LONGEST = 0.00005, 0.001
+MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.00005, 0.001
 """The minimum and maximum time between checks, in seconds."""
-MOMENT = 0.002
+CPU_SAMPLE_INTERVAL = 0.002
 """The minimum sampling period, in seconds, on platforms that do not expose thread states."""
-BROKER = frozenset({"minibroker-log", "minibroker-server", "minibroker-ticker"})
+BROKER_THREADS = frozenset({"minibroker-log", "minibroker-server", "minibroker-ticker"})
 """The names of the broker's own threads, which only react to other threads."""
-AWAKE = frozenset(b"RD")
+RUNNABLE_STATES = frozenset(b"RD")
 """The Linux thread states for running or runnable (R) and waiting for disk I/O (D)."""
 
 
-def wait_for_rest(patience: float, likely: float = 0.0) -> bool:
+def wait_until_idle(timeout: float, initial_delay: float = 0.0) -> bool:
     """Wait until all other threads are idle.
 
     At that point they have processed all input from sockets, queues and events, as far as is
@@ -46,17 +46,17 @@ def wait_for_rest(patience: float, likely: float = 0.0) -> bool:
     Returns:
         True if the threads are idle, or False if the timeout expired.
     """
-    if likely > SHORTEST:
-        time.sleep(likely)  # checking takes CPU time from the working threads
-    end, pause = monotonic() + patience, SHORTEST
-    while not _at_rest(pause):
+    if initial_delay > MIN_POLL_INTERVAL:
+        time.sleep(initial_delay)  # checking takes CPU time from the working threads
+    end, pause = monotonic() + timeout, MIN_POLL_INTERVAL
+    while not _all_idle(pause):
         if monotonic() >= end:
             return False
-        pause = min(2 * pause, LONGEST)
+        pause = min(2 * pause, MAX_POLL_INTERVAL)
     return True
 
 
-_collector = threading.Lock()
+_gc_lock = threading.Lock()
 """Held by the thread that has disabled garbage collection."""
 
 
@@ -68,7 +68,7 @@ def current_frames() -> dict[int, FrameType]:
     """
     # Use a timeout: the holder may be a thread that a signal has interrupted, or one that does not
     # exist in a forked process.
-    held = _collector.acquire(timeout=0.1)
+    held = _gc_lock.acquire(timeout=0.1)
     collects = gc.isenabled()
     gc.disable()
     try:
@@ -77,26 +77,30 @@ def current_frames() -> dict[int, FrameType]:
         if collects:
             gc.enable()
         if held:
-            _collector.release()
+            _gc_lock.release()
 
 
-def is_alone() -> bool:
+def has_no_other_threads() -> bool:
     """Return whether the only threads are the calling thread and broker threads."""
     this = threading.current_thread()
-    return all(each.name in BROKER or each is this for each in threading.enumerate())
+    return all(each.name in BROKER_THREADS or each is this for each in threading.enumerate())
 
 
-def _sleeping(pause: float) -> bool:
+def _all_sleeping(pause: float) -> bool:
     """Return whether all other threads stay asleep for `pause` seconds. Linux only."""
     own = threading.get_native_id()
     others = [each.native_id for each in threading.enumerate() if each.native_id != own]
-    before = _used(others)
+    before = _cpu_times(others)
     time.sleep(pause)
     # Run the expensive check late: it then reads 3 files per message to a pika client, not 8.
-    return _used(others) == before and not any(map(_is_awake, others)) and _used(others) == before
+    return (
+        _cpu_times(others) == before
+        and not any(map(_is_awake, others))
+        and _cpu_times(others) == before
+    )
 
 
-def _used(threads: Iterable[int | None]) -> list[int]:
+def _cpu_times(threads: Iterable[int | None]) -> list[int]:
     """Return the CPU time of each thread in nanoseconds, or 0 for a thread that has exited."""
     found = []
     for number in threads:
@@ -119,25 +123,25 @@ def _is_awake(thread: int | None) -> bool:
         return False
     finally:
         os.close(file)
-    return line[line.rindex(b")") + 2] in AWAKE
+    return line[line.rindex(b")") + 2] in RUNNABLE_STATES
 
 
-def _quiet(pause: float) -> bool:
+def _no_cpu_used(pause: float) -> bool:
     """Return whether other threads use almost no CPU time during a pause. Portable fallback."""
     before = time.process_time_ns() - time.thread_time_ns()
-    time.sleep(max(pause, MOMENT))
+    time.sleep(max(pause, CPU_SAMPLE_INTERVAL))
     return time.process_time_ns() - time.thread_time_ns() - before < 50_000
 
 
-_at_rest = _sleeping if sys.platform == "linux" and Path(TASKS).exists() else _quiet
+_all_idle = _all_sleeping if sys.platform == "linux" and Path(TASKS).exists() else _no_cpu_used
 
 
-Place: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]
+StackPosition: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]
 """The ID of a thread or task, and the code position of each frame on its stack."""
 
-WAITS = frozenset({"threading", "queue", "asyncio.locks", "asyncio.queues"})
+WAITING_MODULES = frozenset({"threading", "queue", "asyncio.locks", "asyncio.queues"})
 """Modules in which a thread or task waits for another one."""
-CLIENTS = frozenset({
+CLIENT_PACKAGES = frozenset({
     "aio_pika", "aiormq", "amqp", "amqpstorm", "anyio", "billiard", "celery", "dramatiq", "execnet",
     "faststream", "kombu", "minibroker", "minibroker_client", "pika", "rabbitpy", "taskiq",
     "taskiq_aio_pika", "uvicorn", "vine", "werkzeug",
@@ -145,7 +149,7 @@ CLIENTS = frozenset({
 """Client and server packages in which a sleeping thread is waiting for work."""
 
 
-def busy_places() -> set[Place]:
+def busy_positions() -> set[StackPosition]:
     """Return the stack positions of other threads and their tasks that are inside user code.
 
     Call only when all other threads are idle.
@@ -159,7 +163,7 @@ def busy_places() -> set[Place]:
         loop = next(filter(None, map(_loop_of, stack)), None)
         stacks = {thread: stack} if loop is None else _tasks(loop)
         for number, frames in stacks.items():
-            if _is_at_work(frames):
+            if _is_in_user_code(frames):
                 found.add((number, tuple((id(each.f_code), each.f_lasti) for each in frames)))
     return found
 
@@ -185,14 +189,14 @@ def module_of(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__", ""))
 
 
-def _is_at_work(frames: Iterable[FrameType]) -> bool:
+def _is_in_user_code(frames: Iterable[FrameType]) -> bool:
     """Return whether a stack (innermost frame first) is in user code, not in a client or a wait."""
     modules = [module_of(frame) for frame in frames]
-    if not modules or modules[0] in WAITS:
+    if not modules or modules[0] in WAITING_MODULES:
         return False
     packages = (module.partition(".")[0] for module in modules)
     first = next((each for each in packages if each not in sys.stdlib_module_names), None)
-    return first is not None and first not in CLIENTS
+    return first is not None and first not in CLIENT_PACKAGES
 
 
 def _loop_of(frame: FrameType) -> asyncio.AbstractEventLoop | None:
@@ -205,10 +209,10 @@ def _loop_of(frame: FrameType) -> asyncio.AbstractEventLoop | None:
 
 
 def _tasks(loop: asyncio.AbstractEventLoop) -> dict[int, list[FrameType]]:
-    return {id(task): _awaited(task.get_coro()) for task in asyncio.all_tasks(loop)}
+    return {id(task): _coroutine_stack(task.get_coro()) for task in asyncio.all_tasks(loop)}
 
 
-def _awaited(coroutine: Any) -> list[FrameType]:
+def _coroutine_stack(coroutine: Any) -> list[FrameType]:
     """Return the frames of a suspended coroutine, innermost first."""
     frames: list[FrameType] = []
     while coroutine is not None:

@@ -23,19 +23,19 @@ from .pika_connections import wait_until_sent
 
 T = TypeVar("T")
 
-QUIET = 3
+QUIET_ITERATIONS = 3
 """Required loop iterations without new data. Data larger than a socket buffer arrives in pieces."""
 DESCRIPTORS = Path("/dev/fd")
 """The directory that lists a process's file descriptors. It does not exist on Windows."""
 HEARTBEAT = b"\x08\0\0\0\0\0\0\xce"
-PEEK = 4096
+PEEK_SIZE = 4096
 """The number of bytes to peek at to determine whether there is more than heartbeats."""
-PATIENCE = 1.0
+READ_TIMEOUT = 1.0
 """Maximum time, in seconds, to wait for a client that sends continuously."""
-ANSWER = 2.0
+SERVER_REPLY_TIMEOUT = 2.0
 """Seconds to wait for a server to report its unread data."""
 
-_is_outside: WeakKeyDictionary[_Socket, bool] = WeakKeyDictionary()
+_is_external: WeakKeyDictionary[_Socket, bool] = WeakKeyDictionary()
 """Caches whether each socket's client is in another process."""
 
 
@@ -51,7 +51,7 @@ def is_half_open(client: _Socket) -> bool:
 
 
 def wait_until_read(
-    servers: Iterable[HostedServer], patience: float = PATIENCE, quiet: int = QUIET
+    servers: Iterable[HostedServer], timeout: float = READ_TIMEOUT, quiet: int = QUIET_ITERATIONS
 ) -> None:
     """Block until the servers have read all data sent to them, for at most `timeout` seconds.
 
@@ -60,26 +60,26 @@ def wait_until_read(
     because of an alarm or because they are slow, are skipped. The timeout also covers a server that
     cannot reply because the caller holds the broker's lock.
     """
-    end = monotonic() + patience
-    wait_until_sent(patience)
+    end = monotonic() + timeout
+    wait_until_sent(timeout)
     for server in servers:
-        turns = 0
+        iterations = 0
         with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
-            while turns < quiet and (left := end - monotonic()) > 0:
-                turns = 0 if server.call_in_loop(has_unread, left) else turns + 1
+            while iterations < quiet and (left := end - monotonic()) > 0:
+                iterations = 0 if server.call_in_loop(has_unread, left) else iterations + 1
 
 
-def take_in(servers: Iterable[HostedServer]) -> None:
+def read_pending(servers: Iterable[HostedServer]) -> None:
     """Let the servers read the data that is in their sockets now, without waiting for more.
 
     This takes at most a few event-loop iterations, so a client that sends continuously is not
     drained.
     """
-    wait_until_sent(PATIENCE)
+    wait_until_sent(READ_TIMEOUT)
     for server in servers:
         with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
-            for _ in range(0 if server._thread is threading.current_thread() else QUIET):
-                if not server.call_in_loop(has_unread, ANSWER):
+            for _ in range(0 if server._thread is threading.current_thread() else QUIET_ITERATIONS):
+                if not server.call_in_loop(has_unread, SERVER_REPLY_TIMEOUT):
                     break
 
 
@@ -89,7 +89,7 @@ def has_unread(server: Server) -> bool:
         return True
     if any(getattr(each, "has_pending_setup", False) for each in server._servers):
         return True
-    numbers = [made.fileno() for each in server._servers for made in each.sockets]
+    numbers = [sock.fileno() for each in server._servers for sock in each.sockets]
     for transport in [each.transport for each in server.connections]:
         number = transport.get_extra_info("socket").fileno()
         if number < 0 or transport.is_closing():
@@ -110,7 +110,7 @@ def readable(numbers: list[int]) -> list[int]:
     return [number for number, _ in poll.poll(0)]
 
 
-def outsiders(servers: Iterable[HostedServer]) -> set[Connection]:
+def external_connections(servers: Iterable[HostedServer]) -> set[Connection]:
     """Return the connections whose clients are in other processes.
 
     The result is empty on platforms where a process cannot list its own sockets.
@@ -118,11 +118,11 @@ def outsiders(servers: Iterable[HostedServer]) -> set[Connection]:
     found = set()
     ours: set[object] | None = None
     for each in clients_of(servers):
-        if each not in _is_outside:
+        if each not in _is_external:
             ours = set(_own_sockets(lambda own: own.getsockname())) if ours is None else ours
             peer = each.transport.get_extra_info("peername")
-            _is_outside[each] = bool(peer) and bool(ours) and peer not in ours
-        if _is_outside[each] and each.protocol.model is not None:
+            _is_external[each] = bool(peer) and bool(ours) and peer not in ours
+        if _is_external[each] and each.protocol.model is not None:
             found.add(each.protocol.model)
     return found
 
@@ -142,13 +142,13 @@ def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
         client = clients.get(own.getsockname())
         if client is None or not readable([own.fileno()]):
             return None
-        there = own.recv(PEEK, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        there = own.recv(PEEK_SIZE, socket.MSG_PEEK | socket.MSG_DONTWAIT)
         return client if there.replace(HEARTBEAT, b"") else None
 
     return {client for client in _own_sockets(unread) if client is not None}
 
 
-def _own_sockets(look: Callable[[socket.SocketType], T]) -> Iterator[T]:
+def _own_sockets(inspect_socket: Callable[[socket.SocketType], T]) -> Iterator[T]:
     """Yield the result of `inspect_socket` for each socket of this process."""
     try:
         numbers = [int(each.name) for each in DESCRIPTORS.iterdir()]
@@ -158,7 +158,7 @@ def _own_sockets(look: Callable[[socket.SocketType], T]) -> Iterator[T]:
         with suppress(OSError):  # not a socket, or already closed
             borrowed = socket.SocketType(fileno=number)
             try:
-                seen = look(borrowed)
+                seen = inspect_socket(borrowed)
             finally:
                 borrowed.detach()
             yield seen
@@ -170,7 +170,7 @@ def unread_by(servers: Iterable[HostedServer]) -> list[str]:
     for server in servers:
         with suppress(RuntimeError):  # the server is closed
             try:
-                found += server.call_in_loop(_unread, ANSWER)
+                found += server.call_in_loop(_unread, SERVER_REPLY_TIMEOUT)
             except TimeoutError:
                 found.append(
                     f"the server on {server.url} is not responding: it may be waiting for a lock"
@@ -184,9 +184,9 @@ def _unread(server: Server) -> list[str]:
     for each in server.connections:
         if is_half_open(each):
             continue
-        made = each.transport.get_extra_info("socket")
-        if made is not None and made.fileno() >= 0:
-            sockets[made.fileno()] = each
+        sock = each.transport.get_extra_info("socket")
+        if sock is not None and sock.fileno() >= 0:
+            sockets[sock.fileno()] = each
         if each.dirty:
             found.append(f"the server is about to write to {each.name}")
         waiting = each.transport.get_write_buffer_size()

@@ -19,20 +19,20 @@ from ...errors import AMQPError
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.naming import describe_channel
-from ..texts import shown_time
+from ..formatting import format_time
 
-MOST = 1000
+MAX_ERRORS = 1000
 """Maximum number of errors that are stored."""
-KINDS_OF_ERRORS = [
+ERROR_CLASSES = [
     each
     for each in vars(errors).values()
     if isinstance(each, type) and issubclass(each, AMQPError) and vars(each).get("reply_code")
 ]
 """The exception class for each reply code."""
-CODES = {each.reply_name: each.reply_code for each in KINDS_OF_ERRORS}
-UNANSWERED = ("publish", "ack", "nack", "reject")
+CODES = {each.reply_name: each.reply_code for each in ERROR_CLASSES}
+ASYNC_METHODS = ("publish", "ack", "nack", "reject")
 """The channel methods for which a client does not wait for a reply."""
-ANSWERED = (
+SYNC_METHODS = (
     "declare_exchange", "delete_exchange", "bind_exchange", "unbind_exchange",
     "declare_queue", "delete_queue", "purge_queue", "bind_queue", "unbind_queue",
     "consume", "cancel", "get", "qos", "recover",
@@ -56,28 +56,28 @@ class SentError:
     """The name of the channel or connection that received the error."""
     awaited: bool
     """Whether the error is the reply to a call, so that the caller received an exception."""
-    by_test: bool = False
+    injected: bool = False
     """Whether an injected fault caused the error."""
-    looked_at: bool = False
+    inspected: bool = False
     """Whether the test has retrieved the error with `errors()`."""
     connection: Connection | None = None
-    opened: int = 0
+    channels_opened: int = 0
     """The number of channels that the connection had opened at the time of the error."""
-    later: list[Connection] = field(default_factory=list)
+    later_connections: list[Connection] = field(default_factory=list)
     """Connections opened after this one closed, which may turn out to be from the same client."""
 
     @property
     def unhandled(self) -> bool:
         """Whether the client has neither opened a new channel nor reconnected since the error."""
         connection = self.connection
-        if connection is None or connection.channels_opened > self.opened:
+        if connection is None or connection.channels_opened > self.channels_opened:
             return False
         client = _client_of(connection)
-        return all(_client_of(each) != client for each in self.later)
+        return all(_client_of(each) != client for each in self.later_connections)
 
     def __str__(self) -> str:
         code = f"{self.code} " if self.code else ""
-        return f"{shown_time(self.time)}  {code}{self.text}, to {self.to}"
+        return f"{format_time(self.time)}  {code}{self.text}, to {self.to}"
 
 
 def _client_of(connection: Connection) -> str:
@@ -90,13 +90,13 @@ class ErrorLog:
 
     def __init__(self, now: Callable[[], int]) -> None:
         self._now = now
-        self._sent: deque[SentError] = deque(maxlen=MOST)
+        self._sent: deque[SentError] = deque(maxlen=MAX_ERRORS)
         self._raised: SentError | None = None
         """The last error that a channel raised, which the server is about to send."""
-        self.by_test: WeakSet[AMQPError] = WeakSet()
+        self.injected: WeakSet[AMQPError] = WeakSet()
         """The exceptions that injected faults have created."""
 
-    def of(self, vhost: str) -> list[SentError]:
+    def for_vhost(self, vhost: str) -> list[SentError]:
         """Return the errors of a virtual host and all failed logins, oldest first."""
         return [each for each in self._sent if each.vhost in {vhost, ""}]
 
@@ -105,20 +105,22 @@ class ErrorLog:
         for `None`.
         """
         kept = [each for each in self._sent if vhost is not None and each.vhost not in {vhost, ""}]
-        self._sent = deque(kept, MOST)
+        self._sent = deque(kept, MAX_ERRORS)
         self._raised = None
 
     def connected(self, connection: Connection) -> None:
         """Note a new connection, which may be a client reconnecting after an error."""
         for each in self._sent:
             if each.connection is not None and each.connection.closed and each.unhandled:
-                each.later = [other for other in each.later if not other.closed] + [connection]
+                each.later_connections = [
+                    other for other in each.later_connections if not other.closed
+                ] + [connection]
 
     def on_channel(self, channel: Channel, error: AMQPError, awaited: bool) -> SentError:
         """Record an error that closes a channel (or would, on a network connection)."""
         to = describe_channel(channel)
         sent = self._add(channel.connection, to, error.reply_code, error.reply_text, awaited)
-        sent.by_test = error in self.by_test
+        sent.injected = error in self.injected
         return sent
 
     def raised(self, channel: Channel, error: AMQPError, awaited: bool) -> None:
@@ -132,40 +134,40 @@ class ErrorLog:
         text = f"basic.cancel: consumer {tag!r} did not ack in time"
         self._add(channel.connection, describe_channel(channel), 0, text, awaited=False)
 
-    def lost(self, connection: Connection, why: str, by_test: bool) -> None:
+    def lost(self, connection: Connection, reason: str, injected: bool) -> None:
         """Record that the server dropped a connection without being able to notify the client."""
-        made = self._add(connection, connection.name, 0, f"lost: {why}", awaited=True)
-        made.by_test = by_test
+        entry = self._add(connection, connection.name, 0, f"lost: {reason}", awaited=True)
+        entry.injected = injected
 
-    def told(self, connection: Connection | None, text: str, who: str) -> None:
+    def sent_by_server(self, connection: Connection | None, text: str, recipient: str) -> None:
         """Record an error that the server sends, unless `raised` has just recorded it."""
         raised, self._raised = self._raised, None
         if raised is not None and raised.connection is connection and raised.text == text:
             return
         code = CODES.get(text.partition(" - ")[0], 0)
-        self._add(connection, who, code, text, awaited=connection is None)
+        self._add(connection, recipient, code, text, awaited=connection is None)
 
     def _add(
         self, connection: Connection | None, to: str, code: int, text: str, awaited: bool
     ) -> SentError:
-        made = SentError(self._now(), "", code, text, to, awaited, connection=connection)
+        entry = SentError(self._now(), "", code, text, to, awaited, connection=connection)
         if connection is not None:
-            made.vhost, made.opened = connection.vhost.name, connection.channels_opened
-        self._sent.append(made)
-        return made
+            entry.vhost, entry.channels_opened = connection.vhost.name, connection.channels_opened
+        self._sent.append(entry)
+        return entry
 
 
 Kind = TypeVar("Kind", bound=type)
 
 
-def tells_errors(kind: Kind) -> Kind:
+def records_errors(kind: Kind) -> Kind:
     """Decorate a channel class so that its methods report their errors to `self.recorder`."""
-    for name in UNANSWERED + ANSWERED:
-        setattr(kind, name, _telling(getattr(kind, name), awaited=name in ANSWERED))
+    for name in ASYNC_METHODS + SYNC_METHODS:
+        setattr(kind, name, _recording(getattr(kind, name), awaited=name in SYNC_METHODS))
     return kind
 
 
-def _telling(method: Callable[..., Any], awaited: bool) -> Callable[..., Any]:
+def _recording(method: Callable[..., Any], awaited: bool) -> Callable[..., Any]:
     @wraps(method)
     def call(channel: Any, *args: Any, **kwargs: Any) -> Any:
         closed = channel.closed

@@ -11,9 +11,9 @@ from ...model.queues import BaseQueue, Entry, Queue
 from ...model.queues.ready import TwoPriorityLevels
 from ...model.queues.stream import Stream
 from ...wire.properties import Properties
-from ..texts import requeued_text, shown
+from ..formatting import requeued_text, truncated_repr
 
-UNSAFE = {"application/x-python-serialize"}
+UNSAFE_CONTENT_TYPES = {"application/x-python-serialize"}
 """Content types that are never decoded, because decoding would run code chosen by the sender."""
 
 
@@ -33,7 +33,7 @@ def decoded(body: bytes, properties: Properties) -> object:
     encoding = properties.content_encoding
     try:
         plain = compression.decompress(body, packed) if isinstance(packed, str) else body
-        if content_type is None or content_type in UNSAFE:
+        if content_type is None or content_type in UNSAFE_CONTENT_TYPES:
             return plain
         kind, _, parameters = map(str.strip, content_type.lower().partition(";"))
         if kind.startswith("text/"):
@@ -97,7 +97,7 @@ class MessageView:
 
     def __str__(self) -> str:
         where = f"exchange {self.exchange!r}" if self.exchange else "default exchange"
-        return f"{where}, routing key {self.routing_key!r}: {shown(self.body)}"
+        return f"{where}, routing key {self.routing_key!r}: {truncated_repr(self.body)}"
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -114,7 +114,7 @@ class PublishedMessage(MessageView):
     """Whether a delayed-message exchange is holding the message."""
     mandatory: bool
     """Whether the message was published with the `mandatory` flag."""
-    heard: bool
+    expects_confirm: bool
     """Whether the publisher learns the outcome, from a confirm or a transaction commit."""
     by: str
     """The name of the publishing channel and its connection."""
@@ -171,7 +171,7 @@ class DeadMessage(MessageView):
     """The queues that were skipped because of a dead-letter cycle without a rejection."""
     held: bool = False
     """Whether a delayed-message exchange is holding the dead letter."""
-    wanted: str | None = None
+    dead_letter_exchange: str | None = None
     """The name of the queue's configured dead-letter exchange, or `None` if it has none."""
     number: int = 0
     """A sequence number for chronological sorting."""
@@ -182,12 +182,14 @@ class DeadMessage(MessageView):
         return self.letter is not None
 
     def __str__(self) -> str:
-        return f"queue {self.queue!r} ({self.reason}, {self._fate()}): {shown(self.body)}"
+        return (
+            f"queue {self.queue!r} ({self.reason}, {self._outcome()}): {truncated_repr(self.body)}"
+        )
 
-    def _fate(self) -> str:
-        letter, wanted = self.letter, self.wanted
+    def _outcome(self) -> str:
+        letter, exchange = self.letter, self.dead_letter_exchange
         if letter is None:
-            missing = "dead-letter exchange" if wanted is None else describe_exchange(wanted)
+            missing = "dead-letter exchange" if exchange is None else describe_exchange(exchange)
             return f"dropped because there is no {missing}"
         refused = "".join(f"; {why}" for why in self.refusals.values())
         if self.to:
@@ -200,7 +202,7 @@ def ready_entries(queue: BaseQueue) -> list[Entry]:
     """Return a queue's ready entries in delivery order, or all entries of a stream."""
     if isinstance(queue, Queue):
         return (
-            _in_turns(queue.ready)
+            _interleaved(queue.ready)
             if isinstance(queue.ready, TwoPriorityLevels)
             else list(queue.ready)
         )
@@ -210,14 +212,14 @@ def ready_entries(queue: BaseQueue) -> list[Entry]:
     return []
 
 
-def _in_turns(ready: TwoPriorityLevels) -> list[Entry]:
+def _interleaved(ready: TwoPriorityLevels) -> list[Entry]:
     """Return a quorum queue's entries: requeued ones first, then both priorities interleaved."""
-    entries, back = list(ready), len(ready.requeued or ())
+    entries, requeued = list(ready), len(ready.requeued or ())
     copy = TwoPriorityLevels()
     copy.turn = ready.turn
-    for entry in entries[back:]:
+    for entry in entries[requeued:]:
         copy.append(entry)
-    return [*entries[:back], *iter(copy.take, None)]
+    return [*entries[:requeued], *iter(copy.take, None)]
 
 
 def original_of(entry: Entry) -> Message:

@@ -16,11 +16,11 @@ from .messages import DeadMessage, PublishedMessage, original_of, ready_entries
 from .trail import Step, Trail
 
 LIMIT = 100_000
-MOST_BYTES = 512 << 20
+MAX_BYTES = 512 << 20
 TRAIL_BYTES = 1000
 """The estimated size of a trail in bytes, excluding its steps and the message body."""
 STEP_BYTES = 300
-Place: TypeAlias = tuple[str, str, int]
+EntryKey: TypeAlias = tuple[str, str, int]
 """Identifies an entry by virtual host, queue name and sequence number."""
 
 
@@ -35,14 +35,14 @@ class Recorder:
     def __init__(self, now: Callable[[], int], lock: threading.RLock) -> None:
         self.now = now
         self.limit = LIMIT
-        self.most_bytes = MOST_BYTES
+        self.max_bytes = MAX_BYTES
         self.changes = 0
         """A counter that increases with every recorded event."""
-        self.told = 0
+        self.sent_to_clients = 0
         """A counter that increases with every delivery or event sent to a client."""
         self.activity = threading.Condition(lock)
         """A condition on the broker's lock that is notified of every recorded event."""
-        self._aside = False
+        self._paused = False
         self.errors = ErrorLog(now)
         self.clear()
 
@@ -52,12 +52,12 @@ class Recorder:
         self.trails: OrderedDict[Message, Trail] = OrderedDict()
         self.read: OrderedDict[tuple[str, str], None] = OrderedDict()
         """The virtual host and name of each queue that a client read from, most recent last."""
-        self.looked_at: set[tuple[str, str]] = set()
+        self.inspected: set[tuple[str, str]] = set()
         """The virtual host and name of each queue that the test inspected."""
         self.size = 0
         """The estimated size of all trails, in bytes."""
-        self._forgotten: Counter[str] = Counter()
-        self._names: dict[object, Trail] = {}
+        self._evicted: Counter[str] = Counter()
+        self._aliases: dict[object, Trail] = {}
         """The trails by their additional keys; see `add_alias`."""
 
     def forget(self, vhost: str) -> None:
@@ -65,10 +65,10 @@ class Recorder:
         self.errors.forget(vhost)
         for trail in self._trails_of(vhost):
             self._drop(self.trails.pop(trail.message))
-        for place in [each for each in self.read if each[0] == vhost]:
-            del self.read[place]
-        self.looked_at = {each for each in self.looked_at if each[0] != vhost}
-        del self._forgotten[vhost]
+        for key in [each for each in self.read if each[0] == vhost]:
+            del self.read[key]
+        self.inspected = {each for each in self.inspected if each[0] != vhost}
+        del self._evicted[vhost]
 
     # -- queries
 
@@ -88,7 +88,7 @@ class Recorder:
 
     def count(self, message: Message, what: str) -> int:
         """Return how often a step, such as `requeued`, occurred for a message."""
-        trail = self.known(message)
+        trail = self.find_trail(message)
         return 0 if trail is None else trail.count(what)
 
     def most_requeued(self, vhosts: Collection[str]) -> tuple[Message | None, int]:
@@ -96,14 +96,14 @@ class Recorder:
         counts = [(trail.message, trail.count("requeued")) for trail in self._trails_of(*vhosts)]
         return max(counts, key=lambda each: each[1], default=(None, 0))
 
-    def gap(self, vhost: str) -> str:
+    def history_gap(self, vhost: str) -> str:
         """Return a sentence about a virtual host's evicted history, or "" if none was evicted."""
-        count = self._forgotten[vhost]
+        count = self._evicted[vhost]
         if not count:
             return ""
-        what = "message has" if count == 1 else f"{count} messages have"
+        subject = "message has" if count == 1 else f"{count} messages have"
         return (
-            f"the history of virtual host {vhost!r} is incomplete: the oldest {what} been "
+            f"the history of virtual host {vhost!r} is incomplete: the oldest {subject} been "
             f"discarded (dead letters included); a test broker stores the last {self.limit} "
             "messages, or fewer if they are large"
         )
@@ -112,36 +112,36 @@ class Recorder:
 
     def trail(self, message: Message, vhost: str) -> Trail:
         """Return a message's trail, creating it if necessary."""
-        trail = self.known(message)
+        trail = self.find_trail(message)
         if trail is None:
             trail = Trail(message, vhost)
-            if not self._aside:
+            if not self._paused:
                 self.trails[message] = trail
                 self.size += _size_of(trail)
         return trail
 
-    def known(self, message: Message) -> Trail | None:
+    def find_trail(self, message: Message) -> Trail | None:
         """Return the trail of a message or of its original, or `None` if there is none."""
-        return None if self._aside else self.trails.get(message) or self._names.get(message)
+        return None if self._paused else self.trails.get(message) or self._aliases.get(message)
 
-    def known_in(self, entry: Entry) -> Trail | None:
+    def find_entry_trail(self, entry: Entry) -> Trail | None:
         """Return the trail of an entry's message, even if it was reloaded from disk as a new
         object.
         """
         queue = entry.queue
         message = original_of(entry)
-        trail = self.known(message)
-        if trail is None and queue.store is not None and not self._aside:
-            trail = self._names.get(place_of(entry))
+        trail = self.find_trail(message)
+        if trail is None and queue.store is not None and not self._paused:
+            trail = self._aliases.get(entry_key(entry))
             if trail is not None and queue.kind != "stream":
-                self.name(trail, message)
+                self.add_alias(trail, message)
         return trail
 
-    def name(self, trail: Trail, thing: Message | Place) -> None:
+    def add_alias(self, trail: Trail, alias: Message | EntryKey) -> None:
         """Make a message copy or an entry key refer to an existing trail."""
-        if not self._aside and self._names.get(thing) is not trail:
-            self._names[thing] = trail
-            trail.names.append(thing)
+        if not self._paused and self._aliases.get(alias) is not trail:
+            self._aliases[alias] = trail
+            trail.aliases.append(alias)
 
     def note(self, message: Message, vhost: str, what: str, text: str, queue: str = "") -> None:
         """Add a step to a message's trail."""
@@ -151,23 +151,23 @@ class Recorder:
         """Add a step to a trail, and evict the oldest trails if a limit is exceeded."""
         self.changed()
         more = trail.add(Step(self.now(), what, text, queue, self.changes))
-        if self._aside:
+        if self._paused:
             return
         self.size += more * STEP_BYTES
         while len(self.trails) > 1 and (
-            len(self.trails) > self.limit or self.size > self.most_bytes
+            len(self.trails) > self.limit or self.size > self.max_bytes
         ):
             _, oldest = self.trails.popitem(last=False)
-            self._forgotten[oldest.vhost] += 1
+            self._evicted[oldest.vhost] += 1
             self._drop(oldest)
 
     def _drop(self, trail: Trail) -> None:
         self.size -= _size_of(trail)
-        for thing in trail.names:
-            if self._names.get(thing) is trail:
-                del self._names[thing]
+        for alias in trail.aliases:
+            if self._aliases.get(alias) is trail:
+                del self._aliases[alias]
 
-    def was_read(self, vhost: str, queue: str) -> None:
+    def mark_read(self, vhost: str, queue: str) -> None:
         """Record that a client received a message from a queue."""
         self.read[vhost, queue] = None
         self.read.move_to_end((vhost, queue))
@@ -181,27 +181,27 @@ class Recorder:
             self.activity.notify_all()
 
     @contextmanager
-    def aside(self) -> Iterator[None]:
+    def paused(self) -> Iterator[None]:
         """Suspend recording within a `with` block, for changes that the test kit itself makes."""
-        self._aside = True
+        self._paused = True
         try:
             yield
         finally:
-            self._aside = False
+            self._paused = False
 
 
 def _size_of(trail: Trail) -> int:
     return TRAIL_BYTES + len(trail.message.body) + len(trail.steps) * STEP_BYTES
 
 
-def place_of(entry: Entry) -> Place:
+def entry_key(entry: Entry) -> EntryKey:
     """Return a key for an entry that stays valid across a restart."""
     queue = entry.queue
     return queue.vhost.name, queue.name, entry.seq
 
 
 @contextmanager
-def set_back(broker: Broker, recorder: Recorder, why: str) -> Iterator[None]:
+def recording_net_changes(broker: Broker, recorder: Recorder, reason: str) -> Iterator[None]:
     """Pause recording within a `with` block, then record which messages left or entered queues.
 
     Use this while a broker is emptied and refilled. The intermediate steps are artifacts of the
@@ -209,20 +209,20 @@ def set_back(broker: Broker, recorder: Recorder, why: str) -> Iterator[None]:
     """
     with broker.model.lock:
         vhosts = broker.vhosts.values()
-        unacked = _places(
+        unacked = _queued_trails(
             recorder, (entry for vhost in vhosts for entry in vhost.unacked_entries())
         )
-        ready = _places(recorder, _ready(broker))
-    with recorder.aside():
+        ready = _queued_trails(recorder, _ready(broker))
+    with recorder.paused():
         yield
     with broker.model.lock:
-        after = _places(recorder, _ready(broker))
+        after = _queued_trails(recorder, _ready(broker))
         for trail, queue in {**unacked, **ready}:
             if (trail, queue) not in after:
-                recorder.add(trail, "removed", f"removed from queue {queue!r}: {why}", queue)
+                recorder.add(trail, "removed", f"removed from queue {queue!r}: {reason}", queue)
         for trail, queue in after:
             if (trail, queue) not in ready:
-                recorder.add(trail, "restored", f"restored to queue {queue!r}: {why}", queue)
+                recorder.add(trail, "restored", f"restored to queue {queue!r}: {reason}", queue)
 
 
 def _ready(broker: Broker) -> Iterator[Entry]:
@@ -231,13 +231,13 @@ def _ready(broker: Broker) -> Iterator[Entry]:
             yield from ready_entries(queue)
 
 
-def _places(recorder: Recorder, entries: Iterable[Entry]) -> dict[tuple[Trail, str], None]:
+def _queued_trails(recorder: Recorder, entries: Iterable[Entry]) -> dict[tuple[Trail, str], None]:
     """Return the trail and queue name of each entry that has a trail."""
     found: dict[tuple[Trail, str], None] = {}
     for entry in entries if recorder.trails else ():
-        trail = recorder.known_in(entry)
+        trail = recorder.find_entry_trail(entry)
         if trail is not None:
             found[trail, entry.queue.name] = None
             if entry.queue.store is not None:  # a requeue in a quorum queue changes the entry key
-                recorder.name(trail, place_of(entry))
+                recorder.add_alias(trail, entry_key(entry))
     return found

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from ...model.message import Message
-from ..texts import shown_time
+from ..formatting import format_time
 from .messages import DeadMessage, PublishedMessage
 
-MOST = 300
+MAX_STEPS = 300
 """Maximum number of steps per message. A requeue loop adds two steps per iteration."""
-ENDS = 100
+STEPS_KEPT_PER_END = 100
 """The number of steps kept at each end when a trail reaches the maximum."""
-DEEPEST = 8
+MAX_INDENT = 8
 """Maximum indentation depth for repeatedly dead-lettered messages."""
 
 
@@ -33,7 +33,7 @@ class Step:
     """A sequence number that orders steps across all messages."""
 
     def __str__(self) -> str:
-        return f"{shown_time(self.time)}  {self.text}"
+        return f"{format_time(self.time)}  {self.text}"
 
 
 @dataclass(slots=True, eq=False)
@@ -47,31 +47,31 @@ class Trail:
     death: DeadMessage | None = None
     """For a dead letter: the record of the message that was dead-lettered."""
     steps: list[Step] = field(default_factory=list)
-    left_out: Counter[str] | None = None
+    omitted: Counter[str] | None = None
     """The number of steps, by name, that were dropped from the middle of a long trail."""
     deaths: list[DeadMessage] = field(default_factory=list)
     letters: list[Trail] = field(default_factory=list)
     """The trails of the message's dead letters, in the order in which they were sent."""
-    names: list[object] = field(default_factory=list)
+    aliases: list[object] = field(default_factory=list)
     """The keys other than `message` that refer to this trail."""
 
     def add(self, step: Step) -> int:
         """Append a step, dropping the middle of a full trail. Return the change in length."""
         self.steps.append(step)
-        if len(self.steps) < MOST:
+        if len(self.steps) < MAX_STEPS:
             return 1
-        middle = self.steps[ENDS:-ENDS]
-        del self.steps[ENDS:-ENDS]
-        self.left_out = self.left_out or Counter()
-        self.left_out.update(each.what for each in middle)
+        middle = self.steps[STEPS_KEPT_PER_END:-STEPS_KEPT_PER_END]
+        del self.steps[STEPS_KEPT_PER_END:-STEPS_KEPT_PER_END]
+        self.omitted = self.omitted or Counter()
+        self.omitted.update(each.what for each in middle)
         return 1 - len(middle)
 
     def count(self, what: str) -> int:
         """Return how often a step, such as `requeued`, occurred, including omitted steps."""
-        before = 0 if self.left_out is None else self.left_out[what]
+        before = 0 if self.omitted is None else self.omitted[what]
         return before + sum(step.what == what for step in self.steps)
 
-    def family(self) -> Iterator[tuple[int, Trail]]:
+    def walk(self) -> Iterator[tuple[int, Trail]]:
         """Yield this trail and the trails of its dead letters, each with its
         dead-lettering depth.
         """
@@ -87,18 +87,18 @@ class Trail:
 
     def lines(self) -> list[str]:
         """Format all steps as lines, indenting those of dead letters."""
-        return [f"{'  ' * min(depth, DEEPEST)}{step}" for depth, step in self._in_order()]
+        return [f"{'  ' * min(depth, MAX_INDENT)}{step}" for depth, step in self._in_order()]
 
     def _in_order(self) -> list[tuple[int, Step]]:
-        steps = [(depth, step) for depth, trail in self.family() for step in trail._shown()]
+        steps = [(depth, step) for depth, trail in self.walk() for step in trail._steps_with_gap()]
         return sorted(steps, key=lambda each: each[1].number)
 
-    def _shown(self) -> list[Step]:
+    def _steps_with_gap(self) -> list[Step]:
         """Return the steps, with a placeholder that summarizes any omitted ones."""
-        if self.left_out is None:
+        if self.omitted is None:
             return self.steps
-        last = self.steps[ENDS - 1]
-        counts = ", ".join(f"{count} {what}" for what, count in self.left_out.items())
+        last = self.steps[STEPS_KEPT_PER_END - 1]
+        counts = ", ".join(f"{count} {what}" for what, count in self.omitted.items())
         text = f"... steps omitted: {counts} ..."
         gap = Step(last.time, "left out", text, last.queue, last.number)
-        return [*self.steps[:ENDS], gap, *self.steps[ENDS:]]
+        return [*self.steps[:STEPS_KEPT_PER_END], gap, *self.steps[STEPS_KEPT_PER_END:]]

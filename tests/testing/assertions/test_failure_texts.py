@@ -8,9 +8,9 @@ import pytest
 
 from minibroker import Properties
 from minibroker.testing import NotSettled
-from minibroker.testing.assertions import no_queue, wanted
+from minibroker.testing.assertions import describe_criteria, missing_queue_message
+from minibroker.testing.formatting import numbered_lines
 from minibroker.testing.matching import ANYTHING, difference
-from minibroker.testing.texts import listed
 
 from ...counting import calls
 
@@ -84,7 +84,7 @@ def test_celery_eta_task_suggests_follow_clock(broker, channel):
     assert text in broker._summary()
     with pytest.raises(NotSettled, match=r"follow_clock\(app, broker\)"):
         broker.settle(0)
-    with broker.settler.knowing(lambda _: True, list):
+    with broker.settler.customized(lambda _: True, list):
         assert "follow_clock" not in broker._summary()
 
 
@@ -97,24 +97,26 @@ def refuse(value: object) -> bool:
 
 
 def test_criteria_text_omits_unspecified_fields() -> None:
-    assert wanted({}) == ""
-    assert wanted({"exchange": ANYTHING}) == ""
+    assert describe_criteria({}) == ""
+    assert describe_criteria({"exchange": ANYTHING}) == ""
     fields = {"exchange": "", "routing_key": ANYTHING, "body": [1]}
-    assert wanted(fields) == " with exchange='' and body=[1]"
+    assert describe_criteria(fields) == " with exchange='' and body=[1]"
 
 
 def test_numbered_list_is_limited_to_20_items() -> None:
-    assert listed([]) == []
-    assert listed(["a", "b"], "") == ["1. a", "2. b"]
-    assert len(listed(range(20))) == 20
-    assert listed(range(22))[-2:] == ["  20. 19", "  ... and 2 more"]
+    assert numbered_lines([]) == []
+    assert numbered_lines(["a", "b"], "") == ["1. a", "2. b"]
+    assert len(numbered_lines(range(20))) == 20
+    assert numbered_lines(range(22))[-2:] == ["  20. 19", "  ... and 2 more"]
 
 
 def test_missing_queue_message_suggests_a_similar_name() -> None:
-    assert no_queue("oders", ["orders", "dead"]) == (
+    assert missing_queue_message("oders", ["orders", "dead"]) == (
         "queue 'oders' does not exist; did you mean 'orders'?\nexisting queues: 'dead', 'orders'"
     )
-    assert no_queue("q", [], "these are") == "queue 'q' does not exist\nthese are: none"
+    assert (
+        missing_queue_message("q", [], "these are") == "queue 'q' does not exist\nthese are: none"
+    )
 
 
 def test_diff_marks_the_differing_characters() -> None:

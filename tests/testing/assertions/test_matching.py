@@ -7,7 +7,7 @@ from unittest.mock import ANY
 import pytest
 from dirty_equals import IsPartialDict, IsPositive, IsStr
 
-from minibroker.testing.matching import ANYTHING, differs, matches
+from minibroker.testing.matching import ANYTHING, matches, mismatched_keys
 
 
 def test_only_equal_values_match() -> None:
@@ -88,5 +88,5 @@ def test_a_class_is_compared_and_not_called() -> None:
 
 def test_mismatched_keys_ignore_additional_actual_keys() -> None:
     actual = {"a": 1, "b": True, "c": "x"}
-    assert differs({"a": 1, "c": IsStr()}, actual) == []
-    assert differs({"a": 2, "b": 1, "d": ANYTHING}, actual) == ["a", "b", "d"]
+    assert mismatched_keys({"a": 1, "c": IsStr()}, actual) == []
+    assert mismatched_keys({"a": 2, "b": 1, "d": ANYTHING}, actual) == ["a", "b", "d"]

@@ -9,7 +9,7 @@ import pytest
 
 from minibroker import ManualClock, Properties
 from minibroker.testing import TestBroker
-from minibroker.testing.texts import shown
+from minibroker.testing.formatting import truncated_repr
 from minibroker.testing.watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 
 if TYPE_CHECKING:
@@ -137,5 +137,5 @@ class TestDeadMessage:
 
 
 def test_long_value_is_truncated_with_its_length() -> None:
-    assert shown(b"short") == "b'short'"
-    assert shown("x" * 300, 10) == "'xxxxxxxxx... (302 characters)"
+    assert truncated_repr(b"short") == "b'short'"
+    assert truncated_repr("x" * 300, 10) == "'xxxxxxxxx... (302 characters)"

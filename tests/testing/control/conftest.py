@@ -24,7 +24,7 @@ def broker() -> Iterator[TestBroker]:
 
 @pytest.fixture
 def target(broker: TestBroker) -> Target:
-    return Target(broker, broker.server, kept=["shop"])
+    return Target(broker, broker.server, initial_vhosts=["shop"])
 
 
 @pytest.fixture

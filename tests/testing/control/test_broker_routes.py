@@ -231,7 +231,7 @@ def test_concurrent_requests_are_handled(ask: Caller, broker: TestBroker, channe
 
 def test_publish_cost_does_not_grow_with_the_history(target, broker: TestBroker) -> None:
     def cost() -> int:
-        return len(calls(lambda: routes().answer(target, "POST", "/publish", {})))
+        return len(calls(lambda: routes().dispatch(target, "POST", "/publish", {})))
 
     cost()
     before = cost()

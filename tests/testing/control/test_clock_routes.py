@@ -90,7 +90,7 @@ def test_invalid_duration_is_rejected_and_the_clock_is_unchanged(ask: Caller) ->
 
 def test_clock_callback_receives_the_new_time(broker: TestBroker) -> None:
     moved: list[int] = []
-    endpoint = serve_control(Target(broker, broker.server, moved=moved.append))
+    endpoint = serve_control(Target(broker, broker.server, on_clock_advance=moved.append))
     with Caller(endpoint.url) as ask:
         ask.post("/clock/advance", by="1s")
     endpoint.close()

@@ -11,7 +11,7 @@ from minibroker.clock import ManualClock, SystemClock
 from minibroker.server import Server
 from minibroker.testing import TestBroker
 from minibroker.testing.control import BorrowedServer, HttpError, Target
-from minibroker.testing.control.target import number_of
+from minibroker.testing.control.target import connection_number
 
 from .asking import Caller
 
@@ -25,14 +25,14 @@ def test_failed_lookup_lists_the_known_names(target: Target) -> None:
             target.queue("/", "order")
         with pytest.raises(HttpError, match="connection 'connection 77' does not exist") as caught:
             target.connection("connection 77")
-        assert (caught.value.status, caught.value.more) == (404, {"known": [connection.name]})
+        assert (caught.value.status, caught.value.extra) == (404, {"known": [connection.name]})
         with pytest.raises(HttpError, match="virtual host 'shop' does not exist") as caught:
             target.at("shop")
-        assert caught.value.more == {"known": ["/"]}
+        assert caught.value.extra == {"known": ["/"]}
         assert "shop" not in target.broker.vhosts
         assert target.queue("/", "orders").name == "orders"
         assert target.connection(connection.name) is connection
-        assert target.connection(str(number_of(connection))) is connection
+        assert target.connection(str(connection_number(connection))) is connection
 
 
 def test_only_a_manual_clock_can_be_advanced(target: Target) -> None:
@@ -51,15 +51,15 @@ def test_url_has_the_guest_login_while_no_users_are_defined(target: Target) -> N
     port = target.server.url.rpartition(":")[2].strip("/")
     assert target.url("/") == f"amqp://guest:guest@127.0.0.1:{port}/%2F"
     assert target.url("a/b", native=True) == f"minibroker://guest:guest@127.0.0.1:{port}/a%2Fb"
-    assert target.user() == "guest"
+    assert target.default_user() == "guest"
     target.broker.add_user("ann", "secret")
     assert target.url("/") == f"amqp://127.0.0.1:{port}/%2F"
-    assert target.user() == "ann"
+    assert target.default_user() == "ann"
 
 
 def test_generated_virtual_host_name_is_unused(target: Target) -> None:
     target.broker.add_vhost("fresh-1")
-    assert [target.fresh_name(), target.fresh_name()] == ["fresh-2", "fresh-3"]
+    assert [target.unused_vhost_name(), target.unused_vhost_name()] == ["fresh-2", "fresh-3"]
 
 
 def test_new_virtual_host_copies_the_permissions_of_the_default_one(

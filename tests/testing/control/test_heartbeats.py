@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import pika
 import pytest
 
-from minibroker.testing.waiting.heartbeats import excused, keep_beating
+from minibroker.testing.waiting.heartbeats import heartbeat_checks_suspended, send_heartbeats
 from minibroker.wire.amqp import spec
 
 from ...cli.served import Client
@@ -39,7 +39,7 @@ def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> No
     port = urlsplit(target.server.url).port
     assert port is not None
     with Client(port) as other, Wanting(port) as wanting:
-        target.server.call_in_loop(lambda server: keep_beating(server, 0.001))
+        target.server.call_in_loop(lambda server: send_heartbeats(server, 0.001))
         heard = b""
         while len(heard) < 3 * len(HEARTBEAT):
             heard += wanting.socket.recv(len(HEARTBEAT))
@@ -59,7 +59,7 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
         def send(self, channel: int, method: MethodRecord) -> None:
             if isinstance(method, spec.ConnectionOpen):
                 target.barrier()  # the broker knows by now what it wants
-                target.server.call_in_loop(lambda server: keep_beating(server, 3600))
+                target.server.call_in_loop(lambda server: send_heartbeats(server, 3600))
                 target.barrier()  # and has written all that it has to
                 self.socket.setblocking(False)
                 with pytest.raises(BlockingIOError):
@@ -80,7 +80,7 @@ def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Targ
         held.send(1, spec.BasicPublish("", "q"))
         held.socket.sendall(HEADER_AND_BODY)
         target.barrier()
-        with excused(target.server):
+        with heartbeat_checks_suspended(target.server):
             pass
         (excuses,) = target.server.call_in_loop(
             lambda server: [each.protocol.heartbeats.paused for each in server.connections]
@@ -90,11 +90,11 @@ def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Targ
 
 def test_exempt_connection_survives_advancing_the_clock(target: Target) -> None:
     client = pika.BlockingConnection(pika.URLParameters(f"{target.broker.url}?heartbeat=10"))
-    with excused(target.server):
+    with heartbeat_checks_suspended(target.server):
         target.manual_clock().advance("1h")
     client.channel()
     assert len(target.broker.vhosts["/"].connections) == 1
-    target.broker.excuses = False
+    target.broker.ignores_missed_heartbeats = False
     target.manual_clock().advance("1h")
     with pytest.raises(pika.exceptions.StreamLostError):
         client.process_data_events(20)

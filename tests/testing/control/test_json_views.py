@@ -29,7 +29,7 @@ ARGUMENTS: Table = {
 
 def test_every_field_value_has_a_json_form() -> None:
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-    shown = views.of_value(
+    shown = views.value_view(
         {
             "bytes": b"\0\xff",
             "time": moment,
@@ -82,7 +82,7 @@ def asked(connection: LocalConnection) -> TestBroker:
 
 def test_published_message_is_shown_with_its_queues(connection: LocalConnection) -> None:
     broker = asked(connection)
-    (published,) = map(views.of_published, broker.published())
+    (published,) = map(views.published_view, broker.published())
     assert published == {
         "exchange": "e",
         "routing_key": "a.b",
@@ -104,16 +104,16 @@ def test_queued_and_dead_lettered_messages_are_shown(
     connection: LocalConnection,
 ) -> None:
     broker = asked(connection)
-    (held,) = map(views.of_queued, broker.unacked("q"))
+    (held,) = map(views.queued_view, broker.unacked("q"))
     assert (held["body_base64"], held["redelivered"], held["expires"]) == ("/w==", False, None)
     connection.channels[0].reject(1, requeue=False)
-    (dead,) = map(views.of_dead_letter, broker.dead_letters())
+    (dead,) = map(views.dead_letter_view, broker.dead_letters())
     assert (dead["queue"], dead["reason"], dead["to"]) == ("q", "rejected", ["dead"])
     assert (dead["dead_lettered"], dead["time"]) == (True, broker.clock.now())
 
 
 def test_queues_and_connections_are_shown(connection: LocalConnection) -> None:
-    assert views.of_queue(connection.vhost.queues["q"]) == {
+    assert views.queue_view(connection.vhost.queues["q"]) == {
         "name": "q",
         "type": "classic",
         "durable": False,
@@ -126,7 +126,7 @@ def test_queues_and_connections_are_shown(connection: LocalConnection) -> None:
     }
     consumer = {"tag": "tag", "queue": "q", "no_ack": False, "prefetch": 0}
     channel = {"number": 1, "unacked": 1, "confirms": False, "consumers": [consumer]}
-    assert views.of_connection(connection) == {
+    assert views.connection_view(connection) == {
         "name": connection.name,
         "user": "guest",
         "vhost": "/",
@@ -135,7 +135,7 @@ def test_queues_and_connections_are_shown(connection: LocalConnection) -> None:
 
 
 def test_exchanges_and_bindings_are_shown(connection: LocalConnection) -> None:
-    assert list(views.of_bindings(connection.vhost)) == [
+    assert list(views.bindings_view(connection.vhost)) == [
         {
             "source": "e",
             "destination": "q",
@@ -151,7 +151,7 @@ def test_exchanges_and_bindings_are_shown(connection: LocalConnection) -> None:
             "arguments": {},
         },
     ]
-    assert views.of_exchange(connection.vhost.exchanges["e"]) == {
+    assert views.exchange_view(connection.vhost.exchanges["e"]) == {
         "name": "e",
         "type": "topic",
         "durable": True,

@@ -16,43 +16,48 @@ def request(**fields: object) -> Request:
 
 def test_fields_are_read_by_type() -> None:
     made = request(a="x", b=1.5, c=3, d=True, e={"x": 1}, vhost="shop")
-    assert (made.text("a"), made.number("b"), made.count("c")) == ("x", 1.5, 3)
-    assert (made.flag("d"), made.table("e"), made.vhost) == (True, {"x": 1}, "shop")
+    assert (made.string("a"), made.number("b"), made.integer("c")) == ("x", 1.5, 3)
+    assert (made.boolean("d"), made.table("e"), made.vhost) == (True, {"x": 1}, "shop")
     assert made.has("a")
 
 
 def test_numbers_in_a_query_are_parsed_from_strings() -> None:
     assert request(a="1.5").number("a") == 1.5
-    assert request(a="7").count("a") == 7
+    assert request(a="7").integer("a") == 7
 
 
 def test_missing_field_has_its_default() -> None:
     made = request(a=None)
-    assert (made.text("a", "x"), made.number("a", 2), made.count("b", 3)) == ("x", 2, 3)
-    assert (made.flag("a"), made.table("a"), made.vhost, made.has("a")) == (False, {}, "/", False)
+    assert (made.string("a", "x"), made.number("a", 2), made.integer("b", 3)) == ("x", 2, 3)
+    assert (made.boolean("a"), made.table("a"), made.vhost, made.has("a")) == (
+        False,
+        {},
+        "/",
+        False,
+    )
 
 
 @pytest.mark.parametrize(
     ("read", "said"),
     [
-        (lambda: request().text("a"), "'a' is required"),
-        (lambda: request(a=1).text("a"), "'a' must be a string, got 1"),
+        (lambda: request().string("a"), "'a' is required"),
+        (lambda: request(a=1).string("a"), "'a' must be a string, got 1"),
         (lambda: request(a="x").number("a"), "'a' must be a number, got 'x'"),
         (lambda: request(a=-1).number("a"), "'a' must be a non-negative number, got -1"),
         (lambda: request(a="nan").number("a"), "'a' must be a non-negative number, got nan"),
         (lambda: request(a=True).number("a"), "'a' must be a number, got True"),
-        (lambda: request(a=1.5).count("a"), "'a' must be an integer, got 1.5"),
-        (lambda: request(a="inf").count("a"), "'a' must be a non-negative number, got inf"),
-        (lambda: request(a="yes").flag("a"), "'a' must be true or false, got 'yes'"),
+        (lambda: request(a=1.5).integer("a"), "'a' must be an integer, got 1.5"),
+        (lambda: request(a="inf").integer("a"), "'a' must be a non-negative number, got inf"),
+        (lambda: request(a="yes").boolean("a"), "'a' must be true or false, got 'yes'"),
         (lambda: request(a=[]).table("a"), "'a' must be an object, got []"),
         (lambda: request(a="{}").table("a"), "'a' must be an object in the request body, got '{}'"),
         (
-            lambda: request(body="a", body_json=1).content(),
+            lambda: request(body="a", body_json=1).message_body(),
             "only one body field is allowed, got body and body_json",
         ),
-        (lambda: request(body_base64="é").content(), "'body_base64' is not valid base64: "),
-        (lambda: request(body_base64="abc").content(), "'body_base64' is not valid base64: "),
-        (lambda: request(body=1).content(), "'body' must be a string, got 1"),
+        (lambda: request(body_base64="é").message_body(), "'body_base64' is not valid base64: "),
+        (lambda: request(body_base64="abc").message_body(), "'body_base64' is not valid base64: "),
+        (lambda: request(body=1).message_body(), "'body' must be a string, got 1"),
     ],
 )
 def test_a_wrong_field_is_named_with_its_value(read: Callable[[], object], said: str) -> None:
@@ -63,8 +68,8 @@ def test_a_wrong_field_is_named_with_its_value(read: Callable[[], object], said:
 
 
 def test_a_body_is_text_or_bytes_or_json() -> None:
-    assert request().content() is None
-    assert request(body="ä").content() == "ä".encode()
-    assert request(body_base64="AP8=").content() == b"\0\xff"
-    assert request(body_json={"a": [1]}).content() == b'{"a": [1]}'
-    assert request(body_json=None).content() == b"null"
+    assert request().message_body() is None
+    assert request(body="ä").message_body() == "ä".encode()
+    assert request(body_base64="AP8=").message_body() == b"\0\xff"
+    assert request(body_json={"a": [1]}).message_body() == b'{"a": [1]}'
+    assert request(body_json=None).message_body() == b"null"

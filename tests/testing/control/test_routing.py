@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.testing.control import HttpError, Target, routes, serve_control
-from minibroker.testing.control.routing import Request, Route, Table
+from minibroker.testing.control.routing import Request, Route, Router
 
 if TYPE_CHECKING:
     from .asking import Caller
@@ -17,7 +17,7 @@ def told(about: str, asked: Request) -> object:
     return about, asked.name, asked.fields
 
 
-TABLE = Table(
+TABLE = Router(
     [
         Route("GET", "/queues", told, "all", ("vhost",)),
         Route("GET", "/queues/{name}", told, "one"),
@@ -28,9 +28,9 @@ TABLE = Table(
 
 
 def test_names_in_a_path_are_decoded_after_it_was_split() -> None:
-    assert TABLE.answer("x", "GET", "/queues/a%2Fb%20c", {}) == ("x", "a/b c", {})
-    assert TABLE.answer("x", "GET", "/queues/", {"vhost": "v"}) == ("x", "", {"vhost": "v"})
-    assert TABLE.answer("x", "POST", "/", {}) == ("x", "", {})
+    assert TABLE.dispatch("x", "GET", "/queues/a%2Fb%20c", {}) == ("x", "a/b c", {})
+    assert TABLE.dispatch("x", "GET", "/queues/", {"vhost": "v"}) == ("x", "", {"vhost": "v"})
+    assert TABLE.dispatch("x", "POST", "/", {}) == ("x", "", {})
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_unknown_path_method_or_field_is_named(
     method: str, path: str, fields: dict[str, object], status: int, said: str
 ) -> None:
     with pytest.raises(HttpError) as caught:
-        TABLE.answer("x", method, path, fields)
+        TABLE.dispatch("x", method, path, fields)
     assert caught.value.status == status
     assert said in str(caught.value)
 

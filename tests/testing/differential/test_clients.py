@@ -22,8 +22,8 @@ from .conftest import PREFIX
 def client(address: Address) -> Iterator[Client]:
     client = Client(address, Symbols(PREFIX))
     yield client
-    if client.link is not None:
-        client.link.close()
+    if client.connection is not None:
+        client.connection.close()
 
 
 def do(client: Client, method: str, channel: int = 1, **fields: Any) -> list[Json]:
@@ -35,7 +35,7 @@ def do(client: Client, method: str, channel: int = 1, **fields: Any) -> list[Jso
         while client.busy:
             assert monotonic() < deadline
             client.read(deadline)
-        client.ask()
+        client.send_barriers()
     found = []
     for number in (channel, 0):
         view = client.channels.get(number)
@@ -71,13 +71,13 @@ def test_a_connection_is_opened_when_it_is_needed(client: Client) -> None:
         "connection.close",
         "end of connection",
     ]
-    assert client.link is None
+    assert client.connection is None
     assert names(do(client, "tx.select")) == ["tx.select-ok"]
     assert names(do(client, "connection.close", 0)) == ["connection.close-ok"]
-    assert client.link is None
+    assert client.connection is None
     assert do(client, "connection.drop", 0) == []
-    assert client.link is None
-    client.ask()
+    assert client.connection is None
+    client.send_barriers()
     client.close()
     client.read(monotonic() + 1)
 
@@ -115,11 +115,11 @@ def test_missing_reply_is_recorded(client: Client) -> None:
     view.count_publish()
     view.awaiting.append("tx.commit-ok")
     client.closing = True
-    client.give_up()
+    client.record_timeout()
     assert [each.event["method"] for each in view.arrivals] == ["nothing came"]
     assert [each.event["method"] for each in client.channels[0].arrivals] == ["no end came"]
     assert not client.busy
-    assert client.link is None
+    assert client.connection is None
 
 
 # -- what a client knows of a channel
@@ -175,23 +175,23 @@ def test_settled_delivery_is_no_longer_unsettled(
 
 
 def test_rollback_makes_deliveries_unsettled_again(view: ChannelView) -> None:
-    view.note_mode("tx.select")
+    view.track_mode("tx.select")
     deliver(view, "a", 1, 2)
     view.take_deliveries()
     view.settle(1, False)
-    view.note_mode("tx.rollback")
+    view.track_mode("tx.rollback")
     assert view.unsettled == [1, 2]
     view.settle(1, False)
-    view.note_mode("tx.commit")
-    view.note_mode("tx.rollback")
+    view.track_mode("tx.commit")
+    view.track_mode("tx.rollback")
     assert view.unsettled == [2]
 
 
 def test_confirms_are_waited_for(view: ChannelView) -> None:
     view.count_publish()
     assert not view.busy
-    view.note_mode("confirm.select")
-    view.note_mode("tx.select")
+    view.track_mode("confirm.select")
+    view.track_mode("tx.select")
     for _ in range(4):
         view.count_publish()
     assert view.busy
@@ -204,7 +204,7 @@ def test_confirms_are_waited_for(view: ChannelView) -> None:
 
 def test_a_get_belongs_to_its_queue(view: ChannelView) -> None:
     got: Any = {"body": "x"}
-    view.getting = [("~q", True)]
+    view.pending_gets = [("~q", True)]
     view.got(spec.BasicGetOk(1), got)
     view.got(spec.BasicGetOk(2), got)
     assert list(view.take_deliveries()) == ["?", "~q"]

@@ -105,8 +105,8 @@ def always(what: Json) -> Answer:
 def test_differing_record_is_checked_again(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch, measure: Answer, target: Answer, kind: str
 ) -> None:
-    asked = {answers._measure: 0, answers._target: 0}
-    answering = {answers._measure: measure, answers._target: target}
+    asked = {answers._reference: 0, answers._target: 0}
+    answering = {answers._reference: measure, answers._target: target}
 
     def execute(_: Program, observer: Observer, *__: object) -> list[Json]:
         asked[observer] += 1

@@ -30,9 +30,9 @@ def test_exclusive_queue_is_counted_through_its_own_connection(
     address: Address, observer: Observer
 ) -> None:
     clients = [Client(address, Symbols("p")) for _ in range(3)]
-    clients[1].link, clients[2].link = RawConnection(address), RawConnection(address)
-    declare(clients[2].link, "mine", exclusive=True)
-    declare(clients[1].link, "every")
+    clients[1].connection, clients[2].connection = RawConnection(address), RawConnection(address)
+    declare(clients[2].connection, "mine", exclusive=True)
+    declare(clients[1].connection, "every")
     wanted = ["every", "mine", "none"]
     expected = {"every": (1, 0), "mine": (1, 0), "none": None}
     assert observer.counts(wanted, clients) == expected

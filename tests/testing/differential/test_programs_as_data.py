@@ -79,10 +79,10 @@ def test_an_operation_reads_as_a_line() -> None:
 
 
 def test_messages_can_be_published_one_by_one() -> None:
-    apart = PROGRAM.one_by_one().operations
+    apart = PROGRAM.split_publishes().operations
     assert apart[:3] == PROGRAM.operations[:3]
     assert [(each.body, each.times) for each in apart[3:]] == [("m1", 1), ("m2", 1), ("m3", 1)]
-    assert Program(PROGRAM.operations[:3]).one_by_one() == Program(PROGRAM.operations[:3])
+    assert Program(PROGRAM.operations[:3]).split_publishes() == Program(PROGRAM.operations[:3])
 
 
 # -- symbols

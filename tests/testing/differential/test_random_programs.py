@@ -15,7 +15,7 @@ from minibroker.testing.differential.generate import (
     QueueMaker,
     generate,
 )
-from minibroker.testing.differential.method_json import method_called
+from minibroker.testing.differential.method_json import method_by_name
 from minibroker.testing.differential.values import BAD_ARGUMENTS, KEYS, Chooser
 from minibroker.wire.amqp import encode_properties, encode_table
 from minibroker.wire.as_json import Json, properties_from_json, table_from_json
@@ -196,7 +196,7 @@ def test_every_operation_can_be_sent() -> None:
         encode_table(table_from_json(fields.pop("arguments", {})))
         if isinstance(fields.get("delivery_tag"), list):
             fields["delivery_tag"] = 1
-        method_called(each.method)(**fields)
+        method_by_name(each.method)(**fields)
         encode_properties(properties_from_json(each.properties))
 
 

@@ -9,9 +9,9 @@ import pytest
 
 from minibroker.testing.differential.method_json import (
     as_event,
-    method_called,
-    name_of,
-    reply_of,
+    method_by_name,
+    method_name_of,
+    reply_name,
 )
 from minibroker.testing.differential.raw_connection import (
     END,
@@ -56,7 +56,7 @@ def test_end_of_the_socket_is_reported_once(link: RawConnection) -> None:
         504, "CHANNEL_ERROR - expected 'channel.open'", 20, 20
     )
     assert call(link, spec.ConnectionCloseOk(), channel=0) is END
-    assert link.over
+    assert link.closed
     assert link.receive(soon()) == []
     link.close()
     link.send(0, spec.ConnectionCloseOk())
@@ -110,12 +110,12 @@ def test_other_addresses_are_refused(url: str) -> None:
 
 
 def test_methods_have_names() -> None:
-    assert name_of(spec.QueueDeclareOk()) == "queue.declare-ok"
-    assert method_called("basic.recover-async") is spec.BasicRecoverAsync
-    assert reply_of("basic.get") == "basic.get-ok"
-    assert reply_of("basic.publish") is None
+    assert method_name_of(spec.QueueDeclareOk()) == "queue.declare-ok"
+    assert method_by_name("basic.recover-async") is spec.BasicRecoverAsync
+    assert reply_name("basic.get") == "basic.get-ok"
+    assert reply_name("basic.publish") is None
     with pytest.raises(ValueError, match=r"unknown AMQP method 'basic\.push'"):
-        method_called("basic.push")
+        method_by_name("basic.push")
 
 
 def test_a_close_names_the_method_that_failed() -> None:

@@ -59,6 +59,6 @@ def test_number_of_attempts_is_limited() -> None:
         return False
 
     program = Program([*NOISE, PUBLISH])
-    assert shrink(program, never, most_tries=5) is not None
+    assert shrink(program, never, max_tries=5) is not None
     assert len(asked) == 5
-    assert shrink(program, never, most_tries=1000).operations == program.operations
+    assert shrink(program, never, max_tries=1000).operations == program.operations

@@ -14,7 +14,7 @@ from minibroker.model.queues import Queue
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Case, Fault, Faults
 from minibroker.testing.faults.case import Action
-from minibroker.testing.faults.fault import error_of
+from minibroker.testing.faults.fault import error_for_code
 from minibroker.testing.faults.faulty_channel import reordered
 
 from .outboxes import bodies, confirms, deliveries, drained
@@ -413,7 +413,7 @@ def test_hooks_run_before_and_after_the_event(channel: Channel) -> None:
     done.append("it happens")
     case.finish()
     assert done == ["early a", "early c", "it happens", "late a", "late b"]
-    assert [action.what for action in actions] == ["a", "b", "c"]
+    assert [action.name for action in actions] == ["a", "b", "c"]
 
 
 @pytest.mark.parametrize("error", [ConnectionForced("x"), PreconditionFailed("x")])
@@ -470,32 +470,32 @@ def test_case_str(channel: Channel) -> None:
 
 
 def test_reply_code_gives_the_brokers_own_error_class() -> None:
-    assert type(error_of("connection", 320)) is ConnectionForced
-    assert type(error_of("channel", 406)) is PreconditionFailed
-    assert error_of("connection", 320).reply_text == "CONNECTION_FORCED - an injected fault"
-    assert error_of("channel", 406, "too late").reply_text == "PRECONDITION_FAILED - too late"
+    assert type(error_for_code("connection", 320)) is ConnectionForced
+    assert type(error_for_code("channel", 406)) is PreconditionFailed
+    assert error_for_code("connection", 320).reply_text == "CONNECTION_FORCED - an injected fault"
+    assert error_for_code("channel", 406, "too late").reply_text == "PRECONDITION_FAILED - too late"
 
 
 @pytest.mark.parametrize("code", [311, 312, 313, 403, 404, 405, 406])
 def test_channel_reply_code_is_rejected_for_a_connection(code: int) -> None:
-    assert error_of("channel", code).reply_code == code
+    assert error_for_code("channel", code).reply_code == code
     with pytest.raises(ValueError, match=rf"^{code} \w+ closes a channel, not a connection: use"):
-        error_of("connection", code)
+        error_for_code("connection", code)
 
 
 @pytest.mark.parametrize("code", [320, 402, 501, 502, 503, 504, 505, 506, 530, 540, 541])
 def test_connection_reply_code_is_rejected_for_a_channel(code: int) -> None:
-    assert error_of("connection", code).reply_code == code
+    assert error_for_code("connection", code).reply_code == code
     with pytest.raises(ValueError, match=rf"^{code} \w+ closes a connection, not a channel: use"):
-        error_of("channel", code)
+        error_for_code("channel", code)
 
 
 @pytest.mark.parametrize("code", [0, 200, 321, 999])
 def test_unknown_reply_code_error_lists_the_valid_codes(code: int) -> None:
     with pytest.raises(ValueError, match=rf"^{code} is not a reply code .* 320 CONNECTION_FORCED"):
-        error_of("connection", code)
+        error_for_code("connection", code)
     with pytest.raises(ValueError, match=rf"^{code} is not a reply code .* 404 NOT_FOUND"):
-        error_of("channel", code)
+        error_for_code("channel", code)
 
 
 # -- another order for what goes back, with places that stay consistent

@@ -11,7 +11,7 @@ from minibroker.errors import ConnectionForced, PreconditionFailed
 from minibroker.model.channel import Channel
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
-from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyOutbox
+from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 
 from .outboxes import bodies, confirms, drained
 
@@ -145,7 +145,7 @@ def test_delivery_fault_takes_effect_when_the_delivery_is_popped(
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
     outbox = channel.connection.delivery_queue
-    assert isinstance(outbox, FaultyOutbox)
+    assert isinstance(outbox, FaultyDeliveryQueue)
     assert done == []
     outbox.popleft()  # the confirm comes behind the delivery
     assert done == ["delivery from queue 'q' to consumer 'c' on channel 1 of connection 1"]

@@ -18,7 +18,7 @@ from minibroker.errors import ConnectionForced
 from minibroker.model.channel import Channel
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
-from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyOutbox
+from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from minibroker_client import Connection as Client
 
 from .outboxes import bodies
@@ -200,7 +200,7 @@ def test_restart_completes_a_triggered_kill_with_a_data_directory(tmp_path: Path
 
 def test_every_connection_supports_faults(broker: TestBroker) -> None:
     for connection in (broker.connect(), broker.attach("/", "guest")):
-        assert isinstance(connection.delivery_queue, FaultyOutbox)
+        assert isinstance(connection.delivery_queue, FaultyDeliveryQueue)
         assert isinstance(connection.channel(), FaultyChannel)
 
 

@@ -14,7 +14,12 @@ import pytest
 from minibroker.server import Server
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
-from minibroker.testing.faults.faulty_socket import FaultySocket, FaultyTransport, cut, socket_of
+from minibroker.testing.faults.faulty_socket import (
+    FaultySocket,
+    FaultyTransport,
+    abort_connection,
+    socket_of,
+)
 from minibroker_client import Connection as Client
 from minibroker_client.exceptions import ConnectionLost
 
@@ -120,13 +125,13 @@ def test_aborted_connection_is_lost_on_both_sides(
     connection = dial()
     (model,) = broker.vhosts["/"].connections
     with faults.guard:
-        cut(model)
+        abort_connection(model)
     assert model.closed
     with pytest.raises(pika.exceptions.StreamLostError):
         connection.process_data_events(20)
     local = broker.connect()
     with faults.guard:
-        cut(local)
+        abort_connection(local)
     assert local.closed
 
 

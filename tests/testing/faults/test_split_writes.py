@@ -100,7 +100,7 @@ def test_close_sends_pending_pieces_first() -> None:
 def test_frozen_transport_passes_nothing_and_stays_open() -> None:
     async def dead() -> None:
         async with wired() as (wire, near, far):
-            wire.die()
+            wire.freeze()
             await asyncio.sleep(0)
             far.socket.send(b"in")
             wire.write(b"out")
@@ -128,7 +128,7 @@ def test_freeze_or_abort_discards_unsent_pieces(monkeypatch) -> None:
             for _ in range(3):
                 await asyncio.sleep(0)
 
-    asyncio.run(forgotten("die"))
+    asyncio.run(forgotten("freeze"))
     asyncio.run(forgotten("abort"))
 
 

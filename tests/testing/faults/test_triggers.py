@@ -18,7 +18,7 @@ from minibroker.testing import TestBroker
 from minibroker.testing.faults import Case, FaultRecord, Faults
 from minibroker.testing.faults.faults import RefusingUsers
 from minibroker.testing.faults.faulty_socket import Split
-from minibroker.testing.faults.trigger import Filters, Trigger, checked_kind, is_of
+from minibroker.testing.faults.trigger import Filters, Trigger, checked_kind, connection_matches
 
 from .outboxes import bodies, confirms, deliveries
 
@@ -266,8 +266,8 @@ def test_trigger_fires_once_continuously_or_periodically(case: Case) -> None:
     assert hits(Trigger("publish", filters, first=3), case) == [3]
     assert hits(Trigger("publish", filters, first=3, every=3), case) == [3, 6, 9]
     assert hits(Trigger("publish", filters, every=1), case) == list(range(1, 11))
-    assert hits(Trigger("publish", filters, first=2, every=1, left=3), case) == [2, 3, 4]
-    assert hits(Trigger("publish", filters, first=2, every=4, left=2), case) == [2, 6]
+    assert hits(Trigger("publish", filters, first=2, every=1, remaining=3), case) == [2, 3, 4]
+    assert hits(Trigger("publish", filters, first=2, every=4, remaining=2), case) == [2, 6]
 
 
 def test_random_trigger_is_deterministic_for_a_seed(case: Case) -> None:
@@ -321,8 +321,8 @@ def test_non_matching_events_are_not_counted(filters: Filters, case: Case) -> No
 def test_connection_object_filter_matches_by_identity(
     broker: TestBroker, connection: Connection
 ) -> None:
-    assert is_of(connection, connection)
-    assert not is_of(broker.connect(), connection)
+    assert connection_matches(connection, connection)
+    assert not connection_matches(broker.connect(), connection)
 
 
 def test_filter_that_does_not_apply_to_the_kind_is_rejected() -> None:

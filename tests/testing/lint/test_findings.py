@@ -8,9 +8,9 @@ import pytest
 
 from minibroker.model.channel import Channel
 from minibroker.testing import TestBroker
+from minibroker.testing.formatting import pluralize
 from minibroker.testing.lint import RULES, Finding, describe, lint
 from minibroker.testing.lint.rules import Usage
-from minibroker.testing.texts import counted
 
 Found = Callable[..., list[str]]
 
@@ -102,7 +102,9 @@ def test_findings_are_numbered_with_instructions_for_silencing() -> None:
 
 
 def test_every_rule_has_a_description() -> None:
-    assert all(code == rule.code and rule.about and rule.remedy for code, rule in RULES.items())
+    assert all(
+        code == rule.code and rule.description and rule.remedy for code, rule in RULES.items()
+    )
 
 
 # -- what a rule looks at: only what happened in its own virtual host
@@ -124,6 +126,6 @@ def test_rules_see_only_their_own_virtual_host(broker: TestBroker) -> None:
 
 
 def test_counts_are_pluralized() -> None:
-    assert counted(1, "message") == "1 message"
-    assert counted([], "delivery", "deliveries") == "0 deliveries"
+    assert pluralize(1, "message") == "1 message"
+    assert pluralize([], "delivery", "deliveries") == "0 deliveries"
     assert str(Finding("a", "b", "c")) == "a: c"

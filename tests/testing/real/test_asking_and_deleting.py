@@ -50,10 +50,10 @@ def test_peek_leaves_all_messages_in_order(control: ControlConnection, channel: 
     channel.declare_queue("q")
     for body in (b"1", b"2", b"3"):
         channel.publish("", "q", body)
-    assert [(each.body, each.redelivered) for each in control.look("q")] == [
+    assert [(each.body, each.redelivered) for each in control.peek("q")] == [
         (b"1", False), (b"2", False), (b"3", False),
     ]  # fmt: skip
-    assert [(each.body, each.redelivered) for each in control.look("q")] == [
+    assert [(each.body, each.redelivered) for each in control.peek("q")] == [
         (b"1", True), (b"2", True), (b"3", True),
     ]  # fmt: skip
     assert control.state("q").message_count == 3
@@ -76,7 +76,7 @@ def test_deleting_an_exclusive_queue_waits_and_then_raises(
 ) -> None:
     channel.declare_queue("mine", exclusive=True)
     assert control.has("queue", "mine")
-    monkeypatch.setattr("minibroker.testing.real.control_connection.PATIENCE", 0)
+    monkeypatch.setattr("minibroker.testing.real.control_connection.DELETE_TIMEOUT", 0)
     with pytest.raises(ResourceLocked, match="'mine'"):
         control.delete("queue", "mine")
 

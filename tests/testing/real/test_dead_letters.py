@@ -9,7 +9,7 @@ import pytest
 
 from minibroker import Properties
 from minibroker.model.message import Message
-from minibroker.testing.real.dead_letters import Arrival, given_up
+from minibroker.testing.real.dead_letters import Arrival, reconstruct_deaths
 
 Row = tuple[str, str, int]
 
@@ -29,11 +29,11 @@ def arrival(queue: str, *rows: Row, body: bytes = b"1") -> Arrival:
 
 
 def deaths(*arrivals: Arrival) -> list[tuple[str, str, tuple[str, ...]]]:
-    return [(each.queue, each.reason, each.to) for each in given_up(arrivals, "/")]
+    return [(each.queue, each.reason, each.to) for each in reconstruct_deaths(arrivals, "/")]
 
 
 def test_dead_letter_reveals_the_original_message() -> None:
-    (death,) = given_up([arrival("dead", ("q", "rejected", 1)), arrival("q")], "/")
+    (death,) = reconstruct_deaths([arrival("dead", ("q", "rejected", 1)), arrival("q")], "/")
     seen = death
     assert (seen.exchange, seen.routing_key, seen.headers) == ("e", "k", {"mine": 1})
     assert (death.time, death.vhost) == (1_767_225_600_000, "/")
@@ -75,4 +75,4 @@ def test_dead_letter_routed_to_two_queues_is_one_death() -> None:
 @pytest.mark.parametrize("header", ["text", 1, None, [1, "x"], [{}]])
 def test_malformed_header_from_a_client_is_not_an_error(header: Any) -> None:
     message = Message("", "q", Properties(headers={"x-death": header}), b"1")
-    assert len(given_up([Arrival("q", message)], "/")) <= 1
+    assert len(reconstruct_deaths([Arrival("q", message)], "/")) <= 1

@@ -43,7 +43,7 @@ def test_unchanged_quorum_queue_is_peeked_at_once_only(broker: RealBroker, raw) 
 def test_peek_that_uses_up_the_delivery_limit_skips_the_test(
     broker: RealBroker, raw, monkeypatch
 ) -> None:
-    monkeypatch.setattr("minibroker.testing.real.control_connection.BACK", 0)
+    monkeypatch.setattr("minibroker.testing.real.control_connection.REQUEUE_TIMEOUT", 0)
     raw.call(QueueDeclare("q", durable=True, arguments=QUORUM | {"x-delivery-limit": 0}))
     raw.publish("", "q", b"1", raw.properties({}))
     with pytest.raises(pytest.skip.Exception, match="queue 'q': .* delivery limit"):
@@ -80,7 +80,7 @@ def test_a_dead_letter_counts_once_also_if_it_is_redelivered_when_first_seen(
 def test_wrong_counts_fail_even_where_a_peek_would_skip(
     broker: RealBroker, raw, arguments, monkeypatch
 ) -> None:
-    monkeypatch.setattr("minibroker.testing.real.real_broker.PATIENCE", 0)
+    monkeypatch.setattr("minibroker.testing.real.real_broker.ASSERTION_TIMEOUT", 0)
     raw.call(QueueDeclare("q", durable=True, arguments=arguments))
     raw.publish("", "q", b"1", raw.properties({}))
     for bodies in ({}, {"bodies": [b"1"]}):

@@ -66,7 +66,9 @@ def test_empty_clears_the_broker_while_clients_stay_connected(
 
 
 def failure(call: Any, *arguments: object, **named: object) -> str:
-    at_once = patch("minibroker.testing.real.real_broker.PATIENCE", 0)  # it will not come true
+    at_once = patch(
+        "minibroker.testing.real.real_broker.ASSERTION_TIMEOUT", 0
+    )  # it will not come true
     with at_once, pytest.raises(AssertionError) as failed:
         call(*arguments, **named)
     return str(failed.value)

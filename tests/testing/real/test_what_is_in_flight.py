@@ -42,7 +42,7 @@ def tell(seen: Traffic) -> Tell:
     """`tell(Kind, ...)`: an event on channel 1 of connection 1."""
 
     def telling(kind: type[Event], *values: Any, channel: int = 1, vhost: str = "/") -> None:
-        seen.take(kind(1, channel, "client", 0.0, vhost, *values))
+        seen.on_event(kind(1, channel, "client", 0.0, vhost, *values))
 
     return telling
 

@@ -264,11 +264,13 @@ def test_consumer_in_another_process_gets_a_grace_period(
     worker = subprocess.Popen([sys.executable, "-W", "ignore", "-c", OUTSIDE, broker.url])
     try:
         broker.settle(60, consumed=["jobs"])
-        monkeypatch.setattr(clock_waits, "GRACE", 60.0)  # however busy the machine is
+        monkeypatch.setattr(
+            clock_waits, "EXTERNAL_CONSUMER_GRACE", 60.0
+        )  # however busy the machine is
         publish(broker, "jobs")
         broker.clock.advance("3m")
         broker.assert_queue("tries", ready=4)
-        monkeypatch.setattr(clock_waits, "GRACE", 0.0)
+        monkeypatch.setattr(clock_waits, "EXTERNAL_CONSUMER_GRACE", 0.0)
         publish(broker, "jobs", b"hold")
         broker.clock.advance("1s")
         broker.settler.wait_for_change = pytest.fail  # type: ignore[method-assign]  # not again
@@ -332,7 +334,7 @@ def test_consumer_that_only_holds_a_delivery_is_not_waited_for(broker: TestBroke
 def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(deadline, "_patience", [0.05])
+    monkeypatch.setattr(deadline, "_default_timeout", [0.05])
     done = threading.Event()
 
     def hang(*_: object) -> None:
@@ -421,4 +423,4 @@ def test_consumer_that_takes_one_message_at_a_time_is_driven_without_pauses(
 
     made = calls(lambda: broker.clock.advance("1s", drive=take_one))
     broker.assert_queue("jobs", ready=0, unacked=0)
-    assert made.count("wait_for_rest") < 50
+    assert made.count("wait_until_idle") < 50

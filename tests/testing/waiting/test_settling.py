@@ -247,6 +247,6 @@ def test_cost_of_a_check_does_not_grow_with_deliveries_in_flight(
 def test_sockets_are_checked_after_running_work(broker: TestBroker, monkeypatch) -> None:
     looks = []
     monkeypatch.setattr(settling, "unread_by", lambda _: looks.append("sockets"))
-    with broker.settler.knowing(lambda _: False, lambda: looks.append("work") or []):
+    with broker.settler.customized(lambda _: False, lambda: looks.append("work") or []):
         broker.settle()
     assert looks[:2] == ["work", "sockets"]  # what a task sends last lies in one

@@ -76,7 +76,7 @@ def lead_elsewhere() -> None:
 
 
 def close_loops() -> None:
-    pika_connections._made.append(SimpleNamespace())
+    pika_connections._tracked.append(SimpleNamespace())
     pika_connections.close_loops()
 
 
@@ -109,8 +109,8 @@ def test_endpoint_closed_before_its_thread_starts_shuts_down(monkeypatch) -> Non
 
 
 def test_wait_for_a_server_times_out_while_holding_the_broker_lock(monkeypatch) -> None:
-    monkeypatch.setattr("minibroker.testing.waiting.unread_bytes.ANSWER", 0.01)
-    monkeypatch.setattr("minibroker.testing.faults.kill.ANSWER", 0.01)
+    monkeypatch.setattr("minibroker.testing.waiting.unread_bytes.SERVER_REPLY_TIMEOUT", 0.01)
+    monkeypatch.setattr("minibroker.testing.faults.kill.SERVER_REPLY_TIMEOUT", 0.01)
     with TestBroker() as broker:
         server = broker.server
         with broker.model.lock:

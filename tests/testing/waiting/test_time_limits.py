@@ -19,28 +19,28 @@ from minibroker.testing.waiting.deadline import Deadline, is_debugged, set_defau
 
 @pytest.fixture(autouse=True)
 def _setting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(deadline_module, "_patience", [5.0])
+    monkeypatch.setattr(deadline_module, "_default_timeout", [5.0])
 
 
 def test_default_timeout_applies_to_waits_without_a_timeout() -> None:
     set_default_timeout(60)
-    assert 50 < Deadline(None).left <= 60
-    assert 2 < Deadline(3).left <= 3
+    assert 50 < Deadline(None).remaining <= 60
+    assert 2 < Deadline(3).remaining <= 3
     with pytest.raises(ValueError, match="at least 0 seconds, not -1"):
         set_default_timeout(-1)
 
 
 def test_only_the_default_timeout_is_disabled_in_a_debugger() -> None:
     set_default_timeout(0)
-    assert Deadline(None).left == 0
+    assert Deadline(None).remaining == 0
     debugger = bdb.Bdb()
     debugger.reset()
     before = sys.gettrace()
     sys.settrace(debugger.trace_dispatch)
     try:
         assert is_debugged()
-        assert Deadline(None).left > 0
-        assert Deadline(0).left == 0
+        assert Deadline(None).remaining > 0
+        assert Deadline(0).remaining == 0
     finally:
         sys.settrace(before)
 

@@ -48,7 +48,7 @@ def test_an_unacked_delivery_is_not_waited_for(broker: TestBroker) -> None:
         channel.basic_publish("", "q", b"1")
         channel.basic_get("q")
         start = time.monotonic()
-        wait_until_read(broker.hosted, patience=60)
+        wait_until_read(broker.hosted, timeout=60)
         assert time.monotonic() - start < 30
         broker.assert_queue("q", unacked=1)
 
@@ -60,7 +60,7 @@ def test_client_with_paused_reading_is_skipped(broker: TestBroker) -> None:
     broker.faults.now().half_open()
     channel.basic_publish("", "q", b"1")
     start = time.monotonic()
-    wait_until_read(broker.hosted, patience=60)
+    wait_until_read(broker.hosted, timeout=60)
     assert time.monotonic() - start < 30
     broker.assert_queue("q", ready=0)
     broker.faults.now().abort()
@@ -74,7 +74,7 @@ def test_wait_times_out_while_holding_the_broker_lock(broker: TestBroker) -> Non
         channel.queue_declare("q")
         with broker.vhosts["/"].lock:
             channel.basic_publish("", "q", b"1")
-            wait_until_read(broker.hosted, patience=0.05)
+            wait_until_read(broker.hosted, timeout=0.05)
         broker.assert_queue("q", ready=1)
 
 

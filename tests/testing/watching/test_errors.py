@@ -13,7 +13,7 @@ CLIENT = "Pika Python Client Library"
 
 def got(broker):
     """Code, and whether a call waited for it, of each error."""
-    return [(each.code, each.awaited) for each in broker.recorder.errors.of("/")]
+    return [(each.code, each.awaited) for each in broker.recorder.errors.for_vhost("/")]
 
 
 def findings(broker, *also, but=()):
@@ -119,7 +119,7 @@ def test_injected_error_is_not_a_finding(broker, channel):
     broker.faults.after(publish=1).close_channel(406)
     with pytest.raises(AMQPError):
         channel.publish("", "q", b"7")
-    assert [each.by_test for each in broker.errors()] == [True]
+    assert [each.injected for each in broker.errors()] == [True]
     assert findings(broker, "swallowed-error") == ["unroutable-publish"]
 
 
@@ -152,7 +152,7 @@ def test_error_does_not_retain_all_later_connections(broker):
         broker.connect().close()
     (error,) = broker.errors()
     assert error.unhandled
-    assert len(error.later) == 1
+    assert len(error.later_connections) == 1
     with broker.connect() as again:
         again.name += " (worker)"
     broker.connect().close()

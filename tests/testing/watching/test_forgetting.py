@@ -65,10 +65,10 @@ def test_dead_letter_record_is_evicted_with_its_message(
 
 
 def test_large_messages_are_evicted_earlier(channel: Channel, recorder: Recorder) -> None:
-    recorder.most_bytes = 1_000_000
+    recorder.max_bytes = 1_000_000
     publish(channel, 20, bytes(100_000))
     assert len(recorder.publications("/")) == 9
-    assert recorder.size < recorder.most_bytes
+    assert recorder.size < recorder.max_bytes
     channel.publish("", "q", bytes(2_000_000))
     assert bodies(recorder) == [bytes(2_000_000)]  # the last one always stays
 
@@ -99,7 +99,7 @@ def test_endlessly_cycling_dead_letters_do_not_retain_each_other(
         assert got is not None
         channel.reject(got.entry.tag, requeue=False)
     oldest = next(iter(recorder.trails.values()))
-    assert len(recorder.trails) == len(list(oldest.family())) == 10
+    assert len(recorder.trails) == len(list(oldest.walk())) == 10
 
 
 def test_set_of_read_queues_is_bounded_by_the_limit(channel: Channel, recorder: Recorder) -> None:
@@ -121,10 +121,10 @@ def test_eviction_leaves_nothing_behind(broker: TestBroker, recorder: Recorder) 
         channel.publish("", "s", b"1")
         publish(channel, 1)
         channel.get("q", no_ack=True)
-    named = sum(len(trail.names) for trail in recorder.trails.values())
-    assert len(recorder._names) == named
+    named = sum(len(trail.aliases) for trail in recorder.trails.values())
+    assert len(recorder._aliases) == named
     recorder.forget("/")
-    assert (len(recorder.trails), len(recorder._names), recorder.size) == (0, 0, 0)
+    assert (len(recorder.trails), len(recorder._aliases), recorder.size) == (0, 0, 0)
 
 
 # -- what is said of it
@@ -135,16 +135,16 @@ def test_history_gap_is_described_per_virtual_host(
 ) -> None:
     recorder.limit = 3
     publish(channel, 3)
-    assert recorder.gap("/") == ""
+    assert recorder.history_gap("/") == ""
     broker.at("other").connect().channel().publish("", "nowhere", b"")
-    assert recorder.gap("other") == ""
-    assert recorder.gap("/") == (
+    assert recorder.history_gap("other") == ""
+    assert recorder.history_gap("/") == (
         "the history of virtual host '/' is incomplete: the oldest message has been "
         "discarded (dead letters included); a test broker stores the last 3 messages, or "
         "fewer if they are large"
     )
     recorder.forget("/")
-    assert recorder.gap("/") == ""
+    assert recorder.history_gap("/") == ""
 
 
 # -- forgetting on purpose
@@ -179,7 +179,7 @@ def test_clear_discards_the_entire_history(channel: Channel, recorder: Recorder)
 def test_nothing_is_recorded_while_paused(channel: Channel, recorder: Recorder) -> None:
     publish(channel, 1)
     ((_, trail),) = recorder.trails.items()
-    with recorder.aside():
+    with recorder.paused():
         publish(channel, 1)
         channel.purge_queue("q")
     assert [each.what for each in trail.steps] == ["published", "entered"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from minibroker.model.message import Message
-from minibroker.testing.texts import shown_time
+from minibroker.testing.formatting import format_time
 from minibroker.testing.watching import Step, Trail
 from minibroker.wire.properties import PLAIN
 
@@ -40,7 +40,7 @@ def family() -> tuple[Trail, Trail, Trail]:
     ],
 )
 def test_a_time_is_shown_to_the_millisecond_in_utc(time: int, text: str) -> None:
-    assert shown_time(time) == text
+    assert format_time(time) == text
 
 
 def test_a_step_is_shown_with_its_time() -> None:

@@ -11,7 +11,7 @@ from minibroker.events import Returned
 from minibroker.model.channel import Channel
 from minibroker.model.queues import Entry
 from minibroker.testing import TestBroker
-from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyOutbox
+from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from minibroker.testing.watching import Recorder
 from minibroker.wire.properties import Properties
 
@@ -379,7 +379,7 @@ def test_paged_out_message_keeps_its_trail(tmp_path: Path) -> None:
 
 
 def test_every_connection_has_a_recording_delivery_queue(broker: TestBroker) -> None:
-    assert isinstance(broker.connect().delivery_queue, FaultyOutbox)
+    assert isinstance(broker.connect().delivery_queue, FaultyDeliveryQueue)
 
 
 def test_delivery_is_recorded_and_passed_on(channel: Channel, recorder: Recorder) -> None:

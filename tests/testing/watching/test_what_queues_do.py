@@ -57,7 +57,7 @@ def test_expiration_is_recorded_with_its_time_and_target_queue(
     clock.advance("30m")
     death = only_death(recorder)
     assert (death.time - published, death.vhost, death.queue) == (1_800_000, "/", "q")
-    assert (death.reason, death.wanted, death.to) == ("expired", "", ("dead",))
+    assert (death.reason, death.dead_letter_exchange, death.to) == ("expired", "", ("dead",))
     assert death.message is recorder.publications("/")[0].message
     assert death.letter is not None
     assert death.letter.routing_key == "dead"
@@ -75,7 +75,12 @@ def test_expired_message_without_a_dead_letter_exchange_is_discarded(
     channel.publish("", "q", b"1")
     clock.advance("1s")
     death = only_death(recorder)
-    assert (death.reason, death.wanted, death.letter, death.to) == ("expired", None, None, ())
+    assert (death.reason, death.dead_letter_exchange, death.letter, death.to) == (
+        "expired",
+        None,
+        None,
+        (),
+    )
     assert texts(recorder)[-1] == (
         "expired in queue 'q'; discarded because there is no dead-letter exchange"
     )
@@ -142,7 +147,7 @@ def test_missing_dead_letter_exchange_is_named(channel: Channel, recorder: Recor
     channel.publish("", "q", b"1")
     reject(channel, "q")
     death = only_death(recorder)
-    assert (death.wanted, death.letter, death.to) == ("missing", None, ())
+    assert (death.dead_letter_exchange, death.letter, death.to) == ("missing", None, ())
     assert texts(recorder)[-2:] == [
         "rejected by channel 1 of connection 1 without requeue, removed from queue 'q'",
         "dropped: dead-letter exchange 'missing' does not exist",

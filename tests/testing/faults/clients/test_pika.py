@@ -255,7 +255,7 @@ def test_half_open_socket_is_silent_until_heartbeats_are_missed(
     thread.join()
     assert seen == [LOST]
     assert bodies(broker) == [b"1", b"2"]
-    assert [(each.text, each.by_test) for each in broker.errors(0)] == [
+    assert [(each.text, each.injected) for each in broker.errors(0)] == [
         ("lost: missed heartbeats", True)
     ]
 

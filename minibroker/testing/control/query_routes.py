@@ -5,86 +5,96 @@ from __future__ import annotations
 from typing import Any
 
 from ..assertions import PROPERTIES
-from ..matching import ANYTHING, between_commas
+from ..matching import ANYTHING, split_commas
 from . import views
 from .endpoint import HttpError
-from .routing import BODIES, Request, Route
+from .routing import BODY_FIELDS, Request, Route
 from .target import Target
 
-NAMES = tuple(sorted(PROPERTIES - {"timestamp"}))
-NUMBERS = ("priority", "delivery_mode")
-TEXTS = tuple(name for name in NAMES if name not in {*NUMBERS, "mandatory"})
-PUBLISHED = ("vhost", "exchange", "routing_key", *BODIES, "headers", *NAMES)
-DEAD = ("vhost", "queue", "reason", *BODIES, "to")
-QUEUE = ("vhost", "name", "ready", "unacked", "consumers", "bodies", "within")
+PROPERTY_NAMES = tuple(sorted(PROPERTIES - {"timestamp"}))
+INTEGER_PROPERTIES = ("priority", "delivery_mode")
+STRING_PROPERTIES = tuple(
+    name for name in PROPERTY_NAMES if name not in {*INTEGER_PROPERTIES, "mandatory"}
+)
+PUBLISHED_FIELDS = ("vhost", "exchange", "routing_key", *BODY_FIELDS, "headers", *PROPERTY_NAMES)
+DEAD_LETTER_FIELDS = ("vhost", "queue", "reason", *BODY_FIELDS, "to")
+QUEUE_FIELDS = ("vhost", "name", "ready", "unacked", "consumers", "bodies", "within")
 
 
 # -- History
 
 
 def _published(target: Target, request: Request) -> object:
-    found = target.at(request.vhost).published(**_wanted(request))
-    return {"published": [views.of_published(each) for each in found]}
+    found = target.at(request.vhost).published(**_message_criteria(request))
+    return {"published": [views.published_view(each) for each in found]}
 
 
-def _wanted(request: Request) -> dict[str, Any]:
+def _message_criteria(request: Request) -> dict[str, Any]:
     """Return the keyword arguments for `Assertions.published` that the request specifies."""
-    wanted = request.texts("exchange", "routing_key", *TEXTS) | request.counts(*NUMBERS)
+    criteria = request.strings("exchange", "routing_key", *STRING_PROPERTIES) | request.integers(
+        *INTEGER_PROPERTIES
+    )
     if request.has("mandatory"):
-        wanted["mandatory"] = request.flag("mandatory")
+        criteria["mandatory"] = request.boolean("mandatory")
     if request.has("headers"):
-        wanted["headers"] = request.table("headers")
-    return {**wanted, **_wanted_body(request)}
+        criteria["headers"] = request.table("headers")
+    return {**criteria, **_body_criteria(request)}
 
 
-def _wanted_body(request: Request) -> dict[str, Any]:
+def _body_criteria(request: Request) -> dict[str, Any]:
     if "body_json" in request.fields:
-        request.content()  # raises if more than one body field is given
+        request.message_body()  # raises if more than one body field is given
         return {"body": request.fields["body_json"]}
-    body = request.content()
+    body = request.message_body()
     return {} if body is None else {"body": body}
 
 
 def _dead_letters(target: Target, request: Request) -> object:
-    where, wanted = target.at(request.vhost), _wanted_dead(request)
-    return {"dead_letters": [views.of_dead_letter(each) for each in where.dead_letters(**wanted)]}
+    test_vhost, criteria = target.at(request.vhost), _dead_letter_criteria(request)
+    return {
+        "dead_letters": [
+            views.dead_letter_view(each) for each in test_vhost.dead_letters(**criteria)
+        ]
+    }
 
 
-def _wanted_dead(request: Request) -> dict[str, Any]:
-    return {**request.texts("queue", "reason", "to"), **_wanted_body(request)}
+def _dead_letter_criteria(request: Request) -> dict[str, Any]:
+    return {**request.strings("queue", "reason", "to"), **_body_criteria(request)}
 
 
 # -- Assertions: a failure is a 409 that describes the actual state
 
 
-def _how_often(request: Request) -> dict[str, Any]:
-    return {"within": request.number("within", 0.0), **request.counts("times")}
+def _times_and_within(request: Request) -> dict[str, Any]:
+    return {"within": request.number("within", 0.0), **request.integers("times")}
 
 
 def _assert_published(target: Target, request: Request) -> object:
-    found = target.at(request.vhost).assert_published(**_wanted(request), **_how_often(request))
-    return {"published": None if found is None else views.of_published(found)}
+    found = target.at(request.vhost).assert_published(
+        **_message_criteria(request), **_times_and_within(request)
+    )
+    return {"published": None if found is None else views.published_view(found)}
 
 
 def _assert_not_published(target: Target, request: Request) -> object:
-    target.at(request.vhost).assert_not_published(**_wanted(request))
+    target.at(request.vhost).assert_not_published(**_message_criteria(request))
     return {"published": None}
 
 
 def _assert_dead_lettered(target: Target, request: Request) -> object:
     found = target.at(request.vhost).assert_dead_lettered(
-        **_wanted_dead(request), **_how_often(request)
+        **_dead_letter_criteria(request), **_times_and_within(request)
     )
-    return {"dead_lettered": None if found is None else views.of_dead_letter(found)}
+    return {"dead_lettered": None if found is None else views.dead_letter_view(found)}
 
 
 def _assert_queue(target: Target, request: Request) -> object:
-    where, name = target.at(request.vhost), request.text("name")
-    numbers = request.counts("ready", "unacked", "consumers")
+    test_vhost, name = target.at(request.vhost), request.string("name")
+    numbers = request.integers("ready", "unacked", "consumers")
     bodies = request.fields.get("bodies", ANYTHING)
     if bodies is not ANYTHING and not isinstance(bodies, list):
         raise HttpError(400, f"field 'bodies' must be a list, got {bodies!r}")
-    where.assert_queue(name, bodies=bodies, within=request.number("within", 0.0), **numbers)
+    test_vhost.assert_queue(name, bodies=bodies, within=request.number("within", 0.0), **numbers)
     return {"queue": name}
 
 
@@ -92,11 +102,11 @@ def _assert_queue(target: Target, request: Request) -> object:
 
 
 def _settle(target: Target, request: Request) -> object:
-    where = target.at(request.vhost)
-    consumed = between_commas(request.text("consumed", ""))
+    test_vhost = target.at(request.vhost)
+    consumed = split_commas(request.string("consumed", ""))
     timeout = request.number("timeout", 5.0)
     if request.has("vhost"):
-        where.settle(timeout, consumed=consumed)
+        test_vhost.settle(timeout, consumed=consumed)
     else:
         broker = target.broker
         broker.settler.settle(lambda: list(broker.vhosts.values()), timeout, None, consumed)
@@ -104,14 +114,14 @@ def _settle(target: Target, request: Request) -> object:
 
 
 def _empty(target: Target, request: Request) -> object:
-    where = target.at(request.vhost)
+    test_vhost = target.at(request.vhost)
     unused = target.take_unused_faults(request.vhost)
-    where.empty(request.number("timeout", 5.0))
+    test_vhost.empty(request.number("timeout", 5.0))
     return {"vhost": request.vhost, "never_happened": unused}
 
 
 def _errors(target: Target, request: Request) -> object:
-    found = target.at(request.vhost).errors(**request.counts("code"))
+    found = target.at(request.vhost).errors(**request.integers("code"))
     return {"errors": [{"code": each.code, "text": each.text, "to": each.to} for each in found]}
 
 
@@ -119,19 +129,21 @@ def _errors(target: Target, request: Request) -> object:
 
 
 def _explain(target: Target, request: Request) -> object:
-    exchange, key = request.text("exchange", ""), request.text("routing_key", "")
-    made = target.at(request.vhost).explain(exchange, key, request.table("headers"))
-    return {"text": str(made), "explanation": views.of_value(made.as_dict())}
+    exchange, key = request.string("exchange", ""), request.string("routing_key", "")
+    explanation = target.at(request.vhost).explain(exchange, key, request.table("headers"))
+    return {"text": str(explanation), "explanation": views.value_view(explanation.as_dict())}
 
 
 def _journey(target: Target, request: Request) -> object:
-    where = target.at(request.vhost)
-    wanted = request.texts("correlation_id", "app_id", "type")
-    identity = request.text("message_id") if request.has("message_id") or not wanted else ANYTHING
-    journey = where.journey(identity, **wanted)
+    test_vhost = target.at(request.vhost)
+    criteria = request.strings("correlation_id", "app_id", "type")
+    identity = (
+        request.string("message_id") if request.has("message_id") or not criteria else ANYTHING
+    )
+    journey = test_vhost.journey(identity, **criteria)
     steps = [
         {
-            **views.of_time(each.time),
+            **views.time_view(each.time),
             "what": each.what,
             "text": each.text,
             "queue": each.queue or None,
@@ -142,34 +154,40 @@ def _journey(target: Target, request: Request) -> object:
 
 
 def _lint(target: Target, request: Request) -> object:
-    ignore, also = (between_commas(request.text(name, "")) for name in ("ignore", "also"))
+    ignore, also = (split_commas(request.string(name, "")) for name in ("ignore", "also"))
     found = target.at(request.vhost).lint(ignore, also)
     findings = [{"code": each.code, "subject": each.subject, "text": each.text} for each in found]
     return {"findings": findings}
 
 
-QUESTIONS = (
-    Route("GET", "/published", _published, "list the published messages, oldest first", PUBLISHED),
+QUERY_ROUTES = (
+    Route(
+        "GET",
+        "/published",
+        _published,
+        "list the published messages, oldest first",
+        PUBLISHED_FIELDS,
+    ),
     Route(
         "GET",
         "/dead_letters",
         _dead_letters,
         "list the messages that queues dead-lettered or dropped, oldest first",
-        DEAD,
+        DEAD_LETTER_FIELDS,
     ),
     Route(
         "POST",
         "/assert/published",
         _assert_published,
         "assert that a matching message was published; otherwise 409 with the published messages",
-        (*PUBLISHED, "times", "within"),
+        (*PUBLISHED_FIELDS, "times", "within"),
     ),
     Route(
         "POST",
         "/assert/not_published",
         _assert_not_published,
         "assert that no matching message was published; otherwise 409 with the matches",
-        PUBLISHED,
+        PUBLISHED_FIELDS,
     ),
     Route(
         "POST",
@@ -177,14 +195,14 @@ QUESTIONS = (
         _assert_dead_lettered,
         "assert that a matching message was dead-lettered; otherwise 409 with the actual dead "
         "letters",
-        (*DEAD, "times", "within"),
+        (*DEAD_LETTER_FIELDS, "times", "within"),
     ),
     Route(
         "POST",
         "/assert/queue",
         _assert_queue,
         "assert a queue's counts and bodies; otherwise 409 with its actual state",
-        QUEUE,
+        QUEUE_FIELDS,
     ),
     Route(
         "POST",

@@ -7,13 +7,13 @@ from datetime import UTC, datetime
 from typing import TypeVar
 
 T = TypeVar("T")
-MOST = 20
+MAX_LISTED = 20
 """Maximum number of items in a numbered list."""
-LATEST = 10
+MAX_RECENT = 10
 """Maximum number of recent publishes, errors or faults in a report."""
 
 
-def shown_time(time: int) -> str:
+def format_time(time: int) -> str:
     """Format milliseconds since the epoch as a UTC date and time with milliseconds."""
     moment = datetime.fromtimestamp(time // 1000, UTC)
     return f"{moment:%Y-%m-%d %H:%M:%S}.{time % 1000:03d}"
@@ -21,44 +21,44 @@ def shown_time(time: int) -> str:
 
 def requeued_text(times: int) -> str:
     """Return a suffix such as " (requeued 2 times)", or "" for 0."""
-    return f" (requeued {counted(times, 'time')})" if times else ""
+    return f" (requeued {pluralize(times, 'time')})" if times else ""
 
 
 def samples(bodies: Sequence[object]) -> str:
     """Return a suffix that shows the first three message bodies."""
-    few = ", ".join(shown(each, 60) for each in bodies[:3])
+    few = ", ".join(truncated_repr(each, 60) for each in bodies[:3])
     return f": {few}" + (", ..." if len(bodies) > 3 else "")
 
 
-def shown(value: object, most: int = 200) -> str:
+def truncated_repr(value: object, max_length: int = 200) -> str:
     """Return the `repr` of a value, truncated to `max_length` characters."""
     text = repr(value)
-    return text if len(text) <= most else f"{text[:most]}... ({len(text)} characters)"
+    return text if len(text) <= max_length else f"{text[:max_length]}... ({len(text)} characters)"
 
 
-def counted(things: Sequence[object] | int, one: str, many: str = "") -> str:
+def pluralize(items: Sequence[object] | int, singular: str, plural: str = "") -> str:
     """Format a count with its noun: "1 message", "3 messages"."""
-    number = things if isinstance(things, int) else len(things)
-    return f"{number} {one if number == 1 else many or f'{one}s'}"
+    number = items if isinstance(items, int) else len(items)
+    return f"{number} {singular if number == 1 else plural or f'{singular}s'}"
 
 
-def listed(things: Sequence[object], indent: str = "  ") -> list[str]:
+def numbered_lines(items: Sequence[object], indent: str = "  ") -> list[str]:
     """Format up to 20 items as numbered lines."""
-    lines = [f"{indent}{number}. {thing}" for number, thing in enumerate(things[:MOST], 1)]
-    if len(things) > MOST:
-        lines.append(f"{indent}... and {len(things) - MOST} more")
+    lines = [f"{indent}{number}. {thing}" for number, thing in enumerate(items[:MAX_LISTED], 1)]
+    if len(items) > MAX_LISTED:
+        lines.append(f"{indent}... and {len(items) - MAX_LISTED} more")
     return lines
 
 
-def section(title: str, things: Iterable[object]) -> list[str]:
+def section(title: str, items: Iterable[object]) -> list[str]:
     """Return a title line followed by indented items, or no lines if there are no items."""
-    lines = [f"  {thing}" for thing in things]
+    lines = [f"  {thing}" for thing in items]
     return [f"{title}:", *lines] if lines else []
 
 
 def latest_published(published: Sequence[T], line: Callable[[T], str] = str) -> list[str]:
     """Return the report section that lists the most recently published messages."""
-    lines = [line(each) for each in published[-LATEST:]]
-    if len(published) > LATEST:
-        lines.insert(0, f"... {len(published) - LATEST} earlier messages omitted")
+    lines = [line(each) for each in published[-MAX_RECENT:]]
+    if len(published) > MAX_RECENT:
+        lines.insert(0, f"... {len(published) - MAX_RECENT} earlier messages omitted")
     return section(f"published ({len(published)})", lines)
