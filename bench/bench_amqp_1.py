@@ -17,7 +17,7 @@ from minibroker.server.sasl import Peer
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import content_frames, method_frame
-from minibroker.wire.amqp1.frames import GREETING, SASL, SASL_GREETING, frame
+from minibroker.wire.amqp1.frames import AMQP1_HEADER, SASL, SASL_HEADER, frame
 from minibroker.wire.amqp1.records import (
     Attach,
     Begin,
@@ -74,7 +74,7 @@ def in_blocks(messages: Sequence[bytes]) -> list[bytes]:
 def amqp_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
     """Return a function that publishes and consumes over AMQP 1.0."""
     connection = AMQP1Connection(broker, ServerSettings(), Peer(loopback=True), NullOwner())
-    connection.receive(SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + GREETING)
+    connection.receive(SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + AMQP1_HEADER)
 
     def ask(*records: Record) -> None:
         feed(connection, [frame(0, each.encoded()) for each in records])

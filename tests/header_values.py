@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import TYPE_CHECKING
 
-from minibroker.wire.lettered import (
+from minibroker.wire.typed_values import (
     Byte,
     Float,
     Long,

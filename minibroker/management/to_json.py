@@ -10,7 +10,7 @@ from ..model.passwords import algorithm_of
 from ..model.policy import Policy
 from ..model.users import User
 from ..model.vhost import VHost
-from ..wire.as_json import bytes_to_json, for_people
+from ..wire.as_json import bytes_to_json, to_readable_json
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
@@ -35,7 +35,7 @@ def row_of(fields: Fields[T], item: T) -> Row:
 
 def as_json(value: object) -> object:
     """Convert an AMQP table value to JSON: timestamps to Unix time, bytes to UTF-8 or base64."""
-    return for_people(value, _text_or_base64, lambda time: int(time.timestamp()))
+    return to_readable_json(value, _text_or_base64, lambda time: int(time.timestamp()))
 
 
 def _text_or_base64(value: bytes) -> str:

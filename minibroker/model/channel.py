@@ -19,7 +19,7 @@ from ..errors import (
     PreconditionFailed,
 )
 from ..events import Cancelled, ChannelClosed, Confirmed, Returned
-from ..wire.amqp import encode_properties, encode_table, encoded_once
+from ..wire.amqp import encode_properties, encode_properties_cached, encode_table
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
@@ -601,7 +601,7 @@ class Channel:
             self.update_fast_path()
         self.exchanges[exchange].published += 1
         if self.journal is not None:
-            encoded_once(message.properties)
+            encode_properties_cached(message.properties)
         if self.transaction is not None:
             self.transaction.publish(message, mandatory)
             return 0
@@ -1416,7 +1416,7 @@ def _private_properties(channel: Channel, properties: Properties) -> Properties:
     headers, is_logged = properties.headers, channel.journal is not None
     if properties.checked:
         if is_logged:
-            encoded_once(properties)
+            encode_properties_cached(properties)
         if properties.reused and headers:
             copy = properties.with_headers(copy_table(headers))
             copy.encoded, copy.packed = properties.encoded, properties.packed

@@ -11,9 +11,9 @@ from collections.abc import Hashable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..wire.fields import FieldValue, Table, in_order
-from ..wire.lettered import Long
+from ..wire.fields import FieldValue, Table, sorted_table
 from ..wire.properties import Properties
+from ..wire.typed_values import Long
 from .message import Death, ExtendedMessage, Message, increment_int64
 from .queues import BaseQueue
 
@@ -123,7 +123,7 @@ class DeadLetters:
         self, queue: BaseQueue, message: Message, reason: str, destination: tuple[str, str | None]
     ) -> ExtendedMessage:
         if self.profile.x_death_as_table:
-            headers = in_order(self._legacy_death_headers(message, queue.name, reason))
+            headers = sorted_table(self._legacy_death_headers(message, queue.name, reason))
             deaths = _read_deaths(headers["x-death"])
         else:
             deaths = self._add_death(message, queue.name, reason)
@@ -205,7 +205,7 @@ class DeadLetters:
         if self.profile.last_death_headers:
             _set_death_headers(headers, "last", last, message.exchange)
         headers["x-death"] = [death.row or death_table(death) for death in deaths]
-        return in_order(headers)
+        return sorted_table(headers)
 
 
 def is_cycle(queue: str, deaths: tuple[Death, ...]) -> bool:
@@ -287,7 +287,7 @@ def _add_death_row(header: FieldValue, row: Table) -> list[FieldValue]:
     for each in rows:
         if _row_key(each) == key:
             row = {**each, "count": Long(increment_int64(_row_count(each, 0)))}
-    return [in_order(row), *(each for each in rows if _row_key(each) != key)]
+    return [sorted_table(row), *(each for each in rows if _row_key(each) != key)]
 
 
 def _row_key(row: Table) -> tuple[Hashable, Hashable]:

@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass, replace
 
 from ..errors import PreconditionFailed
-from ..wire.fields import Table, in_order, type_name
+from ..wire.fields import Table, sorted_table, type_name
 from ..wire.properties import PERSISTENT, Properties
 from .arguments import MAX_EXPIRY
 from .arguments.formatting import erlang_string
@@ -77,7 +77,7 @@ class Message:
         Returns:
             The new message.
         """
-        properties = self.properties.replace(headers=in_order({**self.headers, **added}))
+        properties = self.properties.replace(headers=sorted_table({**self.headers, **added}))
         return Message(self.exchange, self.routing_key, properties, self.body)
 
     def __repr__(self) -> str:

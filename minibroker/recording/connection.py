@@ -14,7 +14,7 @@ from typing import Literal, TypeAlias
 from ..errors import AMQPError, FrameInvalid
 from ..wire.amqp import decode_method, decode_table, spec
 from ..wire.amqp.constants import PROTOCOL_HEADER
-from ..wire.amqp.reading import UNLIMITED, Command, Contents, FrameReader, MalformedFrame
+from ..wire.amqp.reading import UNLIMITED, Command, CommandAssembler, FrameReader, MalformedFrame
 from ..wire.amqp.spec import MethodRecord, method_name
 from .channel import ChannelRecorder, closed_event
 from .events import Blocked, Closed, Event, NotRecorded, Opened, Origin, Sender, Unblocked
@@ -46,7 +46,7 @@ class Stream:
         With `keep_bodies=False`, only the size of each body is recorded.
         """
         self._greeting = b"" if from_client else PROTOCOL_HEADER
-        self._contents = Contents(_decode_without_secrets, keep_bodies=keep_bodies)
+        self._contents = CommandAssembler(_decode_without_secrets, keep_bodies=keep_bodies)
         self._reader = FrameReader(self._on_frame, limit=INITIAL_FRAME_MAX)
         self._commands: list[Command] = []
 
@@ -72,7 +72,7 @@ class Stream:
         try:
             self._reader.read(data[missing:])
         except MalformedFrame as error:
-            failure = error.why
+            failure = error.description
         except AMQPError as error:
             failure = str(error)
         commands, self._commands = self._commands, []

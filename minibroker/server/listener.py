@@ -21,7 +21,7 @@ from ..common.forks import on_fork
 from ..common.unix_sockets import AF_UNIX
 from ..errors import ConnectionForced, InternalError
 from ..wire.amqp.frames import Piece
-from ..wire.amqp1.frames import GREETING, SASL_GREETING
+from ..wire.amqp1.frames import AMQP1_HEADER, SASL_HEADER
 from ..wire.native import MAGIC
 from .accepting import Acceptor, new_accept_outage
 from .amqp import AMQPConnection
@@ -52,8 +52,8 @@ BULK_SIZE = 512 << 10
 MAX_READS_PER_ITERATION = 4
 """Maximum reads from one connection per event-loop iteration, so that no client starves."""
 PROTOCOLS: dict[bytes, type[AMQP1Connection | NativeConnection]] = {
-    GREETING: AMQP1Connection,
-    SASL_GREETING: AMQP1Connection,
+    AMQP1_HEADER: AMQP1Connection,
+    SASL_HEADER: AMQP1Connection,
     MAGIC[:-1]: NativeConnection,
 }
 """Connection classes by the client's first bytes. Any other client is treated as AMQP 0-9-1."""

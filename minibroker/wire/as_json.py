@@ -27,12 +27,12 @@ from typing import Any, TypeAlias, cast
 from .amqp import encode_properties, encode_table
 from .amqp.table import EPOCH, SECOND, timestamp_of
 from .fields import FarTimestamp, FieldValue, Table
-from .lettered import LETTERED, OddText
 from .properties import FIELDS, PLAIN, Properties
+from .typed_values import TYPES_BY_LETTER, RawLongString
 
 Json: TypeAlias = Any
 """Any JSON-serializable value."""
-LETTERS = {cls: letter for letter, cls in LETTERED.items()}
+LETTERS = {cls: letter for letter, cls in TYPES_BY_LETTER.items()}
 _INT32 = 1 << 31
 
 
@@ -52,10 +52,10 @@ def bytes_from_json(text: Json) -> bytes:
 # -- Simplified JSON for display
 
 
-def for_people(
+def to_readable_json(
     value: object,
-    of_bytes: Callable[[bytes], Json] = bytes_to_json,
-    of_time: Callable[[datetime], Json] = datetime.isoformat,
+    convert_bytes: Callable[[bytes], Json] = bytes_to_json,
+    convert_time: Callable[[datetime], Json] = datetime.isoformat,
 ) -> Json:
     """Convert a value to the simplest JSON form, without type tags.
 
@@ -67,13 +67,16 @@ def for_people(
     if isinstance(value, float):
         return float(value) if math.isfinite(value) else str(value)
     if isinstance(value, bytes | bytearray | memoryview):
-        return of_bytes(bytes(value))
+        return convert_bytes(bytes(value))
     if isinstance(value, datetime):
-        return of_time(value)
+        return convert_time(value)
     if isinstance(value, Mapping):
-        return {str(name): for_people(each, of_bytes, of_time) for name, each in value.items()}
+        return {
+            str(name): to_readable_json(each, convert_bytes, convert_time)
+            for name, each in value.items()
+        }
     if isinstance(value, list | tuple):
-        return [for_people(each, of_bytes, of_time) for each in value]
+        return [to_readable_json(each, convert_bytes, convert_time) for each in value]
     return str(value)
 
 
@@ -90,7 +93,7 @@ def _value_to_json(value: FieldValue) -> Json:
         return value
     letter = LETTERS.get(cast("Any", type(value)))
     if letter is not None:
-        return _lettered_to_json(letter, value)
+        return _typed_to_json(letter, value)
     if isinstance(value, FarTimestamp | datetime):
         return {"$T": _seconds(value)}
     if isinstance(value, Decimal):
@@ -107,8 +110,8 @@ def _value_to_json(value: FieldValue) -> Json:
     return value if -_INT32 <= value < _INT32 else {"$l": value}
 
 
-def _lettered_to_json(letter: str, value: Any) -> Json:
-    if isinstance(value, OddText):
+def _typed_to_json(letter: str, value: Any) -> Json:
+    if isinstance(value, RawLongString):
         return {"$S": bytes_to_json(value)}
     if isinstance(value, float):
         return {f"${letter}": float(value) if math.isfinite(value) else str(float(value))}
@@ -177,8 +180,8 @@ def _timestamp(seconds: Json) -> datetime | FarTimestamp:
 
 
 READERS: dict[str, Callable[[Any], FieldValue]] = {
-    **{letter: cls for letter, cls in LETTERED.items() if letter != "S"},
-    "S": lambda text: OddText(bytes_from_json(text)),
+    **{letter: cls for letter, cls in TYPES_BY_LETTER.items() if letter != "S"},
+    "S": lambda text: RawLongString(bytes_from_json(text)),
     "x": bytes_from_json,
     "T": _timestamp,
     "D": Decimal,

@@ -14,7 +14,7 @@ from functools import lru_cache
 from reprlib import Repr
 from typing import TypeAlias
 
-from .lettered import OddText
+from .typed_values import RawLongString
 
 
 class FarTimestamp(int):
@@ -49,7 +49,7 @@ MAX_KEY = 255
 """Maximum size of a field name in UTF-8 bytes (a short string, AMQP 0-9-1 section 4.2.5.3)."""
 
 _INT32 = 1 << 31
-_LEAST, _MOST = -(1 << 63), (1 << 63) - 1
+_INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 _UNCHECKED = frozenset({bool, float, type(None), bytes})
 _SHARED = frozenset({str, int, bool, float, type(None), bytes, Decimal, datetime})
 
@@ -58,7 +58,7 @@ _CLASSES: tuple[tuple[tuple[type, ...], str], ...] = (
     ((FarTimestamp, datetime), "timestamp"),
     ((int, Decimal), "int"),
     ((float,), "float"),
-    ((str, OddText), "longstr"),
+    ((str, RawLongString), "longstr"),
     ((bytes, bytearray), "binary"),
     ((list, tuple), "array"),
     ((Mapping,), "table"),
@@ -77,7 +77,7 @@ short.maxstring = short.maxlong = 60
 short.maxother = 80  # the repr of a datetime has 75 characters
 
 
-def in_order(table: Table) -> dict[str, FieldValue]:
+def sorted_table(table: Table) -> dict[str, FieldValue]:
     """Return a copy of the table sorted by field name (`rabbit_misc:sort_field_table`).
 
     Names that are not strings are allowed, because an in-memory broker accepts such tables.
@@ -150,7 +150,7 @@ def is_plain(table: Table) -> bool:
             if not value.isascii():  # type: ignore[union-attr]  # it is a str
                 return False
         elif kind is int:
-            if not _LEAST <= value <= _MOST:  # type: ignore[operator]  # it is an int
+            if not _INT64_MIN <= value <= _INT64_MAX:  # type: ignore[operator]  # it is an int
                 return False
         elif kind not in _UNCHECKED:
             return False

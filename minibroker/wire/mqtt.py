@@ -18,9 +18,9 @@ CONNECT, CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = range(1, 8)
 SUBSCRIBE, SUBACK, UNSUBSCRIBE, UNSUBACK, PINGREQ, PINGRESP, DISCONNECT = range(8, 15)
 MQTT5 = 5
 """The protocol level of MQTT 5 in CONNECT. Level 4 is MQTT 3.1.1, and level 3 is MQTT 3.1."""
-LONGEST = 4
+MAX_VARINT_BYTES = 4
 """Maximum size of a variable byte integer, in bytes."""
-LARGEST = (1 << 28) - 1
+MAX_PACKET_SIZE = (1 << 28) - 1
 """The largest packet size that a variable byte integer can express."""
 
 PropertyValues: TypeAlias = Mapping[str, Any]
@@ -57,32 +57,32 @@ class Reason(IntEnum):
 class MQTTError(FrameInvalid):
     """An error that closes the connection, with a reason code and a description for the log."""
 
-    def __init__(self, reason: Reason, words: str) -> None:
-        super().__init__(words)
+    def __init__(self, reason: Reason, detail: str) -> None:
+        super().__init__(detail)
         self.reason = reason
 
 
-def _malformed(words: str) -> MQTTError:
-    return MQTTError(Reason.MALFORMED_PACKET, words)
+def _malformed(detail: str) -> MQTTError:
+    return MQTTError(Reason.MALFORMED_PACKET, detail)
 
 
-def split(data: bytes, at: int, most: int) -> tuple[int, int] | None:
+def split(data: bytes, at: int, max_size: int) -> tuple[int, int] | None:
     """Return the start and end offsets of the contents of the packet at `at`.
 
     Returns `None` if the length field is incomplete. Raises `MQTTError` if the length is malformed
     or exceeds `max_size`.
     """
     size = shift = 0
-    for place in range(at + 1, at + 1 + LONGEST):
-        if place >= len(data):
+    for index in range(at + 1, at + 1 + MAX_VARINT_BYTES):
+        if index >= len(data):
             return None
-        byte = data[place]
+        byte = data[index]
         size |= (byte & 0x7F) << shift
         if byte < 0x80:
-            if size > most:
-                words = f"packet of {size} bytes exceeds the maximum of {most}"
-                raise MQTTError(Reason.PACKET_TOO_LARGE, words)
-            return place + 1, place + 1 + size
+            if size > max_size:
+                detail = f"packet of {size} bytes exceeds the maximum of {max_size}"
+                raise MQTTError(Reason.PACKET_TOO_LARGE, detail)
+            return index + 1, index + 1 + size
         shift += 7
     raise _malformed("packet length field is longer than four bytes")
 
@@ -120,10 +120,10 @@ class Reader:
         """Read a four-byte integer."""
         return int.from_bytes(self.data[self._take(4) : self.at], "big")
 
-    def short(self) -> int:
+    def varint(self) -> int:
         """Read a variable byte integer."""
         size = shift = 0
-        for _ in range(LONGEST):
+        for _ in range(MAX_VARINT_BYTES):
             byte = self.byte()
             size |= (byte & 0x7F) << shift
             if byte < 0x80:
@@ -155,13 +155,13 @@ class Reader:
 
     def properties(self) -> dict[str, Any]:
         """Read an MQTT 5 property list, keyed by the names in `_PROPERTIES`."""
-        size = self.short()
+        size = self.varint()
         whole, self.end = self.end, self.at + size
         if self.end > whole:
             raise _malformed("properties extend past the end of the packet")
         values: dict[str, Any] = {}
         while self.at < self.end:
-            code = self.short()
+            code = self.varint()
             if code not in _PROPERTIES:
                 raise _malformed(f"unknown property identifier {code}")
             name, kind = _PROPERTIES[code]
@@ -224,19 +224,19 @@ def read_connect(reader: Reader) -> Connect:
     if flags & 1:
         raise _malformed("a reserved flag is set")
     values = reader.properties() if version == MQTT5 else {}
-    said = Connect(version, bool(flags & 2), keep_alive, values, reader.text())
+    connect = Connect(version, bool(flags & 2), keep_alive, values, reader.text())
     if flags & 4:
         values = reader.properties() if version == MQTT5 else {}
         topic, body = reader.text(), reader.binary()
-        said.will = Publish(topic, body, flags >> 3 & 3, bool(flags & 32), properties=values)
+        connect.will = Publish(topic, body, flags >> 3 & 3, bool(flags & 32), properties=values)
     if flags & 128:
-        said.user = reader.text()
+        connect.user = reader.text()
     if flags & 64:
-        said.password = reader.binary()
-    return said
+        connect.password = reader.binary()
+    return connect
 
 
-def _short(value: int) -> bytes:
+def _varint(value: int) -> bytes:
     if value < 0x80:
         return bytes((value,))
     out = bytearray()
@@ -268,12 +268,12 @@ def properties(values: PropertyValues) -> bytes:
         for each in value if name in _REPEATED else (value,):
             out += (code, _WRITE[kind](each))
     written = b"".join(out)
-    return _short(len(written)) + written
+    return _varint(len(written)) + written
 
 
 def packet(kind: int, contents: bytes = b"", flags: int = 0) -> bytes:
     """Encode a packet from its type, contents and flags."""
-    return bytes((kind << 4 | flags,)) + _short(len(contents)) + contents
+    return bytes((kind << 4 | flags,)) + _varint(len(contents)) + contents
 
 
 def publish(
@@ -286,19 +286,19 @@ def publish(
     flags = 0x30 | (identifier > 0) << 1 | dup << 3 | retain
     known = number(identifier) if identifier else b""
     size = 2 + len(topic) + len(known) + len(more) + len(body)
-    head = bytes((flags,)) + _short(size)
+    head = bytes((flags,)) + _varint(size)
     return b"".join((head, number(len(topic)), topic, known, more, body))
 
 
 _WRITE: dict[str, Callable[[Any], bytes]] = {
     "byte": lambda value: bytes((value,)), "number": number, "long": struct.Struct(">I").pack,
-    "short": _short, "binary": _binary, "text": text,
+    "varint": _varint, "binary": _binary, "text": text,
     "pair": lambda value: text(value[0]) + text(value[1]),
 }  # fmt: skip
 _PROPERTIES = {
     1: ("payload_format", "byte"), 2: ("message_expiry", "long"), 3: ("content_type", "text"),
     8: ("response_topic", "text"), 9: ("correlation_data", "binary"),
-    11: ("subscription_id", "short"), 17: ("session_expiry", "long"),
+    11: ("subscription_id", "varint"), 17: ("session_expiry", "long"),
     18: ("assigned_client_id", "text"), 19: ("server_keep_alive", "number"),
     21: ("authentication_method", "text"), 22: ("authentication_data", "binary"),
     23: ("request_problems", "byte"), 24: ("will_delay", "long"), 25: ("request_response", "byte"),

@@ -18,12 +18,12 @@ from typing import Any
 import msgpack
 
 from ..errors import AMQPError, CommandInvalid, FrameInvalid, SyntaxInvalid
-from .amqp.property_list import refuse
+from .amqp.property_list import check_encodable
 from .amqp.spec import BY_ID, LAYOUTS, MethodRecord
 from .amqp.table import decode_table, encode_table
 from .fields import FarTimestamp, short
-from .lettered import LETTERED
 from .properties import FIELDS, PLAIN, Properties
+from .typed_values import TYPES_BY_LETTER
 
 MAGIC = b"MiniBrk\x01"
 """The protocol header that both sides send first. The last byte is the version."""
@@ -43,9 +43,9 @@ FRAME_MAX = 1 << 20
 """Maximum payload size in bytes, unless a lower one is negotiated."""
 FRAME_MIN = 8192
 """The payload size in bytes that every peer must accept."""
-BULK = 64 << 10
+LARGE_BODY_SIZE = 64 << 10
 """Bodies of at least this many bytes are sent in PART frames, which avoids copying them."""
-REUSED = 32 << 20
+RETAINED_FREE_MEMORY = 32 << 20
 """Bytes of freed memory that the allocator should keep for later large bodies."""
 SIZE = 4
 _pack_size = struct.Struct(">I").pack
@@ -59,10 +59,10 @@ FIELD = 1
 NAME = b"\x01v"
 """The encoded field name "v", used to wrap a single value in a table."""
 _TABLE_OR_NONE = dict, type(None)
-_FIELDS = (datetime, Decimal, FarTimestamp, *LETTERED.values())
+_FIELDS = (datetime, Decimal, FarTimestamp, *TYPES_BY_LETTER.values())
 
 
-def _extended(value: object) -> object:
+def _to_packable(value: object) -> object:
     """Convert a value that msgpack cannot pack directly to one that it can."""
     if isinstance(value, _FIELDS):
         return msgpack.ExtType(FIELD, encode_table({"v": value})[len(NAME) + 4 :])
@@ -83,7 +83,7 @@ def _extended(value: object) -> object:
     )
 
 
-def _restored(code: int, data: bytes) -> object:
+def _from_extension(code: int, data: bytes) -> object:
     if code != FIELD:
         raise SyntaxInvalid(f"extension type {code} is not known")
     table, _ = decode_table(_pack_size(len(NAME) + len(data)) + NAME + data)
@@ -94,7 +94,7 @@ def _restored(code: int, data: bytes) -> object:
 
 def pack(value: object) -> bytes:
     """Encode a value as msgpack. Raises `TypeError` or `ValueError` if that is not possible."""
-    packer = msgpack.Packer(default=_extended, strict_types=True)
+    packer = msgpack.Packer(default=_to_packable, strict_types=True)
     try:
         data: bytes = packer.pack(value)
     except OverflowError:
@@ -109,7 +109,7 @@ def unpack(data: bytes | memoryview) -> Any:
     input size.
     """
     try:
-        return msgpack.unpackb(data, ext_hook=_restored)
+        return msgpack.unpackb(data, ext_hook=_from_extension)
     except UnicodeDecodeError as error:
         raise SyntaxInvalid(f"text is not UTF-8: {error.object[:20]!r}") from None
     except (ValueError, msgpack.UnpackException) as error:
@@ -123,7 +123,7 @@ def _check(properties: Properties) -> None:
     Most pass a check that takes a quarter as long.
     """
     if not (properties.is_plain() and type(properties.headers) in _TABLE_OR_NONE):
-        refuse(properties)
+        check_encodable(properties)
 
 
 def pack_properties(properties: Properties) -> bytes:
@@ -172,21 +172,21 @@ def frame(payload: list[Any]) -> bytes:
 HEARTBEAT_FRAME = frame([HEARTBEAT, 0])
 
 
-def part_frames(channel: int, body: bytes, most: int) -> Iterator[bytes | memoryview]:
+def part_frames(channel: int, body: bytes, max_part: int) -> Iterator[bytes | memoryview]:
     """Yield PART frames of at most `max_part` bytes, as alternating headers and body slices."""
     view = memoryview(body)
     head = b"\x93" + bytes((PART,)) + pack(channel) + b"\xc6"
-    for at in range(0, len(body), most):
-        piece = view[at : at + most]
+    for at in range(0, len(body), max_part):
+        piece = view[at : at + max_part]
         yield _pack_size(len(head) + SIZE + len(piece)) + head + _pack_size(len(piece))
         yield piece
 
 
-def grouped(pieces: list[bytes | memoryview]) -> Iterator[bytes | memoryview]:
+def coalesce(pieces: list[bytes | memoryview]) -> Iterator[bytes | memoryview]:
     """Join runs of small chunks, and yield large chunks unchanged to avoid copying them."""
     small: list[bytes | memoryview] = []
     for piece in pieces:
-        if len(piece) < BULK:
+        if len(piece) < LARGE_BODY_SIZE:
             small.append(piece)
             continue
         if small:
@@ -205,32 +205,32 @@ def _reuse_large_blocks() -> None:
     block freed so far (mallopt(3), M_MMAP_THRESHOLD). Every page of the next body then causes a
     page fault. Freeing one large block raises that threshold. Its pages are never touched.
     """
-    bytes(REUSED // 2)
+    bytes(RETAINED_FREE_MEMORY // 2)
 
 
-class LongBody:
+class LargeBody:
     """A body that arrives in parts. It is assembled in its final buffer and never copied."""
 
-    __slots__ = ("_buffer", "size", "waiting")
+    __slots__ = ("_buffer", "remaining", "size")
 
     def __init__(self, size: int) -> None:
         _reuse_large_blocks()
         self.size = size
-        self.waiting = size
+        self.remaining = size
         """Bytes not yet received."""
         self._buffer = BytesIO(bytes(size))
 
     def add(self, part: bytes) -> None:
         """Append the next part, which must not be longer than `remaining`."""
-        self.room(len(part))[:] = part
-        self.waiting -= len(part)
+        self.next_buffer(len(part))[:] = part
+        self.remaining -= len(part)
 
-    def room(self, size: int) -> memoryview:
+    def next_buffer(self, size: int) -> memoryview:
         """Return a writable view of the next `size` bytes at most.
 
         Do not keep the view: it would prevent the buffer from being garbage-collected.
         """
-        at = self.size - self.waiting
+        at = self.size - self.remaining
         return self._buffer.getbuffer()[at : at + size]
 
     def whole(self) -> bytes:
@@ -278,11 +278,11 @@ class Reader:
         """
 
     @property
-    def is_between(self) -> bool:
+    def is_between_parts(self) -> bool:
         """Whether the next bytes are ordinary frames: no PART is streaming, and no error."""
         return not (self.part[1] or self.failure is not None)
 
-    def passed(self, size: int) -> None:
+    def advance_part(self, size: int) -> None:
         """Account for `size` bytes of the current PART that were read straight into place."""
         channel, left = self.part
         self.part = channel, left - size
@@ -299,12 +299,12 @@ class Reader:
             raise self.failure
         payloads: list[list[Any]] = []
         if self.part[1]:
-            data = self._go_on(data, payloads)
+            data = self._continue_part(data, payloads)
         data = self.joined(data)
         if not data:
             return payloads
         try:
-            at = self._whole(data, payloads)
+            at = self._read_complete(data, payloads)
         except AMQPError as error:
             if not payloads:
                 raise
@@ -329,7 +329,7 @@ class Reader:
         self._parts = []
         return data
 
-    def _go_on(self, data: bytes, payloads: list[list[Any]]) -> bytes:
+    def _continue_part(self, data: bytes, payloads: list[list[Any]]) -> bytes:
         """Emit the next bytes of the current PART, and return the data that follows it."""
         channel, left = self.part
         piece = data[:left]
@@ -337,7 +337,7 @@ class Reader:
         payloads.append([PART, channel, piece])
         return data[left:]
 
-    def _whole(self, data: bytes, payloads: list[list[Any]]) -> int:
+    def _read_complete(self, data: bytes, payloads: list[list[Any]]) -> int:
         at, end = 0, len(data)
         view = memoryview(data)
         while end - at >= SIZE:
@@ -346,7 +346,7 @@ class Reader:
                 raise FrameInvalid(f"frame of {size} bytes exceeds the limit of {self.limit}")
             stop = at + SIZE + size
             if stop > end:
-                found = _part_head(data, at + SIZE) if size >= BULK else None
+                found = _part_head(data, at + SIZE) if size >= LARGE_BODY_SIZE else None
                 if found is not None and found[2] + found[1] == stop and found[2] < end:
                     self.part = (found[0], stop - end)
                     payloads.append([PART, found[0], data[found[2] :]])

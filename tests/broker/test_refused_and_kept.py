@@ -13,8 +13,8 @@ import pytest
 
 from minibroker import Broker, ManualClock, Properties
 from minibroker.model.access import TopicPermissions
-from minibroker.wire.amqp import decode_properties, encoded_once
-from minibroker.wire.lettered import Byte
+from minibroker.wire.amqp import decode_properties, encode_properties_cached
+from minibroker.wire.typed_values import Byte
 
 from .described import described
 from .restarts import Restarts
@@ -174,7 +174,7 @@ def test_headers_are_captured_at_publish_time(anywhere: Broker) -> None:
         assert got is not None
         carried = got.entry.message.properties
         assert carried.headers == {"n": number, "more": [{"n": number}]}
-        assert decode_properties(encoded_once(carried))[0] == carried
+        assert decode_properties(encode_properties_cached(carried))[0] == carried
 
 
 def test_a_message_that_was_received_may_be_changed_and_sent_again(anywhere: Broker) -> None:
@@ -185,7 +185,7 @@ def test_a_message_that_was_received_may_be_changed_and_sent_again(anywhere: Bro
         assert got is not None
         carried: Any = got.entry.message.properties
         assert carried.headers["tries"] == number
-        assert decode_properties(encoded_once(carried))[0] == carried
+        assert decode_properties(encode_properties_cached(carried))[0] == carried
         carried.headers["tries"] += 1
         channel.publish("", "q", b"", carried)
 

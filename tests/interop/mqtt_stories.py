@@ -40,7 +40,7 @@ class Client(Device):
     def next(self):
         """The next packet, without what a server is free to say or not."""
         head = b""
-        while (place := mqtt.split(head, 0, mqtt.LARGEST)) is None:
+        while (place := mqtt.split(head, 0, mqtt.MAX_PACKET_SIZE)) is None:
             if not (byte := self._stream.read(1)):
                 return CLOSED
             head += byte

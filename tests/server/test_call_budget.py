@@ -76,7 +76,7 @@ def test_publish_deliver_ack_from_bytes_to_bytes_takes_eleven_python_calls(
                 consumer.receive(b"".join(method_frame(1, spec.BasicAck(each)) for each in tags))
 
         turn()
-        ours = {"method_frame", "encode_method", "Layout.encode", "encode_short_text"}
+        ours = {"method_frame", "encode_method", "Layout.encode", "encode_short_string"}
         counted = [name for name in calls(turn) if name not in ours and "turn.<locals>" not in name]
         most = BUDGET + confirmed  # the confirm itself is a record
         assert len(counted) / TURN <= most, Counter(counted).most_common(14)

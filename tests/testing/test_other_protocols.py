@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.testing import NotSettled, TestBroker
 from minibroker.wire import mqtt
-from minibroker.wire.amqp1.frames import GREETING, SASL, SASL_GREETING, frame
+from minibroker.wire.amqp1.frames import AMQP1_HEADER, SASL, SASL_HEADER, frame
 from minibroker.wire.amqp1.records import (
     Accepted,
     Attach,
@@ -220,7 +220,7 @@ def to_amqp_1(broker: TestBroker) -> tuple[int, bytes]:
     message = Transfer(0, 0, b"0", 0, settled=True).encoded() + section(DATA, b"21")
     login = frame(0, SaslInit("PLAIN", b"\0guest\0guest").encoded(), SASL)
     said = b"".join(frame(0, each.encoded()) for each in records) + frame(0, message)
-    return port_of(broker.url), SASL_GREETING + login + GREETING + said
+    return port_of(broker.url), SASL_HEADER + login + AMQP1_HEADER + said
 
 
 def to_mqtt(broker: TestBroker) -> tuple[int, bytes]:

@@ -21,12 +21,14 @@ from minibroker.wire.as_json import (
     table_to_json,
 )
 from minibroker.wire.fields import FarTimestamp
-from minibroker.wire.lettered import LETTERED, Float, OddText
 from minibroker.wire.properties import Properties
+from minibroker.wire.typed_values import TYPES_BY_LETTER, Float, RawLongString
 
 RANGES = {"b": 7, "B": 8, "s": 15, "u": 16, "i": 32, "l": 63}
 NUMBERS = [
-    st.integers(-(1 << bits) if letter in "bsl" else 0, (1 << bits) - 1).map(LETTERED[letter])
+    st.integers(-(1 << bits) if letter in "bsl" else 0, (1 << bits) - 1).map(
+        TYPES_BY_LETTER[letter]
+    )
     for letter, bits in RANGES.items()
 ]
 SECONDS = st.integers(0, (1 << 63) - 1)
@@ -37,8 +39,8 @@ SCALARS = st.one_of(
     st.binary(),
     st.integers(-(1 << 63), (1 << 63) - 1),
     st.floats(allow_nan=False),
-    st.floats(width=32, allow_nan=False).map(LETTERED["f"]),
-    st.just(OddText(b"\xff")),
+    st.floats(width=32, allow_nan=False).map(TYPES_BY_LETTER["f"]),
+    st.just(RawLongString(b"\xff")),
     st.datetimes(datetime(1970, 1, 1), timezones=st.just(UTC)),  # noqa: DTZ001 -- the zone is UTC
     st.integers(253402300800, (1 << 64) - 1).map(FarTimestamp),
     st.builds(
@@ -70,7 +72,7 @@ def test_a_table_is_the_same_bytes_after_json(table: dict[str, Any]) -> None:
 def test_json_types_are_written_directly_and_other_types_are_tagged() -> None:
     table: dict[str, Any] = {
         "n": 1,
-        "long": LETTERED["l"](1),
+        "long": TYPES_BY_LETTER["l"](1),
         "big": 1 << 40,
         "f": 0.5,
         "s": "ä",
@@ -106,7 +108,7 @@ def test_nan_round_trips() -> None:
 PROPERTIES = [
     Properties(),
     Properties(
-        "text/plain", "utf-8", {"n": LETTERED["s"](1)}, 2, 3, "c", "r", "100", "m",
+        "text/plain", "utf-8", {"n": TYPES_BY_LETTER["s"](1)}, 2, 3, "c", "r", "100", "m",
         datetime(2026, 1, 1, tzinfo=UTC), "t", "u", "a",
     ),
     Properties(headers={}),

@@ -23,9 +23,9 @@ from minibroker.wire.amqp.constants import (
     PROTOCOL_HEADER,
 )
 from minibroker.wire.amqp.frames import BASIC, body_frames, method_frame
-from minibroker.wire.amqp.reading import STOP, Contents, FrameReader, MalformedFrame
+from minibroker.wire.amqp.reading import STOP, CommandAssembler, FrameReader, MalformedFrame
 from minibroker.wire.amqp.spec import MethodRecord
-from minibroker.wire.native import BULK
+from minibroker.wire.native import LARGE_BODY_SIZE
 from minibroker.wire.properties import PLAIN, Properties
 
 from .. import exceptions
@@ -125,7 +125,7 @@ class AMQPChannel(ProtocolChannel):
                 _END,
                 *body_frames(self.number, body, connection.frame_max),
             )
-        if size < BULK:
+        if size < LARGE_BODY_SIZE:
             pieces = (b"".join(pieces),)
         size += len(encoded) + OVERHEAD
         confirming, number = self.confirming, 0
@@ -233,7 +233,7 @@ class AMQPConnection(ProtocolConnection):
         """Maximum number of body bytes in one frame."""
         self.frame_max = FRAME_MAX
         self._frames = FrameReader(self._handle_frame, self._fast_path, FRAME_MAX)
-        self._contents = Contents()
+        self._contents = CommandAssembler()
         self._routes: dict[tuple[bytes, bytes], Route] = {}
         self._last: tuple[Subscription, Route] | None = None
         """The consumer and route of the previous delivery."""
@@ -256,7 +256,7 @@ class AMQPConnection(ProtocolConnection):
             elif not self.opened.done:
                 text = f"the server's response is not AMQP 0-9-1: it begins with {data[:8]!r}"
             elif isinstance(error, MalformedFrame):
-                text = error.why
+                text = error.description
             self.end(exceptions.error_for_code(code, text))
 
     def _fast_path(self, number: int, data: bytes, at: int) -> int:

@@ -15,7 +15,7 @@ from typing import Any
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
-from minibroker.wire.native import BULK, grouped
+from minibroker.wire.native import LARGE_BODY_SIZE, coalesce
 from minibroker.wire.properties import STREAM_OFFSET, Properties
 
 from .. import exceptions
@@ -601,7 +601,7 @@ class ProtocolConnection:
 
         `size` is their approximate total.
         """
-        return [b"".join(pieces)] if size < BULK else list(grouped(pieces))
+        return [b"".join(pieces)] if size < LARGE_BODY_SIZE else list(coalesce(pieces))
 
     # -- Input (most of it goes through `receive`)
 

@@ -31,7 +31,7 @@ from minibroker.wire.native import (
     PART,
     PUBLISH,
     RETURN,
-    LongBody,
+    LargeBody,
     Reader,
     frame,
     method_frame,
@@ -92,7 +92,7 @@ class NativeChannel(ProtocolChannel):
 
     def __init__(self, connection: NativeConnection, number: int, listener: Listener) -> None:
         super().__init__(connection, number, listener)
-        self.large: tuple[LongBody, Callable[[bytes], None]] | None = None
+        self.large: tuple[LargeBody, Callable[[bytes], None]] | None = None
         """The multi-part body being received, and the callback for its completion."""
         self._last_route: PublishRoute = ("", "", None, False, [], b"")
         """The route of the last publish by any thread. One tuple, so that access is atomic."""
@@ -274,24 +274,24 @@ class NativeChannel(ProtocolChannel):
         if isinstance(body, bytes):
             complete(body)
         else:
-            self.large = LongBody(body), complete
+            self.large = LargeBody(body), complete
 
     def on_part(self, payload: list[Any]) -> None:
         """Handle a PART frame with the next bytes of a large body."""
         if self.large is None:
             raise exceptions.UnexpectedFrame("PART frame without an announced body")
         part, (body, _) = payload[2], self.large
-        if len(part) > body.waiting:
+        if len(part) > body.remaining:
             raise exceptions.FrameInvalid("body is longer than announced")
-        body.room(len(part))[:] = part
+        body.next_buffer(len(part))[:] = part
         self.direct_buffer_updated(len(part))
 
     def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` more bytes of the large body, and complete it if none are missing."""
         assert self.large is not None
         body, complete = self.large
-        body.waiting -= size
-        if not body.waiting:
+        body.remaining -= size
+        if not body.remaining:
             self.large = None
             complete(body.whole())
 
@@ -424,13 +424,13 @@ class NativeConnection(ProtocolConnection):
         channel: Any = self.channels.get(number)
         if channel is None or channel.large is None:
             return None
-        body: LongBody = channel.large[0]
-        return body.room(left) if left <= body.waiting else None
+        body: LargeBody = channel.large[0]
+        return body.next_buffer(left) if left <= body.remaining else None
 
     def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
         number, _ = self._reader.part
-        self._reader.passed(size)
+        self._reader.advance_part(size)
         channel: Any = self.channels[number]
         channel.direct_buffer_updated(size)
 

@@ -13,7 +13,7 @@ from minibroker.model.message import Message
 from minibroker.model.queues import BaseQueue, Entry
 from minibroker.model.queues.consumers import Consumer, Consumers
 from minibroker.model.queues.entry import ExtendedEntry
-from minibroker.wire.lettered import Long
+from minibroker.wire.typed_values import Long
 
 from .driver import Leased, Outgoing
 from .priority_levels import level_names

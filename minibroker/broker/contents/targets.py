@@ -15,9 +15,9 @@ from ...model.exchanges import Exchange
 from ...model.message import ExtendedMessage, Message, copy_message, increment_int64
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
-from ...wire.fields import in_order
-from ...wire.lettered import Long
+from ...wire.fields import sorted_table
 from ...wire.properties import Properties
+from ...wire.typed_values import Long
 
 REQUEUED_FROM = "x-requeued-from"
 """The header that names the queue from which a dead-lettered message was requeued."""
@@ -113,7 +113,7 @@ def to_origin(
     before = headers.get(REQUEUE_COUNT)
     headers[REQUEUED_FROM] = source
     headers[REQUEUE_COUNT] = Long(increment_int64(before) if isinstance(before, int) else 1)
-    properties = message.properties.replace(headers=in_order(headers))
+    properties = message.properties.replace(headers=sorted_table(headers))
     keys = origin.routing_keys or (message.routing_key,)
     sent = _readdress(message, origin.exchange, keys, properties, keep_deaths=False)
     queue = vhost.queues.get(origin.queue)

@@ -19,8 +19,8 @@ from ...model.explaining import explain
 from ...model.queues import Entry
 from ...wire.amqp import encode_properties
 from ...wire.as_json import bytes_from_json, bytes_to_json
-from ...wire.lettered import Long
 from ...wire.properties import FIELDS, Properties
+from ...wire.typed_values import Long
 from ..errors import ApiError, bad_request
 from ..from_json import JsonObject, wrong_type
 from ..request import DEFAULT_EXCHANGE, ApiRequest, Resource

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
 
 from ...errors import PreconditionFailed
 from ...wire.fields import FarTimestamp, FieldValue, Table, scaled, type_name
-from ...wire.lettered import LETTERED
+from ...wire.typed_values import TYPES_BY_LETTER
 from ..arguments import formatting
 from ..message import Message
 from .exchange import Binding, BindingIdentity, Destination, Exchange, ExchangeDeclaration
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 X_MATCH = "x-match"
 SCALARS = frozenset({str, int, bool, bytes})
-SELF_COMPARABLE = frozenset({int, float, bytes, FarTimestamp, *LETTERED.values()})
+SELF_COMPARABLE = frozenset({int, float, bytes, FarTimestamp, *TYPES_BY_LETTER.values()})
 """Types whose values can be compared without conversion."""
 TIMESTAMP_TYPES = frozenset({datetime, FarTimestamp})
 MODES = ("all", "any", "all-with-x", "any-with-x")

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import ClassVar
 
-from ...wire.lettered import Long
 from ...wire.properties import Properties
+from ...wire.typed_values import Long
 from ..arguments import QueueKind
 from ..arguments.checks import MAX_EXPIRY
 from ..message import Message

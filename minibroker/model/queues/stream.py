@@ -13,8 +13,8 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from ...errors import InternalError
-from ...wire.lettered import Long
 from ...wire.properties import STREAM_OFFSET
+from ...wire.typed_values import Long
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
 from ..timers import Timer

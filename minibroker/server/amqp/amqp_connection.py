@@ -12,7 +12,7 @@ from ...errors import AMQPError, FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
-from ...wire.amqp.reading import LATER, STOP, FrameReader, shown
+from ...wire.amqp.reading import LATER, STOP, FrameReader, describe_frame
 from ...wire.amqp.spec import MethodRecord
 from ..channels import MethodConnection, PropertiesCache
 from ..protocol import CLOSED, CLOSING, GREETING, PROTOCOL_HEADER_SIZE
@@ -118,9 +118,9 @@ class AMQPConnection(MethodConnection):
         elif kind == BODY or (kind == HEADER and len(payload) >= HEADER_SIZE):
             self._handle_content(kind, number, payload)
         elif kind != HEARTBEAT or payload:
-            raise FrameInvalid(shown(kind, payload, "unknown_frame"))
+            raise FrameInvalid(describe_frame(kind, payload, "unknown_frame"))
         elif number:
-            raise UnexpectedFrame(shown(kind, payload))
+            raise UnexpectedFrame(describe_frame(kind, payload))
         return STOP if self.state is CLOSED or self.full else None
 
     def _is_publish_frame(self, kind: int, number: int, payload: bytes) -> bool:
@@ -140,7 +140,7 @@ class AMQPConnection(MethodConnection):
             return
         if channel is None:
             raise UnexpectedFrame(
-                shown(kind, payload)
+                describe_frame(kind, payload)
                 if number == 0
                 else "expected method frame, got non method frame instead"
             )

@@ -11,10 +11,10 @@ from collections.abc import Callable
 
 from ...model.message import Message
 from ...model.queues import Consumer, Entry
-from ...wire.amqp import encoded_once
+from ...wire.amqp import encode_properties_cached
 from ...wire.amqp.constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
 from ...wire.amqp.frames import BASIC, Piece, body_frames, content_frames
-from ...wire.amqp.layout import encode_short_text
+from ...wire.amqp.layout import encode_short_string
 from ...wire.amqp.spec import MethodRecord
 from ..channels import CACHE_SIZE
 
@@ -54,7 +54,7 @@ class DeliveryEncoder:
         pack, head, route = self._templates.get(key) or self._build_template(key, number)
         header = message.properties.encoded
         if header is None:
-            header = encoded_once(message.properties)
+            header = encode_properties_cached(message.properties)
         body = message.body
         size = len(body)
         begin = pack(head, entry.tag, entry.redelivered, route, 12 + len(header), BASIC, 0, size)
@@ -72,8 +72,8 @@ class DeliveryEncoder:
         by the two constant byte strings that the function takes.
         """
         consumer, exchange, routing_key = key
-        tag = encode_short_text(consumer.tag)
-        route = encode_short_text(exchange) + encode_short_text(routing_key)
+        tag = encode_short_string(consumer.tag)
+        route = encode_short_string(exchange) + encode_short_string(routing_key)
         size = len(DELIVER) + len(tag) + 9 + len(route)
         head = _pack_frame(METHOD, number, size) + DELIVER + tag
         route += _END + bytes((HEADER, number >> 8, number & 0xFF))
@@ -87,5 +87,5 @@ class DeliveryEncoder:
         self, number: int, method: MethodRecord, message: Message, out: list[Piece]
     ) -> None:
         """Append the frames of a `basic.return` or `basic.get-ok` and its message to `out`."""
-        header = encoded_once(message.properties)
+        header = encode_properties_cached(message.properties)
         out += content_frames(number, method, header, message.body, self.frame_max)

@@ -13,8 +13,16 @@ from ...events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import Entry
 from ...wire.amqp.constants import PROTOCOL_HEADER
 from ...wire.amqp1 import frames, records
-from ...wire.amqp1.frames import AMQP, SASL, SMALLEST_MAX, Frame
-from ...wire.amqp1.records import Close, End, Open, Record, Transfer, decoded, transfer_in
+from ...wire.amqp1.frames import AMQP, MIN_MAX_FRAME_SIZE, SASL, Frame
+from ...wire.amqp1.records import (
+    Close,
+    End,
+    Open,
+    Record,
+    Transfer,
+    decode_record,
+    decode_transfer_fast,
+)
 from ...wire.amqp1.values import Array, Symbol
 from ..amqp.handshake import server_properties
 from ..protocol import (
@@ -110,7 +118,7 @@ class AMQP1Connection(ServerConnection):
             self.keep_partial(data[at:], after - len(data))
 
     def _is_transfer(self, body: bytes) -> bool:
-        return self.state is OPEN and bool(body) and isinstance(decoded(body)[0], Transfer)
+        return self.state is OPEN and bool(body) and isinstance(decode_record(body)[0], Transfer)
 
     def _read_frame(self, data: bytes, at: int) -> tuple[Frame | None, int]:
         """Read the next frame. On a framing error, send the error and close the connection."""
@@ -127,7 +135,7 @@ class AMQP1Connection(ServerConnection):
             raise FrameInvalid(f"unexpected frame type {found.kind} (expected {expected})")
         if not found.body:
             return  # an empty frame is a heartbeat
-        record, end = transfer_in(found.body) or decoded(found.body)
+        record, end = decode_transfer_fast(found.body) or decode_record(found.body)
         if isinstance(record, Close):
             self._close()
         elif self.state is OPEN:
@@ -144,8 +152,8 @@ class AMQP1Connection(ServerConnection):
 
     def _handle_protocol_header(self, header: bytes) -> None:
         """Handle a protocol header. The first must select SASL, the second AMQP 1.0."""
-        if self.state is State.TUNING and header == frames.GREETING:
-            self.write(frames.GREETING)
+        if self.state is State.TUNING and header == frames.AMQP1_HEADER:
+            self.write(frames.AMQP1_HEADER)
             self.state = State.OPENING
         elif self.state is State.TUNING:
             self.hang_up(f"unexpected protocol header after authentication: {header!r}")
@@ -154,11 +162,11 @@ class AMQP1Connection(ServerConnection):
             self.hang_up(
                 f"the client uses AMQP 1.0, which requires a RabbitMQ 4 profile: {header!r}"
             )
-        elif header != frames.SASL_GREETING:
-            self.write(frames.SASL_GREETING)
+        elif header != frames.SASL_HEADER:
+            self.write(frames.SASL_HEADER)
             self.hang_up(f"the client uses AMQP 1.0 without SASL authentication: {header!r}")
         else:
-            self.write(frames.SASL_GREETING)
+            self.write(frames.SASL_HEADER)
             offered = mechanisms(self.peer, self.anonymous).split()
             names = Array(Symbol(each) for each in offered if each != "AMQPLAIN")
             self._send_record(records.SaslMechanisms(names), SASL)
@@ -178,10 +186,8 @@ class AMQP1Connection(ServerConnection):
 
     def _open(self, request: Open) -> None:
         max_frame_size, idle = request.max_frame_size, request.idle_time_out or 0
-        if max_frame_size is not None and max_frame_size < SMALLEST_MAX:
-            text = (
-                f"max_frame_size ({max_frame_size}) < minimum maximum frame size ({SMALLEST_MAX})"
-            )
+        if max_frame_size is not None and max_frame_size < MIN_MAX_FRAME_SIZE:
+            text = f"max_frame_size ({max_frame_size}) < minimum maximum frame size ({MIN_MAX_FRAME_SIZE})"
             raise ConditionError("amqp:frame-size-too-small", text)
         if 0 < idle < 1000:
             text = f"idle-time-out ({idle} ms) < minimum idle-time-out (1000 ms)"

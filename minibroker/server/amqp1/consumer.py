@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from ...errors import SyntaxInvalid
 from ...model import credit
 from ...model.queues import Consumer, Entry
-from ...wire.amqp.table import FAILURES
+from ...wire.amqp.table import ENCODING_ERRORS
 from ...wire.amqp1.records import Attach, Flow
 from ...wire.amqp1.sections import read
 from .conditions import too_large
@@ -111,7 +111,7 @@ class ConsumerLink(OutgoingLink):
             return
         try:
             message = self._encoded(entry)
-        except FAILURES as error:  # published in process; see `undeliverable`
+        except ENCODING_ERRORS as error:  # published in process; see `undeliverable`
             session.connection.owner.log("dropped", queue=entry.queue.name, reason=str(error))
             self._skip(entry)
             return

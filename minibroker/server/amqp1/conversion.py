@@ -20,16 +20,16 @@ from uuid import UUID
 from ...model.message import Message, copy_message
 from ...model.queues import Entry
 from ...model.queues.quorum import QuorumEntry
-from ...wire.amqp import encoded_once
+from ...wire.amqp import encode_properties_cached
 from ...wire.amqp.table import EPOCH, timestamp_of
 from ...wire.amqp1 import sections
-from ...wire.amqp1.records import Header, MessageProperties, decoded
-from ...wire.amqp1.sections import KeptProperties, KeptSections, Sections
+from ...wire.amqp1.records import Header, MessageProperties, decode_record
+from ...wire.amqp1.sections import AMQP1Properties, Sections, StoredSections
 from ...wire.amqp1.values import (
     Array,
     Char,
-    Decimals,
     Described,
+    RawDecimal,
     Symbol,
     Timestamp,
     UnsignedLong,
@@ -37,8 +37,8 @@ from ...wire.amqp1.values import (
     encode,
 )
 from ...wire.fields import MAX_KEY, FarTimestamp
-from ...wire.lettered import Long, OddText, UnsignedInt
 from ...wire.properties import FIELDS, MAX_TEXT, PERSISTENT, Properties
+from ...wire.typed_values import Long, RawLongString, UnsignedInt
 from .addresses import QUEUES, address_of
 
 CACHE_SIZE = 1000
@@ -94,7 +94,7 @@ def to_properties(message: Sections) -> Properties:
         app_id=_short_string(given.group_id),
     )
     properties.checked = True
-    return KeptProperties.of(properties, message.kept.packed())
+    return AMQP1Properties.of(properties, message.stored.packed())
 
 
 def _headers(annotations_map: dict[str, Any]) -> dict[str, Any]:
@@ -119,7 +119,7 @@ def _x_death_row(death: dict[str, Any]) -> dict[str, Any]:
     return row | ({"original-expiration": str(death["ttl"])} if "ttl" in death else {})
 
 
-class LazyProperties(KeptProperties):
+class LazyProperties(AMQP1Properties):
     """Properties of an AMQP 1.0 message that are decoded only on first access.
 
     AMQP 1.0 consumers receive the original bytes, so only readers such as an AMQP 0-9-1 consumer or
@@ -134,7 +134,7 @@ class LazyProperties(KeptProperties):
         """Decode all properties, and return the requested one."""
         if name not in FIELDS:
             raise AttributeError(name)
-        given, _ = decoded(KeptSections.unpacked(self.sections).before)
+        given, _ = decode_record(StoredSections.unpacked(self.sections).before)
         assert isinstance(given, MessageProperties)
         made = to_properties(Sections(header=self.header, properties=given, is_data=True))
         for each in FIELDS:
@@ -144,7 +144,7 @@ class LazyProperties(KeptProperties):
 
 @lru_cache(CACHE_SIZE)
 def _decode_header(data: bytes) -> Header:
-    header = decoded(data)[0] if data else Header()
+    header = decode_record(data)[0] if data else Header()
     assert isinstance(header, Header)
     return header
 
@@ -154,7 +154,7 @@ def lazy_properties(data: bytes, start: int) -> Properties | None:
 
     Returns `None` if the broker has to inspect the properties when it publishes the message.
     """
-    first = sections.only_carried(data)
+    first = sections.find_opaque_properties(data)
     if first < 0:
         return None
     header = _decode_header(data[:first])
@@ -167,7 +167,7 @@ def lazy_properties(data: bytes, start: int) -> Properties | None:
     made.priority = header.priority
     made.encoded = made.packed = None
     made.checked, made.inspect = True, False
-    made.sections = KeptSections(before=data[first:start]).packed()
+    made.sections = StoredSections(before=data[first:start]).packed()
     return made
 
 
@@ -184,7 +184,7 @@ def to_field(value: Any) -> Any:
     if isinstance(value, Symbol | Char):
         return str(value)
     if isinstance(value, bytes):
-        return bytes(value) if isinstance(value, Decimals) else _long_string(value)
+        return bytes(value) if isinstance(value, RawDecimal) else _long_string(value)
     if isinstance(value, dict):
         return _fields({str(key): to_field(each) for key, each in value.items()})
     if isinstance(value, list):
@@ -192,11 +192,11 @@ def to_field(value: Any) -> Any:
     return value
 
 
-def _long_string(value: bytes) -> str | OddText:
+def _long_string(value: bytes) -> str | RawLongString:
     try:
         return value.decode()
     except UnicodeDecodeError:
-        return OddText(value)
+        return RawLongString(value)
 
 
 def _fields(table: dict[str, Any]) -> dict[str, Any]:
@@ -286,11 +286,11 @@ def _route_annotations(exchange: str, routing_key: str) -> bytes:
     return sections.section(sections.ANNOTATIONS, _route(exchange, routing_key))
 
 
-def _stored_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
+def _stored_sections(message: Message) -> tuple[StoredSections, dict[Any, Any]]:
     """Return a message's AMQP 1.0 sections, and its annotations without the broker's own."""
     properties = message.properties
     if properties.sections:
-        stored = KeptSections.unpacked(properties.sections)
+        stored = StoredSections.unpacked(properties.sections)
         return stored, decode(stored.annotations)[0] if stored.annotations else {}
     message_headers = properties.headers or {}
     annotations_map = _annotations(
@@ -302,7 +302,7 @@ def _stored_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
     )
     if properties.type is not None:
         annotations_map[Symbol("x-basic-type")] = properties.type
-    return KeptSections(
+    return StoredSections(
         before=_sections_before_body(properties, len(message.body))
     ), annotations_map
 
@@ -318,8 +318,8 @@ def annotated(message: Message, added: dict[Any, Any]) -> Message:
     properties = message.properties.with_headers(_fields(headers))
     properties.checked = True
     made = copy_message(message)
-    made.properties = KeptProperties.of(properties, stored.packed())
-    encoded_once(made.properties)
+    made.properties = AMQP1Properties.of(properties, stored.packed())
+    encode_properties_cached(made.properties)
     return made
 
 

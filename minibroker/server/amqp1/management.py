@@ -20,7 +20,7 @@ from ...wire.amqp import encode_table
 from ...wire.amqp1.records import Attach, Flow, MessageProperties
 from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
 from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
-from ...wire.lettered import UnsignedInt
+from ...wire.typed_values import UnsignedInt
 from .addresses import find_queue
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError
 from .consumer import OutgoingLink

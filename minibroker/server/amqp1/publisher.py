@@ -12,7 +12,7 @@ from ...errors import AccessRefused, AMQPError, NotFound
 from ...model.queues import BaseQueue
 from ...model.statistics import count_size
 from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released, Transfer
-from ...wire.amqp1.sections import Sections, plain_body, read
+from ...wire.amqp1.sections import Sections, find_data_body, read
 from ...wire.amqp1.values import Symbol
 from ...wire.properties import Properties
 from .addresses import PublishTarget, parse_target_address
@@ -131,7 +131,7 @@ class PublisherLink(IncomingLink):
     def handle_message(self, data: bytes, delivery: int, settled: bool) -> None:
         """Publish a complete message."""
         session = self.session
-        start = plain_body(data)
+        start = find_data_body(data)
         known = self._prefix_cache.get(data[:start]) if start else None
         if known is None:
             try:

@@ -18,7 +18,7 @@ from ...model.queues import BaseQueue, Entry
 from ...wire.amqp1 import records
 from ...wire.amqp1.frames import frame
 from ...wire.amqp1.records import Begin, Detach, Disposition, End, Flow, Record, Transfer
-from ...wire.amqp1.sections import reserved
+from ...wire.amqp1.sections import annotation_key_error
 from ...wire.amqp1.values import Described
 from ..protocol import ServerConnection
 from .conditions import INVALID_FIELD, NOT_ALLOWED, ConditionError, error_record
@@ -208,7 +208,7 @@ class Session:
             self.send_record(Disposition(False, first, record.last, True, record.state))
 
     def _annotate(self, tags: list[int], added: dict[Any, Any]) -> None:
-        if reason := reserved(added):
+        if reason := annotation_key_error(added):
             raise ConditionError(INVALID_FIELD, reason)
         credit.annotate(self.model, tags, lambda message: annotated(message, added))
 

@@ -15,9 +15,9 @@ from typing import Any
 from ...model.arguments import MAX_EXPIRY
 from ...wire import mqtt
 from ...wire.fields import Table
-from ...wire.lettered import OddText
 from ...wire.mqtt import MQTTError, PropertyValues, Reader, Reason
 from ...wire.properties import MAX_TEXT, PERSISTENT, Properties
+from ...wire.typed_values import RawLongString
 
 Shape = tuple[str, ...]
 
@@ -108,7 +108,7 @@ def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Propertie
     data = values.get("correlation_data")
     correlation = None if data is None else _short_string(data)
     if data is not None and correlation is None:
-        headers[CORRELATION] = _header_string(data) or OddText(data)  # always a long string
+        headers[CORRELATION] = _header_string(data) or RawLongString(data)  # always a long string
     kind = values.get("content_type")
     if kind is not None and not (kind.isascii() and len(kind) <= MAX_TEXT):
         exact["content_type"], kind = kind, None

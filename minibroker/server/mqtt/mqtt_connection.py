@@ -168,7 +168,7 @@ class MQTTConnection(ServerConnection):
         self.state = OPEN
         self._will = packet.will
         self._max_packet_size = min(
-            max(self.broker.profile.max_message_size, MAX_CONNECT_SIZE), mqtt.LARGEST
+            max(self.broker.profile.max_message_size, MAX_CONNECT_SIZE), mqtt.MAX_PACKET_SIZE
         )
         self.heartbeats.start_keep_alive(self.now(), packet.keep_alive)
         more = b""

@@ -20,7 +20,7 @@ from ...model.connection import Connection
 from ...model.message import Message
 from ...model.queues import Entry
 from ...model.vhost import VHost
-from ...wire.amqp import encoded_once
+from ...wire.amqp import encode_properties_cached
 from ...wire.properties import Properties
 from .conversion import DUE, TOPIC, filter_of, filters_for, key_of, shape_of, topic_of
 
@@ -146,7 +146,7 @@ def enqueue(channel: Channel, queue: str, properties: Properties, body: bytes) -
     Returns the publish sequence number, like `Channel.publish`.
     """
     if channel.vhost.journal is not None:
-        encoded_once(properties)
+        encode_properties_cached(properties)
     return channel.enqueue(
         Message("", queue, properties, body), (channel.vhost.queues[queue],), False
     )

@@ -19,7 +19,7 @@ from ...model.message import Message
 from ...model.queues import Entry
 from ...model.statistics import count_size
 from ...wire import mqtt
-from ...wire.amqp import encoded_once
+from ...wire.amqp import encode_properties_cached
 from ...wire.fields import Table
 from ...wire.mqtt import MQTT5, Connect, Publish, Reason
 from ...wire.properties import PERSISTENT, Properties
@@ -121,7 +121,7 @@ class Session:
             self.expiry = min(packet.properties.get("session_expiry", 0), MAX_SESSION_EXPIRY)
         self._window = packet.properties.get("receive_maximum", 0xFFFF)
         """The client's receive maximum: how many unacked QoS 1 messages it accepts."""
-        self._max_packet_size = packet.properties.get("maximum_packet_size", mqtt.LARGEST)
+        self._max_packet_size = packet.properties.get("maximum_packet_size", mqtt.MAX_PACKET_SIZE)
         self.subscriptions: dict[str, Subscription] = {}
         self._with_options: set[str] = set()
         """The filters whose subscription options require inspecting each message."""
@@ -273,7 +273,7 @@ class Session:
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
         published = validate_publish(channel, EXCHANGE, key_of(message.topic), values, message.body)
         if channel.journal is not None:
-            encoded_once(published.properties)
+            encode_properties_cached(published.properties)
         if delay:
             due = 1000 * delay
             topic, retained = (name.format(self.client_id) for name in WILL_QUEUES)

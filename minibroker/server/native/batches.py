@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from ...errors import AMQPError, FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.limits import check_size
 from ...wire.fields import short
-from ...wire.native import ACK, PUBLISH, SIZE, LongBody, frame, pack
+from ...wire.native import ACK, PUBLISH, SIZE, LargeBody, frame, pack
 from ...wire.properties import Properties
 from ..channels import MAX_BODY_SIZE, ServerChannel
 from ..protocol import OPEN
@@ -32,7 +32,7 @@ class LargePublish:
     """A publish whose body arrives in PART frames."""
 
     route: Route
-    body: LongBody
+    body: LargeBody
 
     def unexpected(self) -> UnexpectedFrame:
         """Return the error for a method that arrives before the body is complete."""
@@ -116,7 +116,7 @@ class NativeChannel(ServerChannel):
         if size > MAX_BODY_SIZE:
             raise FrameInvalid(f"body size of {size} bytes exceeds the maximum of {MAX_BODY_SIZE}")
         check_size(size, self.model.max_message_size)
-        self.content = LargePublish(route, LongBody(size))
+        self.content = LargePublish(route, LargeBody(size))
         if not size:
             self._complete(self.content)
 
@@ -128,19 +128,19 @@ class NativeChannel(ServerChannel):
         data = payload[2] if len(payload) == 3 else None
         if type(data) is not bytes:
             raise SyntaxInvalid("PART must contain exactly one bin")
-        more = len(data) - large.body.waiting
+        more = len(data) - large.body.remaining
         if more > 0:
             raise FrameInvalid(f"body is {more} bytes longer than announced")
         large.body.add(data)
-        if not large.body.waiting:
+        if not large.body.remaining:
             self._complete(large)
 
     def body_buffer(self, size: int) -> memoryview | None:
         """Return the buffer for the next `size` body bytes, or `None` to use `part`."""
         large = self.content
-        if large is None or self.closing or self.model.closed or size > large.body.waiting:
+        if large is None or self.closing or self.model.closed or size > large.body.remaining:
             return None
-        return large.body.room(size)
+        return large.body.next_buffer(size)
 
     def _complete(self, large: LargePublish) -> None:
         self.content = None

@@ -15,7 +15,15 @@ from ...model.message import Message
 from ...model.queues import Consumer, Entry
 from ...wire.amqp.frames import Piece
 from ...wire.amqp.spec import BasicGetOk, BasicReturn, MethodRecord
-from ...wire.native import BULK, DELIVER, GOT, RETURN, frame, pack_properties, part_frames
+from ...wire.native import (
+    DELIVER,
+    GOT,
+    LARGE_BODY_SIZE,
+    RETURN,
+    frame,
+    pack_properties,
+    part_frames,
+)
 
 UNLIMITED_CREDIT = 1 << 62
 FRAME_RESERVE = 1024
@@ -30,7 +38,7 @@ class NativeDeliveryEncoder:
     def __init__(self, frame_max: int, credit: int = 0) -> None:
         self.max_content_per_frame = frame_max - FRAME_RESERVE
         """Maximum total size in bytes of the bodies and properties in one frame."""
-        self.large_body_size = min(self.max_content_per_frame + 1, BULK)
+        self.large_body_size = min(self.max_content_per_frame + 1, LARGE_BODY_SIZE)
         """Bodies of at least this many bytes are sent in PART frames."""
         self.has_large_pieces = False
         """Whether the output contains a large piece. The connection resets the flag."""

@@ -27,7 +27,7 @@ from ...wire.native import (
     PART,
     PUBLISH,
     Reader,
-    grouped,
+    coalesce,
     method_frame,
     method_of,
     unpack_properties,
@@ -74,7 +74,7 @@ class NativeConnection(MethodConnection):
             if self.state is CLOSED:
                 return
         try:
-            if self.state is OPEN and self.reader.is_between and not self.payloads:
+            if self.state is OPEN and self.reader.is_between_parts and not self.payloads:
                 data = self.reader.joined(data)
                 data = data[self.repeated.run(data) :]
             self.payloads += self.reader.feed(data)
@@ -132,13 +132,13 @@ class NativeConnection(MethodConnection):
         with self.guard, self.publish_batch:
             self.poll_broker()
             number, _ = self.reader.part
-            self.reader.passed(size)
+            self.reader.advance_part(size)
             channel: NativeChannel | None = self.channels.get(number)
             if channel is None or channel.closing or channel.content is None:
                 return  # the channel was closed in the meantime
             body = channel.content.body
-            body.waiting -= size
-            if not body.waiting:  # finish via an empty PART, which is subject to flow control
+            body.remaining -= size
+            if not body.remaining:  # finish via an empty PART, which is subject to flow control
                 self.payloads.append([PART, number, b""])
                 self.consume(b"")
 
@@ -154,7 +154,7 @@ class NativeConnection(MethodConnection):
         if self.deliveries.has_large_pieces:
             self.deliveries.has_large_pieces = False
             self.has_large_pieces = True
-            return list(grouped(pieces))
+            return list(coalesce(pieces))
         return pieces
 
     def send(self, number: int, method: MethodRecord) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 from ...model.queues.paged import Page
 from ...wire.amqp import decode_table
-from ...wire.as_json import for_people
+from ...wire.as_json import to_readable_json
 from ...wire.properties import FIELDS
 from ..journal import checkpoint, journal_records, kinds
 from ..journal.messages import DECODE_ERRORS, decode, store_refs
@@ -83,7 +83,7 @@ def _record_fields(item: Record, body_bytes: int) -> Fields:
     except DECODE_ERRORS as error:
         found["damaged"] = f"the record is invalid: {error}"
         found["payload"] = item.payload[:body_bytes]
-    return {key: for_people(value, of_time=str) for key, value in found.items()}
+    return {key: to_readable_json(value, convert_time=str) for key, value in found.items()}
 
 
 def _payload_fields(item: Record, body_bytes: int) -> Fields:

@@ -21,8 +21,8 @@ import msgpack
 from ...errors import SyntaxInvalid
 from ...model.message import Death, ExtendedMessage, Message, spilled_copy
 from ...model.queues.quorum import QuorumEntry
-from ...wire.amqp import decode_properties, encode_properties, encoded_once
-from ...wire.amqp1.sections import KeptProperties
+from ...wire.amqp import decode_properties, encode_properties, encode_properties_cached
+from ...wire.amqp1.sections import AMQP1Properties
 from ...wire.properties import Properties
 from ..segments import record
 from .journal_records import pack_values
@@ -81,7 +81,7 @@ def _encoded_properties(properties: Properties) -> bytes:
     must not abort the log, so values that cannot be encoded are omitted.
     """
     try:
-        return encoded_once(properties)
+        return encode_properties_cached(properties)
     except (TypeError, ValueError):
         properties.encoded = encode_properties(_encodable_properties(properties))
         return properties.encoded
@@ -259,7 +259,7 @@ def _decode_prefix(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str
         encoded_header = data[start + exchange + key : start + exchange + key + header]
         properties, end = decode_properties(encoded_header)
         if end < header:
-            properties = KeptProperties.of(properties, encoded_header[end:])
+            properties = AMQP1Properties.of(properties, encoded_header[end:])
         properties.encoded = encoded_header[:end]
         found = names[0].decode(), names[1].decode(), properties
         if len(data) <= MAX_CACHED_PREFIX:

@@ -7,14 +7,14 @@ from ...model.exchanges import Exchange
 from ...model.message import Message
 from ...model.queues import BaseQueue, Consumer
 from ...model.vhost import VHost
-from ...wire.as_json import bytes_to_json, for_people
+from ...wire.as_json import bytes_to_json, to_readable_json
 from ..patches.program_time import as_datetime
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 
 
 def value_view(value: object) -> object:
     """Convert a field value: bytes to `{"base64": ...}`, times to ISO 8601, decimals to strings."""
-    return for_people(value, lambda data: {"base64": bytes_to_json(data)})
+    return to_readable_json(value, lambda data: {"base64": bytes_to_json(data)})
 
 
 def iso_time(time: int) -> str | None:

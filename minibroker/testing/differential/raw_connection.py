@@ -15,7 +15,7 @@ from ...common.urls import read_url
 from ...wire.amqp import spec
 from ...wire.amqp.constants import PROTOCOL_HEADER
 from ...wire.amqp.frames import content_frames, method_frame
-from ...wire.amqp.reading import Command, Contents, FrameReader
+from ...wire.amqp.reading import Command, CommandAssembler, FrameReader
 from ...wire.fields import Table
 
 T = TypeVar("T")
@@ -74,7 +74,7 @@ class RawConnection:
         """Whether the socket has been closed, by either side."""
         self.version = ""
         """The version that the server announced."""
-        self._contents = Contents()
+        self._contents = CommandAssembler()
         self._reader = FrameReader(self._on_frame)
         self._received: list[Command] = []
         where = f"{address.host}:{address.port}"

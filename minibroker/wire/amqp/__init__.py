@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from ...common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
-    from .property_list import decode_properties, encode_properties, encoded_once
+    from .property_list import decode_properties, encode_properties, encode_properties_cached
     from .spec import decode_method, encode_method
     from .table import decode_table, encode_table
 
@@ -17,8 +17,8 @@ __all__ = [
     "decode_table",
     "encode_method",
     "encode_properties",
+    "encode_properties_cached",
     "encode_table",
-    "encoded_once",
 ]
 
 __getattr__ = lazy_getattr(
@@ -29,7 +29,7 @@ __getattr__ = lazy_getattr(
         "decode_table": "table",
         "encode_method": "spec",
         "encode_properties": "property_list",
-        "encoded_once": "property_list",
+        "encode_properties_cached": "property_list",
         "encode_table": "table",
     },
 )

@@ -33,13 +33,13 @@ def body_frames(channel: int, body: bytes, frame_max: int) -> list[Piece]:
 
     `frame_max` is the negotiated frame size, or 0 for no limit. An empty body produces no frame.
     """
-    most = frame_max - FRAME_OVERHEAD if frame_max else len(body)
-    if len(body) <= most:
+    max_payload = frame_max - FRAME_OVERHEAD if frame_max else len(body)
+    if len(body) <= max_payload:
         return [_pack(BODY, channel, len(body)), body, _END] if body else []
     parts: list[Piece] = []
     view = memoryview(body)
-    for at in range(0, len(body), most):
-        piece = view[at : at + most]
+    for at in range(0, len(body), max_payload):
+        piece = view[at : at + max_payload]
         parts += (_pack(BODY, channel, len(piece)), piece, _END)
     return parts
 

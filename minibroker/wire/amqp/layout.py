@@ -12,9 +12,9 @@ from typing import Any, TypeAlias
 from ...errors import FrameInvalid
 from ..fields import short
 from ..properties import MAX_TEXT
-from .table import FAILURES, Reader, decode_short_text, decode_table, encode_table
+from .table import ENCODING_ERRORS, Reader, decode_short_string, decode_table, encode_table
 
-SHOWN = 60
+MAX_SHOWN_OCTETS = 60
 """Maximum number of octets quoted in an error. RabbitMQ truncates reply texts at 255 bytes."""
 _Writer: TypeAlias = Callable[[Any], bytes]
 
@@ -29,7 +29,7 @@ def _number(layout: str) -> tuple[Reader, _Writer]:
     return read, form.pack
 
 
-def encode_short_text(text: str) -> bytes:
+def encode_short_string(text: str) -> bytes:
     """Encode a length-prefixed short string. Raises `ValueError` if it exceeds 255 bytes."""
     raw = text.encode()
     if len(raw) > MAX_TEXT:
@@ -53,7 +53,7 @@ _DOMAINS: dict[str, tuple[Reader, _Writer]] = {
     "short": _number(">H"),
     "long": _number(">I"),
     "longlong": _number(">Q"),
-    "shortstr": (decode_short_text, encode_short_text),
+    "shortstr": (decode_short_string, encode_short_string),
     "longstr": (_read_long_bytes, _write_long_bytes),
     "table": (decode_table, encode_table),
 }
@@ -70,8 +70,8 @@ class Layout:
 
     __slots__ = ("_fields", "domains")
 
-    def __init__(self, words: str) -> None:
-        self._fields = [(word.lstrip("-"), word.startswith("-")) for word in words.split()]
+    def __init__(self, description: str) -> None:
+        self._fields = [(word.lstrip("-"), word.startswith("-")) for word in description.split()]
         self.domains = [domain for domain, reserved in self._fields if not reserved]
         """The AMQP domains (types) of the fields that are not reserved."""
 
@@ -86,7 +86,7 @@ class Layout:
                 fits = isinstance(value, bool) is (domain == "bit")
                 if fits and domain != "bit":
                     _DOMAINS[domain][1](value)
-            except FAILURES as error:
+            except ENCODING_ERRORS as error:
                 fits, why = False, f": {error}"
             if not fits:
                 raise ValueError(f"field {index}: {short.repr(value)} is not a valid {domain}{why}")
@@ -144,5 +144,5 @@ class Layout:
 
 
 def _undecodable(data: bytes, begin: int) -> FrameInvalid:
-    octets = ",".join(str(octet) for octet in data[begin : begin + SHOWN])
+    octets = ",".join(str(octet) for octet in data[begin : begin + MAX_SHOWN_OCTETS])
     return FrameInvalid(f"cannot decode <<{octets}>>")

@@ -17,12 +17,12 @@ from ...errors import SyntaxInvalid
 from ..fields import FarTimestamp, short
 from ..properties import FIELDS, MAX_OCTET, PERSISTENT, PLAIN, Properties
 from .table import (
+    ENCODING_ERRORS,
     EPOCH,
-    FAILURES,
     OCTETS,
     Reader,
-    check_short_text,
-    decode_short_text,
+    check_short_string,
+    decode_short_string,
     decode_table,
     decode_timestamp,
     encode_table,
@@ -45,14 +45,14 @@ def encode_properties(properties: Properties) -> bytes:
     parts = [b""]
     try:
         flags = _encode_list(properties, parts)
-    except FAILURES:
-        refuse(properties)
+    except ENCODING_ERRORS:
+        check_encodable(properties)
         raise  # pragma: no cover -- only if a value changed between the two calls
     parts[0] = _pack_flags(flags)
     return b"".join(parts)
 
 
-def encoded_once(properties: Properties) -> bytes:
+def encode_properties_cached(properties: Properties) -> bytes:
     """Encode properties like `encode_properties`, and cache the result on the instance."""
     data = properties.encoded
     if data is None:
@@ -111,37 +111,37 @@ def _encode_text(text: str) -> bytes:
     return OCTETS[len(raw)] + raw
 
 
-def refuse(properties: Properties) -> None:
+def check_encodable(properties: Properties) -> None:
     """Raise `TypeError` or `ValueError` for the first property that cannot be encoded, if any."""
-    for name, what, check in _CHECKS:
+    for name, label, check in _CHECKS:
         value = getattr(properties, name)
         if value is not None:
-            check(what, value)
+            check(label, value)
 
 
-def _check_octet(what: str, value: object) -> None:
+def _check_octet(label: str, value: object) -> None:
     if not isinstance(value, int) or isinstance(value, bool):
-        raise TypeError(f"{what}: {short.repr(value)} is not an integer")
+        raise TypeError(f"{label}: {short.repr(value)} is not an integer")
     if not 0 <= value <= MAX_OCTET:
-        raise ValueError(f"{what}: {short.repr(value)} is not between 0 and {MAX_OCTET}")
+        raise ValueError(f"{label}: {short.repr(value)} is not between 0 and {MAX_OCTET}")
 
 
-def _check_timestamp(what: str, value: object) -> None:
+def _check_timestamp(label: str, value: object) -> None:
     if isinstance(value, FarTimestamp):
         if not 0 <= value <= MAX_SECONDS:
-            raise ValueError(f"{what}: {short.repr(value)} is not between 0 and {MAX_SECONDS}")
+            raise ValueError(f"{label}: {short.repr(value)} is not between 0 and {MAX_SECONDS}")
         return
     if not isinstance(value, datetime):
-        raise TypeError(f"{what}: {short.repr(value)} is not a datetime")
+        raise TypeError(f"{label}: {short.repr(value)} is not a datetime")
     if value.utcoffset() is None:
-        raise ValueError(f"{what}: {short.repr(value)} has no time zone")
+        raise ValueError(f"{label}: {short.repr(value)} has no time zone")
     if value < EPOCH:
-        raise ValueError(f"{what}: {short.repr(value)} is before 1970")
+        raise ValueError(f"{label}: {short.repr(value)} is before 1970")
 
 
-def _check_headers(what: str, value: Any) -> None:
+def _check_headers(label: str, value: Any) -> None:
     if not isinstance(value, Mapping):
-        raise TypeError(f"{what}: {short.repr(value)} is not a table")
+        raise TypeError(f"{label}: {short.repr(value)} is not a table")
     encode_table(value)
 
 
@@ -153,7 +153,7 @@ _OTHER_CHECKS: dict[str, Callable[[str, Any], None]] = {
 }
 """Validators for the properties that are not short strings."""
 _CHECKS = [
-    (name, f"property {name!r}", _OTHER_CHECKS.get(name, check_short_text)) for name in FIELDS
+    (name, f"property {name!r}", _OTHER_CHECKS.get(name, check_short_string)) for name in FIELDS
 ]
 
 
@@ -182,15 +182,15 @@ def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:
             start = at
             values[index], at = read(data, at)
     except (IndexError, struct.error):
-        what = "runs past the end"
+        problem = "runs past the end"
     except UnicodeDecodeError:
-        what = "is not UTF-8"
+        problem = "is not UTF-8"
     else:
         values.pop()  # discard the cluster ID
         properties = Properties(*values)
         properties.checked = True
         return properties, at
-    raise SyntaxInvalid(f"property {_READERS[index][0]!r} at byte {start} {what}")
+    raise SyntaxInvalid(f"property {_READERS[index][0]!r} at byte {start} {problem}")
 
 
 def _decode_flags(data: bytes, at: int) -> int:
@@ -219,13 +219,15 @@ def _decode_octet(data: bytes, at: int) -> tuple[int, int]:
     return data[at], at + 1
 
 
-_NO_TEXTS: dict[str, Reader] = {
+_NON_STRING_READERS: dict[str, Reader] = {
     "headers": decode_table,
     "delivery_mode": _decode_octet,
     "priority": _decode_octet,
     "timestamp": decode_timestamp,
 }
-_READERS = [(name, _NO_TEXTS.get(name, decode_short_text)) for name in (*FIELDS, "cluster_id")]
+_READERS = [
+    (name, _NON_STRING_READERS.get(name, decode_short_string)) for name in (*FIELDS, "cluster_id")
+]
 """Readers in flag order, from the highest bit. The cluster ID is obsolete."""
 
 _KNOWN = 0xFFFC

@@ -22,11 +22,11 @@ STOP = "stop"
 LATER = "later"
 """Returned by a frame handler: this frame was not handled; stop reading before it."""
 UNLIMITED = 1 << 32
-CARRIERS = (BasicPublish, BasicDeliver, BasicReturn, BasicGetOk)
+CONTENT_METHODS = (BasicPublish, BasicDeliver, BasicReturn, BasicGetOk)
 """The methods that are followed by content."""
 HEADER_SIZE = 14
 """Minimum size of a content header, in bytes."""
-SHOWN = 16
+MAX_SHOWN_OCTETS = 16
 """Maximum number of frame octets quoted in an error."""
 _read_frame = struct.Struct(">BHI").unpack_from
 _read_body_size = struct.Struct(">Q").unpack_from
@@ -46,22 +46,22 @@ class MalformedFrame(FrameInvalid):
     without them.
     """
 
-    def __init__(self, kind: int, payload: bytes, rabbitmq: str, why: str) -> None:
-        super().__init__(shown(kind, payload, rabbitmq))
+    def __init__(self, kind: int, payload: bytes, rabbitmq: str, description: str) -> None:
+        super().__init__(describe_frame(kind, payload, rabbitmq))
         known = kind in (METHOD, HEADER, BODY, HEARTBEAT)
-        self.why = why if known else f"unknown AMQP 0-9-1 frame type {kind}"
+        self.description = description if known else f"unknown AMQP 0-9-1 frame type {kind}"
 
 
 class FrameReader:
     """An incremental frame parser for one direction of a connection. Not thread-safe."""
 
-    __slots__ = ("_missing", "_parts", "_quick", "_take", "limit")
+    __slots__ = ("_fast_path", "_handler", "_missing", "_parts", "limit")
 
     def __init__(
-        self, take: FrameHandler, quick: FastPath | None = None, limit: int = UNLIMITED
+        self, handler: FrameHandler, fast_path: FastPath | None = None, limit: int = UNLIMITED
     ) -> None:
-        self._take = take
-        self._quick = quick
+        self._handler = handler
+        self._fast_path = fast_path
         self.limit = limit
         """Maximum accepted frame size, in bytes."""
         self._parts: list[bytes] = []
@@ -85,12 +85,12 @@ class FrameReader:
                 return b""
             data = b"".join(self._parts)
             self._parts = []
-        take, quick = self._take, self._quick
+        handler, fast_path = self._handler, self._fast_path
         at, end, needed = 0, len(data), FRAME_OVERHEAD
         while end - at >= FRAME_OVERHEAD:
             kind, channel, size = _read_frame(data, at)
-            if kind == METHOD and quick is not None:
-                after = quick(channel, data, at)
+            if kind == METHOD and fast_path is not None:
+                after = fast_path(channel, data, at)
                 if after > at:
                     at = after
                     continue
@@ -103,9 +103,9 @@ class FrameReader:
             if data[stop] != FRAME_END:
                 marker = f"{{invalid_frame_end_marker,{data[stop]}}}"
                 raise MalformedFrame(kind, payload, marker, "frame has an invalid end marker")
-            wish = take(kind, channel, payload)
-            if wish is not None:
-                return data[at if wish is LATER else stop + 1 :]
+            action = handler(kind, channel, payload)
+            if action is not None:
+                return data[at if action is LATER else stop + 1 :]
             at = stop + 1
         if at < end:
             self._parts = [data[at:]]
@@ -153,7 +153,7 @@ class _Content:
     waiting: int = 0
 
 
-class Contents:
+class CommandAssembler:
     """Assembles methods and their content frames into commands, across all channels."""
 
     __slots__ = ("_decode", "_keep_bodies", "waiting")
@@ -174,7 +174,7 @@ class Contents:
             if len(payload) < 4:
                 raise FrameInvalid(f"a method on channel {channel} is too short")
             command = Command(channel, self._decode(payload))
-            if not isinstance(command.method, CARRIERS):
+            if not isinstance(command.method, CONTENT_METHODS):
                 return command
             self.waiting[channel] = _Content(command)
         elif kind in (HEADER, BODY):
@@ -208,12 +208,12 @@ class Contents:
             content.parts.append(payload)
 
 
-def shown(kind: int, payload: bytes, what: str = "") -> str:
+def describe_frame(kind: int, payload: bytes, problem: str = "") -> str:
     """Describe a frame in the format of RabbitMQ's frame errors."""
-    begin = "all octets" if len(payload) <= SHOWN else f"first {SHOWN} octets"
-    octets = payload[:SHOWN]
+    begin = "all octets" if len(payload) <= MAX_SHOWN_OCTETS else f"first {MAX_SHOWN_OCTETS} octets"
+    octets = payload[:MAX_SHOWN_OCTETS]
     if octets and octets.isascii() and octets.decode().isprintable():
         text = '"' + octets.decode().replace("\\", "\\\\").replace('"', '\\"') + '"'
     else:
         text = ",".join(map(str, octets))
-    return f"type {kind}, {begin} = <<{text}>>" + (f": {what}" if what else "")
+    return f"type {kind}, {begin} = <<{text}>>" + (f": {problem}" if problem else "")

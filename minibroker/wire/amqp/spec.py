@@ -32,10 +32,10 @@ _pack_ids = struct.Struct(">HH").pack
 _read_ids = struct.Struct(">HH").unpack_from
 
 
-def _method(class_id: int, method_id: int, words: str) -> Callable[[_Record], _Record]:
+def _method(class_id: int, method_id: int, description: str) -> Callable[[_Record], _Record]:
     def register(record: _Record) -> _Record:
         BY_ID[class_id, method_id] = record
-        LAYOUTS[record] = (class_id, method_id, Layout(words))
+        LAYOUTS[record] = (class_id, method_id, Layout(description))
         return record
 
     return register

@@ -30,7 +30,7 @@ from typing import Any, TypeAlias, cast
 
 from ...errors import SyntaxInvalid
 from ..fields import MAX_DEPTH, MAX_KEY, FarTimestamp, FieldValue, Table, scaled, short, type_class
-from ..lettered import LETTERED, OddText
+from ..typed_values import TYPES_BY_LETTER, RawLongString
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
@@ -40,7 +40,14 @@ MAX_DIGITS = 10
 """A decimal with more digits than this does not fit in 32 bits."""
 
 # The encoders do not validate up front; an invalid value makes them raise one of these.
-FAILURES = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
+ENCODING_ERRORS = (
+    ArithmeticError,
+    AttributeError,
+    LookupError,
+    TypeError,
+    ValueError,
+    struct.error,
+)
 
 Reader: TypeAlias = Callable[[bytes, int], tuple[Any, int]]
 """Decodes the value at an offset, and returns it with the offset after it."""
@@ -77,10 +84,10 @@ def encode_table(table: Table) -> bytes:
     try:
         body = _encode_fields(table, 0)
         return _pack_u32(len(body)) + body
-    except FAILURES as error:
+    except ENCODING_ERRORS as error:
         if not isinstance(table, Mapping):
             raise TypeError(f"{short.repr(table)} is not a field table") from error
-        _refuse_fields(table, "", 0)
+        _check_fields(table, "", 0)
         raise ValueError(f"{short.repr(table)}: {error}") from error  # the table exceeds 4 GiB
 
 
@@ -98,29 +105,29 @@ def encode_timestamp(when: datetime | FarTimestamp) -> bytes:
     return _pack_u64(seconds)
 
 
-def check_short_text(what: str, value: object) -> None:
+def check_short_string(label: str, value: object) -> None:
     """Raise `TypeError` or `ValueError`, naming `label`, unless the value is a short string."""
     if not isinstance(value, str):
-        raise TypeError(f"{what}: {short.repr(value)} is not a string")
+        raise TypeError(f"{label}: {short.repr(value)} is not a string")
     try:
         size = len(value.encode())
     except UnicodeEncodeError:
-        raise ValueError(f"{what}: {short.repr(value)} is not Unicode text") from None
+        raise ValueError(f"{label}: {short.repr(value)} is not Unicode text") from None
     if size > MAX_KEY:
-        raise ValueError(f"{what}: {short.repr(value)} is longer than {MAX_KEY} bytes")
+        raise ValueError(f"{label}: {short.repr(value)} is longer than {MAX_KEY} bytes")
 
 
-def _refuse_fields(table: Mapping[Any, object], path: str, depth: int) -> None:
+def _check_fields(table: Mapping[Any, object], path: str, depth: int) -> None:
     """Raise a descriptive error for the first field that cannot be encoded."""
     for name, value in table.items():
         if not isinstance(name, str):
             where = path or "a table"
             raise TypeError(f"field name {short.repr(name)} in {where} is not a string")
-        check_short_text("field name", name)
-        _refuse_value(value, f"{path}.{name}" if path else name, depth)
+        check_short_string("field name", name)
+        _check_value(value, f"{path}.{name}" if path else name, depth)
 
 
-def _refuse_value(value: object, path: str, depth: int) -> None:
+def _check_value(value: object, path: str, depth: int) -> None:
     try:
         kind = type_class(value)
     except TypeError as error:
@@ -128,18 +135,20 @@ def _refuse_value(value: object, path: str, depth: int) -> None:
     if kind in {"table", "array"} and depth >= MAX_DEPTH:
         raise ValueError(f"field {path[:60]!r}: {short.repr(value)} is nested too deep")
     if isinstance(value, Mapping):
-        _refuse_fields(value, path, depth + 1)
+        _check_fields(value, path, depth + 1)
     elif isinstance(value, list | tuple):
         for index, element in enumerate(value):
-            _refuse_value(element, f"{path}[{index}]", depth + 1)
+            _check_value(element, f"{path}[{index}]", depth + 1)
     else:
         try:
             _encode_value(value, depth)
-        except FAILURES as error:
-            raise ValueError(f"field {path!r}: {short.repr(value)}{_why(value, error)}") from None
+        except ENCODING_ERRORS as error:
+            raise ValueError(
+                f"field {path!r}: {short.repr(value)}{_describe_problem(value, error)}"
+            ) from None
 
 
-def _why(value: object, error: Exception) -> str:
+def _describe_problem(value: object, error: Exception) -> str:
     if isinstance(value, str):
         return " is not Unicode text"
     if isinstance(value, Decimal):
@@ -220,10 +229,10 @@ _SCALARS: dict[type, Callable[[Any], bytes]] = {
     datetime: _encode_datetime,
     type(None): lambda _: b"V",
     **{
-        LETTERED[letter]: partial(struct.Struct(f">c{layout}").pack, letter.encode())
+        TYPES_BY_LETTER[letter]: partial(struct.Struct(f">c{layout}").pack, letter.encode())
         for letter, layout in _LAYOUTS.items()
     },
-    OddText: lambda raw: _pack_size(b"S", len(raw)) + raw,
+    RawLongString: lambda raw: _pack_size(b"S", len(raw)) + raw,
 }
 
 _BY_CLASS: dict[str, Callable[[Any], bytes]] = {
@@ -252,7 +261,7 @@ def decode_table(data: bytes, offset: int = 0) -> tuple[dict[str, FieldValue], i
     return _decode_fields(data, start, end, 0), end
 
 
-def decode_short_text(data: bytes, at: int) -> tuple[str, int]:
+def decode_short_string(data: bytes, at: int) -> tuple[str, int]:
     """Decode the short string at `at`; return it and the offset after it.
 
     Raises `IndexError` if the data is truncated, and `UnicodeDecodeError` if it is not UTF-8.
@@ -333,7 +342,7 @@ def _decode_value(data: bytes, at: int, end: int, depth: int) -> tuple[FieldValu
         try:
             return raw.decode(), stop
         except UnicodeDecodeError:
-            return OddText(raw), stop
+            return RawLongString(raw), stop
     fixed = _FIXED.get(kind)
     if fixed is not None:
         unpack, size, cls = fixed
@@ -371,7 +380,7 @@ _FIXED = {
     ord(letter): (
         struct.Struct(f">{layout}").unpack_from,
         struct.calcsize(f">{layout}"),
-        LETTERED.get("l" if letter == "L" else letter),
+        TYPES_BY_LETTER.get("l" if letter == "L" else letter),
     )
     for letter, layout in (*_LAYOUTS.items(), ("t", "?"), ("I", "i"), ("L", "q"), ("d", "d"))
 }

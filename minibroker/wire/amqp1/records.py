@@ -12,7 +12,7 @@ from dataclasses import dataclass, fields
 from typing import Any, ClassVar, TypeAlias, TypeVar, cast, dataclass_transform
 
 from ...errors import SyntaxInvalid
-from ..lettered import UnsignedByte, UnsignedInt, UnsignedShort
+from ..typed_values import UnsignedByte, UnsignedInt, UnsignedShort
 from .values import Described, Symbol, Timestamp, UnsignedLong, decode, encode
 
 Ubyte: TypeAlias = int | None
@@ -79,15 +79,15 @@ class Record:
 
 RECORDS: dict[object, type[Record]] = {}
 """Record types by descriptor, in both numeric and symbolic form."""
-Made = TypeVar("Made", bound=Record)
-FITTING = 1000
-_fitting: set[tuple[type, ...]] = set()
+RecordType = TypeVar("RecordType", bound=Record)
+MAX_VALIDATED = 1000
+_validated: set[tuple[type, ...]] = set()
 """Combinations of record type and field types that have already passed validation."""
 
 
 @dataclass_transform()
-def _record(code: int, symbol: str) -> Callable[[type[Made]], type[Made]]:
-    def enter(plain: type[Made]) -> type[Made]:
+def _record(code: int, symbol: str) -> Callable[[type[RecordType]], type[RecordType]]:
+    def enter(plain: type[RecordType]) -> type[RecordType]:
         made = dataclass(slots=True, eq=True)(plain)
         made.code = code
         made.layout = tuple((field.name, *_KINDS[str(field.type)]) for field in fields(made))  # type: ignore[arg-type]  # it is a dataclass
@@ -97,7 +97,7 @@ def _record(code: int, symbol: str) -> Callable[[type[Made]], type[Made]]:
     return enter
 
 
-def decoded(data: bytes, at: int = 0) -> tuple[Record, int]:
+def decode_record(data: bytes, at: int = 0) -> tuple[Record, int]:
     """Decode the record at offset `at`; return it and the offset after it.
 
     Raises `SyntaxInvalid`.
@@ -116,8 +116,8 @@ def record_of(value: object) -> Record:
         name = kind.__name__.lower()
         raise SyntaxInvalid(f"{name} must be a list of at most {len(kind.layout)} fields")
     types = (kind, *map(type, items))
-    if types not in _fitting and _check(kind, items) and len(_fitting) < FITTING:
-        _fitting.add(types)
+    if types not in _validated and _check(kind, items) and len(_validated) < MAX_VALIDATED:
+        _validated.add(types)
     return kind(*items)
 
 
@@ -425,7 +425,7 @@ def transfer_head(handle: int, delivery: int, tag: bytes, settled: bool, more: b
     return first + tag + (b"\x43\x41" if settled else b"\x43\x42") + (b"\x41" if more else b"\x42")
 
 
-def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
+def decode_transfer_fast(data: bytes) -> tuple[Transfer, int] | None:
     """Decode a `Transfer` in the form that nearly all clients send, or else return `None`.
 
     The result equals that of `decode_record`, in a fraction of the time.
@@ -433,8 +433,8 @@ def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
     if data[:4] != TRANSFER_HEAD:
         return None
     try:
-        handle, at = _number_in(data, 6)
-        delivery, at = _number_in(data, at)
+        handle, at = _decode_uint(data, 6)
+        delivery, at = _decode_uint(data, at)
         tag = at + 2 + data[at + 1]
         end = 5 + data[4]
         rest = data[tag:end]
@@ -453,7 +453,7 @@ def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
     return Transfer(handle, delivery, data[at + 2 : tag], 0, settled, more), end
 
 
-def _number_in(data: bytes, at: int) -> tuple[int, int]:
+def _decode_uint(data: bytes, at: int) -> tuple[int, int]:
     """Decode a `uint`; return it and the offset after it. Raises `KeyError` for any other type."""
     code = data[at]
     if code == 0x52:

@@ -33,12 +33,12 @@ SMALL_ULONG = 0x53
 NARROW = {0xA0, 0xC0, 0xC1}
 WIDE = {0xB0, 0xD0, 0xD1}
 """Constructors of binary, list and map values, with a one-byte and a four-byte length."""
-LONGEST_HEAD = 8
+MAX_SECTION_HEAD = 8
 """Maximum bytes before a section's contents. The fast path skips anything shorter."""
 
 
 @dataclass(slots=True)
-class KeptSections:
+class StoredSections:
     """The encoded sections that the broker stores alongside a message's body."""
 
     annotations: bytes = b""
@@ -56,7 +56,7 @@ class KeptSections:
         return b"".join((sizes, self.annotations, self.before, self.after))
 
     @classmethod
-    def unpacked(cls, data: bytes) -> KeptSections:
+    def unpacked(cls, data: bytes) -> StoredSections:
         """Deserialize the result of `packed`."""
         holds_body, annotations, before = _sizes.unpack_from(data)
         middle = _sizes.size + annotations
@@ -75,7 +75,7 @@ class Sections:
     body: bytes = b""
     is_data: bool = False
     """Whether `body` is the contents of `data` sections rather than encoded sections."""
-    kept: KeptSections = field(default_factory=KeptSections)
+    stored: StoredSections = field(default_factory=StoredSections)
 
 
 def read(data: bytes, stored: bool = False) -> Sections:
@@ -83,7 +83,7 @@ def read(data: bytes, stored: bool = False) -> Sections:
 
     With `stored`, annotation keys are not validated, because earlier versions stored any keys.
     """
-    made = Sections(is_data=True)
+    result = Sections(is_data=True)
     at, bare, body, end = 0, -1, -1, len(data)
     pieces: list[bytes] = []
     while at < end:
@@ -93,38 +93,38 @@ def read(data: bytes, stored: bool = False) -> Sections:
         if code >= PROPERTIES and bare < 0:
             bare = start
         if code == FOOTER:
-            made.kept.after, end = data[start:], start
+            result.stored.after, end = data[start:], start
         elif code >= DATA:
             body = start if body < 0 else body
             if code == DATA and isinstance(section.value, bytes):
                 pieces.append(section.value)
             else:
-                made.is_data = False
+                result.is_data = False
         else:
-            _take(made, code, section.value, stored)
+            _store_section(result, code, section.value, stored)
     if body < 0:
         raise SyntaxInvalid("message has no body section")
-    if not made.is_data:
-        made.body = data[body:]  # the footer stays part of the encoded body
-        made.kept.before, made.kept.after = data[bare:body], b""
+    if not result.is_data:
+        result.body = data[body:]  # the footer stays part of the encoded body
+        result.stored.before, result.stored.after = data[bare:body], b""
     elif len(pieces) == 1:
-        made.body = pieces[0]
-        made.kept.before = data[bare : end - len(made.body)]
+        result.body = pieces[0]
+        result.stored.before = data[bare : end - len(result.body)]
     else:
-        made.body = b"".join(pieces)
-        made.kept.before, made.kept.holds_body = data[bare:end], True
-    if made.annotations:
-        made.kept.annotations = encode(made.annotations)
-    return made
+        result.body = b"".join(pieces)
+        result.stored.before, result.stored.holds_body = data[bare:end], True
+    if result.annotations:
+        result.stored.annotations = encode(result.annotations)
+    return result
 
 
-def plain_body(data: bytes) -> int:
+def find_data_body(data: bytes) -> int:
     """Return the offset of the body if the message ends with a single `data` section, otherwise 0.
 
     Nothing is decoded, so that the caller can look up the preceding bytes in a cache.
     """
     at, end = 0, len(data)
-    while end - at > LONGEST_HEAD:
+    while end - at > MAX_SECTION_HEAD:
         if data[at] or data[at + 1] != SMALL_ULONG:
             return 0
         code, kind = data[at + 2], data[at + 3]
@@ -142,7 +142,7 @@ def plain_body(data: bytes) -> int:
     return 0
 
 
-def only_carried(data: bytes) -> int:
+def find_opaque_properties(data: bytes) -> int:
     """Return the offset of the properties section if the broker can leave it undecoded, else -1.
 
     Call this only after `find_data_body` has found the body. A message qualifies if the body is
@@ -155,11 +155,11 @@ def only_carried(data: bytes) -> int:
         if (
             data[3] != LIST
             or data[first + 2 : first + 4] != bytes((PROPERTIES, LIST))
-            or count > len(_CARRIED)
+            or count > len(_OPAQUE_CONSTRUCTORS)
             or data[end + 2] != DATA
         ):
             return -1
-        for kinds in _CARRIED[:count]:
+        for kinds in _OPAQUE_CONSTRUCTORS[:count]:
             code = data[at]
             if code not in kinds:
                 return -1
@@ -180,7 +180,7 @@ _ID, _NOTHING, _TEXT, _NAME, _TIME, _NUMBER = (
     frozenset(kinds)
     for kinds in (b"@\x44\x53\x80\x98\xa1", b"@", b"@\xa1", b"@\xa3", b"@\x83", b"@\x43\x52\x70")
 )
-_CARRIED = (
+_OPAQUE_CONSTRUCTORS = (
     _ID, _NOTHING, _TEXT, _TEXT, _NOTHING, _ID, _NAME, _NAME, _TIME, _TIME, _TEXT, _NUMBER, _TEXT,
 )  # fmt: skip
 """The accepted constructors for each property, by position. `@` (0x40) is null."""
@@ -195,25 +195,25 @@ def _code(section: object, start: int) -> int:
     raise SyntaxInvalid(f"the value at byte {start} of the message is not a section")
 
 
-def _take(made: Sections, code: int, value: Any, stored: bool) -> None:
+def _store_section(result: Sections, code: int, value: Any, stored: bool) -> None:
     if code in {HEADER, PROPERTIES}:
         record = record_of(Described(code, value))
         if isinstance(record, Header):
-            made.header = record
+            result.header = record
         elif isinstance(record, MessageProperties):
-            made.properties = record
+            result.properties = record
         return
     if not isinstance(value, dict):
         raise SyntaxInvalid(f"message section 0x{code:02x} is not a map")
     if code == APPLICATION:
-        made.application = value
-    elif not stored and (reason := reserved(value)):
+        result.application = value
+    elif not stored and (reason := annotation_key_error(value)):
         raise SyntaxInvalid(reason)
     elif code == ANNOTATIONS:
-        made.annotations = value
+        result.annotations = value
 
 
-def reserved(annotations: dict[Any, Any]) -> str:
+def annotation_key_error(annotations: dict[Any, Any]) -> str:
     """Return an error text if an annotation key is not an `x-` symbol (part 3, 3.2.10), else ""."""
     other = [name for name in annotations if type(name) is not Symbol or name[:2] != "x-"]
     return (
@@ -233,7 +233,7 @@ def data_head(size: int) -> bytes:
     return bytes((0, SMALL_ULONG, DATA, 0xB0)) + size.to_bytes(4, "big")
 
 
-class KeptProperties(Properties):
+class AMQP1Properties(Properties):
     """Properties of a message published over AMQP 1.0, including its original sections."""
 
     __slots__ = ("sections",)
@@ -241,18 +241,18 @@ class KeptProperties(Properties):
     sections: bytes
 
     @classmethod
-    def of(cls, properties: Properties, sections: bytes) -> KeptProperties:
+    def of(cls, properties: Properties, sections: bytes) -> AMQP1Properties:
         """Copy the properties and attach `sections`, the result of `StoredSections.packed`."""
-        made = cls(*[getattr(properties, name) for name in FIELDS])
-        made.sections = sections
-        made.encoded = properties.encoded
-        made.checked = properties.checked
-        return made
+        result = cls(*[getattr(properties, name) for name in FIELDS])
+        result.sections = sections
+        result.encoded = properties.encoded
+        result.checked = properties.checked
+        return result
 
-    def with_headers(self, headers: Any) -> KeptProperties:
+    def with_headers(self, headers: Any) -> AMQP1Properties:
         """Return a copy with different headers and the same sections."""
         return self.of(super().with_headers(headers), self.sections)
 
-    def replace(self, **changes: object) -> KeptProperties:
+    def replace(self, **changes: object) -> AMQP1Properties:
         """Return a copy with the given properties changed and the same sections."""
         return self.of(super().replace(**changes), self.sections)

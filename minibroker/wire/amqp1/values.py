@@ -14,10 +14,10 @@ from uuid import UUID
 
 from ...errors import SyntaxInvalid
 from ..fields import MAX_DEPTH
-from ..lettered import Byte, Float, Long, Short, UnsignedByte, UnsignedInt, UnsignedShort
+from ..typed_values import Byte, Float, Long, Short, UnsignedByte, UnsignedInt, UnsignedShort
 
 T = TypeVar("T")
-EMPTY_ITEMS = 1000
+MAX_EMPTY_ITEMS = 1000
 """Maximum number of zero-width items, such as `true`, that an array may contain."""
 
 
@@ -45,7 +45,7 @@ class Char(str):
     __slots__ = ()
 
 
-class Decimals(bytes):
+class RawDecimal(bytes):
     """An IEEE 754 decimal of 4, 8 or 16 bytes, passed through without being interpreted."""
 
     __slots__ = ()
@@ -136,7 +136,7 @@ def _plain_int(value: int) -> bytes:
     return _packed(0x80, "Q")(value)
 
 
-def _many(small: int, count: int, items: bytes) -> bytes:
+def _compound(small: int, count: int, items: bytes) -> bytes:
     """Encode a list or map from its encoded items. The size field includes the count field."""
     if len(items) < 255 and count < 256:
         return bytes((small, len(items) + 1, count)) + items
@@ -144,12 +144,12 @@ def _many(small: int, count: int, items: bytes) -> bytes:
 
 
 def _list(value: Any) -> bytes:
-    return _many(0xC0, len(value), b"".join(map(encode, value))) if value else b"\x45"
+    return _compound(0xC0, len(value), b"".join(map(encode, value))) if value else b"\x45"
 
 
 def _map(value: Mapping[Any, Any]) -> bytes:
     items = b"".join([encode(each) for pair in value.items() for each in pair])
-    return _many(0xC1, 2 * len(value), items)
+    return _compound(0xC1, 2 * len(value), items)
 
 
 def _array(value: Array) -> bytes:
@@ -184,7 +184,7 @@ _ENCODERS: dict[type, Callable[[Any], bytes]] = {
     bytes: lambda value: _sized(0xA0, value),
     Symbol: lambda value: _sized(0xA3, value.encode("ascii")),
     Char: lambda value: b"\x73" + value.encode("utf-32-be"),
-    Decimals: lambda value: bytes(({4: 0x74, 8: 0x84, 16: 0x94}[len(value)],)) + value,
+    RawDecimal: lambda value: bytes(({4: 0x74, 8: 0x84, 16: 0x94}[len(value)],)) + value,
     UUID: lambda value: b"\x98" + value.bytes,
     list: _list,
     tuple: _list,
@@ -315,7 +315,7 @@ def _read_array(wide: bool, data: bytes, at: int, depth: int) -> tuple[Array, in
         descriptor, at = decode(data, at + 1, depth + 1)
     item = _DECODERS[data[at]]
     at += 1
-    if count > max(end - at, EMPTY_ITEMS):
+    if count > max(end - at, MAX_EMPTY_ITEMS):
         raise SyntaxInvalid(f"an array of {count} items does not fit in {end - at} bytes")
     items = Array()
     for _ in range(count):
@@ -343,9 +343,9 @@ _DECODERS: dict[int, _Reader] = {
     0x56: _number("B", bool),
     0x71: _number("i", int),
     0x73: _fixed(4, lambda data: Char(data, "utf-32-be")),
-    0x74: _fixed(4, Decimals),
-    0x84: _fixed(8, Decimals),
-    0x94: _fixed(16, Decimals),
+    0x74: _fixed(4, RawDecimal),
+    0x84: _fixed(8, RawDecimal),
+    0x94: _fixed(16, RawDecimal),
     0x98: _fixed(16, lambda data: UUID(bytes=data)),
     0xA0: _variable(wide=False, kind=bytes),
     0xA1: _variable(wide=False, kind=bytes.decode),

@@ -28,7 +28,7 @@ from minibroker.wire.amqp1.records import (
 )
 from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, DATA, FOOTER, VALUE, section
 from minibroker.wire.amqp1.values import Array, Described, Symbol, Timestamp, UnsignedLong, decode
-from minibroker.wire.lettered import Long, UnsignedByte
+from minibroker.wire.typed_values import Long, UnsignedByte
 
 from ...server.amqp1.talking import Client, Said, condition
 
@@ -57,12 +57,12 @@ class Peer(Client):
         self.socket.sendall(data)
 
     def look(self):
-        head = self.file.read(frames.HEAD)
+        head = self.file.read(frames.HEADER_SIZE)
         assert head, f"the server has hung up after {self.said}"
         if not head.startswith(b"AMQP"):
-            body = self.file.read(int.from_bytes(head[:4]) - frames.HEAD)
+            body = self.file.read(int.from_bytes(head[:4]) - frames.HEADER_SIZE)
             if body:
-                record, end = records.decoded(body)
+                record, end = records.decode_record(body)
                 self.said.append(Said(0, record, body[end:]))
 
     def heard(self, kind):

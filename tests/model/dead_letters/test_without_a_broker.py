@@ -17,8 +17,8 @@ from minibroker.model.queues import Queue
 from minibroker.model.vhost import VHost
 from minibroker.wire.amqp import encode_properties
 from minibroker.wire.fields import FarTimestamp
-from minibroker.wire.lettered import Long, OddText
 from minibroker.wire.properties import PLAIN, Properties
+from minibroker.wire.typed_values import Long, RawLongString
 
 from ...header_values import VALUES
 
@@ -246,7 +246,7 @@ ODD: dict[str, FieldValue] = {
     "far": FarTimestamp(1 << 60),
     "early": datetime(1970, 1, 1, tzinfo=UTC),
     "long": "x" * 300,
-    "odd text": OddText(b"\xff"),
+    "odd text": RawLongString(b"\xff"),
 }
 
 

@@ -13,7 +13,7 @@ from minibroker.errors import PreconditionFailed
 from minibroker.model.exchanges import Binding
 from minibroker.model.profile import get_profile
 from minibroker.wire.fields import FarTimestamp
-from minibroker.wire.lettered import OddText
+from minibroker.wire.typed_values import RawLongString
 
 from ...header_values import VALUES, matching
 
@@ -102,7 +102,7 @@ def test_header_values_are_equal_by_content(
         (FarTimestamp(10**15), 10**15, True),
         (Decimal("1E+1"), Decimal(10), True),
         (Decimal("-0.5"), -0.5, False),
-        (OddText(b"\xff"), b"\xff", True),
+        (RawLongString(b"\xff"), b"\xff", True),
         (bytearray(b"a"), "a", True),
         ("true", True, False),
         ("undefined", None, False),

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from minibroker import Broker, ManualClock, Properties
 from minibroker.model.queues import Entry
 from minibroker.server.amqp.deliveries import CACHE_SIZE, DeliveryEncoder
-from minibroker.wire.amqp import encode_properties, encoded_once, spec
+from minibroker.wire.amqp import encode_properties, encode_properties_cached, spec
 from minibroker.wire.amqp.frames import content_frames
 
 from ..pair import Client, Frames, Said, publishing
@@ -76,8 +76,8 @@ def test_bodies_are_split_at_the_negotiated_frame_size(
 
 def test_properties_are_encoded_once_for_all_consumers() -> None:
     properties = Properties(content_type="a")
-    first = encoded_once(properties)
-    assert encoded_once(properties) is first
+    first = encode_properties_cached(properties)
+    assert encode_properties_cached(properties) is first
     assert properties.encoded is first
 
 

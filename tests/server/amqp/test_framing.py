@@ -13,7 +13,7 @@ from minibroker.server.protocol import CLOSING
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME, METHOD
 from minibroker.wire.amqp.frames import header_frame, method_frame
-from minibroker.wire.amqp.reading import shown
+from minibroker.wire.amqp.reading import describe_frame
 
 from ..pair import PLAIN, Client, Said, frame, publishing, raw_method
 
@@ -200,8 +200,8 @@ def test_a_heartbeat_with_a_payload_is_rejected(client: Client) -> None:
     ],
 )
 def test_an_error_shows_the_first_octets_as_rabbitmq_does(payload: bytes, text: str) -> None:
-    assert shown(1, payload) == text
-    assert shown(1, payload, "why") == f"{text}: why"
+    assert describe_frame(1, payload) == text
+    assert describe_frame(1, payload, "why") == f"{text}: why"
 
 
 # -- what comes after an error

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from minibroker.server import ServerSettings
 from minibroker.server.amqp1 import AMQP1Connection
 from minibroker.server.sasl import Peer
-from minibroker.wire.amqp1.frames import GREETING, SASL, SASL_GREETING, frame, read
+from minibroker.wire.amqp1.frames import AMQP1_HEADER, SASL, SASL_HEADER, frame, read
 from minibroker.wire.amqp1.records import (
     Attach,
     Begin,
@@ -21,7 +21,7 @@ from minibroker.wire.amqp1.records import (
     Source,
     Target,
     Transfer,
-    decoded,
+    decode_record,
     record_of,
 )
 from minibroker.wire.amqp1.sections import DATA, section
@@ -68,7 +68,7 @@ class Client:
             found, at = read(data, at, 1 << 32)
             assert found is not None, "a frame that is not whole"
             if found.body:
-                record, end = decoded(found.body)
+                record, end = decode_record(found.body)
                 self.said.append(Said(found.channel, record, found.body[end:]))
 
     def ask(self, *records: Record, channel: int = 0) -> None:
@@ -87,10 +87,10 @@ class Client:
         self, mechanism: str = "PLAIN", response: bytes = b"\0guest\0guest", **fields: Any
     ) -> Client:
         """Log in, open the connection, and begin session 0."""
-        self.send(SASL_GREETING)
+        self.send(SASL_HEADER)
         self.send(frame(0, SaslInit(mechanism, response).encoded(), SASL))
         assert self.heard(SaslOutcome).outcome == 0
-        self.send(GREETING)
+        self.send(AMQP1_HEADER)
         self.ask(Open("test", **fields))
         self.heard(Open)
         self.ask(Begin(None, 0, 1000, 1000))

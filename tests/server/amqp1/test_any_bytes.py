@@ -10,7 +10,7 @@ from minibroker.wire.amqp1.frames import frame
 from minibroker.wire.amqp1.records import RECORDS, Attach, Close, Transfer
 from minibroker.wire.amqp1.sections import APPLICATION, DATA, section
 from minibroker.wire.amqp1.values import Described, Symbol, UnsignedLong, encode
-from minibroker.wire.lettered import UnsignedInt
+from minibroker.wire.typed_values import UnsignedInt
 
 from ...counting import calls
 from .talking import Client, condition

@@ -27,12 +27,12 @@ from minibroker.wire.amqp1.sections import (
     FOOTER,
     VALUE,
     Sections,
-    plain_body,
+    find_data_body,
     read,
     section,
 )
 from minibroker.wire.amqp1.values import Symbol, Timestamp, UnsignedLong
-from minibroker.wire.lettered import Long, UnsignedByte
+from minibroker.wire.typed_values import Long, UnsignedByte
 
 from .talking import Client, condition
 
@@ -328,7 +328,7 @@ def test_lazily_decoded_properties_equal_eagerly_decoded_ones(seed: int) -> None
     for _ in range(100):
         head = dice.choice(headers) + some_properties(dice).encoded()
         data = head + section(DATA, b"body")
-        found = lazy_properties(data, plain_body(data)) if plain_body(data) else None
+        found = lazy_properties(data, find_data_body(data)) if find_data_body(data) else None
         if found is not None:
             taken += 1
             expected = to_properties(read(data))
@@ -345,7 +345,7 @@ def test_lazy_decoding_never_accepts_invalid_bytes() -> None:
         data = bytearray(good + section(DATA, b"body"))
         for _ in range(dice.randint(1, 3)):
             data[dice.randrange(len(data))] = dice.randrange(256)
-        start = plain_body(bytes(data))
+        start = find_data_body(bytes(data))
         with suppress(SyntaxInvalid):
             found = lazy_properties(bytes(data), start) if start else None
             if found is not None:

@@ -17,13 +17,13 @@ from minibroker.wire.amqp1.records import (
 from minibroker.wire.amqp1.sections import (
     ANNOTATIONS,
     APPLICATION,
-    KeptProperties,
-    KeptSections,
+    AMQP1Properties,
+    StoredSections,
     data_head,
     section,
 )
 from minibroker.wire.amqp1.values import Array, Described, Symbol, encode
-from minibroker.wire.lettered import UnsignedByte
+from minibroker.wire.typed_values import UnsignedByte
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -171,8 +171,8 @@ def test_a_property_filter_with_wrong_types_is_omitted_from_the_reply(stream, wa
 def test_a_filter_matches_a_stored_message_whose_annotations_are_now_invalid(client, channel):
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     before = section(APPLICATION, {"colour": "red"}) + data_head(1)
-    kept = KeptSections(encode({Symbol("plain"): 1}), before)
-    channel.publish("", "s", b"1", KeptProperties.of(Properties(), kept.packed()))
+    kept = StoredSections(encode({Symbol("plain"): 1}), before)
+    channel.publish("", "s", b"1", AMQP1Properties.of(Properties(), kept.packed()))
     red = expression("application-properties", {"colour": "red"})
     attached(client, "s", {**FIRST, Symbol("f"): red})
     assert len(client.bodies()) == 1

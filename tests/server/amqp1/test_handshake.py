@@ -9,7 +9,7 @@ import pytest
 from minibroker import Broker
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
-from minibroker.wire.amqp1.frames import GREETING, SASL, SASL_GREETING, frame
+from minibroker.wire.amqp1.frames import AMQP1_HEADER, SASL, SASL_HEADER, frame
 from minibroker.wire.amqp1.records import Close, Open, SaslInit, SaslMechanisms, SaslOutcome
 
 from .talking import Client, condition
@@ -17,15 +17,15 @@ from .talking import Client, condition
 
 def test_sasl_is_required_first(broker: Broker) -> None:
     client = Client(broker)
-    client.server.receive(GREETING)
-    assert b"".join(client.server.take()) == SASL_GREETING
+    client.server.receive(AMQP1_HEADER)
+    assert b"".join(client.server.take()) == SASL_HEADER
     assert client.server.ending
 
 
 def test_a_profile_without_amqp_1_0_answers_with_the_0_9_1_header() -> None:
     with Broker(profile="rabbitmq-3.13") as broker:
         client = Client(broker)
-        client.server.receive(SASL_GREETING)
+        client.server.receive(SASL_HEADER)
         assert b"".join(client.server.take()) == PROTOCOL_HEADER
         assert client.server.ending
 
@@ -46,14 +46,14 @@ def test_a_failed_login_is_reported_and_disconnects(
     broker: Broker, mechanism: str, response: bytes
 ) -> None:
     client = Client(broker)
-    client.send(SASL_GREETING + frame(0, SaslInit(mechanism, response).encoded(), SASL))
+    client.send(SASL_HEADER + frame(0, SaslInit(mechanism, response).encoded(), SASL))
     assert client.heard(SaslOutcome).outcome == 1
     assert client.server.ending
 
 
 def test_anonymous_logins_can_be_disabled(broker: Broker) -> None:
     client = Client(broker, ServerSettings(anonymous_user=""))
-    client.send(SASL_GREETING)
+    client.send(SASL_HEADER)
     assert client.heard(SaslMechanisms).sasl_server_mechanisms == ["PLAIN"]
     client.send(frame(0, SaslInit("ANONYMOUS").encoded(), SASL))
     assert client.heard(SaslOutcome).outcome == 1
@@ -63,7 +63,7 @@ def test_anonymous_logins_can_be_disabled(broker: Broker) -> None:
 def test_anonymous_logins_fail_once_guest_has_another_password(broker, password):
     broker.add_user("guest", password=password)
     client = Client(broker)
-    client.send(SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL))
+    client.send(SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL))
     assert client.heard(SaslOutcome).outcome == 1
 
 
@@ -89,7 +89,7 @@ def test_a_rejected_open_gets_a_close_with_the_reason(
     broker: Broker, fields: dict[str, Any], expected: str
 ) -> None:
     client = Client(broker)
-    client.send(SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + GREETING)
+    client.send(SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + AMQP1_HEADER)
     client.ask(Open("test", **fields))
     assert condition(client.heard(Close).error) == expected
 
@@ -102,7 +102,7 @@ def test_closing_is_answered(client: Client) -> None:
 
 def test_bytes_may_come_one_by_one(broker: Broker) -> None:
     client = Client(broker)
-    data = SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + GREETING
+    data = SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + AMQP1_HEADER
     for byte in data + frame(0, Open("test").encoded()):
         client.send(bytes((byte,)))
     assert client.heard(Open).channel_max == 63

@@ -30,7 +30,7 @@ from minibroker.wire.amqp1.records import (
 )
 from minibroker.wire.amqp1.sections import ANNOTATIONS, read, section
 from minibroker.wire.amqp1.values import Array, Described, Symbol
-from minibroker.wire.lettered import Long
+from minibroker.wire.typed_values import Long
 
 from .talking import Client, condition
 

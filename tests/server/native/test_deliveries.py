@@ -9,8 +9,8 @@ import pytest
 from minibroker import Properties
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp import encode_properties, spec
-from minibroker.wire.lettered import Short
 from minibroker.wire.native import ACK, CREDIT, DELIVER, METHOD, PART, pack_properties
+from minibroker.wire.typed_values import Short
 
 from ..pair import Client
 from .native_pair import NativeClient, Said

@@ -12,7 +12,7 @@ from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.storage.journal import messages
 from minibroker.storage.journal.messages import Encoder, SharedMessage, decode
 from minibroker.storage.segments import record
-from minibroker.wire.amqp import encoded_once
+from minibroker.wire.amqp import encode_properties_cached
 from minibroker.wire.properties import Properties
 
 from ...broker.restarts import PERSISTENT, persistent
@@ -72,7 +72,8 @@ def same(first: Message, second: Message) -> bool:
     deaths = [[vars_of(death) for death in each.deaths] for each in (first, second)]
     return (
         deaths[0] == deaths[1]
-        and encoded_once(first.properties) == encoded_once(second.properties)
+        and encode_properties_cached(first.properties)
+        == encode_properties_cached(second.properties)
         and all(
             getattr(first, name) == getattr(second, name)
             for name in ("exchange", "routing_key", "body", "ttl", "copies")
@@ -179,11 +180,11 @@ def test_decoded_messages_with_the_same_prefix_share_their_properties() -> None:
     payloads = records(item(1, 1, b"a", app_id="x"), item(1, 2, b"b", app_id="x"))
     first, second = (decode(payload, 0, 1).message for payload in payloads)
     assert first.properties is second.properties
-    assert first.properties.encoded == encoded_once(persistent(app_id="x"))
+    assert first.properties.encoded == encode_properties_cached(persistent(app_id="x"))
 
 
 def test_properties_are_encoded_once_and_unencodable_values_are_rejected() -> None:
     properties = Properties(app_id="x")
-    assert encoded_once(properties) is encoded_once(properties)
+    assert encode_properties_cached(properties) is encode_properties_cached(properties)
     with pytest.raises(ValueError, match="x-big"):
-        encoded_once(Properties(headers={"x-big": 1 << 70}))
+        encode_properties_cached(Properties(headers={"x-big": 1 << 70}))

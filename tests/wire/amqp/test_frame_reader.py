@@ -16,7 +16,7 @@ from minibroker.wire.amqp.reading import (
     LATER,
     STOP,
     Command,
-    Contents,
+    CommandAssembler,
     FrameReader,
     MalformedFrame,
 )
@@ -48,7 +48,7 @@ def test_it_does_not_matter_where_the_bytes_are_cut(cuts: list[int]) -> None:
 
 
 def test_a_method_comes_with_its_content() -> None:
-    contents = Contents()
+    contents = CommandAssembler()
     found = [contents.take(*frame) for frame in frames(DATA)]
     assert [command for command in found if command is not None] == [
         Command(1, spec.ChannelOpen()),
@@ -89,7 +89,7 @@ def test_the_fast_path_can_handle_methods_in_place() -> None:
 def test_a_malformed_frame_is_described(data: bytes, why: str) -> None:
     with pytest.raises(MalformedFrame) as caught:
         FrameReader(lambda *_: None, limit=4096).read(data)
-    assert caught.value.why == why
+    assert caught.value.description == why
     assert isinstance(caught.value, FrameInvalid)
 
 

@@ -13,7 +13,7 @@ from minibroker.wire.amqp1.sections import (
     FOOTER,
     SEQUENCE,
     VALUE,
-    KeptSections,
+    StoredSections,
     read,
     section,
 )
@@ -32,7 +32,7 @@ BODIES = {
 }
 
 
-def bare(kept: KeptSections, body: bytes) -> bytes:
+def bare(kept: StoredSections, body: bytes) -> bytes:
     """The bare message and its footer, put together again."""
     return kept.before + (b"" if kept.holds_body else body) + kept.after
 
@@ -44,13 +44,13 @@ def test_the_bare_message_and_its_footer_are_preserved(name: str) -> None:
     assert (message.body, message.is_data) == (body, is_data)
     assert (message.header.ttl, message.properties.subject) == (5, "s")
     assert (message.annotations, message.application) == ({"x-opt-a": 1}, {"k": "v"})
-    kept = KeptSections.unpacked(message.kept.packed())
-    assert kept == message.kept
+    kept = StoredSections.unpacked(message.stored.packed())
+    assert kept == message.stored
     assert bare(kept, message.body) == BARE + encoded + END
 
 
 def test_a_body_is_enough() -> None:
-    assert bare(read(section(DATA, b"b")).kept, b"b") == section(DATA, b"b")
+    assert bare(read(section(DATA, b"b")).stored, b"b") == section(DATA, b"b")
 
 
 @pytest.mark.parametrize(

@@ -12,15 +12,15 @@ from minibroker.errors import SyntaxInvalid
 from minibroker.wire.amqp1.values import (
     Array,
     Char,
-    Decimals,
     Described,
+    RawDecimal,
     Symbol,
     Timestamp,
     UnsignedLong,
     decode,
     encode,
 )
-from minibroker.wire.lettered import (
+from minibroker.wire.typed_values import (
     Byte,
     Float,
     Long,
@@ -49,7 +49,7 @@ SIMPLE = st.one_of(
     st.binary(max_size=300),
     st.uuids(),
     st.characters(exclude_categories=["Cs"]).map(Char),
-    st.sampled_from([4, 8, 16]).map(lambda size: Decimals(bytes(range(size)))),
+    st.sampled_from([4, 8, 16]).map(lambda size: RawDecimal(bytes(range(size)))),
     NAMES,
 )
 ARRAYS = st.one_of(

@@ -15,14 +15,14 @@ from minibroker.errors import CommandInvalid, FrameInvalid, SyntaxInvalid
 from minibroker.wire.amqp import encode_method, spec
 from minibroker.wire.amqp.spec import LAYOUTS, MethodRecord
 from minibroker.wire.native import (
-    BULK,
     HEARTBEAT_FRAME,
+    LARGE_BODY_SIZE,
     METHOD,
     PUBLISH,
-    LongBody,
+    LargeBody,
     Reader,
+    coalesce,
     frame,
-    grouped,
     method_frame,
     method_of,
     part_frames,
@@ -100,7 +100,7 @@ def test_a_large_part_is_streamed_as_it_arrives(channel: int, cuts: list[int]) -
     assert payloads[0] == payloads[-1] == [3, 0]
     assert b"".join(payload[2] for payload in payloads[1:-1]) == body
     assert {payload[1] for payload in payloads[1:-1]} == {channel}
-    assert reader.is_between
+    assert reader.is_between_parts
 
 
 def test_a_frame_that_only_starts_like_a_part_is_buffered() -> None:
@@ -114,9 +114,9 @@ def test_a_frame_that_only_starts_like_a_part_is_buffered() -> None:
 
 
 def test_small_pieces_are_joined_and_large_ones_are_not() -> None:
-    large = memoryview(bytes(BULK))
-    assert list(grouped([b"a", b"b", large, b"c"])) == [b"ab", large, b"c"]
-    assert list(grouped([large])) == [large]
+    large = memoryview(bytes(LARGE_BODY_SIZE))
+    assert list(coalesce([b"a", b"b", large, b"c"])) == [b"ab", large, b"c"]
+    assert list(coalesce([large])) == [large]
 
 
 def test_an_incomplete_body_is_garbage_collected_without_errors(
@@ -124,7 +124,7 @@ def test_an_incomplete_body_is_garbage_collected_without_errors(
 ) -> None:
     heard: list[object] = []
     monkeypatch.setattr(sys, "unraisablehook", heard.append)
-    body = LongBody(100)
+    body = LargeBody(100)
     body.add(b"half")
     in_a_circle: list[object] = [body]
     in_a_circle.append(in_a_circle)

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from minibroker.errors import SyntaxInvalid
 from minibroker.wire.amqp import decode_properties, decode_table, encode_properties, encode_table
 from minibroker.wire.fields import FarTimestamp
-from minibroker.wire.lettered import Byte, Float, Long, OddText, Short, UnsignedInt
 from minibroker.wire.native import pack, pack_properties, unpack, unpack_properties
 from minibroker.wire.properties import PLAIN, Properties
+from minibroker.wire.typed_values import Byte, Float, Long, RawLongString, Short, UnsignedInt
 
 from ..amqp.strategies import MOMENTS, TABLES
 from ..amqp.strategies import properties as drawn
@@ -44,8 +44,8 @@ def test_a_value_round_trips(value: object) -> None:
 
 
 def test_a_string_that_is_not_utf_8_round_trips_byte_for_byte() -> None:
-    [text] = unpack(pack([OddText(b"\xff\xfe")]))
-    assert encode_table({"v": text}) == encode_table({"v": OddText(b"\xff\xfe")})
+    [text] = unpack(pack([RawLongString(b"\xff\xfe")]))
+    assert encode_table({"v": text}) == encode_table({"v": RawLongString(b"\xff\xfe")})
 
 
 def test_subclasses_and_other_mappings_are_packed_as_their_base_types() -> None:

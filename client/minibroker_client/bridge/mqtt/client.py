@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any, Literal
 
 from minibroker.wire import mqtt
-from minibroker.wire.mqtt import LARGEST, Reason
+from minibroker.wire.mqtt import MAX_PACKET_SIZE, Reason
 
 from ... import exceptions
 from ...transport.base import Address
@@ -289,7 +289,9 @@ class MqttClient:
     def _parse_packets(self) -> None:
         buffer, at = self._receive_buffer, 0
         try:
-            while (bounds := mqtt.split(bytes(buffer[at : at + 5]), 0, LARGEST)) is not None:
+            while (
+                bounds := mqtt.split(bytes(buffer[at : at + 5]), 0, MAX_PACKET_SIZE)
+            ) is not None:
                 begin, end = at + bounds[0], at + bounds[1]
                 if end > len(buffer):
                     break
@@ -408,7 +410,7 @@ class MqttClient:
         retain = retain and bool(self.limits.get("retain_available", True))
         more = self._properties(fields)
         packet = mqtt.publish(topic.encode(), body, identifier, more, retain=retain)
-        max_size = self.limits.get("maximum_packet_size", LARGEST)
+        max_size = self.limits.get("maximum_packet_size", MAX_PACKET_SIZE)
         if len(packet) > max_size:
             raise ValueError(
                 f"a packet of {len(packet)} bytes is too large: the server's limit is {max_size} bytes"

@@ -11,7 +11,7 @@ from minibroker import Broker
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
-from minibroker.wire.lettered import Float
+from minibroker.wire.typed_values import Float
 from minibroker_client.exceptions import NotImplementedByBroker
 from minibroker_client.protocol.amqp_client import FRAME_MAX
 from minibroker_client.protocol.deliveries import CACHE_SIZE

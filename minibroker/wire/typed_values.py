@@ -59,14 +59,15 @@ class Float(float):
     type_name: ClassVar[str] = "float"
 
 
-class OddText(bytes):
+class RawLongString(bytes):
     """A long string whose bytes are not valid UTF-8."""
 
     type_name: ClassVar[str] = "longstr"
 
 
-LETTERED: dict[
-    str, type[Byte | UnsignedByte | Short | UnsignedShort | UnsignedInt | Long | Float | OddText]
+TYPES_BY_LETTER: dict[
+    str,
+    type[Byte | UnsignedByte | Short | UnsignedShort | UnsignedInt | Long | Float | RawLongString],
 ] = {
     "b": Byte,
     "B": UnsignedByte,
@@ -75,6 +76,6 @@ LETTERED: dict[
     "i": UnsignedInt,
     "l": Long,
     "f": Float,
-    "S": OddText,
+    "S": RawLongString,
 }
 """The classes above, by their AMQP type letter."""
