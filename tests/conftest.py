@@ -28,7 +28,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from . import sharing_out
+from . import load_balancing
 from .external.servers import SERVERS
 from .hanging import Watch
 from .interop.needed import missing
@@ -71,7 +71,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if hasattr(config, "workerinput"):  # a process of pytest-xdist
         Watch.current = Watch()
         config.pluginmanager.register(Watch.current)
-        config.pluginmanager.register(sharing_out)
+        config.pluginmanager.register(load_balancing)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -19,7 +19,7 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 PROJECTS = sorted(path.parent.name for path in EXAMPLES.glob("*/pyproject.toml"))
 PLUGINS = {"minibroker": "minibroker.testing.plugin", "pytest-asyncio": "pytest_asyncio.plugin"}
 """The pytest plugin that each of these packages provides."""
-PATIENCE = 100
+TIMEOUT = 100
 """Timeout for one project's tests, in seconds. They normally take a few."""
 
 
@@ -59,7 +59,7 @@ def test_example_project_tests_pass(name: str) -> None:
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
         check=False,
     )
     assert done.returncode == 0, f"{done.stdout[-5000:]}\n{done.stderr[-3000:]}"

@@ -57,7 +57,7 @@ def test_a_pattern_runs_on_every_transport(
     request: pytest.FixtureRequest, url: str, name: str
 ) -> None:
     if request.node.callspec.params["url"] in KINDS and name in NEEDS_A_BROKER:
-        return  # Backends reject these; see tests/client/remote/test_refusals.py.
+        return  # Backends reject these; see tests/client/remote/test_unsupported_features.py.
     program = PROGRAMS[name].replace(OURS, f"URL = {url!r}")
     if name == "Worker pool with NumPy arrays":
         pytest.importorskip("numpy")

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.integration
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "testing-other-languages.md"
 FILES = re.compile(r"^```(?:js|ruby|go) (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-PATIENCE = 100
+PROGRAM_TIMEOUT = 100
 """Seconds for a program: where it fails it says so much sooner."""
 
 
@@ -43,7 +43,7 @@ def run(folder: Path, command: Sequence[str], **variables: str) -> str:
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=PROGRAM_TIMEOUT,
         check=False,
     )
     assert done.returncode == 0, f"{done.stdout[-3000:]}\n{done.stderr[-3000:]}"
@@ -56,9 +56,9 @@ def test_the_tests_in_javascript_pass(folder: Path) -> None:
     (folder / "package.json").write_text('{"private": true, "dependencies": {"amqplib": "^2.0.0"}}')
     install = ["npm", "install", "--no-audit", "--no-fund", "--no-package-lock"]
     run(folder, [needed_command("npm"), *install[1:]])
-    said = run(folder, ["node", "--test", "--test-reporter=tap", "orders.test.js"])
-    assert re.search(r"^# pass 4$", said, re.MULTILINE), said
-    assert re.search(r"^# fail 0$", said, re.MULTILINE), said
+    output = run(folder, ["node", "--test", "--test-reporter=tap", "orders.test.js"])
+    assert re.search(r"^# pass 4$", output, re.MULTILINE), output
+    assert re.search(r"^# fail 0$", output, re.MULTILINE), output
 
 
 def test_the_tests_in_ruby_pass(folder: Path) -> None:
@@ -66,9 +66,9 @@ def test_the_tests_in_ruby_pass(folder: Path) -> None:
     ruby = needed_command("ruby")
     if subprocess.run([ruby, "-e", "require 'bunny'"], capture_output=True, check=False).returncode:
         missing("Debian's package ruby-bunny")
-    said = run(folder, [ruby, "-W0", "orders_test.rb"])
-    assert "1 runs, 2 assertions" in said or "1 runs, 1 assertions" in said, said
-    assert "0 failures, 0 errors" in said
+    output = run(folder, [ruby, "-W0", "orders_test.rb"])
+    assert "1 runs, 2 assertions" in output or "1 runs, 1 assertions" in output, output
+    assert "0 failures, 0 errors" in output
 
 
 def test_the_tests_in_go_pass(folder: Path) -> None:
@@ -78,8 +78,8 @@ def test_the_tests_in_go_pass(folder: Path) -> None:
     if not (sources / "src/github.com/rabbitmq/amqp091-go").exists():
         missing("Debian's package golang-github-rabbitmq-amqp091-go-dev")
     home = {"GOPATH": str(sources), "GOCACHE": str(folder / "cache"), "GOFLAGS": ""}
-    said = run(folder, [go, "test", "-v", "orders_test.go"], GO111MODULE="off", **home)
-    assert "--- PASS: TestAnOrderThatIsNotPaidWithinHalfAnHourIsCancelled" in said
+    output = run(folder, [go, "test", "-v", "orders_test.go"], GO111MODULE="off", **home)
+    assert "--- PASS: TestAnOrderThatIsNotPaidWithinHalfAnHourIsCancelled" in output
 
 
 def test_documented_routes_exist() -> None:

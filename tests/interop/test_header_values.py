@@ -11,8 +11,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
 from ..header_values import VALUES, matching
-from ..server.dialing import Caller
 from ..server.pair import publishing
+from ..server.socket_client import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -158,25 +158,25 @@ def test_messages_of_an_earlier_run_were_not_delivered_in_this_one(tmp_path):
 # -- two ledgers told as one
 
 
-class Told:
+class RecordingListener:
     """A ledger that writes down what it hears."""
 
-    def __init__(self, name: str, heard: list[tuple[str, str]]) -> None:
+    def __init__(self, name: str, calls: list[tuple[str, str]]) -> None:
         self.name = name
-        self.heard = heard
+        self.calls = calls
 
-    def entered(self, entry: Entry) -> None:
-        self.heard.append((self.name, "entered"))
+    def on_enqueue(self, entry: Entry) -> None:
+        self.calls.append((self.name, "entered"))
 
-    def handed(self, entry: Entry) -> None:
-        self.heard.append((self.name, "handed"))
+    def on_deliver(self, entry: Entry) -> None:
+        self.calls.append((self.name, "handed"))
 
-    def left(self, entry: Entry) -> None:
-        self.heard.append((self.name, "left"))
+    def on_remove(self, entry: Entry) -> None:
+        self.calls.append((self.name, "left"))
 
 
 def test_combining_fewer_than_two_listeners_needs_no_wrapper() -> None:
-    ledger = Told("a", [])
+    ledger = RecordingListener("a", [])
     assert combine_listeners(ledger, None) is ledger
     assert combine_listeners(None, ledger) is ledger
     assert combine_listeners(None, None) is None
@@ -184,7 +184,9 @@ def test_combining_fewer_than_two_listeners_needs_no_wrapper() -> None:
 
 def test_both_listeners_are_notified_and_the_second_goes_first_on_enqueue() -> None:
     heard: list[tuple[str, str]] = []
-    ledger = combine_listeners(Told("counts", heard), Told("keeps", heard))
+    ledger = combine_listeners(
+        RecordingListener("counts", heard), RecordingListener("keeps", heard)
+    )
     assert ledger is not None
     entry = Entry(None, Message("", "", PLAIN, b""), 1)  # type: ignore[arg-type]  # nobody looks
     ledger.on_enqueue(entry)

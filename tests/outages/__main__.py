@@ -15,8 +15,8 @@ from random import SystemRandom
 
 import pytest
 
-from .places import KINDS
 from .run import OUTAGES, Counts, Plan, run
+from .targets import KINDS
 
 COLUMNS = (
     "sent", "lost", "stuck", "doubled", "unlike", "disordered", "back", "stopping", "memory",

@@ -19,7 +19,7 @@ from minibroker_client import Connection
 from ..cli.served import environment
 from .device import number_in
 from .network import Network
-from .places import place_at
+from .targets import place_at
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -14,10 +14,10 @@ import traceback
 from collections import Counter
 from random import Random, SystemRandom
 
-from . import leaving, tasks, threads
-from .places import BROKERS, SYSTEMS
+from . import cancelling, tasks, threads
+from .targets import BROKERS, SYSTEMS
 
-ROUNDS = {"leaving": leaving.run, "threads": threads.run, "tasks": tasks.run}
+ROUNDS = {"leaving": cancelling.run, "threads": threads.run, "tasks": tasks.run}
 
 
 def main() -> int:

@@ -14,7 +14,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from .places import PATIENCE, QUICK, place_of
+from .targets import PATIENCE, QUICK, place_of
 
 
 async def answer_to(channel, key, body) -> str:

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from .__main__ import ROUNDS
-from .places import BROKERS
+from .targets import BROKERS
 
 pytestmark = pytest.mark.integration
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from minibroker_client import Queue
 from minibroker_client.exceptions import LeaseLost, MessageNacked, MessageReturned
 
-from .places import PATIENCE, QUICK, place_of, wait_until
+from .targets import PATIENCE, QUICK, place_of, wait_until
 
 MODES = {
     "confirms": {"confirm_publish": True},

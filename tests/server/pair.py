@@ -54,11 +54,11 @@ class Outlet:
         self.woken_times = 0
         self.events: list[tuple[str, dict[str, object]]] = []
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """The connection has something to take."""
         self.woken_times += 1
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Something for the log."""
         self.events.append((event, fields))
 

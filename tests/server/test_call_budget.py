@@ -27,10 +27,10 @@ BUDGET = 11
 class Nobody:
     """The owner of a socket that there is not."""
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """Nobody sleeps."""
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Nobody logs."""
 
 

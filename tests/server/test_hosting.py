@@ -17,8 +17,8 @@ from minibroker.server.hosting import Address
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from .dialing import Caller
 from .pair import publishing
+from .socket_client import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -16,8 +16,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 
-from .dialing import Caller, inside
 from .pair import publishing, raw_method
+from .socket_client import Caller, inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable

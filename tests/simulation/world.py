@@ -22,13 +22,13 @@ from ..storage.segments.faulty import CHANGING, FaultyFiles
 from .clients import Client, declare
 from .model import Model
 from .queue_contents import ContentsReader
+from .scheduler import Abandoned, Turns
 from .topology import ALL, DEAD, LATER, QUEUES, RULES
-from .turns import Abandoned, Turns
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .turns import Thread
+    from .scheduler import Thread
 
 __all__ = ["World"]
 

@@ -31,7 +31,7 @@ from minibroker.wire.amqp1.records import (
 from minibroker.wire.amqp1.sections import DATA, section
 from minibroker.wire.mqtt import MQTT5, Reason
 
-from ..server.amqp1.talking import Client
+from ..server.amqp1.amqp1_pair import Client
 from ..server.mqtt.mqtt_pair import Device
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from minibroker_client.protocol.shell import PendingAnswer
 from minibroker_client.resilience.steps import resolve
 
 from ...proxy import Proxy, answering
-from ..transport.test_giving_up import Stopping
+from ..transport.test_aborting import Stopping
 from .running import within
 
 

@@ -31,10 +31,10 @@ PROTOCOLS: dict[str, tuple[Any, Any]] = {
 class Outlet:
     """The owner of the server's socket."""
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """There is something to take."""
 
-    def told(self, event: str, **fields: object) -> None:
+    def log(self, event: str, **fields: object) -> None:
         """Something for the log."""
 
 
@@ -70,14 +70,14 @@ class Pair:
                 raise TimeoutError(f"{pending.method}: no answer")
         return pending.result()
 
-    def look(self) -> None:
+    def read_available(self) -> None:
         """What has come was read in the last turn."""
 
     def push(self, confirmed: bool = False) -> bool:
         """It is sent with the next turn."""
         return True
 
-    def written(self) -> None:
+    def wait_until_sent(self) -> None:
         """It is sent with the next turn."""
 
     def take(self) -> bytes:

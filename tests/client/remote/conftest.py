@@ -9,7 +9,7 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.remote import remote_channel, remote_connection, shared
 
-from .fake import Clock, FakeSide, FakeSystem, connected
+from .fake import Clock, FakeBackend, FakeSide, connected
 from .places import HOWTO_KIND, KINDS, one_place
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ def confirming(side: FakeSide) -> FakeSide:
 
 
 @pytest.fixture
-def system(side: FakeSide) -> FakeSystem:
+def system(side: FakeSide) -> FakeBackend:
     """What lies in the system of `side`."""
     return side.driver.system
 

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 __all__ = [
     "FEATURES",
     "Clock",
+    "FakeBackend",
     "FakeDriver",
     "FakeSide",
-    "FakeSystem",
     "NoRenewer",
     "Stored",
     "connected",
@@ -52,10 +52,10 @@ class Stored:
 
 
 @dataclass(slots=True, eq=False)
-class FakeSystem:
+class FakeBackend:
     """What all drivers of a test see."""
 
-    facts: dict[str, str] = field(default_factory=dict)
+    topology_entries: dict[str, str] = field(default_factory=dict)
     changes: int = 0
     queues: defaultdict[str, list[Stored]] = field(default_factory=lambda: defaultdict(list))
 
@@ -75,7 +75,7 @@ class FakeDriver:
 
     lease_seconds = 30.0
 
-    def __init__(self, system: FakeSystem, features: Features = FEATURES) -> None:
+    def __init__(self, system: FakeBackend, features: Features = FEATURES) -> None:
         self.system = system
         self.features = features
         self.topology = self
@@ -113,19 +113,19 @@ class FakeDriver:
 
     def load(self) -> dict[str, str]:
         self._called("load")
-        return dict(self.system.facts)
+        return dict(self.system.topology_entries)
 
     def add(self, key: str, value: str) -> str:
         self._called("add", key)
-        if key not in self.system.facts:
+        if key not in self.system.topology_entries:
             self.system.changes += 1
-        return self.system.facts.setdefault(key, value)
+        return self.system.topology_entries.setdefault(key, value)
 
     def remove(self, keys: Sequence[str]) -> None:
         self._called("remove", *sorted(keys))
         self.system.changes += 1
         for key in keys:
-            self.system.facts.pop(key, None)
+            self.system.topology_entries.pop(key, None)
 
     # -- queues
 
@@ -211,10 +211,10 @@ class NoRenewer:
     def __init__(self) -> None:
         self.told: list[str] = []
 
-    def hold(self) -> None:
+    def ensure_running(self) -> None:
         self.told.append("hold")
 
-    def send_soon(self) -> None:
+    def flush_soon(self) -> None:
         self.told.append("send soon")
 
     def stop(self) -> None:
@@ -290,7 +290,7 @@ class FakeSide(Side):
 @contextmanager
 def connected() -> Iterator[Callable[..., FakeSide]]:
     """Makes sides of one system, and closes them."""
-    system = FakeSystem()
+    system = FakeBackend()
     sides: list[FakeSide] = []
 
     def opened(features: Features = FEATURES, **options: Any) -> FakeSide:

@@ -12,7 +12,7 @@ from minibroker_client import exceptions
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeSide, FakeSystem
+    from .fake import Clock, FakeBackend, FakeSide
 
     Opened = Callable[..., FakeSide]
 
@@ -64,7 +64,7 @@ def test_recover_requeues_all_unacked_messages_in_order(side: FakeSide) -> None:
 
 
 def test_a_multiple_ack_settles_valid_leases_and_reports_the_expired_one(
-    side: FakeSide, clock: Clock, system: FakeSystem
+    side: FakeSide, clock: Clock, system: FakeBackend
 ) -> None:
     side.hold(3)
     late, *_ = side.remote.held.values()
@@ -85,7 +85,7 @@ def test_an_auto_ack_get_sends_its_ack_immediately(side: FakeSide) -> None:
 
 
 def test_an_auto_ack_consumer_settles_with_each_delivery(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     for _ in range(3):
         side.publish("q")
@@ -130,7 +130,7 @@ def test_cancel_requeues_immediately_if_nothing_is_unacked(side: FakeSide) -> No
     assert side.driver.taken("nack") == [("nack", b"next")]
 
 
-def test_late_acks_are_reported_by_the_next_settlement(side: FakeSide, system: FakeSystem) -> None:
+def test_late_acks_are_reported_by_the_next_settlement(side: FakeSide, system: FakeBackend) -> None:
     for number in range(3):
         side.publish("q", b"%d" % number)
     side.consume()
@@ -142,7 +142,7 @@ def test_late_acks_are_reported_by_the_next_settlement(side: FakeSide, system: F
         side.channel.ack(2)
 
 
-def test_an_interrupted_requeue_leaves_nothing_leased(side: FakeSide, system: FakeSystem) -> None:
+def test_an_interrupted_requeue_leaves_nothing_leased(side: FakeSide, system: FakeBackend) -> None:
     def interrupt() -> None:
         raise KeyboardInterrupt
 

@@ -18,7 +18,7 @@ from minibroker_client.remote import RemoteTransport, remote_connection, transpo
 from minibroker_client.transport.base import Address
 
 from ..transport.side import Side
-from .fake import FEATURES, FakeDriver, FakeSystem
+from .fake import FEATURES, FakeBackend, FakeDriver
 from .places import howto_driver
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def test_closing_requeues_prefetched_and_unacked_messages(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     for number in range(3):
         side.publish("q", b"%d" % number)
@@ -45,7 +45,7 @@ def test_closing_requeues_prefetched_and_unacked_messages(
     assert side.renewer.told[-1] == "stop"
 
 
-def test_closing_sends_publishes_that_await_a_confirm(side: FakeSide, system: FakeSystem) -> None:
+def test_closing_sends_publishes_that_await_a_confirm(side: FakeSide, system: FakeBackend) -> None:
     side.confirm()
     side.publish("q", b"unconfirmed")
     side.connection.close()
@@ -104,7 +104,7 @@ def test_a_closed_connection_reports_that_it_is_closed(side: FakeSide) -> None:
 
 
 def test_closing_a_channel_requeues_its_unacked_messages(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     side.hold(2)
     side.channel.ack(1)
@@ -151,7 +151,7 @@ def test_a_library_error_during_a_concurrent_close_is_reported_as_closed(
 
 
 def test_a_signal_handlers_close_runs_after_the_interrupted_call(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     side.publish("q", b"1")
     side.publish("q", b"2")
@@ -189,7 +189,7 @@ assert channel.raw.get("q") is not None
 
 
 def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
-    system = FakeSystem()
+    system = FakeBackend()
     drivers = [FakeDriver(system) for _ in range(3)]
     left = iter(drivers)
     remote = RemoteTransport(lambda _: next(left), FEATURES)
@@ -207,7 +207,7 @@ def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
 
 @pytest.mark.parametrize("step", ["_track_leases", "_deliver"])
 def test_messages_being_leased_are_requeued_when_another_thread_closes(
-    side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
+    side: FakeSide, system: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The system has answered, and no consumer has the message yet."""
     go_on = getattr(side.remote, step)
@@ -229,7 +229,7 @@ def test_messages_being_leased_are_requeued_when_another_thread_closes(
 
 
 def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
-    side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch
+    side: FakeSide, system: FakeBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     side.publish("q", b"1")
     side.consume()
@@ -244,7 +244,7 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
 
 @pytest.mark.parametrize("step", ["_demand", "_track_leases", "_deliver", "flush"])
 def test_a_signal_handlers_close_runs_after_the_current_drain_step(
-    side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
+    side: FakeSide, system: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The lock is this thread's, and does not keep it out of a model that is half changed."""
     go_on, closed_within = getattr(side.remote, step), []

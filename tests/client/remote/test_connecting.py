@@ -14,7 +14,7 @@ from minibroker_client.remote.shared import import_optional
 from minibroker_client.transport import get_transport
 from minibroker_client.transport.base import Address
 
-from .fake import FEATURES, FakeDriver, FakeSystem
+from .fake import FEATURES, FakeBackend, FakeDriver
 
 if TYPE_CHECKING:
     from minibroker_client.remote import Driver
@@ -44,7 +44,7 @@ def test_an_unreachable_backend_is_a_connection_error() -> None:
 def test_losing_the_backend_while_loading_the_topology_raises_and_closes(
     method: str,
 ) -> None:
-    driver = FakeDriver(FakeSystem())
+    driver = FakeDriver(FakeBackend())
     driver.fails.add(method)
     with pytest.raises(exceptions.ConnectionForced, match=f"{method} failed"):
         RemoteTransport(lambda _: driver, FEATURES).connect(Address("fake"))
@@ -72,14 +72,16 @@ def test_an_invalid_lease_is_rejected_before_connecting(scheme: str, seconds: fl
 
 
 def test_an_unreadable_topology_closes_the_driver() -> None:
-    driver = FakeDriver(FakeSystem(facts={'["x","of a later version"]': ""}))
+    driver = FakeDriver(FakeBackend(topology_entries={'["x","of a later version"]': ""}))
     with pytest.raises(ValueError, match="is not a topology key that this version supports"):
         RemoteTransport(lambda _: driver, FEATURES).connect(Address("fake"))
     assert driver.calls[-1] == ("close",)
 
 
 def test_a_new_connection_loads_existing_declarations() -> None:
-    system = FakeSystem(facts={'["q","q"]': '{"durable": true}', '["e","e"]': '{"type": "topic"}'})
+    system = FakeBackend(
+        topology_entries={'["q","q"]': '{"durable": true}', '["e","e"]': '{"type": "topic"}'}
+    )
     link = RemoteTransport(lambda _: FakeDriver(system), FEATURES).connect(Address("fake"))
     assert link.remote.vhost.queues["q"].declaration.durable
     assert link.remote.vhost.exchanges["e"].type == "topic"
@@ -104,7 +106,7 @@ def test_the_capabilities_follow_the_features() -> None:
 
 
 def test_exclusive_queues_of_two_connections_have_two_owners() -> None:
-    system = FakeSystem()
+    system = FakeBackend()
     remote = RemoteTransport(lambda _: FakeDriver(system), FEATURES)
     one, other = remote.connect(Address("fake")), remote.connect(Address("fake"))
     assert one.remote.vhost.owner != other.remote.vhost.owner

@@ -22,7 +22,7 @@ from .fake import FEATURES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeSide, FakeSystem
+    from .fake import Clock, FakeBackend, FakeSide
 
     Opened = Callable[..., FakeSide]
 
@@ -141,7 +141,7 @@ def test_without_consumers_draining_waits_for_events_from_other_threads(
 
 
 def test_a_message_that_is_not_due_is_requeued_until_then(
-    side: FakeSide, system: FakeSystem, clock: Clock
+    side: FakeSide, system: FakeBackend, clock: Clock
 ) -> None:
     side.publish("q", b"later")
     side.publish("q", b"now")
@@ -202,7 +202,7 @@ def test_fetched_messages_stay_queued_until_dispatched(side: FakeSide) -> None:
     assert not link.dispatch_one()
 
 
-def test_fetching_sends_pending_acks(side: FakeSide, system: FakeSystem) -> None:
+def test_fetching_sends_pending_acks(side: FakeSide, system: FakeBackend) -> None:
     link: Any = side.connection
     side.publish("q", b"1")
     side.publish("q", b"2")
@@ -261,7 +261,7 @@ def test_a_previously_delivered_message_is_marked_redelivered(side: FakeSide) ->
 
 
 def test_a_message_leased_for_a_just_cancelled_consumer_is_requeued(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     for number in range(3):
         side.publish("q", b"%d" % number)
@@ -273,7 +273,7 @@ def test_a_message_leased_for_a_just_cancelled_consumer_is_requeued(
     assert side.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
 
 
-def test_size_and_purge_come_from_the_backend(side: FakeSide, system: FakeSystem) -> None:
+def test_size_and_purge_come_from_the_backend(side: FakeSide, system: FakeBackend) -> None:
     for _ in range(3):
         side.publish("q")
     assert side.channel.get("q") is not None

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from .fake import Clock, FakeSide, FakeSystem
+    from .fake import Clock, FakeBackend, FakeSide
 
     Opened = Callable[..., FakeSide]
 
@@ -55,7 +55,7 @@ def bodies(side: Side) -> list[bytes]:
 
 
 def test_an_expired_message_is_dead_lettered_and_not_delivered(
-    side: FakeSide, clock: Clock, system: FakeSystem
+    side: FakeSide, clock: Clock, system: FakeBackend
 ) -> None:
     declare_dying(side, **{"x-message-ttl": 1000})
     side.publish("dying", b"old")
@@ -67,7 +67,7 @@ def test_an_expired_message_is_dead_lettered_and_not_delivered(
     assert deaths(side, "graves") == [("dying", "expired")]
 
 
-def test_the_shorter_ttl_applies(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
+def test_the_shorter_ttl_applies(side: FakeSide, clock: Clock, system: FakeBackend) -> None:
     declare_dying(side, **{"x-message-ttl": 5000})
     begun = clock.time_ns() // 1_000_000
     side.publish("dying", expiration="2000")
@@ -77,7 +77,7 @@ def test_the_shorter_ttl_applies(side: FakeSide, clock: Clock, system: FakeSyste
 
 
 def test_a_message_over_the_delivery_limit_is_dead_lettered(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     declare_dying(side, **{"x-queue-type": "quorum", "x-delivery-limit": 1})
     side.publish("dying", b"bad")
@@ -93,7 +93,7 @@ def test_a_message_over_the_delivery_limit_is_dead_lettered(
     assert "x-delivery-count" not in message.headers
 
 
-def test_get_skips_overdue_messages(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
+def test_get_skips_overdue_messages(side: FakeSide, clock: Clock, system: FakeBackend) -> None:
     declare_dying(side)
     side.publish("dying", b"old", expiration="1")
     side.publish("dying", b"new")
@@ -163,7 +163,7 @@ def test_a_rejected_dead_letter_is_logged_and_does_not_fail_the_consumer(
 
 
 def test_a_late_dead_letter_is_not_acked_in_its_queue(
-    side: FakeSide, clock: Clock, system: FakeSystem
+    side: FakeSide, clock: Clock, system: FakeBackend
 ) -> None:
     side.hold(1)
     clock.seconds += side.driver.lease_seconds + 1

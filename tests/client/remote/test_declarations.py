@@ -29,7 +29,7 @@ from .fake import FEATURES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeSide, FakeSystem
+    from .fake import Clock, FakeBackend, FakeSide
 
     Opened = Callable[..., FakeSide]
 
@@ -144,7 +144,7 @@ def test_a_delayed_exchange_declared_first_by_another_client_delays_in_the_backe
 
 
 def test_a_delayed_message_goes_to_the_backend_with_its_delay(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     side.channel.call(
         ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -180,7 +180,7 @@ def test_the_second_of_two_concurrent_exclusive_declarations_fails(
     with pytest.raises(exceptions.ResourceLocked):
         second.channel.call(QueueDeclare("q", exclusive=True))
     second.connection.close()
-    assert entity_key("q", "q") in first.driver.system.facts
+    assert entity_key("q", "q") in first.driver.system.topology_entries
 
 
 def test_exclusive_queues_are_deleted_with_their_connection(opened: Opened) -> None:
@@ -189,7 +189,7 @@ def test_exclusive_queues_are_deleted_with_their_connection(opened: Opened) -> N
     read(side)
     owner.connection.close()
     assert owner.driver.taken("delete") == [("delete", "mine")]
-    assert side.driver.system.facts == {}
+    assert side.driver.system.topology_entries == {}
     read(side)
     assert side.remote.vhost.queues == {}
 
@@ -198,7 +198,7 @@ def test_exclusive_queues_are_deleted_with_their_connection(opened: Opened) -> N
 def test_binding_entries_are_removed_with_their_exchange_or_queue(
     side: FakeSide, what: str
 ) -> None:
-    facts = side.driver.system.facts
+    facts = side.driver.system.topology_entries
     bound(side)
     assert len(facts) == 3
     if what == "exchange":
@@ -215,7 +215,7 @@ def test_an_auto_delete_exchange_is_removed_from_the_backend_with_its_last_bindi
     side.channel.call(ExchangeDeclare("e", "fanout", auto_delete=True))
     side.channel.call(QueueBind("q", "e"))
     side.channel.call(QueueUnbind("q", "e"))
-    assert list(side.driver.system.facts) == [entity_key("q", "q")]
+    assert list(side.driver.system.topology_entries) == [entity_key("q", "q")]
     assert "e" not in side.remote.vhost.exchanges
 
 
@@ -268,17 +268,17 @@ def test_a_rejected_binding_leaves_no_entry(
     side: FakeSide, kind: str, key: str, arguments: dict[str, Any]
 ) -> None:
     side.channel.call(ExchangeDeclare("e", kind))
-    before = dict(side.driver.system.facts)
+    before = dict(side.driver.system.topology_entries)
     with pytest.raises(exceptions.PreconditionFailed):
         side.channel.call(QueueBind("q", "e", key, arguments=arguments))
-    assert side.driver.system.facts == before
+    assert side.driver.system.topology_entries == before
 
 
 def test_a_rejected_exchange_leaves_no_entry(side: FakeSide) -> None:
-    before = dict(side.driver.system.facts)
+    before = dict(side.driver.system.topology_entries)
     with pytest.raises(exceptions.PreconditionFailed, match="x-delayed-type"):
         side.channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={}))
-    assert side.driver.system.facts == before
+    assert side.driver.system.topology_entries == before
 
 
 def test_a_queue_is_registered_with_the_driver_before_it_is_used(opened: Opened) -> None:
@@ -465,7 +465,7 @@ def test_reading_a_deletion_costs_the_same_however_much_else_is_declared(
 def test_a_binding_read_before_its_queue_applies_once_the_queue_is_read(opened: Opened) -> None:
     other, side = opened(), opened()
     bound(other)
-    facts = other.driver.system.facts
+    facts = other.driver.system.topology_entries
     side.remote.vhost.apply_topology(
         {key: facts[key] for key in facts if key != entity_key("q", "q")}
     )
@@ -480,4 +480,4 @@ def test_exchanges_auto_deleted_with_a_queue_leave_no_entry(side: FakeSide) -> N
     side.channel.call(ExchangeBind("b", "a"))
     side.channel.call(QueueBind("q", "b"))
     side.channel.call(QueueDelete("q"))
-    assert side.driver.system.facts == {}
+    assert side.driver.system.topology_entries == {}

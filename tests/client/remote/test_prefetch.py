@@ -8,7 +8,7 @@ from minibroker.wire.amqp.spec import BasicQos
 from minibroker_client.remote.remote_queue import MAX_PREFETCH_BYTES, MAX_PREFETCH_COUNT
 
 if TYPE_CHECKING:
-    from .fake import FakeSide, FakeSystem
+    from .fake import FakeBackend, FakeSide
 
 
 def asked(side: FakeSide) -> list[Any]:
@@ -17,7 +17,7 @@ def asked(side: FakeSide) -> list[Any]:
     return list(side.driver.taken("lease")[-1][1:])
 
 
-def test_a_consumer_leases_its_remaining_prefetch(side: FakeSide, system: FakeSystem) -> None:
+def test_a_consumer_leases_its_remaining_prefetch(side: FakeSide, system: FakeBackend) -> None:
     for _ in range(3):
         side.publish("q")
     side.channel.call(BasicQos(prefetch_count=5))
@@ -58,7 +58,7 @@ def test_the_batch_size_grows_while_the_consumer_keeps_up(side: FakeSide) -> Non
     assert asked(side) == [("q", 1)]
 
 
-def test_the_batch_size_is_limited_by_bytes(side: FakeSide, system: FakeSystem) -> None:
+def test_the_batch_size_is_limited_by_bytes(side: FakeSide, system: FakeBackend) -> None:
     for size in [MAX_PREFETCH_BYTES // 3] * 8 + [2 * MAX_PREFETCH_BYTES]:
         side.channel.publish("", "q", bytes(size), side.channel.properties({}))
     side.consume()

@@ -17,7 +17,7 @@ from .fake import FEATURES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeSide, FakeSystem
+    from .fake import Clock, FakeBackend, FakeSide
 
     Opened = Callable[..., FakeSide]
 
@@ -49,7 +49,7 @@ def test_a_backend_with_native_priorities_gets_no_levels(opened: Opened) -> None
 
 
 def test_the_highest_level_comes_first_and_higher_priorities_are_capped(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     publish(side, 0, 1, 2, 200, None)
     assert [system.bodies(name) for name in LEVELS] == [[b"0", b"None"], [b"1"], [b"2", b"200"]]
@@ -65,7 +65,7 @@ def test_foreign_messages_in_the_base_queue_have_the_lowest_level(side: FakeSide
 
 
 def test_leases_are_settled_in_their_levels(
-    side: FakeSide, system: FakeSystem, clock: Clock
+    side: FakeSide, system: FakeBackend, clock: Clock
 ) -> None:
     publish(side, 0, 1, 2)
     publish(side, 7, queue="plain")
@@ -82,7 +82,7 @@ def test_leases_are_settled_in_their_levels(
 
 
 def test_a_lost_lease_is_reported_with_the_right_delivery_tag(
-    side: FakeSide, system: FakeSystem, clock: Clock
+    side: FakeSide, system: FakeBackend, clock: Clock
 ) -> None:
     publish(side, 0, 1)
     side.consume("jobs")

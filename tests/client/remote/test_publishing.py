@@ -17,7 +17,7 @@ from .fake import FEATURES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeDriver, FakeSide, FakeSystem
+    from .fake import Clock, FakeBackend, FakeDriver, FakeSide
 
     Opened = Callable[..., FakeSide]
 
@@ -38,7 +38,7 @@ def test_with_confirms_messages_are_sent_together(confirming: FakeSide) -> None:
 
 
 def test_only_messages_rejected_by_the_backend_are_nacked(
-    confirming: FakeSide, system: FakeSystem
+    confirming: FakeSide, system: FakeBackend
 ) -> None:
     confirming.driver.refuses = {b"1"}
     for number in range(3):
@@ -48,7 +48,7 @@ def test_only_messages_rejected_by_the_backend_are_nacked(
 
 
 def test_a_message_for_two_queues_is_confirmed_when_it_is_in_both(
-    confirming: FakeSide, system: FakeSystem
+    confirming: FakeSide, system: FakeBackend
 ) -> None:
     confirming.channel.call(ExchangeDeclare("e", "fanout"))
     confirming.channel.call(QueueDeclare("r"))
@@ -64,7 +64,7 @@ def test_a_message_for_two_queues_is_confirmed_when_it_is_in_both(
 
 
 def test_without_confirms_a_rejected_message_is_a_channel_error(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     side.driver.refuses = {b"bad"}
     with pytest.raises(exceptions.PreconditionFailed, match=r"b'bad' is refused"):
@@ -130,7 +130,7 @@ def test_the_ttl_of_a_delayed_message_starts_when_it_is_due(side: FakeSide, cloc
 
 
 def test_a_batched_publish_reaches_a_queue_whose_binding_is_loaded_later(
-    side: FakeSide, opened: Opened, system: FakeSystem
+    side: FakeSide, opened: Opened, system: FakeBackend
 ) -> None:
     side.channel.call(QueueBind("q", "amq.fanout"))
     other = opened()
@@ -144,7 +144,7 @@ def test_a_batched_publish_reaches_a_queue_whose_binding_is_loaded_later(
 
 
 def test_an_exchange_that_picks_at_random_serves_each_of_its_queues(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     side.channel.call(ExchangeDeclare("e", "x-local-random"))
     side.channel.call(QueueDeclare("r"))
@@ -191,7 +191,9 @@ def test_unsent_publishes_are_logged_if_no_caller_can_get_the_error(
     assert "put failed" in caplog.text
 
 
-def test_an_interruption_loses_no_batched_publish(confirming: FakeSide, system: FakeSystem) -> None:
+def test_an_interruption_loses_no_batched_publish(
+    confirming: FakeSide, system: FakeBackend
+) -> None:
     def interrupt() -> None:
         confirming.publish("q", b"3")
         raise KeyboardInterrupt
@@ -316,7 +318,7 @@ def test_a_message_that_one_of_its_queues_rejects_is_in_none(
 
 
 def test_a_delayed_message_is_confirmed_when_the_backend_has_it(
-    confirming: FakeSide, system: FakeSystem
+    confirming: FakeSide, system: FakeBackend
 ) -> None:
     channel = confirming.channel
     channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"}))

@@ -17,7 +17,7 @@ from minibroker_client.remote.sqs import SQSDriver
 from minibroker_client.transport.base import Address, Listener
 from minibroker_client.transport.renamed import Proxy
 
-from .fake import FakeDriver, FakeSystem
+from .fake import FakeBackend, FakeDriver
 
 
 class OldDriver(Proxy):
@@ -38,7 +38,7 @@ class OldDriver(Proxy):
 
 @pytest.mark.parametrize("behind_a_proxy", [False, True])
 def test_a_driver_may_define_only_the_old_names(behind_a_proxy: bool) -> None:
-    inner = FakeDriver(FakeSystem())
+    inner = FakeDriver(FakeBackend())
     driver: Any = Proxy(OldDriver(inner)) if behind_a_proxy else OldDriver(inner)
     connection = RemoteTransport(lambda _: driver, inner.features).connect(Address("fake"))
     channel = connection.channel(Listener())

@@ -19,7 +19,7 @@ from .fake import FakeDriver
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeSide, FakeSystem
+    from .fake import Clock, FakeBackend, FakeSide
 
     Opened = Callable[..., FakeSide]
 
@@ -27,7 +27,7 @@ LEASE = FakeDriver.lease_seconds
 LONG = 600.0
 """Seconds of a lease that needs nothing during a test."""
 SHORT = 0.006
-PATIENCE = 100
+TIMEOUT = 100
 
 
 class FakeConnection:
@@ -46,7 +46,7 @@ class FakeConnection:
     def has_work(self) -> bool:
         return bool(self.held or self.settled)
 
-    def keep_up(self) -> None:
+    def flush_and_renew(self) -> None:
         if self.settled:
             self.settled.clear()
             self.done.append("flush")
@@ -69,7 +69,7 @@ def threads() -> list[threading.Thread]:
 
 def until_gone() -> None:
     for thread in threads():
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert threads() == []
 
 
@@ -120,7 +120,7 @@ def test_a_lease_that_was_not_renewed_in_time_cannot_be_settled(
 
 
 def test_a_renewal_marks_only_the_lost_leases(
-    side: FakeSide, system: FakeSystem, clock: Clock
+    side: FakeSide, system: FakeBackend, clock: Clock
 ) -> None:
     side.hold(2)
     system.queues["q"][0].token = None
@@ -148,7 +148,7 @@ def test_a_lease_settled_during_its_renewal_is_not_lost(side: FakeSide, clock: C
 
 
 def test_a_lease_found_lost_by_a_renewal_cannot_be_settled_and_affects_no_other(
-    side: FakeSide, system: FakeSystem
+    side: FakeSide, system: FakeBackend
 ) -> None:
     side.publish("q", b"work")
     side.consume()
@@ -178,7 +178,7 @@ def test_leases_are_renewed_while_nothing_else_happens() -> None:
     renewer = renewer_of(connection, SHORT)
     renewer.ensure_running()
     for _ in range(3):
-        assert connection.renewed.wait(PATIENCE)
+        assert connection.renewed.wait(TIMEOUT)
         connection.renewed.clear()
     stopped(renewer)
     assert "flush" not in connection.done
@@ -191,7 +191,7 @@ def test_leases_that_turn_out_to_be_shorter_are_renewed_more_often() -> None:
     renewer.ensure_running()
     renewer.flush_soon()
     for _ in range(3):
-        assert connection.renewed.wait(PATIENCE)
+        assert connection.renewed.wait(TIMEOUT)
         connection.renewed.clear()
     stopped(renewer)
 
@@ -202,7 +202,7 @@ def test_pending_acks_are_flushed_after_the_batch_delay() -> None:
     renewer.ensure_running()
     connection.settled.append("ack")
     renewer.flush_soon()
-    assert connection.flushed.wait(PATIENCE)
+    assert connection.flushed.wait(TIMEOUT)
     stopped(renewer)
 
 
@@ -223,7 +223,7 @@ def test_acks_added_during_the_batch_delay_join_the_flush(monkeypatch: pytest.Mo
     renewer = renewer_of(connection, LONG)
     renewer.ensure_running()
     renewer.flush_soon()
-    assert connection.flushed.wait(PATIENCE)
+    assert connection.flushed.wait(TIMEOUT)
     stopped(renewer)
     assert slept[0] == BATCH_DELAY
     assert sent[0] == ["ack", "another"]
@@ -237,7 +237,7 @@ def test_a_failure_is_logged_and_the_thread_continues(caplog: pytest.LogCaptureF
     with caplog.at_level(logging.WARNING):
         renewer.ensure_running()
         for _ in range(2):
-            assert connection.renewed.wait(PATIENCE)
+            assert connection.renewed.wait(TIMEOUT)
             connection.renewed.clear()
         stopped(renewer)
     assert "leases could not be renewed" in caplog.messages[0]
@@ -252,7 +252,7 @@ def test_the_thread_exits_when_idle_and_restarts_on_demand() -> None:
     until_gone()
     connection.renewed.clear()
     renewer.ensure_running()
-    assert connection.renewed.wait(PATIENCE)
+    assert connection.renewed.wait(TIMEOUT)
     stopped(renewer)
 
 
@@ -290,7 +290,7 @@ def test_an_ack_reaches_the_backend_without_a_further_call(
     side.consume()
     side.drain_all()
     side.channel.ack(1)
-    assert acked.wait(PATIENCE)
+    assert acked.wait(TIMEOUT)
     stopped(renewer)
 
 
@@ -321,5 +321,5 @@ def test_a_lease_taken_while_the_thread_is_exiting_is_renewed() -> None:
         connection.renewed.wait(0.01)
     for _ in range(3):
         connection.renewed.clear()
-        assert connection.renewed.wait(PATIENCE)
+        assert connection.renewed.wait(TIMEOUT)
     renewer.stop()

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-class Attended:
+class FakeConnection:
     """Something to look after, which says when it was."""
 
     def __init__(self, *, busy: int = 0, fails: bool = False) -> None:
@@ -20,17 +20,17 @@ class Attended:
         self.looked = threading.Semaphore(0)
         self.left = self.is_forked = False
 
-    def attend(self, now: float) -> bool:
+    def poll(self, now: float) -> bool:
         self.looked.release()
         if self.fails:
             raise KeyError("broken")
         self.busy -= 1
         return self.busy > 0
 
-    def due(self) -> float:
+    def next_poll_time(self) -> float:
         return float("inf")
 
-    def leave(self) -> None:
+    def flush_at_exit(self) -> None:
         self.left = True
         if self.fails:
             raise KeyError("broken")
@@ -39,13 +39,13 @@ class Attended:
         self.is_forked = True
 
 
-def looked(attended: Attended, times: int) -> bool:
+def looked(attended: FakeConnection, times: int) -> bool:
     return all(attended.looked.acquire(timeout=20) for _ in range(times))
 
 
 def test_a_connection_with_pending_data_is_polled_repeatedly() -> None:
     background = BackgroundThread()
-    attended = Attended(busy=5)
+    attended = FakeConnection(busy=5)
     background.add(attended)
     assert looked(attended, 5)
     background.remove(attended)
@@ -53,7 +53,7 @@ def test_a_connection_with_pending_data_is_polled_repeatedly() -> None:
 
 def test_wake_makes_the_sleeping_thread_poll() -> None:
     background = BackgroundThread()
-    attended = Attended()
+    attended = FakeConnection()
     background.add(attended)
     assert looked(attended, 1)
     while background.awake:
@@ -67,7 +67,7 @@ def test_a_failing_connection_does_not_stop_polling_of_the_rest(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     background = BackgroundThread()
-    broken, whole = Attended(fails=True), Attended()
+    broken, whole = FakeConnection(fails=True), FakeConnection()
     background.add(broken)
     background.add(whole)
     assert looked(broken, 2)
@@ -79,14 +79,14 @@ def test_a_failing_connection_does_not_stop_polling_of_the_rest(
 
 def test_the_thread_exits_with_the_last_connection_and_restarts() -> None:
     background = BackgroundThread()
-    first = Attended()
+    first = FakeConnection()
     background.add(first)
     thread = background._thread
     assert thread is not None
     background.remove(first)
     thread.join(20)
     assert not thread.is_alive()
-    second = Attended()
+    second = FakeConnection()
     background.add(second)
     assert looked(second, 1)
     background.remove(second)
@@ -94,7 +94,7 @@ def test_the_thread_exits_with_the_last_connection_and_restarts() -> None:
 
 def test_process_exit_and_fork_notify_all_connections() -> None:
     background = BackgroundThread()
-    broken, whole = Attended(fails=True), Attended()
+    broken, whole = FakeConnection(fails=True), FakeConnection()
     background._connections.update((broken, whole))
     background.flush_at_exit()
     assert broken.left

@@ -30,7 +30,7 @@ from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, DATA, FOOTE
 from minibroker.wire.amqp1.values import Array, Described, Symbol, Timestamp, UnsignedLong, decode
 from minibroker.wire.typed_values import Long, UnsignedByte
 
-from ...server.amqp1.talking import Client, Said, condition
+from ...server.amqp1.amqp1_pair import Client, Said, condition
 
 PROGRAMS = []
 BODY = section(DATA, b"body")

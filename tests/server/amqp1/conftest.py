@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 
-from .talking import Client
+from .amqp1_pair import Client
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

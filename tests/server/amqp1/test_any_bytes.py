@@ -13,7 +13,7 @@ from minibroker.wire.amqp1.values import Described, Symbol, UnsignedLong, encode
 from minibroker.wire.typed_values import UnsignedInt
 
 from ...counting import calls
-from .talking import Client, condition
+from .amqp1_pair import Client, condition
 
 FIELDS = st.one_of(
     st.none(),

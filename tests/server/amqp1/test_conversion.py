@@ -34,7 +34,7 @@ from minibroker.wire.amqp1.sections import (
 from minibroker.wire.amqp1.values import Symbol, Timestamp, UnsignedLong
 from minibroker.wire.typed_values import Long, UnsignedByte
 
-from .talking import Client, condition
+from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -28,7 +28,7 @@ from minibroker.wire.typed_values import UnsignedByte
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
-    from .talking import Client
+    from .amqp1_pair import Client
 
 FIRST = {Symbol("rabbitmq:stream-offset-spec"): "first"}
 

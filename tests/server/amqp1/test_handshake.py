@@ -12,7 +12,7 @@ from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp1.frames import AMQP1_HEADER, SASL, SASL_HEADER, frame
 from minibroker.wire.amqp1.records import Close, Open, SaslInit, SaslMechanisms, SaslOutcome
 
-from .talking import Client, condition
+from .amqp1_pair import Client, condition
 
 
 def test_sasl_is_required_first(broker: Broker) -> None:

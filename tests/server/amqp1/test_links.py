@@ -32,7 +32,7 @@ from minibroker.wire.amqp1.sections import ANNOTATIONS, read, section
 from minibroker.wire.amqp1.values import Array, Described, Symbol
 from minibroker.wire.typed_values import Long
 
-from .talking import Client, condition
+from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
     from minibroker import Broker

@@ -11,7 +11,7 @@ from minibroker.wire.amqp1.records import Detach, MessageProperties, Transfer
 from minibroker.wire.amqp1.sections import VALUE, read, section
 from minibroker.wire.amqp1.values import Described, Symbol, decode
 
-from .talking import Client, condition
+from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
     from minibroker import Broker

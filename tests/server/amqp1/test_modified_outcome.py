@@ -16,7 +16,7 @@ from minibroker.wire.amqp1.records import Accepted, End, MessageProperties, Modi
 from minibroker.wire.amqp1.sections import ANNOTATIONS, read, section
 from minibroker.wire.amqp1.values import Symbol
 
-from .talking import Client, condition
+from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
     from pathlib import Path

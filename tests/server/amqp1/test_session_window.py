@@ -4,7 +4,7 @@ import pytest
 
 from minibroker.wire.amqp1.records import Accepted, Detach, End, Flow, Transfer
 
-from .talking import Client
+from .amqp1_pair import Client
 
 SETTLED = 1
 

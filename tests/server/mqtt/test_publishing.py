@@ -282,7 +282,7 @@ def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker
     device, gate = Device(broker), broker.model.flow_control
     device.connect()
     woken = []
-    device.outlet.woken = lambda: woken.append(True)
+    device.outlet.wake = lambda: woken.append(True)
     with broker.model.lock:
         gate.block(LOG_BEHIND, str)
         assert not device.publish("a")

@@ -260,10 +260,10 @@ class Hurried:
     def __init__(self, told: list[str]) -> None:
         self.told = told
 
-    def has_work(self) -> None:
+    def notify_work(self) -> None:
         pass
 
-    def hurry(self) -> None:
+    def commit_now(self) -> None:
         self.told.append("now")
 
 

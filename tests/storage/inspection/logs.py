@@ -177,11 +177,11 @@ class MemoryArchive:
         self.kept: dict[str, bytes] = {}
         self.text = ""
 
-    def keep(self, names: list[str]) -> None:
+    def add_files(self, names: list[str]) -> None:
         """See `Archive`."""
         contents = self.files.contents()
         self.kept.update((name, contents[name]) for name in names)
 
-    def report(self, text: str) -> None:
+    def write_report(self, text: str) -> None:
         """See `Archive`."""
         self.text = text

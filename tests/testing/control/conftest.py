@@ -9,7 +9,7 @@ import pytest
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Target, serve_control
 
-from .asking import Caller
+from .http_client import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -12,7 +12,7 @@ import pytest
 from minibroker.testing.control import routes
 
 from ...counting import calls
-from .asking import Caller
+from .http_client import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

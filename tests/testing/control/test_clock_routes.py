@@ -11,7 +11,7 @@ from minibroker.clock import SystemClock
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Target, serve_control
 
-from .asking import Caller
+from .http_client import Caller
 
 START = 1_767_225_600_000
 

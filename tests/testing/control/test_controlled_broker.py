@@ -13,7 +13,7 @@ from minibroker.testing import TestBroker
 from minibroker.testing.control import BorrowedServer, HttpError, Target
 from minibroker.testing.control.target import connection_number
 
-from .asking import Caller
+from .http_client import Caller
 
 
 def test_failed_lookup_lists_the_known_names(target: Target) -> None:

@@ -12,7 +12,7 @@ from minibroker.testing.control import Target, serve_control
 from minibroker.testing.control.fault_routes import ACTIONS
 from minibroker.testing.faults import Fault
 
-from .asking import Caller
+from .http_client import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

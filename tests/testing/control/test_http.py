@@ -13,7 +13,7 @@ import pytest
 
 from minibroker.testing.control import Endpoint, HttpError
 
-from .asking import Caller
+from .http_client import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

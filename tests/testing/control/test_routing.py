@@ -10,7 +10,7 @@ from minibroker.testing.control import HttpError, Target, routes, serve_control
 from minibroker.testing.control.routing import Request, Route, Router
 
 if TYPE_CHECKING:
-    from .asking import Caller
+    from .http_client import Caller
 
 
 def told(about: str, asked: Request) -> object:

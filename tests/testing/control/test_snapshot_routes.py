@@ -10,7 +10,7 @@ from minibroker.errors import ConnectionForced
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Target, serve_control
 
-from .asking import Caller
+from .http_client import Caller
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,7 +12,7 @@ from minibroker_client.remote.sqs.polls import Polls
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-PATIENCE = 100
+TIMEOUT = 100
 
 
 class Service:
@@ -26,12 +26,12 @@ class Service:
 
     def receive(self) -> Any:
         self.asked.set()
-        assert self.answers.wait(PATIENCE)
+        assert self.answers.wait(TIMEOUT)
         return ["message"]
 
     def when_asked(self, *steps: Callable[[], object]) -> threading.Thread:
         def run() -> None:
-            assert self.asked.wait(PATIENCE)
+            assert self.asked.wait(TIMEOUT)
             for step in steps:
                 step()
 
@@ -44,7 +44,7 @@ def test_the_caller_receives_the_result() -> None:
     service = Service()
     thread = service.when_asked(service.answers.set)
     assert service.polls.poll(service.receive) == ["message"]
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     service.polls.wait_for_abandoned()
     assert service.returned == []
 
@@ -61,7 +61,7 @@ def test_messages_received_after_an_interrupt_are_requeued_before_the_wait_ends(
     service = Service()
     thread = service.when_asked(service.polls.interrupt)
     assert service.polls.poll(service.receive) == []
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert service.returned == []
     service.answers.set()
     service.polls.wait_for_abandoned()

@@ -13,7 +13,7 @@ import pytest
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker
 
-PATIENCE = 100
+TIMEOUT = 100
 """Seconds: more than anything here takes."""
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
@@ -44,7 +44,7 @@ class Blocking:
     def wait(self, count: int) -> list[tuple[bytes, bool]]:
         """The first so many that came; raises what ends the connection or the channel."""
         while len(self.got) < count:
-            self.connection.process_data_events(PATIENCE)
+            self.connection.process_data_events(TIMEOUT)
             self.ask()
         return self.got
 
@@ -93,7 +93,7 @@ class ThreadSafe(Blocking):
     def publish(self, body: bytes) -> None:
         super().publish(body)
         self.ask()  # this one raises what ended them
-        answer = self.confirms.get(timeout=PATIENCE)
+        answer = self.confirms.get(timeout=TIMEOUT)
         if isinstance(answer, Exception):
             raise answer
         if isinstance(answer.method, pika.spec.Basic.Nack):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ..outboxes import bodies
-from .conftest import PATIENCE
+from .conftest import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -46,7 +46,7 @@ class Worker:
 
     async def next(self) -> tuple[bytes, bool]:
         """What comes next."""
-        return await asyncio.wait_for(self.got.get(), PATIENCE)
+        return await asyncio.wait_for(self.got.get(), TIMEOUT)
 
 
 @asynccontextmanager
@@ -111,7 +111,7 @@ def test_lost_ack_causes_a_redelivery(broker: TestBroker, faults: Faults) -> Non
             fault.call(lambda _: loop.call_soon_threadsafe(lost.set))
             await worker.publish(b"1")
             assert await worker.next() == (b"1", False)
-            await asyncio.wait_for(lost.wait(), PATIENCE)
+            await asyncio.wait_for(lost.wait(), TIMEOUT)
             faults.now().close_connection(320)
             assert await worker.next() == (b"1", True)
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .conftest import PATIENCE
+from .conftest import TIMEOUT
 
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker
@@ -39,7 +39,7 @@ class Application:
 
         def work(number: int) -> int:
             self.begun.release()
-            assert self.gate.wait(PATIENCE)
+            assert self.gate.wait(TIMEOUT)
             self.done.append(number)
             return number
 
@@ -86,15 +86,15 @@ def test_worker_reconnects_after_a_close_during_a_task(
     faults.after(ack=1, queue="celery").call(lambda _: acked.set())
     with application.worker():
         first = getattr(application, task).delay(1)
-        assert application.begun.acquire(timeout=PATIENCE)
-        assert task == "late" or acked.wait(PATIENCE)
+        assert application.begun.acquire(timeout=TIMEOUT)
+        assert task == "late" or acked.wait(TIMEOUT)
         close_worker(broker)
         second = application.early.delay(2)
         for _ in range(times):  # the other task, and the same once more
-            assert application.begun.acquire(timeout=PATIENCE)
+            assert application.begun.acquire(timeout=TIMEOUT)
         application.gate.set()
-        assert (first.get(timeout=PATIENCE), second.get(timeout=PATIENCE)) == (1, 2)
-        broker.settle(PATIENCE)
+        assert (first.get(timeout=TIMEOUT), second.get(timeout=TIMEOUT)) == (1, 2)
+        broker.settle(TIMEOUT)
     assert sorted(application.done) == [1] * times + [2]
     broker.assert_queue("celery", ready=0, unacked=0)
 
@@ -106,12 +106,12 @@ def test_task_runs_again_after_a_lost_ack(
     lost = threading.Event()
     faults.after(ack=1, queue="celery").lose_ack().call(lambda _: lost.set())
     with application.worker():
-        assert application.early.delay(1).get(timeout=PATIENCE) == 1
-        assert lost.wait(PATIENCE)
+        assert application.early.delay(1).get(timeout=TIMEOUT) == 1
+        assert lost.wait(TIMEOUT)
         close_worker(broker)
         for _ in range(2):
-            assert application.begun.acquire(timeout=PATIENCE)
-        broker.settle(PATIENCE)
+            assert application.begun.acquire(timeout=TIMEOUT)
+        broker.settle(TIMEOUT)
     assert application.done == [1, 1]
 
 
@@ -122,6 +122,6 @@ def test_last_ack_arrives_and_the_worker_stops_promptly(
     """Celery looks for both only when something comes, or after ten seconds: heartbeats do."""
     application.gate.set()
     with application.worker(pool):
-        assert application.late.delay(1).get(timeout=PATIENCE) == 1
+        assert application.late.delay(1).get(timeout=TIMEOUT) == 1
         broker.settle(timeout=5)
     broker.assert_queue("celery", ready=0, unacked=0)

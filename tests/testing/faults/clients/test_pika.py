@@ -10,7 +10,7 @@ import pika
 import pytest
 
 from ..outboxes import bodies
-from .conftest import PATIENCE, Blocking
+from .conftest import TIMEOUT, Blocking
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -86,7 +86,7 @@ def test_publisher_waits_forever_for_a_lost_confirm(
     heard = threading.Event()
     faults.after(publish=1).lose_confirm().call(lambda _: heard.set())
     thread, seen = start(lambda: client.publish(b"1"))
-    assert heard.wait(PATIENCE)
+    assert heard.wait(TIMEOUT)
     clock.advance("30d")
     assert (bodies(broker), seen) == ([b"1"], [])
     faults.now().abort()
@@ -100,7 +100,7 @@ def test_publisher_waits_until_a_delayed_confirm_is_sent(
     heard = threading.Event()
     faults.after(publish=1).delay_confirm("5s").call(lambda _: heard.set())
     thread, seen = start(lambda: client.publish(b"1"))
-    assert heard.wait(PATIENCE)
+    assert heard.wait(TIMEOUT)
     clock.advance("4s")
     assert (bodies(broker), seen) == ([b"1"], [])
     clock.advance("1s")
@@ -125,7 +125,7 @@ def test_blocked_publisher_is_notified(
     clock.advance("1s")
     thread.join()
     client.handle()
-    assert [told.get(timeout=PATIENCE) for _ in range(2)] == ["blocked", "unblocked"]
+    assert [told.get(timeout=TIMEOUT) for _ in range(2)] == ["blocked", "unblocked"]
     assert (bodies(broker), seen) == ([b"1", b"2"], [None])
 
 
@@ -145,7 +145,7 @@ def test_a_consumer_gets_a_delivery_twice(
     client.publish(b"2")
     client.consume()
     assert sorted(client.wait(3)) == [(b"1", False), (b"1", True), (b"2", False)]
-    broker.settle(PATIENCE)
+    broker.settle(TIMEOUT)
     broker.assert_queue("q", ready=0, unacked=0)
 
 
@@ -186,7 +186,7 @@ def test_message_is_redelivered_after_a_lost_ack(
     client.publish(b"1")
     client.consume()
     assert client.wait(1) == [(b"1", False)]
-    assert heard.wait(PATIENCE)
+    assert heard.wait(TIMEOUT)
     broker.assert_queue("q", unacked=1)
     faults.now().abort()
     again = dial()
@@ -248,7 +248,7 @@ def test_half_open_socket_is_silent_until_heartbeats_are_missed(
     heard = threading.Event()
     faults.after(publish=1).half_open().call(lambda _: heard.set())
     thread, seen = start(lambda: client.publish(b"2"))
-    assert heard.wait(PATIENCE)
+    assert heard.wait(TIMEOUT)
     clock.advance("59s")
     assert seen == []
     clock.advance("3m")

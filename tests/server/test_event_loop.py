@@ -17,8 +17,8 @@ from minibroker.server.listener import _Socket
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from .dialing import Caller, inside
 from .pair import publishing
+from .socket_client import Caller, inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable

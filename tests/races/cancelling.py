@@ -11,7 +11,7 @@ from functools import partial
 
 from minibroker_client import Queue, aio
 
-from .places import PATIENCE, place_of, wait_until
+from .targets import PATIENCE, place_of, wait_until
 
 QUEUES = [Queue("a"), Queue("b")]
 

@@ -8,13 +8,13 @@ from typing import Any, TypeAlias
 
 from minibroker_client.remote.driver import CountingTopologyStore
 
-__all__ = ["FactsContract"]
+__all__ = ["TopologyContract"]
 
 Opened: TypeAlias = "Callable[..., Any]"
 """Makes drivers in one place: a fixture of each system's tests."""
 
 
-class FactsContract:
+class TopologyContract:
     """For a class `Test...` beside a fixture `opened`."""
 
     def test_the_first_entry_for_a_key_wins(self, opened: Opened) -> None:

@@ -11,8 +11,8 @@ from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.topology import entity_key
 
 from ..drivers import bodies, declare, drivers_at, outgoing
-from ..facts_contract import FactsContract
 from ..places import one_place, server_of
+from ..topology_contract import TopologyContract
 from .conftest import empty
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .conftest import Opened
 
 
-class TestTopologyInRedis(FactsContract):
+class TestTopologyInRedis(TopologyContract):
     """Those of the contract."""
 
 

@@ -11,8 +11,8 @@ from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.native import MAGIC
 from minibroker.wire.native import method_frame as native_frame
 
-from .dialing import Caller, inside
 from .pair import publishing
+from .socket_client import Caller, inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable

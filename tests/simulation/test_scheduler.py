@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from .run import run
-from .turns import Stuck, Turns
+from .scheduler import Stuck, Turns
 from .world import World
 
 

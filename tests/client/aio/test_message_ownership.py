@@ -1,6 +1,6 @@
 """Every message delivered to an asyncio program has exactly one owner, however it stops.
 
-As in `tests/client/test_owners.py`, each of five messages is either handled or found in the queue
+As in `tests/client/test_message_ownership.py`, each of five messages is either handled or found in the queue
 afterwards, exactly once and in order.
 """
 

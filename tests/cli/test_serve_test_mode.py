@@ -17,7 +17,7 @@ from minibroker.cli.kit import DataDirectoryMarker
 from minibroker.cli.options import OptionError
 from minibroker.wire.amqp import spec
 
-from ..testing.control.asking import Caller
+from ..testing.control.http_client import Caller
 from .served import Client, Served, environment, refused
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from minibroker.wire.amqp1.records import (
 from minibroker.wire.amqp1.sections import DATA, section
 from minibroker.wire.amqp1.values import Described, Symbol, encode
 
-from .talking import Client, condition
+from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

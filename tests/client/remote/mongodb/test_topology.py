@@ -6,13 +6,13 @@ import pytest
 
 from minibroker_client.remote.driver import DriverError
 
-from ..facts_contract import FactsContract
+from ..topology_contract import TopologyContract
 
 if TYPE_CHECKING:
     from .conftest import Opened
 
 
-class TestTopologyInMongoDB(FactsContract):
+class TestTopologyInMongoDB(TopologyContract):
     """Those of the contract."""
 
 

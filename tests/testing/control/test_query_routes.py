@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
     from minibroker.testing import TestBroker
 
-    from .asking import Caller
+    from .http_client import Caller
 
 
 @pytest.fixture
