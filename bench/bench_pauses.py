@@ -215,8 +215,8 @@ def moving(broker: Broker, number: int) -> Work:
 
 CASES: list[Prepare] = [
     commit, commit_to_a_full_queue, commit_to_a_stream, commit_to_two_queues, commit_of_acks,
-    commit_of_dead_letters, requeuing, requeuing_with_two_consumers, rejecting, closing_many_channels,
-    purging, moving,
+    commit_of_dead_letters, requeuing, requeuing_with_two_consumers, rejecting,
+    closing_many_channels, purging, moving,
 ]  # fmt: skip
 
 

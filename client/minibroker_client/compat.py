@@ -130,8 +130,8 @@ class Consumer(_CarrotConsumer):
             self.exchange, self.exchange_type, durable=self.durable, auto_delete=self.auto_delete
         )
         declared = Queue(
-            self.queue, exchange_entity, self.routing_key, durable=self.durable, exclusive=self.exclusive,
-            auto_delete=self.auto_delete,
+            self.queue, exchange_entity, self.routing_key, durable=self.durable,
+            exclusive=self.exclusive, auto_delete=self.auto_delete,
         )  # fmt: skip
         self.backend = connection.channel()
         super().__init__(self.backend, [declared], **kwargs)

@@ -154,7 +154,8 @@ class Consumer:
         if channel is self._channel and self._is_still_consuming():
             return
         active = dict(self._active)
-        self._stop_consuming()  # Cancel on the old channel, which may still be open or be restored later.
+        # Cancel on the old channel, which may still be open or be restored later.
+        self._stop_consuming()
         self._channel = channel
         self._queues = _by_name(queue.bind(channel) for queue in self._queues.values())
         if self.auto_declare:

@@ -251,7 +251,8 @@ class ConsumerMixin:
                     stack.enter_context(consumer)
                 yield connection, channel, consumers
                 for consumer in consumers:
-                    consumer._stop_consuming()  # A stopping worker must not be called with more messages.
+                    # A stopping worker must not be called with more messages.
+                    consumer._stop_consuming()
             self.on_consume_end(connection, channel)
 
     def maybe_conn_error(self, fun: Callable[[], Any]) -> Any:

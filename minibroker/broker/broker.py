@@ -1078,7 +1078,8 @@ class Broker:
             for connection in self.model.stop_deliveries(self.model.connections()):
                 self._call_and_log(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
-            self.model.flow_control.interrupt()  # A move may be blocked there, without a connection.
+            # A move may be blocked there, without a connection.
+            self.model.flow_control.interrupt()
         self._run_close_callbacks()  # Run callbacks that another thread has added in the meantime.
         self._stop_clock()
         if self._durability is not None:

@@ -134,5 +134,6 @@ def log_stored_users(
             "users stored in %s by an earlier run have no password, so they cannot log in "
             "with one: %s; set a password with --user %s:PASSWORD or in a [[users]] table of "
             "the --config file",
-            data, ", ".join(map(repr, without_password)), without_password[0], extra={"fields": {"users": without_password}},
+            data, ", ".join(map(repr, without_password)), without_password[0],
+            extra={"fields": {"users": without_password}},
         )  # fmt: skip

@@ -30,8 +30,8 @@ from .remote.api import DEFAULT_URL, URL_VARIABLE, Api, NotFound, RequestRejecte
 from .remote.text import print_json
 
 EPILOG = f"""The broker's address is taken from --url, then from the {URL_VARIABLE} environment
-variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the definitions were rejected,
-2 for a usage error or an unreachable broker."""
+variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the definitions were
+rejected, 2 for a usage error or an unreachable broker."""
 logger = logging.getLogger("minibroker.serve")
 
 

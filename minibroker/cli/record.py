@@ -51,7 +51,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--overwrite", action="store_true", help="overwrite an existing trace file")
     add(
         "--listen", default=DEFAULT_LISTEN, metavar="HOST:PORT",
-        help=f"address for clients to connect to, without TLS (default: {DEFAULT_LISTEN}, any free port)",
+        help=f"address for clients to connect to, without TLS (default: {DEFAULT_LISTEN}, "
+        "any free port)",
     )  # fmt: skip
     add(
         "--upstream-ca", type=expand_home, metavar="FILE",

@@ -110,9 +110,9 @@ class Declarations:
 
     def _locked_error(self, name: str) -> ResourceLocked:
         return ResourceLocked(
-            f"cannot obtain exclusive access to locked queue '{name}' {self._in_vhost()}. It could be "
-            "originally declared on another connection or the exclusive property value does not "
-            "match that of the original declaration."
+            f"cannot obtain exclusive access to locked queue '{name}' {self._in_vhost()}. "
+            "It could be originally declared on another connection or the exclusive property "
+            "value does not match that of the original declaration."
         )
 
     # -- Exchanges

@@ -218,8 +218,8 @@ def _loopback(text: str) -> tuple[str, int]:
 _PORT = _number(0, 65535)
 _DEFAULTS = ServerSettings()
 OPTIONS = (
-    Option("host", _non_empty, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, "*" '
-           "means all interfaces", "localhost"),
+    Option("host", _non_empty, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, '
+           '"*" means all interfaces', "localhost"),
     Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one", 5672),
     Option("unix", _path, "PATH", "also listen on this Unix socket"),
     Option("mqtt", _address, "[HOST:]PORT", "also listen for MQTT clients, usually on port 1883; "
@@ -232,8 +232,8 @@ OPTIONS = (
            + ", ".join(PROFILES), DEFAULT),
     Option("management", _address, "[HOST:]PORT", "address of the web UI and the "
            "RabbitMQ-compatible HTTP API; by default the same host, at --port plus 10000"),
-    Option("management-prefix", _non_empty, "PATH", "URL path prefix for the web UI and the HTTP API, "
-           "such as /rabbitmq"),
+    Option("management-prefix", _non_empty, "PATH", "URL path prefix for the web UI and the HTTP "
+           "API, such as /rabbitmq"),
     Option("metrics", _address, "[HOST:]PORT", "address of the Prometheus metrics endpoint; by "
            "default the same host, at --port plus 10020"),
     Option("no-management", _boolean, "YES", "disable the web UI, the HTTP API and the metrics",

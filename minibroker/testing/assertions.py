@@ -207,7 +207,10 @@ class Assertions(ABC):
             lines = [f"cannot determine whether a message was published{criteria_text}"]
         elif found:
             lines = [
-                f"{_count_phrase(found)} published{criteria_text}{_expected_count_phrase(found, times)}:",
+                (
+                    f"{_count_phrase(found)} "
+                    f"published{criteria_text}{_expected_count_phrase(found, times)}:"
+                ),
                 *numbered_lines(found),
             ]
         else:

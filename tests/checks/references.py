@@ -223,30 +223,34 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 
 
 INTERNAL = {
-    "minibroker.broker.broker.Broker": "attach directory remove_close_callback forked materialize_guest listeners "
-    "model new_socket next_deadline refresh_access dry_run_copy run_due started_at location",
+    "minibroker.broker.broker.Broker": "attach directory dry_run_copy forked listeners location "
+    "materialize_guest model new_socket next_deadline refresh_access remove_close_callback run_due "
+    "started_at",
     "minibroker.broker.contents.Contents": "peek_held",
-    "minibroker.broker.local.LocalConnection": "address channel_type pause_consumers congested close_reason "
-    "error exclusive_queues run_to_completion may_impersonate is_local broker_ref disable_after_fork listed channels_opened refill_send_budget "
-    "send_budget send server_connection opened_at stop_deliveries take_all take_pending wait wait_until wake needs_wakeup add_wake_callback "
-    "discard_pending",
-    "minibroker.clock.ManualClock": "advancing_thread attach before_advance run_due_now detach drive time_listeners "
-    "settle_hooks",
+    "minibroker.broker.local.LocalConnection": "add_wake_callback address broker_ref channel_type "
+    "channels_opened close_reason congested disable_after_fork discard_pending error "
+    "exclusive_queues is_local listed may_impersonate needs_wakeup opened_at pause_consumers "
+    "refill_send_budget run_to_completion send send_budget server_connection stop_deliveries "
+    "take_all take_pending wait wait_until wake",
+    "minibroker.clock.ManualClock": "advancing_thread attach before_advance detach drive "
+    "run_due_now settle_hooks time_listeners",
     "minibroker.kombu.transport.Transport": "*",
     "minibroker.management.hosted_app.HostedApp": "closing forked",
-    "minibroker.model.channel.Channel": "access_changed on_written begin_commit begin_transaction "
-    "apply_settlement update_fast_path confirm_mode track_delivery drop_reply_queue dropped close_with_error ensure_open wait_for_settlements "
-    "gets finish_close had_consumers unacked_entries is_in_memory last_queue last_tag begin_close can_resume "
-    "can_deliver_to fast_path prefetch publish_all published has_published enqueue requeue_unseen resolve_queue_name reply_queue resume "
-    "returned settle transaction unacked tracks_deliveries",
-    "minibroker.model.message.Message": "extra_keys deaths position stored_size spilled ttl",
+    "minibroker.model.channel.Channel": "access_changed apply_settlement begin_close begin_commit "
+    "begin_transaction can_deliver_to can_resume close_with_error confirm_mode drop_reply_queue "
+    "dropped enqueue ensure_open fast_path finish_close gets had_consumers has_published "
+    "is_in_memory last_queue last_tag on_written prefetch publish_all published reply_queue "
+    "requeue_unseen resolve_queue_name resume returned settle track_delivery tracks_deliveries "
+    "transaction unacked unacked_entries update_fast_path wait_for_settlements",
+    "minibroker.model.message.Message": "deaths extra_keys position spilled stored_size ttl",
     "minibroker.model.queues.entry.Entry": "deliveries expires seq",
-    "minibroker.server.hosting.HostedServer": "call_in_loop management call_soon",
-    "minibroker.server.listener.Server": "buffer close_soon forked remove_connection abort_all listen_again mark_dirty "
-    "wake",
-    "minibroker.testing.faults.faults.Faults": "on_kill forget hit record on_connect refuses_login take_unused",
-    "minibroker.testing.kit_broker.TestBroker": "check_plugins ignores_missed_heartbeats hosted killed log_needs_reopen "
-    "report_unused",
+    "minibroker.server.hosting.HostedServer": "call_in_loop call_soon management",
+    "minibroker.server.listener.Server": "abort_all buffer close_soon forked listen_again "
+    "mark_dirty remove_connection wake",
+    "minibroker.testing.faults.faults.Faults": "forget hit on_connect on_kill record refuses_login "
+    "take_unused",
+    "minibroker.testing.kit_broker.TestBroker": "check_plugins hosted ignores_missed_heartbeats "
+    "killed log_needs_reopen report_unused",
     "minibroker.wire.properties.Properties": "checked encoded inspect is_plain packed reused "
     "sections",
     "minibroker_client.aio.async_channel.Channel": "attach call closed_here ended interrupted "
@@ -255,17 +259,16 @@ INTERNAL = {
     "check_loop hand_over has_room is_full loop new_id open shell weigh",
     "minibroker_client.aio.async_message.IncomingMessage": "left",
     "minibroker_client.aio.async_queue.QueueIterator": "abandon lost",
-    "minibroker_client.bridge.health.Health": "copy set_state record_error",
-    "minibroker_client.bridge.link.BridgeLink": "retry_policy source_connection "
-    "target_connection burst_size",
+    "minibroker_client.bridge.health.Health": "copy record_error set_state",
+    "minibroker_client.bridge.link.BridgeLink": "burst_size retry_policy source_connection "
+    "target_connection",
     "minibroker_client.channel.Channel": "adapt attach busy cancel_callbacks confirming consumers "
-    "current ended go_on hears_returns leave leave_all missed pool "
-    "prefetch publish_record raw returned returning send send_confirmed send_windowed "
-    "tell_returned topology transactional unanswered",
-    "minibroker_client.connection.Connection": "base call_by_policy channels close_buffer "
-    "closings confirm_window declared_entities forked go_on_with_next_event link "
-    "lock notice_loss open_channels pool reconnect_once recovers retrying scheme time_left "
-    "topology transport_of",
+    "current ended go_on hears_returns leave leave_all missed pool prefetch publish_record raw "
+    "returned returning send send_confirmed send_windowed tell_returned topology transactional "
+    "unanswered",
+    "minibroker_client.connection.Connection": "base call_by_policy channels close_buffer closings "
+    "confirm_window declared_entities forked go_on_with_next_event link lock notice_loss "
+    "open_channels pool reconnect_once recovers retrying scheme time_left topology transport_of",
     "minibroker_client.serialization.serializers.SerializerRegistry": "changes reader",
 }
 """Internal members of documented classes. They are omitted, and are not a supported API."""

@@ -33,8 +33,8 @@ RULES_START = """\
 # Broker semantics
 
 This page lists the broker's behaviour as numbered rules. MiniBroker behaves like RabbitMQ, apart
-from the [documented differences](embedding.md#differences-from-rabbitmq). Where RabbitMQ versions differ,
-such as 3.13 and 4.3, the broker follows its [profile](amqp-coverage.md#versions).
+from the [documented differences](embedding.md#differences-from-rabbitmq). Where RabbitMQ versions
+differ, such as 3.13 and 4.3, the broker follows its [profile](amqp-coverage.md#versions).
 
 Three-digit numbers such as 406 are AMQP [reply codes](amqp-coverage.md#errors); in parentheses,
 they give the error for breaking the rule. In [arguments](arguments.md), times are in milliseconds
@@ -65,7 +65,7 @@ def problems(root: Path, lines: Path = LINES) -> list[str]:
     for name, text in pages(root, lines).items():
         page = root / name
         if not page.is_file() or page.read_text(encoding="utf-8") != text:
-            found.append(f"{name}: stale, write it again with `make semantics`")
+            found.append(f"{name}: out of date; run `make semantics`")
     return found
 
 

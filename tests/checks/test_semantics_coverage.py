@@ -68,9 +68,7 @@ def test_a_test_of_an_unknown_rule_is_a_problem(tmp_path: Path, plant: Plant, li
 def test_a_page_that_is_missing_or_older_than_the_tests_is_a_problem(
     tmp_path: Path, plant: Plant, lines: Path
 ) -> None:
-    stale = [
-        f"{page}: stale, write it again with `make semantics`" for page in (RULES_PAGE, TESTS_PAGE)
-    ]
+    stale = [f"{page}: out of date; run `make semantics`" for page in (RULES_PAGE, TESTS_PAGE)]
     plant("tests/model/test_a.py", COVERED)
     assert problems(tmp_path, lines) == stale
     write_pages(tmp_path, plant, lines)

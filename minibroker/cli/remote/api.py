@@ -133,7 +133,8 @@ class Api:
             ) from None
         except HTTPException:
             raise Unreachable(
-                f"{self.address} is not an HTTP server; the HTTP API has its own port, usually 15672"
+                f"{self.address} is not an HTTP server; the HTTP API has its own port, "
+                "usually 15672"
             ) from None
         except OSError as error:
             raise Unreachable(f"cannot reach {self.address}: {error.strerror or error}") from None

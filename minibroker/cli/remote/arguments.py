@@ -18,8 +18,8 @@ Run: TypeAlias = Callable[[Api, Namespace], int | None]
 """A command's implementation. Returns the exit status; `None` means 0."""
 
 EPILOG = f"""The broker's address is taken from --url, then from the {URL_VARIABLE} environment
-variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the broker rejected the request
-or some messages could not be processed, 2 for a usage error or an unreachable broker."""
+variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the broker rejected the
+request or some messages could not be processed, 2 for a usage error or an unreachable broker."""
 
 
 def add_arguments(parser: ArgumentParser) -> None:

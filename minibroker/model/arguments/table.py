@@ -144,7 +144,8 @@ QUEUE_ARGUMENTS = {
         Argument("x-delayed-retry-type", QUORUM,
                  "which requeued messages are delayed: `all`, `failed` or `returned`; any other "
                  "string disables delays; ignored before 4.3",
-                 checks.check_string, "policy wins", in_operator_policies=True, profile_flag="delayed_retry"),
+                 checks.check_string, "policy wins", in_operator_policies=True,
+                 profile_flag="delayed_retry"),
         Argument("x-delayed-retry-min", QUORUM,
                  "the first retry delay, in milliseconds; without it, retries are not delayed",
                  checks.check_not_negative, "lower wins", in_operator_policies=True,

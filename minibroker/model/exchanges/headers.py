@@ -101,8 +101,8 @@ class HeadersExchange(Exchange):
         mode = binding.arguments.get(X_MATCH, "all")
         if not isinstance(mode, str):
             raise PreconditionFailed(
-                f"Invalid x-match field type {type_name(mode)} (value {formatting.erlang_term(mode)}); "
-                "expected longstr"
+                f"Invalid x-match field type {type_name(mode)} "
+                f"(value {formatting.erlang_term(mode)}); expected longstr"
             )
         if mode not in MODES:
             raise PreconditionFailed(

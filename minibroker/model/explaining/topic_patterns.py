@@ -48,7 +48,10 @@ def describe_mismatch(pattern: str, key: str) -> str:
     before = pattern_words[:first]
     for number, (word, pattern_word) in enumerate(zip(words, before, strict=False), 1):
         if pattern_word not in {"*", word}:
-            return f"word {number} {word!r} is not {pattern_word!r}{difference_hint(word, pattern_word)}"
+            return (
+                f"word {number} {word!r} is not "
+                f"{pattern_word!r}{difference_hint(word, pattern_word)}"
+            )
     min_words = len(pattern_words) - pattern_words.count("#")
     if "#" not in pattern_words:
         return f"it has {_word_count(len(words))}, but the pattern has {min_words}"

@@ -187,7 +187,10 @@ class AMQP1Connection(ServerConnection):
     def _open(self, request: Open) -> None:
         max_frame_size, idle = request.max_frame_size, request.idle_time_out or 0
         if max_frame_size is not None and max_frame_size < MIN_MAX_FRAME_SIZE:
-            text = f"max_frame_size ({max_frame_size}) < minimum maximum frame size ({MIN_MAX_FRAME_SIZE})"
+            text = (
+                f"max_frame_size ({max_frame_size}) < minimum maximum frame size "
+                f"({MIN_MAX_FRAME_SIZE})"
+            )
             raise ConditionError("amqp:frame-size-too-small", text)
         if 0 < idle < 1000:
             text = f"idle-time-out ({idle} ms) < minimum idle-time-out (1000 ms)"

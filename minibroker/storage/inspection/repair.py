@@ -153,8 +153,8 @@ def _describe_losses(found: SalvagedLog) -> list[str]:
     if found.unknown_stores and found.problems:
         count = found.unknown_stores.total()
         lost.append(
-            f"{count} messages in {len(found.unknown_stores)} unknown queues, which were deleted or "
-            "whose declarations are lost"
+            f"{count} messages in {len(found.unknown_stores)} unknown queues, which "
+            "were deleted or whose declarations are lost"
         )
     if found.checkpoint_corrupt:
         lost.append("the corrupt records of the checkpoint, except for the data that was recovered")

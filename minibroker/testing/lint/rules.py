@@ -130,7 +130,10 @@ def unroutable_publish(usage: Usage) -> Findings:
             yield exchange or key, text
         if len(by_key) > MAX_EXPLAINED_KEYS:
             more = sum(map(len, list(by_key.values())[MAX_EXPLAINED_KEYS:]))
-            text = f"{pluralize(more, 'more message')} to {describe_exchange(exchange)} reached no queue"
+            text = (
+                f"{pluralize(more, 'more message')} to {describe_exchange(exchange)} "
+                "reached no queue"
+            )
             yield (
                 exchange,
                 f"{text}, with {pluralize(len(by_key) - MAX_EXPLAINED_KEYS, 'other routing key')}",
@@ -149,7 +152,10 @@ def unbound_exchange(usage: Usage) -> Findings:
             continue
         # Skip an exchange that did route messages to queues that have since been deleted.
         if all(each.unroutable for each in messages):
-            text = f"{pluralize(messages, 'message')} {_was_or_were(len(messages))} published to exchange"
+            text = (
+                f"{pluralize(messages, 'message')} {_was_or_were(len(messages))} published "
+                "to exchange"
+            )
             yield name, f"{text} {name!r}, which has no bindings"
 
 
@@ -252,7 +258,10 @@ def _without_dlx(usage: Usage, reason: str, phrase: str) -> Findings:
         and not _is_expendable(usage, death)
     )
     for queue, number in lost.items():
-        text = f"{pluralize(number, 'message')} {_was_or_were(number)} dropped from queue {queue!r} {phrase}"
+        text = (
+            f"{pluralize(number, 'message')} {_was_or_were(number)} dropped from queue "
+            f"{queue!r} {phrase}"
+        )
         yield queue, f"{text}, and the queue has no dead-letter exchange"
 
 
@@ -318,14 +327,15 @@ def dead_letter_unroutable(usage: Usage) -> Findings:
         they, them = ("it", "it") if number == 1 else ("they", "them")
         if cycle:
             text = (
-                f"{letters} {_was_or_were(number)} dropped to end a dead-letter cycle: {they} would "
-                f"have returned to {describe_queues(cycle)}, and no consumer rejected {them} on "
-                "the way"
+                f"{letters} {_was_or_were(number)} dropped to end a dead-letter cycle: "
+                f"{they} would have returned to {describe_queues(cycle)}, "
+                f"and no consumer rejected {them} on the way"
             )
         else:
             text = (
-                f"{letters} {_was_or_were(number)} lost: {they} went to {describe_exchange(exchange)} "
-                f"with routing key {key!r}, but no queue received {them}"
+                f"{letters} {_was_or_were(number)} lost: {they} went to "
+                f"{describe_exchange(exchange)} with routing key {key!r}, "
+                f"but no queue received {them}"
             )
         yield queue, text
 

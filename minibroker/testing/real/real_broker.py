@@ -30,9 +30,10 @@ from .server import RealServer
 from .skips import RealClock, skip
 
 TEST_BROKER_ATTRIBUTES = frozenset({
-    "clock", "closed", "contents", "data", "directory", "ignores_missed_heartbeats", "faults", "hosted", "model",
-    "reserved_ports", "lifecycle_lock", "listeners", "plugins", "profile", "recorder", "settler", "started_at",
-    "strict", "timers", "users", "vhosts", "location",
+    "clock", "closed", "contents", "data", "directory", "faults", "hosted",
+    "ignores_missed_heartbeats", "lifecycle_lock", "listeners", "location", "model", "plugins",
+    "profile", "recorder", "reserved_ports", "settler", "started_at", "strict", "timers", "users",
+    "vhosts",
 })  # fmt: skip
 """The instance attributes of `TestBroker`, which `hasattr` on the class does not find."""
 ASSERTION_TIMEOUT = 1.0

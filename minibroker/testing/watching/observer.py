@@ -146,7 +146,10 @@ class RecordingObserver:
         elif trail.death is not None:
             trail.death.held = False
             trail.death.to += names
-        text = f"released by {describe_exchange(exchange.name)}; {_describe_destination(message, to, names, DROPPED)}"
+        text = (
+            f"released by {describe_exchange(exchange.name)}; "
+            f"{_describe_destination(message, to, names, DROPPED)}"
+        )
         self.recorder.add(trail, "released", text)
 
     def on_move(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:

@@ -1,7 +1,7 @@
 """Every message delivered to an asyncio program has exactly one owner, however it stops.
 
-As in `tests/client/test_message_ownership.py`, each of five messages is either handled or found in the queue
-afterwards, exactly once and in order.
+As in `tests/client/test_message_ownership.py`, each of five messages is either handled or found in
+the queue afterwards, exactly once and in order.
 """
 
 from __future__ import annotations

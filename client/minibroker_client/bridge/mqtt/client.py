@@ -413,7 +413,8 @@ class MqttClient:
         max_size = self.limits.get("maximum_packet_size", MAX_PACKET_SIZE)
         if len(packet) > max_size:
             raise ValueError(
-                f"a packet of {len(packet)} bytes is too large: the server's limit is {max_size} bytes"
+                f"a packet of {len(packet)} bytes is too large: the server's limit is "
+                f"{max_size} bytes"
             )
         self._number += 1
         self.unanswered[identifier] = self._number, topic

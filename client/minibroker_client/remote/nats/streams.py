@@ -58,7 +58,8 @@ def stream_names(queue: str, prefix: str) -> StreamNames:
     stream = f"{first}+{second}"
     if len(stream) > MAX_STREAM_NAME_LENGTH:
         digest = hashlib.sha256(stream.encode()).hexdigest()[:32]
-        stream = f"{stream[: MAX_STREAM_NAME_LENGTH - 33]}+{digest}"  # only hashed names have two plus signs
+        # only hashed names have two plus signs
+        stream = f"{stream[: MAX_STREAM_NAME_LENGTH - 33]}+{digest}"
     return StreamNames(stream, f"{first}.{second}", f"{first}.{second}.later")
 
 
@@ -192,7 +193,10 @@ class Streams:
             size = payload_size(request[2] or {}, request[1])
             max_age_ms = self.get(outgoing.queue).max_age_ms
             if 0 < max_age_ms <= outgoing.delay:
-                text = f"NATS deletes messages in queue {outgoing.queue!r} after {max_age_ms / 1000:g} s"
+                text = (
+                    f"NATS deletes messages in queue {outgoing.queue!r} after "
+                    f"{max_age_ms / 1000:g} s"
+                )
                 refused.append(Refused(index, f"{text}, so the delay must be shorter"))
             elif size > self._wire.client.max_payload:
                 max_payload = self._wire.client.max_payload

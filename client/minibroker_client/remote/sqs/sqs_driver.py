@@ -225,8 +225,8 @@ class SQSDriver:
                     refused.append(Refused(index, reason))
                 elif _entry_size(entry) > MAX_BATCH_BYTES:
                     reason = (
-                        f"the message with its attributes exceeds the SQS limit of {MAX_BATCH_BYTES} "
-                        "bytes"
+                        "the message with its attributes exceeds the SQS limit of "
+                        f"{MAX_BATCH_BYTES} bytes"
                     )
                     refused.append(Refused(index, reason))
                 else:

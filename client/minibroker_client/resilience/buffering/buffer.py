@@ -575,8 +575,8 @@ class Buffer:
             background.add(self)
         return UnconfirmedPublishes(raw, back)
 
-    # -- what `BackgroundThread` does: a message leaves the outbox when it is confirmed, not with the next
-    # call, for the process may end before that
+    # -- Called by `BackgroundThread`. A message leaves the outbox as soon as it is confirmed,
+    # because the process may exit before the next call.
 
     def poll(self, now: float) -> bool:
         """Delete what was confirmed meanwhile; whether there was any."""

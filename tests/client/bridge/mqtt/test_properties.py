@@ -28,7 +28,8 @@ def there_and_back(values: Properties, prefix: str = "") -> Properties:
 
 def test_all_properties_survive_a_round_trip() -> None:
     values = Properties(
-        content_type="text/plain", content_encoding="utf-8", headers={"a": "b", HOPS_HEADER: ["up"]},
+        content_type="text/plain", content_encoding="utf-8",
+        headers={"a": "b", HOPS_HEADER: ["up"]},
         delivery_mode=2, priority=7, correlation_id="c", reply_to="replies.me",
         expiration="60000", message_id="m", timestamp=datetime(2026, 1, 2, tzinfo=UTC),
         type="t", app_id="app",
