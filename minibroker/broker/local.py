@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Callable
 from math import inf
 from typing import ClassVar, Self
@@ -52,6 +53,11 @@ class LocalConnection(Connection):
         """A reference that keeps the broker, and therefore its timers, alive as long as the
         connection.
         """
+
+    @property
+    def outbox(self) -> deque[Entry | Event]:
+        """Alias of `delivery_queue`."""
+        return self.delivery_queue
 
     def drain(self, timeout: float | None = None) -> Entry | Event:
         """Remove and return the next delivery or event, blocking until one arrives.
