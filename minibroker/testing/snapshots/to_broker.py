@@ -135,6 +135,10 @@ class _BrokerBuilder:
         elif image.levels or image.requeued:
             assert isinstance(queue, Queue)
             self._fill(queue, image)
+        if image.turn:  # also in an empty queue, where it decides the order of later messages
+            assert isinstance(queue, Queue)
+            assert isinstance(queue.ready, TwoPriorityLevels)
+            queue.ready.turn = image.turn
         queue.declared_settings = image.declared
         queue.seq = queue.initial_seq = image.seq
         queue.discarded = -queue.message_count
@@ -150,8 +154,6 @@ class _BrokerBuilder:
         requeued = self._entries(queue, image.requeued)
         queue.refill(levels, requeued, image.seq)
         queue.expiring = image.expiring
-        if isinstance(queue.ready, TwoPriorityLevels):
-            queue.ready.turn = image.turn
 
     def _entries(self, queue: Queue, rows: list[Row]) -> list[Entry]:
         now = self.now

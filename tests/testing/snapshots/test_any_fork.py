@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @given(profile=st.sampled_from(sorted(PROFILES)), before=STEPS, after=STEPS)
 @settings(max_examples=20)
-def test_a_fork_goes_on_as_the_broker_does_without_its_connections(
+def test_fork_behaves_like_the_broker_without_its_connections(
     profile: str, before: list[Step], after: list[Step]
 ) -> None:
     clock = ManualClock()

@@ -322,6 +322,23 @@ def test_quorum_queue_continues_its_priority_cycle(
     assert [_get(there, "q").message.body for _ in range(4)] == [b"2", b"0", b"3", b"4"]
 
 
+@pytest.mark.parametrize("acked", [True, False])
+def test_quorum_queue_without_ready_messages_continues_its_priority_cycle(make, fork, acked):
+    original = make(profile="rabbitmq-4.2")
+    channel = original.connect().channel()
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    channel.publish("", "q", b"first")
+    first = _get(channel, "q")
+    if acked:
+        channel.ack(first.tag)
+    there = fork(take(original), profile="rabbitmq-4.2").connect().channel()
+    if not acked:
+        assert _get(there, "q").message.body == b"first"
+    for number, priority in enumerate((0, 9, 9, 9)):
+        there.publish("", "q", b"%d" % number, Properties(priority=priority))
+    assert [_get(there, "q").message.body for _ in range(4)] == [b"1", b"0", b"2", b"3"]
+
+
 def test_message_expiring_with_its_queue_is_dead_lettered_if_its_timer_was_first(
     channel: Channel, clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
