@@ -10,10 +10,10 @@ const client = (each) => {
   return each.user_provided_name ?? properties.connection_name ?? [properties.product, properties.version].filter(Boolean).join(" ");
 };
 
-function close(page, name) {
+function close(name, onClosed) {
   confirm(`Close connection ${name}?`, "Close", async () => {
     await call("DELETE", path("connections", name));
-    page.go("#/connections");
+    onClosed?.();
   });
 }
 
@@ -28,7 +28,7 @@ const list = new List({
     { title: "User", sort: "user", cell: (each) => each.user, optional: true },
     { title: "State", sort: "state", cell: (each) => each.state },
     { title: "Channels", sort: "channels", cell: (each) => count(each.channels), number: true },
-    { title: "", cell: (each) => button("Close …", () => close(null, each.name)), optional: true },
+    { title: "", cell: (each) => button("Close …", () => close(each.name)), optional: true },
   ],
 });
 
@@ -47,7 +47,7 @@ export const connection = {
     const found = page.data(first);
     if (!found) return page.missing(first, "This connection is closed.");
     return [
-      h("div", { class: "bar" }, button("Close connection …", () => close(page, name), "danger")),
+      h("div", { class: "bar" }, button("Close connection …", () => close(name, () => page.go("#/connections")), "danger")),
       definitionList([
         ["Client", client(found)],
         ["User", `${found.user} in virtual host ${found.vhost}`],

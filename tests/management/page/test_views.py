@@ -98,6 +98,16 @@ def test_a_connection_is_closed_from_its_detail_view(
     assert connection.closed
 
 
+def test_a_connection_is_closed_from_the_list_without_an_error(opened, url, broker):
+    connection = broker.connect()
+    page = opened(f"{url}/#/connections")
+    page.locator("tbody").get_by_role("button", name="Close").click()
+    page.get_by_role("dialog").get_by_role("button", name="Close").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    expect(page.get_by_text("No connections.")).to_be_visible()
+    assert connection.closed
+
+
 @pytest.fixture
 def tested(other_programs: None) -> Iterator[str]:
     """The page of a broker under test."""
