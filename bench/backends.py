@@ -77,15 +77,15 @@ class ClientFactories:
 
 
 def start_backend(
-    system: Backend, directory: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch
+    backend: Backend, directory: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> ClientFactories:
     """Start a backend's server, and return the functions that connect to it."""
-    server = _started(system, directory, closing)
+    server = _started(backend, directory, closing)
     url = import_module("tests.client.remote.places").url_of(server)
     ours, windowed = partial(OurClient, url), partial(OurClient, url, WINDOW)
-    if system.peer == "redis-py":
+    if backend.peer == "redis-py":
         return ClientFactories(ours, windowed, partial(RedisStreamClient, url))
-    if system.peer == "nats-py":
+    if backend.peer == "nats-py":
         return ClientFactories(
             ours, windowed, partial(NatsClient, url), partial(NatsClient, url, WINDOW)
         )
@@ -93,13 +93,13 @@ def start_backend(
     return ClientFactories(ours, windowed, partial(KombuClient, their_url, options))
 
 
-def _started(system: Backend, directory: Path, closing: ExitStack) -> Any:
-    make = next(server for server in SERVERS.SERVERS if server.kind == system.kind)
+def _started(backend: Backend, directory: Path, closing: ExitStack) -> Any:
+    make = next(server for server in SERVERS.SERVERS if server.kind == backend.kind)
     # The emulator's locks must outlast a batch that is received at once and acked one by one.
-    server = make(directory, lock=60) if system.kind == "azureservicebus" else make(directory)
+    server = make(directory, lock=60) if backend.kind == "azureservicebus" else make(directory)
     closing.callback(server.close)
     server.start()
-    if server.system == "redis" and not system.synced and not server.service:
+    if server.system == "redis" and not backend.synced and not server.service:
         with import_module("redis").Redis.from_url(server.url) as client:
             client.config_set("appendonly", "no")
     return server

@@ -67,15 +67,15 @@ def bench_mqtt(
 ) -> None:
     require_rabbitmq()
     number = sized(MESSAGES)
-    places = {name: tmp_path / name for name in ("ours", "mosquitto", "rabbitmq")}
-    for each in places.values():
+    directories = {name: tmp_path / name for name in ("ours", "mosquitto", "rabbitmq")}
+    for each in directories.values():
         each.mkdir()
-    _, port = minibroker(closing, places["ours"])
+    _, port = minibroker(closing, directories["ours"])
     ports = {
         "MiniBroker": port,
-        "Mosquitto": started(closing, Mosquitto(places["mosquitto"])).port,
+        "Mosquitto": started(closing, Mosquitto(directories["mosquitto"])).port,
         "RabbitMQ's plugin": started(
-            closing, SERVERS.RabbitMQWithMQTT(places["rabbitmq"])
+            closing, SERVERS.RabbitMQWithMQTT(directories["rabbitmq"])
         ).mqtt_port,
     }
     contenders = []

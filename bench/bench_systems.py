@@ -77,8 +77,8 @@ class Side:
 class Sides:
     """All contenders for one backend, and their results."""
 
-    def __init__(self, system: Backend, ends: ClientFactories, bodies: list[bytes]) -> None:
-        self._system = system
+    def __init__(self, backend: Backend, ends: ClientFactories, bodies: list[bytes]) -> None:
+        self._backend = backend
         self._ours = Side(ends.ours, bodies)
         self._windowed = Side(ends.windowed, bodies)
         self._theirs = Side(ends.theirs, bodies)
@@ -100,27 +100,27 @@ class Sides:
 
     def findings(self) -> list[Result]:
         """Return one result per comparison."""
-        system, ours, theirs = self._system, self._ours, self._theirs
+        backend, ours, theirs = self._backend, self._ours, self._theirs
         windowed, their_window = self._windowed.publishing, self._their_window.publishing
         window = f"publish, {WINDOW} confirms outstanding"
         consume = f"consume and ack, prefetch {PREFETCH}"
         together = f"{consume}, acks in batches of {WINDOW}"
         return [
-            self._finding("publish", ours.publishing, theirs.publishing, system.publish),
-            self._finding(window, windowed, their_window, system.window),
-            self._finding(consume, ours.consuming, theirs.consuming, system.consume),
-            self._finding(together, self._windowed.consuming, theirs.consuming, system.ack_window),
+            self._finding("publish", ours.publishing, theirs.publishing, backend.publish),
+            self._finding(window, windowed, their_window, backend.window),
+            self._finding(consume, ours.consuming, theirs.consuming, backend.consume),
+            self._finding(together, self._windowed.consuming, theirs.consuming, backend.ack_window),
         ]
 
     def _finding(
         self, case: str, ours: list[float], theirs: list[float], minimum: float | None
     ) -> Result:
-        system = self._system
+        backend = self._backend
         ratios = [their / our for our, their in zip(ours, theirs, strict=True)]
         target: Target | None = None if minimum is None else at_least(minimum)
-        name = f"{system.name}: {case}"
+        name = f"{backend.name}: {case}"
         return Result(
-            name, Spread.of(ratios), target, system.peer, median(ours), median(theirs)
+            name, Spread.of(ratios), target, backend.peer, median(ours), median(theirs)
         )  # fmt: skip
 
 
@@ -142,10 +142,10 @@ def closing() -> Iterator[ExitStack]:
 @pytest.mark.parametrize("system", BACKENDS, ids=lambda each: f"{each.name}-{each.peer}")
 def bench_system(  # noqa: PLR0913 -- fixtures
     place: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch, report: Report,
-    sized: Sized, benchmark: BenchmarkFixture, system: Backend,
+    sized: Sized, benchmark: BenchmarkFixture, backend: Backend,
 ) -> None:  # fmt: skip
-    ends = start_backend(system, place, closing, monkeypatch)
-    sides = Sides(system, ends, numbered_bodies(max(sized(system.number), 2)))
+    ends = start_backend(backend, place, closing, monkeypatch)
+    sides = Sides(backend, ends, numbered_bodies(max(sized(backend.number), 2)))
     measured = benchmark.enabled
 
     def rounds() -> None:

@@ -294,13 +294,13 @@ class Consumer:
                 on_message, payload, carried = self.on_message, None, delivery.message
                 try:
                     if on_message is None:
-                        said, rules = carried.properties, registry.changes
+                        properties, rules = carried.properties, registry.changes
                         if (
-                            said.content_type == content_type
-                            and said.content_encoding == encoding
+                            properties.content_type == content_type
+                            and properties.content_encoding == encoding
                             and message.accept == accept
                             and rules == changes
-                            and not (said.headers and "compression" in said.headers)
+                            and not (properties.headers and "compression" in properties.headers)
                         ):
                             payload = carried.body
                             if read is not None:
@@ -308,7 +308,10 @@ class Consumer:
                             message.payload = payload
                         else:
                             payload = message._decode_as_sent()
-                            content_type, encoding = said.content_type, said.content_encoding
+                            content_type, encoding = (
+                                properties.content_type,
+                                properties.content_encoding,
+                            )
                             accept, changes = copy(message.accept), rules
                             read = registry.reader(content_type, encoding)
                     elif message._decompression_failed():

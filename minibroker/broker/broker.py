@@ -956,8 +956,8 @@ class Broker:
         not affected.
         """
         with self._lock:
-            gate = self.model.flow_control
-            return gate.detail if gate.blocked_reason else None
+            flow_control = self.model.flow_control
+            return flow_control.detail if flow_control.blocked_reason else None
 
     @property
     def memory_used(self) -> int | None:
@@ -1103,13 +1103,13 @@ class Broker:
         serve = "broker.listen()"
         if self.directory is not None:
             serve += f" or `minibroker serve --data {self.directory}`"
-        guard = InheritedLock(
+        lock = InheritedLock(
             f"the broker {self.location} belongs to the parent process {parent} and cannot be "
             "used after a fork: open it after forking, or serve it from one process with "
             f"{serve} and connect to it with an amqp:// or minibroker:// URL"
         )
-        self.model.disable_after_fork(guard)
-        self._lock = cast("threading.RLock", guard)
+        self.model.disable_after_fork(lock)
+        self._lock = cast("threading.RLock", lock)
         if self._ticker is not None:
             self._ticker.forked()
         if isinstance(self.clock, ManualClock):

@@ -145,11 +145,11 @@ class DeliveryReader:
         Items are popped from the tail, so that a thread that drains the head without the lock still
         sees them in order.
         """
-        outbox = self._connection.delivery_queue
+        delivery_queue = self._connection.delivery_queue
         new: list[Entry | Event] = []
         with suppress(IndexError):
-            while outbox and not self._is_scanned(outbox[-1]):
-                new.append(outbox.pop())
+            while delivery_queue and not self._is_scanned(delivery_queue[-1]):
+                new.append(delivery_queue.pop())
         events: list[Event] = []
         staying: list[Entry | Event] = []
         for item in reversed(new):
@@ -159,7 +159,7 @@ class DeliveryReader:
             staying.append(item)
             if isinstance(item, Entry) and item.consumer is not None:
                 self._scanned_to = item.consumer, item.tag
-        outbox.extend(staying)
+        delivery_queue.extend(staying)
         return events
 
     def _has_event(self) -> bool:

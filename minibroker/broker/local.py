@@ -56,7 +56,7 @@ class LocalConnection(Connection):
 
     @property
     def outbox(self) -> deque[Entry | Event]:
-        """Alias of `delivery_queue`."""
+        """Alias of `delivery_queue`, the deliveries and events that `drain` has yet to return."""
         return self.delivery_queue
 
     def drain(self, timeout: float | None = None) -> Entry | Event:

@@ -72,7 +72,7 @@ def read_configuration(path: str | None, environment: Mapping[str, str]) -> Conf
             files = [file for file in files if file.exists()]
         lines += [line for file in files for line in _lines(file)]
         values = {key: value for key, value, _ in lines}
-        last = {key: place for key, _, place in lines}
+        last = {key: source for key, _, source in lines}
         lines = [(key, _interpolated(key, values, environment, at), at) for key, at in last.items()]
         advanced = folder / "advanced.config"
     for variable, key in VARIABLES.items():
@@ -104,20 +104,20 @@ def _lines(file: Path) -> Iterator[Line]:
 
 
 def _interpolated(
-    key: str, values: dict[str, str], environment: Mapping[str, str], place: str
+    key: str, values: dict[str, str], environment: Mapping[str, str], source: str
 ) -> str:
     """Return a key's value with each `$(NAME)` substituted. Raises `OptionError`."""
 
-    def meant(match: re.Match[str]) -> str:
+    def expand(match: re.Match[str]) -> str:
         # Exclude the key itself to prevent cycles.
         others = {name: value for name, value in values.items() if name != key}
         if match[1] in others:
-            return _interpolated(match[1], others, environment, place)
+            return _interpolated(match[1], others, environment, source)
         if match[1] not in environment:
-            raise OptionError(f"{place}: {match[0]} is not set")
+            raise OptionError(f"{source}: {match[0]} is not set")
         return environment[match[1]]
 
-    return REFERENCE.sub(meant, values[key])
+    return REFERENCE.sub(expand, values[key])
 
 
 class Configuration:
@@ -128,7 +128,7 @@ class Configuration:
 
     def __init__(self, lines: list[Line]) -> None:
         self._values = {key: value for key, value, _ in lines}
-        self._lines = {key: place for key, _, place in lines}
+        self._lines = {key: source for key, _, source in lines}
         self.settings: dict[str, Any] = {}
         """The settings, in the structure of MiniBroker's TOML file."""
         self.locations: dict[str, str] = {}
@@ -196,8 +196,8 @@ class Configuration:
         if self._values.get("mqtt.listeners.tcp") == "none":
             del self._values["mqtt.listeners.tcp"]
         if first := next(self._take_listeners("mqtt.listeners.tcp."), None):
-            key, place = first
-            self._set(key, "mqtt", f"{_bracketed(place['host'])}:{place['port']}")
+            key, listener = first
+            self._set(key, "mqtt", f"{_bracketed(listener['host'])}:{listener['port']}")
 
     def _default_user(self) -> None:
         name, password = self._take("default_user"), self._take("default_pass")
@@ -220,15 +220,15 @@ class Configuration:
         if "tls-cert" not in tls and (keys := self._keys("listeners.ssl.")):
             raise OptionError(f"{self._lines[keys[0]]}: ssl_options.certfile is missing")
         plain = list(self._take_listeners("listeners.tcp."))
-        places = plain + [
-            (key, place | tls) for key, place in self._take_listeners("listeners.ssl.")
+        listeners = plain + [
+            (key, listener | tls) for key, listener in self._take_listeners("listeners.ssl.")
         ]
-        if (plain or self._take("listeners.tcp") == "none") and places:
-            key, first = places.pop(0)
+        if (plain or self._take("listeners.tcp") == "none") and listeners:
+            key, first = listeners.pop(0)
             for name, value in first.items():
                 self._set(key, name, value)
-        if places:
-            self.settings["listen"] = [place for _, place in places]
+        if listeners:
+            self.settings["listen"] = [listener for _, listener in listeners]
 
     def _take_listeners(self, prefix: str) -> Iterator[tuple[str, dict[str, str]]]:
         """Consume the keys with this prefix lazily, yielding each with its host and port."""

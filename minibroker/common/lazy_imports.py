@@ -22,8 +22,8 @@ def lazy_getattr(package: str, modules: Mapping[str, str]) -> Callable[[str], An
     def get(name: str) -> Any:
         home = modules.get(name)
         if home is not None:
-            module, _, there = home.partition(":")
-            value = getattr(import_module(f"{package}.{module}"), there or name)
+            module, _, attribute = home.partition(":")
+            value = getattr(import_module(f"{package}.{module}"), attribute or name)
             setattr(sys.modules[package], name, value)
             return value
         full = f"{package}.{name}"

@@ -22,7 +22,7 @@ YIELD_ATTEMPTS = 4
 """The number of times `yield_and_acquire` yields to other threads before it blocks on the lock."""
 
 
-def yield_and_acquire(guard: BrokerLock) -> None:
+def yield_and_acquire(lock: BrokerLock) -> None:
     """Acquire a contended lock, first yielding a few times so that its holder can finish.
 
     A thread that blocks on the lock acquires it without holding the GIL, and so stalls the thread
@@ -31,13 +31,13 @@ def yield_and_acquire(guard: BrokerLock) -> None:
     """
     for _ in range(YIELD_ATTEMPTS):
         time.sleep(0)
-        if guard.acquire(False):
+        if lock.acquire(False):
             return
-    guard.acquire()
+    lock.acquire()
 
 
 def run_in_slices(
-    guard: BrokerLock, step: Callable[[], bool], between: Callable[[], None] = lambda: None
+    lock: BrokerLock, step: Callable[[], bool], between: Callable[[], None] = lambda: None
 ) -> None:
     """Call `step` with the lock held until it returns False, releasing the lock periodically.
 
@@ -45,7 +45,7 @@ def run_in_slices(
     """
     more = True
     while more:
-        with guard:
+        with lock:
             end = monotonic() + SLICE_SECONDS
             while more and monotonic() < end:
                 more = step()

@@ -80,8 +80,8 @@ def serve(
         found = make(node, origins, control, lambda: hosted.closing)
         return mount_under(prefix, found) if prefix else found
 
-    failed, look = broker.model.on_error, node.history.sample
-    hosted = HostedApp(application, failed, host, port, beat=look, broker=broker)
+    failed, sample = broker.model.on_error, node.history.sample
+    hosted = HostedApp(application, failed, host, port, beat=sample, broker=broker)
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
     return hosted
 

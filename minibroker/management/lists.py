@@ -131,16 +131,16 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
     return [_select_columns(row, columns) for row in found] if columns else list(found)
 
 
-def map_under_lock(guard: BrokerLock, found: Sequence[T], function: Callable[[T], R]) -> list[R]:
+def map_under_lock(lock: BrokerLock, found: Sequence[T], function: Callable[[T], R]) -> list[R]:
     """Apply a function to each object under the broker's lock, yielding it between batches."""
     results: list[R] = []
 
-    def look_at_some() -> bool:
+    def map_batch() -> bool:
         begin = len(results)
         results.extend([function(each) for each in found[begin : begin + BATCH_SIZE]])
         return len(results) < len(found)
 
-    run_in_slices(guard, look_at_some)
+    run_in_slices(lock, map_batch)
     return results
 
 

@@ -95,7 +95,9 @@ class Rates:
         self._cleared = now
         self._since.clear()
         self._readings = {
-            key: looks for key, looks in self._readings.items() if now - looks[1][0] < RETENTION
+            key: snapshots
+            for key, snapshots in self._readings.items()
+            if now - snapshots[1][0] < RETENTION
         }
 
 
@@ -135,10 +137,10 @@ class History:
             age, step = query.get(f"{name}_age", ""), query.get(f"{name}_incr", "")
             if not (age.isdecimal() and step.isdecimal() and int(step)):
                 continue
-            looks = self._spaced(int(age) * 1000, int(step) * 1000)
+            snapshots = self._spaced(int(age) * 1000, int(step) * 1000)
             for number, details in overview.get(group, {}).items():
                 if number.endswith("_details"):
-                    details.update(_samples(looks, number.removesuffix("_details")))
+                    details.update(_samples(snapshots, number.removesuffix("_details")))
 
     def _spaced(self, age: int, step: int) -> list[tuple[int, dict[str, int]]]:
         """Return the samples no older than `age`, newest first and at least roughly
@@ -151,11 +153,11 @@ class History:
         return chosen
 
 
-def _samples(looks: list[tuple[int, dict[str, int]]], name: str) -> dict[str, object]:
-    values = [numbers.get(name, 0) for _, numbers in looks]
-    passed = looks[0][0] - looks[-1][0]
+def _samples(snapshots: list[tuple[int, dict[str, int]]], name: str) -> dict[str, object]:
+    values = [numbers.get(name, 0) for _, numbers in snapshots]
+    passed = snapshots[0][0] - snapshots[-1][0]
     return {
-        "samples": [{"sample": numbers.get(name, 0), "timestamp": at} for at, numbers in looks],
+        "samples": [{"sample": numbers.get(name, 0), "timestamp": at} for at, numbers in snapshots],
         "avg": sum(values) / len(values),
         "avg_rate": (values[0] - values[-1]) * 1000 / passed if passed else 0.0,
     }

@@ -217,11 +217,11 @@ class MethodConnection(ServerConnection):
         """Encode the deliveries and events in the model's delivery queue as frames, in order."""
         if self.model is None or not self.model.delivery_queue:
             return
-        outbox, out, deliver = self.model.delivery_queue, self.out, self.deliveries.deliver
+        delivery_queue, out, deliver = self.model.delivery_queue, self.out, self.deliveries.deliver
         channels = self.channels
         confirmed: dict[ServerChannel, None] = {}
-        while outbox:
-            item = outbox.popleft()
+        while delivery_queue:
+            item = delivery_queue.popleft()
             if isinstance(item, Entry):
                 try:
                     deliver(item, out)

@@ -382,8 +382,8 @@ class _Socket(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
-        self._direct_buffer = place = self.protocol.direct_buffer()
-        return self.server.buffer if place is None else place[:BULK_SIZE]
+        self._direct_buffer = direct_buffer = self.protocol.direct_buffer()
+        return self.server.buffer if direct_buffer is None else direct_buffer[:BULK_SIZE]
 
     def buffer_updated(self, nbytes: int) -> None:
         """Pass the bytes just read to the protocol, and schedule a flush."""

@@ -105,7 +105,7 @@ class ServerConnection(ABC):
         self.peer = peer
         self.owner = owner
         shared = broker.model
-        self.guard, self.flow_control, self.now = shared.lock, shared.flow_control, shared.now
+        self.lock, self.flow_control, self.now = shared.lock, shared.flow_control, shared.now
         self.publish_batch = shared.publish_batch
         self.state: State = GREETING
         self.user = ""
@@ -197,7 +197,7 @@ class ServerConnection(ABC):
         if self.discarding:
             return
         self.heartbeats.received = True
-        with self.guard, self.publish_batch:
+        with self.lock, self.publish_batch:
             self.poll_broker()
             if self.held is not None:
                 self.held += data
@@ -209,11 +209,11 @@ class ServerConnection(ABC):
                     self._answered = False
                     return
                 data, self._partial = b"".join(self._partial), []
-            outbox = () if self.model is None else self.model.delivery_queue
-            before, self.publishes = len(self.out) + len(outbox), 0
+            delivery_queue = () if self.model is None else self.model.delivery_queue
+            before, self.publishes = len(self.out) + len(delivery_queue), 0
             self.consume(data)
-            self._answered = len(self.out) + len(outbox) != before
-            if len(outbox) > MAX_QUEUED_EVENTS:
+            self._answered = len(self.out) + len(delivery_queue) != before
+            if len(delivery_queue) > MAX_QUEUED_EVENTS:
                 self.drain()  # only encoded output counts towards the reply backlog
 
     def keep_partial(self, data: bytes, missing: int) -> None:
@@ -274,7 +274,7 @@ class ServerConnection(ABC):
 
     def take(self) -> list[Piece]:
         """Return and clear the pending output. Postponed input is resumed first, if possible."""
-        with self.guard:
+        with self.lock:
             self.poll_broker()
             if self.held is not None and not self._blocked:
                 self.resume()
@@ -364,7 +364,7 @@ class ServerConnection(ABC):
 
     def poll_broker(self) -> None:
         """Check whether the broker has closed this connection or lifted flow control, and react."""
-        with self.guard:
+        with self.lock:
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model.close_reason())
             if self._blocked and self.flow_control.should_wait:
@@ -376,7 +376,7 @@ class ServerConnection(ABC):
 
     def fail(self, error: AMQPError, class_id: int = 0, method_id: int = 0) -> None:
         """Close the connection because of an error, and send the error to the client."""
-        with self.guard:
+        with self.lock:
             if self.state in {CLOSING, CLOSED}:
                 return
             if self.state is GREETING:
@@ -418,7 +418,7 @@ class ServerConnection(ABC):
 
     def abort(self, reason: str) -> None:
         """Close the socket immediately, discarding pending output."""
-        with self.guard:
+        with self.lock:
             self.close_model()
             self.end(reason)
             self.ending = self.aborted = True
@@ -426,7 +426,7 @@ class ServerConnection(ABC):
 
     def lost(self) -> None:
         """Clean up after the socket has closed."""
-        with self.guard:
+        with self.lock:
             self.close_model()
             self.end("the client disconnected")
 

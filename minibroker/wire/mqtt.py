@@ -156,8 +156,8 @@ class Reader:
     def properties(self) -> dict[str, Any]:
         """Read an MQTT 5 property list, keyed by the names in `_PROPERTIES`."""
         size = self.varint()
-        whole, self.end = self.end, self.at + size
-        if self.end > whole:
+        outer_end, self.end = self.end, self.at + size
+        if self.end > outer_end:
             raise _malformed("properties extend past the end of the packet")
         values: dict[str, Any] = {}
         while self.at < self.end:
@@ -172,7 +172,7 @@ class Reader:
                 raise MQTTError(Reason.PROTOCOL_ERROR, f"property {name} appears more than once")
             else:
                 values[name] = value
-        self.end = whole
+        self.end = outer_end
         return values
 
 

@@ -279,12 +279,14 @@ class BridgeLink:
     def _connection(self, side: str, where: Where, options: Mapping[str, Any]) -> Connection:
         _check_options(EndConnection(where), options)
         connection = EndConnection(where, transport_options=options, heartbeat=HEARTBEAT)
-        for place in parameters_of(connection):
-            if is_end(place.transport):
+        for endpoint in parameters_of(connection):
+            if is_end(endpoint.transport):
                 connection.transport_options[END_OPTION] = self, side
                 connection.transport_options.setdefault(NOTES_OPTION, {})
-                transport: Any = get_end(place.transport)
-                transport.check(replace(place, password=None).address(connection.transport_options))
+                transport: Any = get_end(endpoint.transport)
+                transport.check(
+                    replace(endpoint, password=None).address(connection.transport_options)
+                )
         return connection
 
     def retry_policy(self) -> RetryPolicy:
@@ -323,14 +325,14 @@ def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
 
     Transport options of third-party transports are not checked, because their names are not known.
     """
-    places = parameters_of(connection)
-    families = {family_of(each.transport) for each in places}
+    endpoints = parameters_of(connection)
+    families = {family_of(each.transport) for each in endpoints}
     if families <= _SCHEMES:
         supported = [option.name for option in OPTIONS if option.is_for_any(families)]
         for name in options:
             if not any(name == option.name for option in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)):
                 raise ValueError(f"unknown option {name!r}{did_you_mean(str(name), supported)}")
-    for given in (options.get("ssl"), *(place.ssl for place in places)):
+    for given in (options.get("ssl"), *(endpoint.ssl for endpoint in endpoints)):
         for name in given if isinstance(given, Mapping) else ():
             if name not in TLS_OPTIONS:
                 known = (

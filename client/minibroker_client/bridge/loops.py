@@ -39,7 +39,7 @@ def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
     result: list[BridgeLink] = []
     for link, source, target in routes:
         back = [other.name for other, begin, end in routes if begin & target and end & source]
-        is_within = {place for place, _ in source} & {place for place, _ in target}
+        is_within = {location for location, _ in source} & {location for location, _ in target}
         result.append(replace(link, opposite=[*link.opposite, *(() if is_within else back)]))
     return result
 
@@ -49,7 +49,7 @@ def _end_identity(connection: Connection) -> set[tuple[object, str]]:
 
     For MQTT, the query contains the protocol version or the prefix.
     """
-    return {(place, connection.parameters.query) for place in locations_of(connection)}
+    return {(location, connection.parameters.query) for location in locations_of(connection)}
 
 
 def reject_cycles(links: Sequence[BridgeLink]) -> None:
@@ -67,12 +67,12 @@ def reject_cycles(links: Sequence[BridgeLink]) -> None:
     except CycleError as error:
         cycle = [links[number] for number in error.args[1][:-1]]
         first = cycle[0]
-        place = f"queue {first.queue!r} of {first.source_connection().as_uri()}"
+        location = f"queue {first.queue!r} of {first.source_connection().as_uri()}"
         if len(cycle) == 1:
             text = f"link {first.name!r} forwards"
         else:
             text = f"links {', '.join(repr(each.name) for each in cycle)} form a loop: they forward"
-        raise LinkError(f"{text} from {place} back into the same queue") from None
+        raise LinkError(f"{text} from {location} back into the same queue") from None
 
 
 def _feeds(link: BridgeLink) -> Callable[[BridgeLink], bool]:

@@ -436,15 +436,15 @@ class NativeConnection(ProtocolConnection):
 
     def _read_protocol_header(self, data: bytes) -> bytes:
         """Validate the broker's protocol header, and return the data that follows it."""
-        whole = self._protocol_header + data
-        self._protocol_header, rest = whole[: len(MAGIC)], whole[len(MAGIC) :]
+        received = self._protocol_header + data
+        self._protocol_header, rest = received[: len(MAGIC)], received[len(MAGIC) :]
         if not MAGIC.startswith(self._protocol_header):
             if self._protocol_header[:7] == MAGIC[:7]:
                 text = f"the broker uses version {self._protocol_header[7]} of the native protocol"
             else:
                 text = (
                     "the server's response is not the native protocol: it begins with "
-                    f"{whole[:8]!r}"
+                    f"{received[:8]!r}"
                 )
             raise exceptions.FrameInvalid(f"{text}; expected version {MAGIC[7]}")
         return rest

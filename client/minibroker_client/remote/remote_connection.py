@@ -687,10 +687,10 @@ class RemoteConnection(Connection):
             f"the connection belongs to the parent process {parent}: open a new connection in "
             "the forked child"
         )
-        guard = InheritedLock(text)
-        self.lock = guard
+        lock = InheritedLock(text)
+        self.lock = lock
         self.vhost.broker.vhosts[self.vhost.name] = self.vhost
-        self.vhost.broker.disable_after_fork(guard)
+        self.vhost.broker.disable_after_fork(lock)
         self.error = ConnectionForced(text)
         self.closed = True
         for channel in self.channels:

@@ -338,12 +338,12 @@ class MemoryChannel(ReleasedMethods):
 
     def _take_immediate_confirm(self, number: int) -> None:
         """Take the last publish's confirm if the broker sent it immediately. Needs the lock."""
-        outbox = self.inner.connection.delivery_queue
+        delivery_queue = self.inner.connection.delivery_queue
         try:
-            last = outbox[-1] if outbox else None
+            last = delivery_queue[-1] if delivery_queue else None
             if type(last) is not Confirmed or last.tag != number or last.channel is not self.inner:
                 return
-            outbox.pop()
+            delivery_queue.pop()
         except IndexError:  # a draining thread has taken it
             return
         self.confirms.record_confirm(number, False, last.ok)

@@ -124,10 +124,10 @@ class Move:
         entry = seen.entry if self.keep_source else queue.remove_entry(seen.entry)
         if entry is None:
             return  # It was dropped to make room for a message that was moved earlier.
-        watcher = self.vhost.broker.observer
-        if watcher is not None:
+        observer = self.vhost.broker.observer
+        if observer is not None:
             sent, to = (message, ()) if planned is None else (planned.message, planned.queues)
-            watcher.on_move(entry, sent, to, self.keep_source)
+            observer.on_move(entry, sent, to, self.keep_source)
         if planned is not None:
             planned.execute()
         if not self.keep_source:

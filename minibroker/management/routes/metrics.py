@@ -194,7 +194,7 @@ class Metrics:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._broker = node.broker
-        self._guard = node.broker.model.lock
+        self._lock = node.broker.model.lock
         self._last: Counter[tuple[str, str]] = Counter()
         """The last value of each counter in `aggregated`, by name and labels."""
         self._offsets: Counter[tuple[str, str]] = Counter()
@@ -205,7 +205,7 @@ class Metrics:
     def aggregated(self) -> str:
         """Render `/metrics`: totals for the whole broker."""
         found = [*_identity(self._node, "aggregated"), *self._of_node()]
-        with self._guard:
+        with self._lock:
             vhosts = list(self._broker.vhosts.values())
             counts = sum_counts(map(vhost_counts, vhosts))
             found += [*self._broker_wide(vhosts, counts), *_totals(vhosts, counts)]
@@ -213,15 +213,15 @@ class Metrics:
             used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
         for objects, metrics, _ in self._groups(vhosts, used):
             added = {name: get for name, get in metrics.items() if name not in NOT_SUMMABLE}
-            rows = map_under_lock(self._guard, objects, partial(row_of, added))
+            rows = map_under_lock(self._lock, objects, partial(row_of, added))
             found += [Sample(name, sum(row.get(name, 0) for row in rows), {}) for name in added]
-        with self._guard:
+        with self._lock:
             return _as_text(map(self._monotonic, found), "rabbitmq_")
 
     def per_object(self) -> str:
         """Render `/metrics/per-object`: every queue, channel and connection separately."""
         found = [*_identity(self._node, "per-object"), *self._of_node()]
-        with self._guard:
+        with self._lock:
             vhosts = list(self._broker.vhosts.values())
             counts, queues = sum_counts(map(vhost_counts, vhosts)), _queues(vhosts)
             found += [
@@ -247,7 +247,7 @@ class Metrics:
             found += map(_queue_info, queues)
         if "queue_delivery_metrics" in families:
             found += self._deliveries(queues, "queue_")
-        with self._guard:
+        with self._lock:
             found += _published(vhosts, "exchange_") if "exchange_metrics" in families else ()
             cluster = list(_cluster(vhosts, families))
         return (
@@ -310,12 +310,14 @@ class Metrics:
 
     def _of_objects(self, groups: Iterable[Group]) -> Iterator[Sample]:
         for objects, metrics, labels in groups:
-            rows = map_under_lock(self._guard, objects, partial(row_of, metrics))
-            for place, row in zip(map(labels, objects), rows, strict=True):
-                yield from (Sample(name, it, place) for name, it in row.items() if it is not None)
+            rows = map_under_lock(self._lock, objects, partial(row_of, metrics))
+            for label_set, row in zip(map(labels, objects), rows, strict=True):
+                yield from (
+                    Sample(name, it, label_set) for name, it in row.items() if it is not None
+                )
 
     def _deliveries(self, queues: list[BaseQueue], *prefixes: str) -> Iterator[Sample]:
-        rows = map_under_lock(self._guard, queues, lambda queue: queue_counts((queue,)))
+        rows = map_under_lock(self._lock, queues, lambda queue: queue_counts((queue,)))
         for labels, counts in zip(map(_queue_labels, queues), rows, strict=True):
             for prefix, (name, count) in product(prefixes, DELIVERED.items()):
                 yield Sample(prefix + name, counts[count], labels)
@@ -442,8 +444,8 @@ def _as_text(samples: Iterable[Sample], prefix: str) -> str:
     """Render samples in Prometheus' text format, grouped by metric name."""
     by_name: dict[str, list[str]] = {}
     for name, value, labels in samples:
-        place = ",".join(f'{label}="{_escaped(text)}"' for label, text in labels.items())
-        line = f"{prefix}{name}{{{place}}} {value}" if place else f"{prefix}{name} {value}"
+        label_set = ",".join(f'{label}="{_escaped(text)}"' for label, text in labels.items())
+        line = f"{prefix}{name}{{{label_set}}} {value}" if label_set else f"{prefix}{name} {value}"
         by_name.setdefault(SIZE if name.startswith(SIZE) else name, []).append(line)
     parts = []
     for name, lines in by_name.items():

@@ -200,11 +200,11 @@ class PublishReader:
         `max_body` is the maximum body size per frame. Raises `AMQPError` if the broker rejects a
         message; `self.at` is then the offset after that message.
         """
-        gate = channel.connection.flow_control
-        while not gate.blocked:
+        flow_control = channel.connection.flow_control
+        while not flow_control.blocked:
             if self._template is not None:
                 at = self._publish_matching(self._template, channel, data, at, max_body)
-                if gate.blocked:
+                if flow_control.blocked:
                     break
             after = self._publish_one(channel, data, at, max_body)
             if after == at:
@@ -221,12 +221,12 @@ class PublishReader:
         max_body: int,
     ) -> int:
         """Publish messages for as long as they match the template; return the offset after them."""
-        gate, publish = channel.connection.flow_control, channel.model.publish
+        flow_control, publish = channel.connection.flow_control, channel.model.publish
         sizes = channel.model.vhost.broker.size_histogram
         exchange, routing_key, mandatory = template.target
         properties, read, size = template.properties, template.read, template.size
         end = len(data)
-        while end - at > size and not gate.blocked:
+        while end - at > size and not flow_control.blocked:
             begin, length, middle, frame_size = read(data, at)
             if (
                 begin != template.begin

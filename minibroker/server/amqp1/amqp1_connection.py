@@ -271,9 +271,9 @@ class AMQP1Connection(ServerConnection):
         """Encode the deliveries and events in the model's delivery queue as frames."""
         if self.model is None:
             return
-        outbox = self.model.delivery_queue
-        while outbox:
-            item: Any = outbox.popleft()
+        delivery_queue = self.model.delivery_queue
+        while delivery_queue:
+            item: Any = delivery_queue.popleft()
             if isinstance(item, Entry):
                 assert item.consumer is not None
                 session = self.sessions.get(item.consumer.channel.number)

@@ -66,8 +66,8 @@ def is_valid_filter(topic_filter: str) -> bool:
     """Return whether `+` and `#` are whole levels and `#` is the last one (MQTT 5, 4.7.1)."""
     levels = topic_filter.split("/")
     return bool(topic_filter) and all(
-        level == "+" or (level == "#" and place == len(levels)) or not {"+", "#"} & {*level}
-        for place, level in enumerate(levels, 1)
+        level == "+" or (level == "#" and position == len(levels)) or not {"+", "#"} & {*level}
+        for position, level in enumerate(levels, 1)
     )
 
 

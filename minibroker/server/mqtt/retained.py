@@ -120,9 +120,9 @@ class RetainedMessages:
             self._channel = None
         if self._channel is None and QUEUE in self._vhost.queues:
             self._open()
-        outbox = () if self._channel is None else self._channel.connection.delivery_queue
-        while outbox:
-            item = outbox.popleft()
+        delivery_queue = () if self._channel is None else self._channel.connection.delivery_queue
+        while delivery_queue:
+            item = delivery_queue.popleft()
             if isinstance(item, Entry):
                 self._index(item)
 

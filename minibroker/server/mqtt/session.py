@@ -323,9 +323,9 @@ class Session:
 
         Raises `AMQPError` if the broker ended the session.
         """
-        outbox = self._model.delivery_queue
-        while outbox:
-            item = outbox.popleft()
+        delivery_queue = self._model.delivery_queue
+        while delivery_queue:
+            item = delivery_queue.popleft()
             if isinstance(item, Entry):
                 if (self._held or len(self._unacked) >= self._window) and _needs_ack(item):
                     self._held.append(item)

@@ -61,12 +61,12 @@ class NativeChannel(ServerChannel):
         items = payload[2] if len(payload) == 3 else None
         if type(items) is not list:
             raise SyntaxInvalid("PUBLISH must contain exactly one array")
-        gate, publish = self.connection.flow_control, self.model.publish
+        flow_control, publish = self.connection.flow_control, self.model.publish
         route: Route | None = None
         exchange = routing_key = properties = mandatory = None
         for index, item in enumerate(items):
             if item.__class__ is bytes and route is not None:
-                if gate.should_wait:
+                if flow_control.should_wait:
                     self._defer_rest(payload, route, index)
                     return
                 try:
@@ -226,9 +226,9 @@ class RepeatedFrames:
         assert self._route is not None
         exchange, routing_key, properties, mandatory = self._route
         connection, publish, head = self._connection, channel.model.publish, self._head
-        gate = connection.flow_control
+        flow_control = connection.flow_control
         try:
-            while not gate.blocked:
+            while not flow_control.blocked:
                 if not (head and data.startswith(head, at)):
                     head = self._head = self._head_at(data, at)
                     if not head:

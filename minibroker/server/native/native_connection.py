@@ -129,7 +129,7 @@ class NativeConnection(MethodConnection):
     def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
         self.heartbeats.received = True
-        with self.guard, self.publish_batch:
+        with self.lock, self.publish_batch:
             self.poll_broker()
             number, _ = self.reader.part
             self.reader.advance_part(size)

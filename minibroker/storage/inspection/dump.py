@@ -104,8 +104,8 @@ def _payload_fields(item: Record, body_bytes: int) -> Fields:
 
 
 def _message_fields(item: Record, body_bytes: int) -> Fields:
-    places = store_refs(item.payload)
-    message = decode(item.payload, item.position, places[0][1]).message
+    refs = store_refs(item.payload)
+    message = decode(item.payload, item.position, refs[0][1]).message
     properties = message.properties
     return {
         "exchange": message.exchange,
@@ -114,7 +114,7 @@ def _message_fields(item: Record, body_bytes: int) -> Fields:
             name: value for name in FIELDS if (value := getattr(properties, name)) is not None
         },
         "places": [
-            {"place": number, "seq": seq, "time": time or None} for _, number, seq, time in places
+            {"place": number, "seq": seq, "time": time or None} for _, number, seq, time in refs
         ],
         "deaths": [
             {"queue": death.queue, "reason": death.reason, "count": death.count}

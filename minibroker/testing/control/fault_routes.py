@@ -77,7 +77,7 @@ def _requested_actions(request: Request, known: tuple[str, ...]) -> list[str]:
 def _add(target: Target, request: Request) -> object:
     names = _requested_actions(request, tuple(ACTIONS))
     faults = target.broker.faults
-    with faults.guard:
+    with faults.lock:
         fault = _new_fault(target, request)
         fault.line = "POST /faults", 0
         try:
@@ -115,7 +115,7 @@ def _run_now(target: Target, request: Request) -> object:
     if more:
         raise HttpError(400, f"field 'do' must be a single action, got {request.fields['do']!r}")
     faults = target.broker.faults
-    with faults.guard:
+    with faults.lock:
         before, now = faults.count, faults.now(**_filters(request))
         if name == "close_connection":
             now.close_connection(request.integer("code", 320), request.string("text", ""))
@@ -160,7 +160,7 @@ def _clear(target: Target, request: Request) -> object:
 
 def _faults(target: Target, _: Request) -> object:
     faults = target.broker.faults
-    with faults.guard:
+    with faults.lock:
         return {
             "killed": target.broker.killed,
             "waiting": [_fault_view(each) for of_kind in faults.at.values() for each in of_kind],

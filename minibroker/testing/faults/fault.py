@@ -110,7 +110,7 @@ class Fault:
         """
         if count < 1:
             raise ValueError(f"times({count}): the count must be at least 1")
-        with self._faults.guard:
+        with self._faults.lock:
             self.trigger.remaining = count
             self.trigger.every = self.trigger.every or 1
         return self
@@ -123,7 +123,7 @@ class Fault:
         Returns:
             This fault.
         """
-        with self._faults.guard:
+        with self._faults.lock:
             self._faults.awaited.pop(self, None)
         return self
 
@@ -415,7 +415,7 @@ class Fault:
             raise ValueError(
                 f"{action.text} does not apply to {kind} events, only to: {', '.join(kinds)}"
             )
-        with self._faults.guard:
+        with self._faults.lock:
             self.actions.append(action)
         return self
 

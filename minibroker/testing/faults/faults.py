@@ -78,7 +78,7 @@ class Faults:
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self.guard = broker.model.lock
+        self.lock = broker.model.lock
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """The faults that can still fire, by kind of event."""
         self.clients = ClientSockets()
@@ -95,14 +95,14 @@ class Faults:
         self._refusals: list[LoginRefusal] = []
         self._block = PublisherBlock(broker.model)
 
-    def _synced_guard(self) -> BrokerLock:
+    def _synced_lock(self) -> BrokerLock:
         """Read pending client data, then return the broker's lock.
 
         A publish or ack has no reply, so it may still be in a socket after the client's call has
         returned.
         """
         self.broker.settler.read_pending()
-        return self.guard
+        return self.lock
 
     # -- triggers
 
@@ -228,7 +228,7 @@ class Faults:
         trigger.filters.check(trigger.kind)
         trigger.text = text
         fault = Fault(trigger, self)
-        with self._synced_guard():
+        with self._synced_lock():
             self.at[trigger.kind].append(fault)
             self.awaited[fault] = None
         return fault
@@ -260,12 +260,12 @@ class Faults:
         Raises:
             ValueError: `duration` is invalid.
         """
-        with self._synced_guard():
+        with self._synced_lock():
             self._block.begin(duration)
 
     def release(self) -> None:
         """Send all delayed confirms and unblock publishers."""
-        with self._synced_guard():
+        with self._synced_lock():
             self.delayed_confirms.release()
             self._block.end()
 
@@ -285,7 +285,7 @@ class Faults:
             raise ValueError(
                 f"refuse_logins(times={times}): times must be at least 1, or None for all logins"
             )
-        with self.guard:
+        with self.lock:
             refusal = LoginRefusal(user, times, caller_location())
             self._refusals.append(refusal)
             self.awaited[refusal] = None
@@ -306,7 +306,7 @@ class Faults:
             raise ValueError("split_writes() requires exactly one of size (in bytes) and seed")
         if size is not None and size < 1:
             raise ValueError(f"split_writes(size={size}): the size must be at least 1 byte")
-        with self.guard:
+        with self.lock:
             self.clients.split = Split(size, seed)
 
     def clear(self, vhost: str | None = None) -> None:
@@ -318,7 +318,7 @@ class Faults:
             vhost: If given, other virtual hosts keep their delayed confirms and the faults whose
                 `vhost` filter names them.
         """
-        with self._synced_guard():
+        with self._synced_lock():
             others = self._other_vhosts(vhost)
             for faults in self.at.values():
                 faults[:] = [each for each in faults if _vhost_of(each) in others]
@@ -336,7 +336,7 @@ class Faults:
     @property
     def happened(self) -> list[FaultRecord]:
         """The last 10,000 actions that faults performed, oldest first."""
-        with self._synced_guard():
+        with self._synced_lock():
             return list(self._happened)
 
     @property
@@ -344,7 +344,7 @@ class Faults:
         """A description of each fault that has not fired yet, with the closest matching event.
         Includes faults that `clear` has removed.
         """
-        with self._synced_guard():
+        with self._synced_lock():
             return [text for each in self.awaited if (text := self._unused_reason(each))]
 
     def take_unused(self, vhost: str | None = None) -> list[UnusedFault]:
@@ -352,7 +352,7 @@ class Faults:
 
         If `vhost` is given, faults whose filter names another virtual host are left alone.
         """
-        with self._synced_guard():
+        with self._synced_lock():
             others = self._other_vhosts(vhost)
             taken = [each for each in self.awaited if _vhost_of(each) not in others]
             for each in taken:
@@ -380,7 +380,7 @@ class Faults:
 
     def forget(self, vhost: str | None = None) -> None:
         """Clear `happened`. If `vhost` is given, keep the records of other virtual hosts."""
-        with self.guard:
+        with self.lock:
             others = self._other_vhosts(vhost)
             self._happened = deque(
                 [each for each in self._happened if each.vhost in others], MAX_RECORDS
@@ -393,7 +393,7 @@ class Faults:
         self.count += 1
 
     def __str__(self) -> str:
-        with self._synced_guard():
+        with self._synced_lock():
             happened, forgotten = list(map(str, self._happened)), self.count - len(self._happened)
         if forgotten:
             happened.insert(0, f"({forgotten} earlier records omitted)")
@@ -466,13 +466,13 @@ class ChosenConnections:
     def close_connection(self, code: int = 320, text: str = "") -> None:
         """Close the connections with a reply code, which must be that of a connection error."""
         error = error_for_code("connection", code, text)
-        with self._faults._synced_guard():
+        with self._faults._synced_lock():
             chosen = self._select(f"close_connection({code})")
             self._faults.broker.model.close_connections(chosen, error)
 
     def abort(self) -> None:
         """Drop the connections' sockets without a close handshake."""
-        with self._faults._synced_guard():
+        with self._faults._synced_lock():
             for each in self._faults.broker.model.stop_deliveries(self._select("abort()")):
                 abort_connection(each)
 
@@ -482,7 +482,7 @@ class ChosenConnections:
         Raises:
             ValueError: A connection is in-process and has no socket.
         """
-        with self._faults._synced_guard():
+        with self._faults._synced_lock():
             for each in self._select("half_open()"):
                 self._faults.clients.freeze(each)
 

@@ -355,7 +355,7 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
         return item
 
     def _finish_delivery(self, case: Case, entry: Entry) -> None:
-        with self.faults.guard:
+        with self.faults.lock:
             if case.duplicate and entry.consumer is not None and entry.consumer.no_ack:
                 again = cast("FaultyChannel", case.channel)._copy_of(original_of(entry))
                 self.faults.copies.add((entry.queue, again))

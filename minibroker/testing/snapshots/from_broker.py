@@ -130,8 +130,8 @@ class _SnapshotBuilder:
     def _fill(self, image: QueueImage, queue: Queue) -> None:
         self._add_deadline(queue.head_timer, image, "head")
         image.expiring = queue.expiring
-        for priority, came_back, piece in queue.ready.pieces():
-            rows = image.requeued if came_back else image.levels.setdefault(priority, [])
+        for priority, is_requeued, piece in queue.ready.pieces():
+            rows = image.requeued if is_requeued else image.levels.setdefault(priority, [])
             rows += self._rows(_entries(queue, piece))
         if isinstance(queue.ready, TwoPriorityLevels):
             image.turn = queue.ready.turn

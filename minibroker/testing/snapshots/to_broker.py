@@ -128,8 +128,8 @@ class _BrokerBuilder:
 
     def _add_queue(self, vhost: VHost, image: QueueImage) -> None:
         journal, declaration = self.model.journal, image.declaration
-        place = journal.new_store(declaration) if journal and declaration.survives_restart else None
-        queue = vhost.install_queue(declaration, image.settings, None, place)
+        store = journal.new_store(declaration) if journal and declaration.survives_restart else None
+        queue = vhost.install_queue(declaration, image.settings, None, store)
         if isinstance(queue, Stream):
             self._fill_stream(queue, image)
         elif image.levels or image.requeued:

@@ -142,8 +142,8 @@ def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
         client = clients.get(own.getsockname())
         if client is None or not readable([own.fileno()]):
             return None
-        there = own.recv(PEEK_SIZE, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-        return client if there.replace(HEARTBEAT, b"") else None
+        pending = own.recv(PEEK_SIZE, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        return client if pending.replace(HEARTBEAT, b"") else None
 
     return {client for client in _own_sockets(unread) if client is not None}
 

@@ -124,13 +124,13 @@ def test_aborted_connection_is_lost_on_both_sides(
 ) -> None:
     connection = dial()
     (model,) = broker.vhosts["/"].connections
-    with faults.guard:
+    with faults.lock:
         abort_connection(model)
     assert model.closed
     with pytest.raises(pika.exceptions.StreamLostError):
         connection.process_data_events(20)
     local = broker.connect()
-    with faults.guard:
+    with faults.lock:
         abort_connection(local)
     assert local.closed
 

@@ -283,10 +283,10 @@ class MongoDriver:
         while first := self._ids(ready, sort=order, limit=limit):
             still = self.format.recheck_filter(ready, first)
             if self._call(self.messages.update_many, still, taking).matched_count:
-                places = {each: index for index, each in enumerate(first)}
+                indexes = {each: index for index, each in enumerate(first)}
                 group = {"_id": {"$in": first}, "token": taken["token"]}
                 found = self.database.find(self.messages, group)
-                return sorted(found, key=lambda each: places[each["_id"]])
+                return sorted(found, key=lambda each: indexes[each["_id"]])
         return []
 
     def _lease_end(self) -> int:
