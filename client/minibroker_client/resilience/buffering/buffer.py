@@ -591,7 +591,7 @@ class Buffer:
             self._connection.lock.release()
 
     def next_poll_time(self) -> float:
-        """When to `attend` next."""
+        """When to `poll` next."""
         flight = self._in_flight
         return monotonic() + ATTEND_EVERY if flight is not None and flight.keys else inf
 
