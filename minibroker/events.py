@@ -48,12 +48,12 @@ class Confirmed:
 
 @dataclass(slots=True)
 class Cancelled:
-    """`basic.cancel`: the broker cancelled a consumer, for example because its queue
-    was deleted.
-    """
+    """`basic.cancel`: the broker cancelled a consumer, for example after deleting its queue."""
 
     channel: Channel
+    """The consumer's channel."""
     consumer_tag: str
+    """The tag of the cancelled consumer."""
 
 
 @dataclass(slots=True)

@@ -131,7 +131,10 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         connection.close()
 
     def _collect(self, connection: Connection | None) -> None:
-        """Drop a connection. A forked child only releases its local copy."""
+        """Close the connection for Kombu's `Connection.collect`.
+
+        In a forked child, release only the local state and leave the parent's connection open.
+        """
         if connection is not None:
             connection.close()
 

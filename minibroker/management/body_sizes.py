@@ -37,7 +37,10 @@ class BodySizes:
 
 
 def body_sizes(unacked_of: Callable[[Channel], UnackedByQueue], queue: BaseQueue) -> BodySizes:
-    """Measure a queue. The result is exact for streams and for up to `SAMPLE_SIZE` messages.
+    """Return the total body sizes of a queue's ready, unacked and persistent messages.
+
+    Except for streams, the sizes are extrapolated from up to `SAMPLE_SIZE` ready messages in memory
+    and as many unacked messages on the consumers' channels.
 
     `unacked_of` is a cached `unacked_by_queue`, because one channel may consume from thousands of
     queues.

@@ -126,7 +126,11 @@ class ChannelRecorder:
         return self._match_reply(command)
 
     def _match_reply(self, command: Command) -> Event | None:
-        """Return the event for the first request that matches a reply; drop earlier requests."""
+        """Match a reply to the oldest pending request that it can answer, discarding older
+        requests.
+
+        Return the event to record, or `None`.
+        """
         for skipped, request in enumerate(self._waiting):
             if isinstance(command.method, REPLIES[type(request)]):
                 for _ in range(skipped + 1):

@@ -456,7 +456,10 @@ class _Socket(asyncio.BufferedProtocol):
             self.server.remove_connection(self)
 
     def _read_rest(self) -> None:
-        """Process input that is still unread when a write to a disconnected client has failed."""
+        """Read and process the input left in the socket after a write has failed.
+
+        Does nothing on a TLS connection.
+        """
         transport = self.transport
         if transport.get_extra_info("ssl_object") is not None:
             return

@@ -93,10 +93,10 @@ def _family(connection: Connection) -> str:
 
 
 def reject_self_loop(connection: TransportConnection, link: BridgeLink, side: str) -> None:
-    """Raise `NotAllowed` if the target is the link's own source queue under a different address.
+    """Detect a link that forwards into its own source queue under a different URL.
 
-    Comparing URLs cannot detect this. The source side therefore declares an exclusive marker queue,
-    and the target side checks whether that queue exists.
+    Comparing URLs cannot detect this. With `side="from"`, declare an exclusive marker queue. With
+    `side="to"`, raise `NotAllowed` if the target has that queue.
     """
     families = {_family(link.source_connection()), _family(link.target_connection())}
     if not (families <= _BROKERS and _feeds(link)(link)):

@@ -165,7 +165,11 @@ class Transforms:
         self._key = key_map(link.routing_key, link.routing_keys)
 
     def outgoing(self, delivery: Delivery) -> OutgoingMessage:
-        """Build the message to publish for a delivery, or one that is marked skipped or unfit."""
+        """Build the message to publish for a delivery.
+
+        For a looped or filtered delivery, return an empty message marked as skipped. If the
+        properties cannot be decoded, return one with the reason in `unfit`.
+        """
         message = delivery.message
         try:
             properties = message.properties

@@ -161,7 +161,10 @@ class UnsettledMessages:
         return found
 
     def on_confirmed(self, outgoing: OutgoingMessage) -> None:
-        """Settle a message that the target accepted, and release its retry group, if any."""
+        """Account for a message that the target confirmed, and raise the in-flight limit.
+
+        Messages that were waiting for its retry move to the front of `unsent`.
+        """
         if self._retry_groups:
             aside = self._retry_groups.pop(self._ordering_key(outgoing), None)
             if aside is not None:

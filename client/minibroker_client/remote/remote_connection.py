@@ -334,7 +334,11 @@ class RemoteConnection(Connection):
             raise
 
     def _flush_puts(self) -> list[Refused]:
-        """Store the pending messages, and return the rejections of publishes without confirms."""
+        """Send the pending messages to the backend, and ack or nack those published in confirm
+        mode.
+
+        Return the rejections of the other publishes.
+        """
         puts, self.pending_puts = self.pending_puts, []
         publishes, self.pending_publishes = self.pending_publishes, []
         try:
@@ -456,7 +460,11 @@ class RemoteConnection(Connection):
             self._leave_call(thread)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Flush, which produces all confirms, then sleep briefly if `condition` is still false."""
+        """Flush pending publishes so that they are confirmed.
+
+        If `condition` is still false, sleep once for at most `seconds`, or raise the close reason
+        if the connection is closed.
+        """
         self.flush()
         if not condition():  # another thread is dispatching the confirms
             if self.closed:

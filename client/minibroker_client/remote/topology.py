@@ -138,7 +138,7 @@ class LocalTopology:
         return self._version
 
     def next_version(self, version: Any) -> object:
-        """Return the version after one more change."""
+        """Return the topology version that follows `version` after one change."""
         return version + 1
 
     def load(self) -> dict[str, str]:

@@ -50,7 +50,10 @@ def checked_record(values: Mapping[str, Any]) -> Properties:
 
 
 def local_record(values: Mapping[str, Any]) -> Properties:
-    """Build a validated record for an in-process broker, with copied headers and no encoding."""
+    """Build validated `Properties` for an in-process broker, with a copy of the headers.
+
+    Plain values skip encoding. Other values are converted, then encoded to validate them.
+    """
     record = _record(values)
     if not record.is_plain():
         record = _record(_convert_values(values))

@@ -99,7 +99,10 @@ OBJECTS = {
 
 
 def run_declare(api: Api, options: Namespace) -> None:
-    """Create or update an object."""
+    """Run `minibroker declare`: create or update an object through the management API.
+
+    An existing virtual host is left unchanged.
+    """
     if options.object == "binding":
         body = {"routing_key": options.key, "arguments": json_pairs(options.argument)}
         api.request("POST", *_path(options), body=body)

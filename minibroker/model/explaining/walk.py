@@ -118,7 +118,11 @@ class Walk:
         self.hops: dict[Exchange, Hop] = {}
 
     def run(self, start: Exchange, via: str) -> None:
-        """Traverse from `start`; `via` describes how the message got there."""
+        """Follow the message's route from exchange `start`, filling in `hops`, `queues` and
+        `holders`.
+
+        `via` describes how the message reached `start`.
+        """
         waiting = [start]
         self._enter(start, via)
         for exchange in waiting:  # the list grows during iteration, as in the router

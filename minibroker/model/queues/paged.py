@@ -147,9 +147,10 @@ class PagedFifo(Fifo):
     # -- Paging
 
     def page_out(self, written: int) -> bool:
-        """Page out entries behind the head that are stored before the log position `written`.
+        """Page out a batch of entries from the middle of the queue if it exceeds its memory limit.
 
-        Returns whether more may remain to be done.
+        Only entries that are already on disk, before log position `written`, are eligible. Return
+        whether to call again.
         """
         source = self.fresh if self.append == self.fresh.append else self.tail
         if not _exceeds_memory_limit(source):

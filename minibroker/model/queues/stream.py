@@ -295,8 +295,8 @@ class Stream(BaseQueue):
         return self.message_count > 0
 
     def shift_times_earlier(self, position: int, milliseconds: int) -> None:
-        """Make the entries stored before a log position `milliseconds` older, and
-        apply retention.
+        """Subtract `milliseconds` from the timestamps of the entries stored before log position
+        `position`, then apply retention.
         """
         self.offsets.shift_times_earlier(position, milliseconds)
         self._apply_retention(self.vhost.now())

@@ -210,7 +210,10 @@ def _short_string(text: object) -> str | None:
 
 
 def _id(value: Any, header: str, headers: dict[str, Any]) -> str | None:
-    """Convert a message or correlation ID to a short string, or move it to `headers[header]`."""
+    """Convert an AMQP 1.0 message ID or correlation ID to a short string.
+
+    If that is not possible, store the ID in `headers[header]` and return `None`.
+    """
     if isinstance(value, UUID):
         return value.urn
     if isinstance(value, int):

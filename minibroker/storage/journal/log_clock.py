@@ -115,7 +115,10 @@ class LogTime:
         return [self.time, self.wall, doubts, []]
 
     def values(self) -> list[Any]:
-        """Return the whole state as the values of a time record."""
+        """Return `[time, wall, unresolved, corrections]` for a time record.
+
+        `from_values` is the inverse.
+        """
         doubts = [list(astuple(each)) for each in self.unresolved]
         return [self.time, self.wall, doubts, [list(astuple(each)) for each in self.corrections]]
 
@@ -259,7 +262,9 @@ class LogClock:
         return has_timed_entries(self.model) and self.times.record_is_stale(*self._read_clocks())
 
     def _schedule_check(self) -> None:
-        """Schedule another check of the wall clock while unresolved readings remain."""
+        """Schedule another check of the wall clock if it went backwards while the log was closed
+        and has not been corrected yet.
+        """
         if self.model.wall_clock is not None and self.times.unresolved:
             self._timer.set(self.model.now() + WALL_CHECK_INTERVAL)
 

@@ -344,7 +344,11 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
             self._pending_cases[entry] = case
 
     def popleft(self) -> Entry | Event:
-        """Pop the next delivery or event and finish its faults. Raises IndexError if empty."""
+        """Pop the next delivery or event, or raise `IndexError` if there is none.
+
+        For a delivery, run the remaining actions of its faults, such as duplicating it or closing
+        the channel.
+        """
         item = super().popleft()
         if (
             self._pending_cases

@@ -140,7 +140,11 @@ def _row(row: Mapping[str, object]) -> _Row:
 
 
 def _death(row: _Row, letter: Message, vhost: str) -> DeadMessage:
-    """Build one death, with the message as it was in the queue that dead-lettered it."""
+    """Build a `DeadMessage` from one `x-death` entry of a dead letter.
+
+    The original exchange, routing key and expiration are restored, and the dead-letter headers are
+    removed.
+    """
     headers = {
         name: value
         for name, value in letter.headers.items()

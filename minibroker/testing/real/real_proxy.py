@@ -103,7 +103,10 @@ class RealProxy(RecordingProxy):
             del self._clients[number]
 
     async def _before_declare(self, vhost: str, kind: ResourceKind, name: str) -> None:
-        """Record whether a declaration creates its object. Raises `OSError` without a broker."""
+        """Record whether the object about to be declared already exists on the real broker.
+
+        Raises `OSError` if the broker is unreachable.
+        """
         if vhost != self._real.vhost or not name or (kind, name) in self._created:
             return
         async with self._declare_lock:

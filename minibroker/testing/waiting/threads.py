@@ -150,9 +150,9 @@ CLIENT_PACKAGES = frozenset({
 
 
 def busy_positions() -> set[StackPosition]:
-    """Return the stack positions of other threads and their tasks that are inside user code.
+    """Return the call stack of each other thread or asyncio task that is waiting in user code.
 
-    Call only when all other threads are idle.
+    Call this only when all other threads are idle.
     """
     found = set()
     own = threading.get_ident()

@@ -231,9 +231,10 @@ class RecordingObserver:
     # -- leaving queues
 
     def begin_settlement(self, channel: Channel, settlement: Settlement) -> None:
-        """Record the start of a settlement, which lasts until `end_settlement` is called.
+        """Store a settlement's cause and channel until `end_settlement`, and record its requeues
+        and stream entries.
 
-        Entries that are not requeued are recorded later, when their queue reports their removal.
+        Other entries are recorded when their queue reports their removal.
         """
         self._cause = cause = settlement.cause
         channel_name = describe_channel_briefly(channel)

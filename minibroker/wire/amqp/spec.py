@@ -275,6 +275,8 @@ class QueueDeclare(NamedTuple):
 
 @_method(50, 11, "shortstr long long")
 class QueueDeclareOk(NamedTuple):
+    """The result of declaring a queue: its name and its ready message and consumer counts."""
+
     queue: str = ""
     message_count: int = 0
     consumer_count: int = 0
