@@ -244,7 +244,7 @@ INTERNAL = {
     "transaction unacked unacked_entries update_fast_path wait_for_settlements",
     "minibroker.model.message.Message": "deaths extra_keys position spilled stored_size ttl",
     "minibroker.model.queues.entry.Entry": "deliveries expires seq",
-    "minibroker.server.hosting.HostedServer": "call_in_loop call_soon management",
+    "minibroker.server.hosting.HostedServer": "call_in_loop call_soon management tell",
     "minibroker.server.listener.Server": "abort_all buffer close_soon forked listen_again "
     "mark_dirty remove_connection wake",
     "minibroker.testing.faults.faults.Faults": "forget hit on_connect on_kill record refuses_login "
