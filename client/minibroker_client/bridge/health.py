@@ -45,7 +45,7 @@ class Health:
     """The number of errors."""
     repeated: int = 0
     """The number of publishes that repeated an earlier, unconfirmed publish. The target may have
-    received these messages twice, with the same `message_id`.
+    received these messages twice.
     """
     filtered: int = 0
     """The number of messages that did not match `match_headers` and were deleted at the source."""

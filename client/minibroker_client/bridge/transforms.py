@@ -209,10 +209,11 @@ class Transforms:
     def _generate_id(
         self, delivery: Delivery, message: PublishedMessage, properties: PropertyValues, body: bytes
     ) -> str:
-        """Generate a message ID that stays the same when the message is redelivered.
+        """Generate a message ID from the message's contents and its sequence number, if it has one.
 
-        An in-process queue gives each entry a sequence number, `seq`, that survives a restart. If
-        the source provides no such number, identical messages get identical IDs.
+        An in-process classic queue keeps `seq` across redeliveries and restarts, so the ID is
+        stable. Quorum queues and backends assign a new `seq` on redelivery, which changes the ID.
+        If the source provides no `seq`, identical messages get identical IDs.
         """
         headers = [
             each
