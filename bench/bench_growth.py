@@ -318,7 +318,7 @@ def seconds(prepare: Prepare, number: int, on_disk: bool, rounds: int = 1) -> fl
 
 
 @pytest.mark.parametrize(
-    ("prepare", "on_a_log"),
+    ("prepare", "on_disk"),
     [(each, False) for each in IN_MEMORY + CONSTANT] + [(each, True) for each in ON_DISK],
     ids=lambda value: value.__name__ if callable(value) else "log" if value else "memory",
 )

@@ -234,13 +234,13 @@ def bench_pauses(
             lock: Any = broker._lock
             work = prepare(broker, number)
             gc.collect()
-            gc.callbacks.append(lock.watch)
+            gc.callbacks.append(lock.on_gc)
             try:
                 lock.longest = 0.0, 0.0
                 work()
                 found: tuple[float, float] = lock.longest
             finally:
-                gc.callbacks.remove(lock.watch)
+                gc.callbacks.remove(lock.on_gc)
             return found
 
     whole, collecting = benchmark.pedantic(longest, rounds=1)

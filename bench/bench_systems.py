@@ -139,7 +139,7 @@ def closing() -> Iterator[ExitStack]:
         yield stack
 
 
-@pytest.mark.parametrize("system", BACKENDS, ids=lambda each: f"{each.name}-{each.peer}")
+@pytest.mark.parametrize("backend", BACKENDS, ids=lambda each: f"{each.name}-{each.peer}")
 def bench_system(  # noqa: PLR0913 -- fixtures
     place: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch, report: Report,
     sized: Sized, benchmark: BenchmarkFixture, backend: Backend,

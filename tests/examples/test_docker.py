@@ -104,4 +104,6 @@ def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
         server.stop()
     assert (tmp_path / "var/lib/rabbitmq/minibroker").is_dir()
     assert "Server startup complete" in log.read_text()
-    assert "rabbitmq.conf, line 1: cluster_name means nothing here" in log.read_text()
+    assert (
+        "rabbitmq.conf, line 1: cluster_name is not supported and has no effect" in log.read_text()
+    )

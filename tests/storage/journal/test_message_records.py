@@ -76,7 +76,7 @@ def same(first: Message, second: Message) -> bool:
         == encode_properties_cached(second.properties)
         and all(
             getattr(first, name) == getattr(second, name)
-            for name in ("exchange", "routing_key", "body", "ttl", "copies")
+            for name in ("exchange", "routing_key", "body", "ttl", "extra_keys")
         )
     )
 

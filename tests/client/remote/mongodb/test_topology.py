@@ -55,7 +55,7 @@ def test_the_version_changes_even_if_a_client_failed_before_counting_its_change(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = opened().topology, opened().topology
-    monkeypatch.setattr(one, "_changed", lambda *_: None)
+    monkeypatch.setattr(one, "_bump_version", lambda *_: None)
     for change in (lambda: one.add("k", "v"), lambda: one.remove(["k"])):
         before = other.version()
         change()
