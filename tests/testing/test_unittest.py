@@ -28,7 +28,7 @@ class Sample(BrokerTestCase):
         assert self.broker.profile.name == "rabbitmq-3.10"
         self.brokers.append(self.broker)
 
-    def test_what_is_asserted_fails(self) -> None:
+    def test_failing_assertion(self) -> None:
         self.broker.assert_published(routing_key="nowhere")
 
 
@@ -54,7 +54,7 @@ def test_broker_is_closed_after_the_test() -> None:
 
 
 def test_failed_assertion_counts_as_a_failure_and_not_an_error() -> None:
-    result = run(Sample("test_what_is_asserted_fails"))
+    result = run(Sample("test_failing_assertion"))
     assert not result.errors
     assert "no message was published with routing_key='nowhere'" in result.failures[0][1]
 
