@@ -48,7 +48,8 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         url = request.getfixturevalue("amqp_servers")("rabbitmq").url
         yield url
         with Connection(url) as connection:
-            for name in ("jobs", "other", "b", "go"):
+            # RabbitMQ deletes exclusive queues itself, and keeps them locked until it has.
+            for name in ("jobs", "other", "go"):
                 connection.default_channel.delete_queue(name)
     else:
         with Broker() as broker, broker.listen() as server:
