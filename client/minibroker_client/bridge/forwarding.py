@@ -63,6 +63,8 @@ class Forwarder:
     def __init__(self, link: BridgeLink, clock: Callable[[], float] = time.monotonic) -> None:
         self.link = link
         self._health = Health(link.name)
+        self._reported_health = self._health.copy()
+        """The health as of the last `_report_health` call. It is replaced, never modified."""
         self._clock = clock
         self._stopping = threading.Event()
         self._source = SourceEnd(link)
@@ -90,7 +92,7 @@ class Forwarder:
 
     def health(self) -> Health:
         """Return a snapshot of the link's health."""
-        health = self._health.copy()
+        health = self._reported_health.copy()
         stalled_for = self._clock() - self._last_iteration_at
         if (
             health.state == "running"
@@ -100,6 +102,14 @@ class Forwarder:
             health.state = "retrying"
             health.last_error = f"to {self._target.url}: no answer for {stalled_for:.0f} seconds"
         return health
+
+    def _report_health(self) -> None:
+        """Make the changes to the health record visible to other threads, all at once.
+
+        Call this between steps and before waiting. A reader then never sees half of an update,
+        such as the error of a lost connection together with the state "running".
+        """
+        self._reported_health = self._health.copy()
 
     def stop(self) -> None:
         """Ask `run` to return, after a short wait for outstanding confirms. Does not block."""
@@ -118,6 +128,7 @@ class Forwarder:
             self._source.requeue_unsettled()
         self._source.shut_down()
         self._health.set_state("stopped")
+        self._report_health()
         self.ended.set()
 
     def run(self) -> None:
@@ -134,6 +145,7 @@ class Forwarder:
             self._health.set_state("failed")
             raise
         finally:
+            self._report_health()
             self._source.shut_down()
             if self._target.unconfirmed:
                 self._target.abort()
@@ -143,6 +155,7 @@ class Forwarder:
 
     def _forward(self) -> None:
         source, target = self._source, self._target
+        self._report_health()
         if not source.is_open:
             source.open()
         if not target.is_open:
@@ -161,7 +174,9 @@ class Forwarder:
             target.read_confirms()
             settled = self._settle()  # first, because publishing may block or fail
             self._check_confirms()
+            self._report_health()
             if not self._publish() and not settled:
+                self._report_health()
                 self._wait_for_work()
 
     # -- Forwarding
@@ -482,6 +497,7 @@ class Forwarder:
 
     def _pause(self, seconds: float) -> None:
         """Wait for `seconds` or until the link is stopped, while keeping the lag up to date."""
+        self._report_health()
         while seconds > 0 and not self._stopping.is_set():
             if self._source.is_open:
                 try:
@@ -489,6 +505,7 @@ class Forwarder:
                 except EndFailed as error:
                     self._health.record_error(str(error))
                     self._close_end(error)
+                self._report_health()
             step = min(seconds, self.link.lag_interval)
             self._stopping.wait(step)
             seconds -= step
