@@ -81,7 +81,7 @@ class Ticker:
             except BaseException as error:  # noqa: BLE001 -- logged; the thread has no caller
                 self._report_failure("running timers", error)
                 wait = RETRY_DELAY
-            if self._driver() is None:
+            if self._stopped or self._driver() is None:
                 return  # Check before waiting: the wakeup may have come before `clear`.
             if wait is None or wait > 0:
                 # Cap the wait, because it is paused during system suspend but deadlines are not.

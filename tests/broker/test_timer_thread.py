@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import threading
-from typing import TYPE_CHECKING
+
+import pytest
 
 from minibroker.broker import ticker as ticker_module
 from minibroker.broker.ticker import Ticker
 
-if TYPE_CHECKING:
-    import pytest
-
-PATIENCE = 100.0
+TIMEOUT = 100.0
 
 
 class FastClock:
@@ -68,7 +67,7 @@ def test_due_timers_run_in_order_and_the_thread_then_waits() -> None:
     work = Work(900, 1000, 950)
     ticker = ticker_of(work)
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(PATIENCE)
+    assert work.idle.wait(TIMEOUT)
     assert work.ran == [900, 950, 1000]
     assert ticker.running
     ticker.stop()
@@ -79,11 +78,11 @@ def test_an_earlier_deadline_wakes_the_thread() -> None:
     work = Work(900)
     ticker = ticker_of(work)
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(PATIENCE)
+    assert work.idle.wait(TIMEOUT)
     work.idle.clear()
     work.deadlines = [1000]
     ticker.on_earlier_deadline(1000)
-    assert work.idle.wait(PATIENCE)
+    assert work.idle.wait(TIMEOUT)
     assert work.ran == [900, 1000]
     ticker.stop()
 
@@ -102,11 +101,11 @@ def test_thread_exits_when_its_driver_is_collected() -> None:
     idle = work.idle
     ticker = ticker_of(work)
     ticker.on_earlier_deadline(900)
-    assert idle.wait(PATIENCE)
+    assert idle.wait(TIMEOUT)
     thread = next(each for each in threading.enumerate() if each.name == "minibroker-ticker")
     del work
     gc.collect()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert not ticker.running
 
 
@@ -119,7 +118,7 @@ def test_stopping_from_its_own_thread_does_not_wait_for_itself() -> None:
     work = Suicidal(900)
     ticker = ticker_of(work)
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(PATIENCE)
+    assert work.idle.wait(TIMEOUT)
     ticker.stop()
     assert work.ran == [900]
     assert not ticker.running
@@ -139,7 +138,7 @@ def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch)
     work, told = Failing(900), list[str]()
     ticker = Ticker(work, FastClock(), lambda what, error: told.append(f"{what}: {error!r}"))
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(PATIENCE)
+    assert work.idle.wait(TIMEOUT)
     assert told == ["running timers: LookupError(1)", "running timers: LookupError(0)"]
     ticker.stop()
 
@@ -157,5 +156,28 @@ def test_a_thread_that_cannot_start_is_started_the_next_time(
         assert not ticker.on_earlier_deadline(900)
     assert told == ["starting the timer thread"]
     assert ticker.on_earlier_deadline(900)
-    assert work.idle.wait(PATIENCE)
+    assert work.idle.wait(TIMEOUT)
     ticker.stop()
+
+
+@pytest.mark.parametrize("line", range(1, 8))
+def test_thread_exits_whichever_line_it_is_stopped_at(line) -> None:
+    work = Work(900)
+    ticker = ticker_of(work)
+    executed = itertools.count(1)
+
+    def trace(frame, event, _argument):
+        if frame.f_code is not Ticker._run.__code__:
+            return None
+        if event == "line" and next(executed) == line:
+            ticker.stop()
+        return trace
+
+    previous = threading.gettrace()
+    threading.settrace(trace)
+    try:
+        ticker.on_earlier_deadline(900)
+        ticker._thread.join(TIMEOUT)
+    finally:
+        threading.settrace(previous)
+    assert not ticker.running
