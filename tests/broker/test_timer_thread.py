@@ -102,10 +102,9 @@ def test_thread_exits_when_its_driver_is_collected() -> None:
     ticker = ticker_of(work)
     ticker.on_earlier_deadline(900)
     assert idle.wait(TIMEOUT)
-    thread = next(each for each in threading.enumerate() if each.name == "minibroker-ticker")
     del work
     gc.collect()
-    thread.join(TIMEOUT)
+    ticker._thread.join(TIMEOUT)
     assert not ticker.running
 
 
