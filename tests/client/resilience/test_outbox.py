@@ -304,6 +304,29 @@ def test_an_unroutable_message_stays_blocks_nothing_and_is_reported_once(
     assert bodies(real_broker, "nowhere") == [b"0", b"1", b"2"]
 
 
+def test_refused_messages_keep_their_order_when_confirms_are_read_out_of_order(
+    device, real_broker, monkeypatch
+):
+    settle = Buffer._settle
+
+    def settle_in_reverse(buffer, flight):
+        flight.keys = dict(sorted(flight.keys.items(), reverse=True))
+        settle(buffer, flight)
+
+    def publish(producer):
+        for body in (b"0", b"1", b"2"):
+            producer.publish(body, routing_key="later")
+
+    device.publishes_offline(publish)
+    monkeypatch.setattr(Buffer, "_settle", settle_in_reverse)
+    with device.starts() as connection:
+        assert waited(connection) == 3
+        assert [each.body for each in connection.buffer.refused] == [b"0", b"1", b"2"]
+        Queue("later", channel=connection).declare()
+        assert waited(connection) == 0
+    assert bodies(real_broker, "later") == [b"0", b"1", b"2"]
+
+
 def test_a_rejected_message_is_retried_when_its_queue_is_declared(
     device: Device, real_broker: Broker
 ) -> None:

@@ -138,7 +138,7 @@ class Buffer:
     def refused(self) -> list[RefusedMessage]:
         """The messages in the outbox that the broker rejects or cannot route, with the reasons."""
         self.settle()
-        return list(self._refusals.by_key.values())
+        return self._refusals.in_publish_order()
 
     def discard(self, refused: RefusedMessage) -> None:
         """Delete a message listed in `refused` from the outbox."""
@@ -544,7 +544,9 @@ class Buffer:
         if self.store.taken_over:
             run(restore(self.store.earlier_topology(), self._connection.link))
         try:
-            earlier = [each for each in self._refusals.by_key.values() if each.closes and closing]
+            earlier = [
+                each for each in self._refusals.in_publish_order() if each.closes and closing
+            ]
             self._resend()
             self._retry_closing(earlier)
         except self._connection.recoverable_connection_errors as error:

@@ -82,6 +82,10 @@ class Refusals:
         """It is not in the outbox any more."""
         self.by_key.pop(key, None)
 
+    def in_publish_order(self) -> list[RefusedMessage]:
+        """Return the messages in the order of publishing. Confirms may arrive in any order."""
+        return [self.by_key[key] for key in sorted(self.by_key)]
+
     def due(self, changes: int, now: float) -> list[RefusedMessage]:
         """Those to be tried again: after something was declared here, and now and then."""
         if not self.by_key or (changes == self._changes and now < self._next):
@@ -90,7 +94,7 @@ class Refusals:
         self._changes = changes
         if in_time:
             self._next = now + AGAIN
-        found = [each for each in self.by_key.values() if in_time or each.changes < changes]
+        found = [each for each in self.in_publish_order() if in_time or each.changes < changes]
         for each in found:
             each.changes = changes
         return found
