@@ -31,14 +31,16 @@ from minibroker_client import Connection, Queue
 def work(url):
     connection = Connection(url)
     jobs = Queue("jobs")
-    acked = []
+    received = []
     def take(body, message):
-        if len(acked) < 25:  # it gets more when it is left: that goes back
-            message.ack()
-            acked.append(body)
-    with connection.Consumer(jobs, callbacks=[take], prefetch_count=10):
-        while len(acked) < 25:
+        received.append(message)
+    with connection.Consumer(jobs, callbacks=[take], prefetch_count=50):
+        # Receive everything first. A delivery to a dead process would reset the connection, and
+        # the kernel would discard the bytes that it has not sent yet.
+        while len(received) < 50:
             connection.drain_events(timeout=20)
+        for message in received[:25]:
+            message.ack()
         producer = connection.Producer()
         for number in range(50):
             producer.publish(number, routing_key="results")
