@@ -29,7 +29,8 @@ class Proxy:
         """The same for bytes from the broker."""
         self.refusing = False
         """Whether connections are closed as soon as they are made."""
-        threading.Thread(target=self._accept, daemon=True).start()
+        self._accepting = threading.Thread(target=self._accept, daemon=True)
+        self._accepting.start()
 
     def url(self, scheme: str = "amqp") -> str:
         """Where a client reaches it."""
@@ -118,6 +119,7 @@ class Proxy:
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
+        self._accepting.join()  # it may still be setting up a connection that must be cut too
         self.cut()
 
     def __enter__(self) -> Self:
