@@ -151,7 +151,11 @@ class ClockWaits:
                 return True
             self._skipped.update(held)
             return False
-        return bool(busy_positions() - self._idle_positions)
+        if busy_positions() - self._idle_positions:
+            return True
+        # A consumer may have woken up and finished since the threads were found idle, and its ack
+        # may still be on the way to the broker.
+        return not wait_until_idle(self._busy_timeout) or self._held() != held
 
     def _run_drive(self, deadline: Deadline) -> bool:
         """Call the clock's `drive` function until it has no effect. Return whether it had any."""

@@ -83,6 +83,28 @@ def test_each_retry_happens_on_time(broker: TestBroker) -> None:
     assert tries == list(range(11))
 
 
+def test_consumer_that_finishes_between_two_checks_is_waited_for(broker, monkeypatch):
+    tries, may_finish = [], threading.Semaphore(0)
+
+    def fail(channel, method, body):
+        may_finish.acquire(timeout=100)
+        tries.append(body)
+        channel.basic_reject(method.delivery_tag, False)
+
+    def busy_positions():
+        """Let the consumer finish after it was found asleep, before its stack is inspected."""
+        may_finish.release()
+        return set()
+
+    monkeypatch.setattr("minibroker.testing.waiting.clock_waits.busy_positions", busy_positions)
+    with blocking_worker(broker.url, "jobs", fail):
+        publish(broker, "jobs")
+        broker.clock.advance("5m")
+        attempts = len(tries)
+        may_finish.release(10)
+    assert attempts == 6
+
+
 def test_auto_ack_consumer_is_waited_for(broker: TestBroker) -> None:
     tries = []
 
