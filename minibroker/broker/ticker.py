@@ -74,18 +74,16 @@ class Ticker:
         self._wakeup = threading.Event()  # The old event's lock may be held forever.
 
     def _run(self) -> None:
-        while not self._stopped:
-            self._wakeup.clear()
+        while not self._stopped and self._driver() is not None:
             try:
                 wait = self._run_due()
             except BaseException as error:  # noqa: BLE001 -- logged; the thread has no caller
                 self._report_failure("running timers", error)
                 wait = RETRY_DELAY
-            if self._stopped or self._driver() is None:
-                return  # Check before waiting: the wakeup may have come before `clear`.
             if wait is None or wait > 0:
                 # Cap the wait, because it is paused during system suspend but deadlines are not.
                 self._wakeup.wait(None if wait is None else min(wait, MAX_SLEEP))
+            self._wakeup.clear()  # Before the loop's checks, or a wakeup from `stop` could be lost.
 
     def _run_due(self) -> float | None:
         """Run the due timers, and return the seconds until the next deadline, or `None` without
