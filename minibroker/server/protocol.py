@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Protocol
 from ..errors import AMQPError
 from ..model.connection import Connection
 from ..model.flow_control import QUIET_PERIOD
-from ..model.users import GUEST
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
 from .heartbeats import Heartbeats
-from .sasl import LoginRefused, Peer, authenticate
+from .login import Authenticator
+from .sasl import Peer
 from .settings import ServerSettings
 
 if TYPE_CHECKING:
@@ -104,6 +104,7 @@ class ServerConnection(ABC):
         self.settings = settings
         self.peer = peer
         self.owner = owner
+        self.authenticator = Authenticator(broker, settings, peer, owner.log)
         shared = broker.model
         self.lock, self.flow_control, self.now = shared.lock, shared.flow_control, shared.now
         self.publish_batch = shared.publish_batch
@@ -233,26 +234,9 @@ class ServerConnection(ABC):
                     return False
         return self._answered
 
-    @property
-    def anonymous(self) -> str:
-        """The user for SASL ANONYMOUS logins, or an empty string if they are disabled (8).
-
-        RabbitMQ logs such a client in as `guest` with the password `guest`, so changing that
-        password disables anonymous logins.
-        """
-        name = self.settings.anonymous_user
-        if name == GUEST and self.broker.users.guest_password_changed:
-            return ""
-        return name if self.broker.profile.anonymous_login else ""
-
     def log_in(self, mechanism: str, response: bytes) -> None:
-        """Authenticate the client and log a failure. Raises the errors of `authenticate`."""
-        anonymous = self.anonymous
-        try:
-            self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
-        except LoginRefused as error:
-            self.owner.log("login refused", user=error.user, reason=error.reason)
-            raise
+        """Authenticate the client. Raises the errors of `Authenticator.authenticate`."""
+        self.user = self.authenticator.authenticate(mechanism, response)
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Open the model connection to a virtual host. Raises `NotAllowed`."""

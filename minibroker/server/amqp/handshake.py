@@ -18,7 +18,6 @@ from ...wire.amqp import spec, version_0_8
 from ...wire.amqp.constants import LAST_CHANNEL, PROTOCOL_HEADER
 from ...wire.fields import Table
 from ..protocol import OPEN, OPENING, STARTING, TUNING, State
-from ..sasl import mechanisms
 from .deliveries import DeliveryEncoder
 
 if TYPE_CHECKING:
@@ -78,7 +77,7 @@ def handle_protocol_header(connection: AMQPConnection, header: bytes) -> None:
 
 def _start(connection: AMQPConnection, version: tuple[int, int], properties: Table) -> None:
     connection.state = STARTING
-    offered = mechanisms(connection.peer, connection.anonymous).encode()
+    offered = " ".join(connection.authenticator.mechanisms).encode()
     connection.send(0, spec.ConnectionStart(*version, properties, offered, b"en_US"))
 
 

@@ -34,7 +34,7 @@ from ..protocol import (
     ServerConnection,
     State,
 )
-from ..sasl import LoginRefused, mechanisms
+from ..sasl import LoginRefused
 from .attaching import attach
 from .conditions import NOT_ALLOWED, ConditionError, error_record
 from .conversion import to_field
@@ -167,7 +167,7 @@ class AMQP1Connection(ServerConnection):
             self.hang_up(f"the client uses AMQP 1.0 without SASL authentication: {header!r}")
         else:
             self.write(frames.SASL_HEADER)
-            offered = mechanisms(self.peer, self.anonymous).split()
+            offered = self.authenticator.mechanisms
             names = Array(Symbol(each) for each in offered if each != "AMQPLAIN")
             self._send_record(records.SaslMechanisms(names), SASL)
             self.state = STARTING

@@ -18,6 +18,7 @@ from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
 from ..sasl import LoginRefused
 from .clients import clients_of
 from .conversion import is_valid_filter, to_amqp
+from .login import log_in
 from .session import MAX_SESSION_EXPIRY, QUEUES, Session, Subscription
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
@@ -95,7 +96,8 @@ class MQTTConnection(ServerConnection):
             packet = mqtt.read_connect(reader)
             self.version, self.protocol = packet.version, VERSIONS[packet.version]
             id_was_assigned = not packet.client_id
-            present = self._open(packet, self._log_in(packet))
+            self.user, vhost = log_in(self.authenticator, packet)
+            present = self._open(packet, vhost)
         except MQTTError as error:
             self._reject_connect(error.reason, str(error))
         except LoginRefused:
@@ -104,26 +106,6 @@ class MQTTConnection(ServerConnection):
             self._reject_connect(_reason_of(error), error.log_text)
         else:
             self._accept(packet, present, id_was_assigned)
-
-    def _log_in(self, packet: Connect) -> str:
-        """Authenticate the client and return the name of its virtual host. Raises `AMQPError`."""
-        if "authentication_method" in packet.properties:
-            raise MQTTError(
-                Reason.BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"
-            )
-        mechanism, name, password = "PLAIN", packet.user, packet.password
-        if name is None and password is None:
-            name, password = "guest", b"guest"
-            mechanism = "EXTERNAL" if self.peer.certificate else "PLAIN"
-        vhost, colon, user = (name or "").rpartition(":")
-        response = b"\0" + user.encode() + b"\0" + (password or b"")
-        self.peer.protocol = "mqtt"
-        self.log_in(mechanism, response)
-        vhost = vhost if colon else "/"
-        if vhost not in self.broker.vhosts:
-            detail = f"virtual host {vhost!r} does not exist"
-            raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, detail)
-        return vhost
 
     def _open(self, packet: Connect, vhost: str) -> bool:
         """Open the session, and return whether an existing one was resumed."""

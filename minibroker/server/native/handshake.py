@@ -9,7 +9,6 @@ from ...wire.fields import short
 from ...wire.native import FRAME_MIN, HELLO, MAGIC, OPEN, frame
 from ..amqp.handshake import server_properties
 from ..protocol import STARTING, State
-from ..sasl import mechanisms
 from .deliveries import NativeDeliveryEncoder
 
 if TYPE_CHECKING:
@@ -42,7 +41,7 @@ def handle_protocol_header(connection: NativeConnection, header: bytes) -> None:
     own, settings = server_properties(connection.broker.profile), connection.settings
     hello = {
         **{name: own[name] for name in ("product", "version", "information", "platform")},
-        "mechanisms": mechanisms(connection.peer).split(),
+        "mechanisms": [each for each in connection.authenticator.mechanisms if each != "ANONYMOUS"],
         "frame_max": settings.native_frame_max,
         "channel_max": settings.channel_max or 0xFFFF,
         "heartbeat": settings.heartbeat,
