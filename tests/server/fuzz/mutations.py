@@ -9,6 +9,7 @@ import random
 import struct
 from typing import TYPE_CHECKING
 
+from ...fuzz.mutate import BYTE_MUTATIONS
 from .sessions import HANDSHAKE, SESSIONS
 from .wild import wild_field
 
@@ -16,50 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = ["damaged_session", "pieces"]
-
-EXTREMES = (0, 1, 2, 7, 8, 0x7F, 0x80, 0xCE, 0xFE, 0xFF)
-LARGE = (0, 1, 0xFF, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0x80000000, 0xFFFFFFFF)
-
-
-def _flip(data: bytearray, random: random.Random) -> None:
-    for _ in range(random.randint(1, 4)):
-        at = random.randrange(len(data))
-        data[at] ^= 1 << random.randrange(8)
-
-
-def _extreme(data: bytearray, random: random.Random) -> None:
-    data[random.randrange(len(data))] = random.choice(EXTREMES)
-
-
-def _number(data: bytearray, random: random.Random) -> None:
-    if len(data) >= 4:
-        struct.pack_into(">I", data, random.randrange(len(data) - 3), random.choice(LARGE))
-
-
-def _cut_out(data: bytearray, random: random.Random) -> None:
-    at = random.randrange(len(data))
-    del data[at : at + random.randint(1, 12)]
-
-
-def _put_in(data: bytearray, random: random.Random) -> None:
-    at = random.randrange(len(data) + 1)
-    data[at:at] = random.randbytes(random.randint(1, 12))
-
-
-def _end(data: bytearray, random: random.Random) -> None:
-    del data[random.randrange(len(data)) :]
-
-
-def _copy(data: bytearray, random: random.Random) -> None:
-    at = random.randrange(len(data))
-    piece = data[at : at + random.randint(1, 40)]
-    to = random.randrange(len(data) + 1)
-    data[to:to] = piece
-
-
-BYTES: list[Callable[[bytearray, random.Random], None]] = [
-    _flip, _extreme, _number, _cut_out, _put_in, _end, _copy
-]  # fmt: skip
 
 
 def _repeat(frames: list[bytes], random: random.Random) -> None:
@@ -97,7 +54,7 @@ def _inside(frames: list[bytes], random: random.Random) -> None:
     at = random.randrange(len(frames))
     payload = bytearray(frames[at][7:-1])
     if payload:
-        random.choice(BYTES)(payload, random)
+        random.choice(BYTE_MUTATIONS)(payload, random)
         size = struct.pack(">I", len(payload))
         frames[at] = frames[at][:3] + size + bytes(payload) + b"\xce"
 
@@ -131,7 +88,7 @@ def damaged_session(seed: int, number: int) -> tuple[list[bytes], bytes]:
             frames = [HANDSHAKE[0]]
     data = bytearray(b"".join(frames))
     if source.random() < 0.4 and data:
-        source.choice(BYTES)(data, source)
+        source.choice(BYTE_MUTATIONS)(data, source)
     return before, bytes(data)
 
 

@@ -20,8 +20,8 @@ from minibroker.server.protocol import CLOSED, CLOSING, MAX_REPLY_BACKLOG
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import METHOD, frame
 
+from ...fuzz.mutate import BYTE_MUTATIONS
 from ..native.native_pair import CLOSE, NativeClient
-from .mutations import BYTES
 from .native_sessions import HANDSHAKE, SESSIONS
 from .world import REPLY_CODES, World, described
 
@@ -46,7 +46,7 @@ def damaged(seed: int, number: int) -> list[bytes]:
     whole = len(data)
     for _ in range(drawn.randint(1, 3)):
         if data:
-            drawn.choice(BYTES)(data, drawn)
+            drawn.choice(BYTE_MUTATIONS)(data, drawn)
     rest = b"" if whole > len(frames[at]) else b"".join(frames[at + 1 :])
     after = bytes(data) + rest
     cuts = sorted(drawn.randrange(len(after) + 1) for _ in range(drawn.randint(0, 3)))

@@ -1,0 +1,40 @@
+"""Measures the cost of a call in function calls and memory, which do not depend on the machine."""
+
+from __future__ import annotations
+
+import gc
+import sys
+import tracemalloc
+from collections.abc import Callable
+from typing import NamedTuple
+
+
+class Cost(NamedTuple):
+    """The cost of one call."""
+
+    steps: int
+    """Calls of Python and C functions in this thread. Work inside a C function is not counted."""
+    memory: int
+    """The peak allocation, in bytes."""
+
+
+def cost_of(function: Callable[..., object], *arguments: object) -> Cost:
+    """Call a function and return its cost."""
+    steps = 0
+
+    def count(_frame: object, event: str, _argument: object) -> None:
+        nonlocal steps
+        steps += event in {"call", "c_call"}
+
+    before = sys.getprofile()
+    gc.disable()  # finalizers of other tests' garbage would be counted
+    tracemalloc.start()
+    sys.setprofile(count)
+    try:
+        function(*arguments)
+    finally:
+        sys.setprofile(before)
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        gc.enable()
+    return Cost(steps, peak)
