@@ -33,10 +33,28 @@ class MemoryAlarm:
     active: bool = False
     refcounts: dict[Message, int] = field(default_factory=dict)
     """The number of queues that hold each message, keyed by identity."""
+    reserved: int = 0
+    """The part of `used` that is held outside queues."""
 
     def __post_init__(self) -> None:
         if self.limit < 0:
             raise ValueError(f"memory_limit must not be negative: {self.limit}")
+
+    def reserve(self, size: int) -> None:
+        """Count `size` bytes held outside queues, and raise the alarm if they exceed the limit."""
+        self.reserved += size
+        self.used += size
+        if not self.active and self.used > self.limit:
+            self.active = True
+            self.on_change(True)
+
+    def release(self, size: int) -> None:
+        """Stop counting bytes passed to `reserve`, and clear the alarm if usage now allows it."""
+        self.reserved -= size
+        self.used -= size
+        if self.active and self.used <= self.limit:
+            self.active = False
+            self.on_change(False)
 
     def on_enqueue(self, entry: Entry) -> None:
         """Count a new entry, and raise the alarm if the limit is now exceeded."""
@@ -66,7 +84,7 @@ class MemoryAlarm:
 
     def _check(self) -> None:
         bodies = sum(len(message.body) for message in self.refcounts)
-        assert self.used == bodies + ENTRY_BYTES * sum(self.refcounts.values()), (
+        assert self.used - self.reserved == bodies + ENTRY_BYTES * sum(self.refcounts.values()), (
             "memory usage is miscounted"
         )
         assert self.active == (self.used > self.limit), "alarm state does not match usage"
