@@ -15,6 +15,8 @@ from ..wire.properties import PERSISTENT, Properties
 from .arguments import MAX_EXPIRY
 from .arguments.formatting import erlang_string
 
+MAX_EXTRA_KEYS = 10_000
+"""Maximum number of routing keys in the CC and BCC headers together."""
 _INT64_SIGN_BIT = 1 << 63
 _NUMBER = re.compile(r"([+-]?)0*([0-9]+)(.*)", re.DOTALL)
 _NO_KEYS: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
@@ -216,11 +218,17 @@ def parse_expiration(text: str) -> int:
 def parse_cc_bcc(headers: Table | None) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the routing keys in the CC and BCC headers, skipping non-strings (semantics.md 51).
 
-    Raises `PreconditionFailed` if either header is not an array.
+    Raises `PreconditionFailed` if either header is not an array, or if there are too many keys.
     """
     if not headers or ("CC" not in headers and "BCC" not in headers):
         return _NO_KEYS
-    return _routing_keys(headers, "CC"), _routing_keys(headers, "BCC")
+    cc, bcc = _routing_keys(headers, "CC"), _routing_keys(headers, "BCC")
+    if len(cc) + len(bcc) > MAX_EXTRA_KEYS:
+        raise PreconditionFailed(
+            f"invalid message: the CC and BCC headers have {len(cc) + len(bcc)} routing keys, "
+            f"the limit is {MAX_EXTRA_KEYS}"
+        )
+    return cc, bcc
 
 
 def _routing_keys(headers: Table, name: str) -> tuple[str, ...]:
