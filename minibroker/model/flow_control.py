@@ -5,6 +5,7 @@ Source: RabbitMQ documentation, "Memory and Disk Alarms" and "Blocked Connection
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,10 @@ interval (`vm_memory_monitor`).
 """
 MAX_WAIT_SECONDS = 4_000_000
 """Longer timeouts, in seconds, count as infinite: on Windows a lock cannot wait much longer."""
+ADMITTED = -math.inf
+"""The publish timeout of a message that was accepted before publishers were blocked. Such a publish
+does not wait, because its own reserved bytes may be the cause of the alarm.
+"""
 
 
 class FlowControl:
@@ -106,7 +111,7 @@ class FlowControl:
             PublisherBlocked: `timeout` seconds elapsed first.
             PublisherRefused: Publishers are blocked for a permanent reason.
         """
-        if self._unblocked is None:
+        if self._unblocked is None or (timeout == ADMITTED and self.should_wait):
             return
         self._make_room()
         seconds = self._timeout if timeout is None else timeout
