@@ -11,18 +11,19 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from ..common.indexed_dict import IndexedDict
 from ..errors import AMQPError, ConnectionForced, NotAllowed
 from ..events import Blocked, Unblocked
 from .access import Access
-from .alarm import MemoryAlarm
+from .alarm import MemoryAlarm, ProcessAlarm
 from .commits import AtomicJobs
 from .connection import Connection
 from .flow_control import MEMORY, QUIET_PERIOD, FlowControl
 from .limits import Limits, check_connection_limits
 from .locks import BrokerLock, InheritedLock, NullLock
-from .parameters import Parameters
+from .parameters import ParameterKey, vhost_of
 from .profile import DEFAULT, Profile, get_profile
 from .queues import Observer
 from .queues.stream import PublishBatch
@@ -49,7 +50,7 @@ class BrokerModel:
         wall_clock: Returns the wall-clock time, if that differs from `now`.
         work_batch_size: Maximum number of entries that a queue processes at a time. The remainder
             is deferred to a timer that is due immediately.
-        memory_limit: Bytes that the queues may hold before publishers are blocked.
+        memory_limit: Bytes that messages may use before publishers are blocked.
         unblocked: A condition variable on `lock` that blocked publishers wait on. If None,
             publishers never wait.
         blocked_timeout: How long blocked publishers wait, in seconds. None waits indefinitely.
@@ -92,7 +93,7 @@ class BrokerModel:
         """Limits across all virtual hosts."""
         self.default_queue_type: str | None = None
         """The default queue type for virtual hosts that do not set one."""
-        self.parameters: Parameters = {}
+        self.parameters: IndexedDict[ParameterKey, Any] = IndexedDict()
         self.journal: Journal | None = None
         """The journal that persists durable state, once a data directory is open."""
         self.observer: Observer | None = None
@@ -106,6 +107,9 @@ class BrokerModel:
         self.alarm = (
             None if memory_limit is None else MemoryAlarm(memory_limit, self._on_memory_alarm)
         )
+        """The memory alarm, if there is a limit."""
+        self.message_counter = self.alarm
+        """The memory alarm if it counts messages, which a `ProcessAlarm` does not."""
         self._announced_reason: str | None = None
         """The blocked reason last sent to connections. None means unblocked."""
         self._quiet_until = 0
@@ -146,8 +150,7 @@ class BrokerModel:
         for exchange in list(vhost.exchanges.values()):
             exchange.delete()
         del self.vhosts[vhost.name]
-        for key in [key for key in self.parameters if key[0] == vhost.name]:
-            del self.parameters[key]
+        self.parameters.remove_group(vhost_of, vhost.name)
         for user in self.users.by_name.values():
             user.permissions.pop(vhost.name, None)
             user.topics.pop(vhost.name, None)
@@ -204,13 +207,17 @@ class BrokerModel:
 
     # -- Flow control
 
+    def limit_process(self, limit: int, ceiling: int) -> ProcessAlarm:
+        """Set and return a `ProcessAlarm`. Call this before clients connect."""
+        assert self.alarm is None, "the broker has a memory limit already"
+        self.alarm = ProcessAlarm(limit, self._on_memory_alarm, ceiling=ceiling)
+        return self.alarm
+
     def _on_memory_alarm(self, active: bool) -> None:
         alarm = self.alarm
         assert alarm is not None
         if active:
-            self.flow_control.block(
-                MEMORY, lambda: f"the queues hold {alarm.used} bytes, the limit is {alarm.limit}"
-            )
+            self.flow_control.block(MEMORY, alarm.describe)
             if self.journal is not None:
                 self.journal.committer.notify_work()  # a commit may free memory
         else:

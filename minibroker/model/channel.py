@@ -507,8 +507,9 @@ class Channel:
         Raises:
             NotFound: The exchange does not exist.
             AccessRefused: The exchange is internal, or the user lacks permission.
-            PreconditionFailed: The body is too large, or `expiration`, `user_id` or the `CC` or
-                `BCC` header is invalid.
+            PreconditionFailed: The body is too large; `expiration`, `user_id` or the `CC` or
+                `BCC` header is invalid; or the channel is transactional and open transactions have
+                reached the broker's memory limit.
             PublisherBlocked: Publishers were blocked until the timeout expired. The message was not
                 published.
             PublisherRefused: Publishers are blocked for a reason that waiting will not resolve.
@@ -599,12 +600,13 @@ class Channel:
         if not self.has_published:
             self.has_published = True
             self.update_fast_path()
-        self.exchanges[exchange].published += 1
         if self.journal is not None:
             encode_properties_cached(message.properties)
         if self.transaction is not None:
             self.transaction.publish(message, mandatory)
+            self.exchanges[exchange].published += 1
             return 0
+        self.exchanges[exchange].published += 1
         queues = self.vhost.router.route(self.exchanges[exchange], message)
         return self.enqueue(message, queues, mandatory)
 
@@ -714,9 +716,10 @@ class Channel:
         """
         with self.lock:
             self.ensure_open()
-            settled = self.begin_transaction().settled
-            self._restore_unacked(settled)
-            for settlement in settled:
+            ended = self.begin_transaction()
+            ended.release_memory()
+            self._restore_unacked(ended.settled)
+            for settlement in ended.settled:
                 for entry in settlement.entries:
                     self._watch_timeouts(entry)
 
@@ -1080,10 +1083,10 @@ class Channel:
             for each in tags:
                 del unacked[each]
         settlement = Settlement(entries, cause, requeue)
-        if self.transaction is not None:
-            self.transaction.settled.append(settlement)
-        else:
+        if self.transaction is None:
             self.settle(settlement)
+        elif entries:
+            self.transaction.settled.append(settlement)
 
     def _resolve_tags(self, tag: int, multiple: bool) -> list[int]:
         """Return the unacked delivery tags that `tag` and `multiple` select."""
@@ -1387,11 +1390,12 @@ class Channel:
         """
         if self.transaction is not None:
             self._restore_unacked(self.transaction.settled)
+            self.transaction.release_memory()
             self.transaction = None
         entries = list(self.unacked.values())
         self.unacked.clear()
         self.settle(Settlement(entries, "lost", requeue=True, in_batches=in_batches))
-        for queue in queues:
+        for queue in dict.fromkeys(queues):
             if not queue.deleted:
                 queue.dispatch()
 

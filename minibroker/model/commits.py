@@ -113,7 +113,7 @@ class Commit(AtomicJob):
         batch = published[self._published_count : self._published_count + batch_size]
         self._published_count += len(batch)
         self._raise_journal_allowance([message for message, _ in batch])
-        with self.channel.vhost.broker.publish_batch:
+        with self.channel.vhost.broker.publish_batch, self._transaction.handing_over(len(batch)):
             if not self.channel.publish_all(self._transaction, batch):
                 self.error = PreconditionFailed("partial tx completion")
         return self._published_count < len(published)
@@ -146,6 +146,7 @@ class Commit(AtomicJob):
         disk write.
         """
         self.done = True
+        self._transaction.release_memory()  # an error may have ended the commit early
         if not self._send_event:
             return
         journal = self.channel.journal

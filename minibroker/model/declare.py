@@ -141,6 +141,7 @@ class Declarations:
             connection.access.check("read", "exchange", name)
             connection.access.check("write", "exchange", alternate)
         check_exchange_limits(self.vhost, name)
+        self._check_memory(f"exchange '{name}'")
         declaration.arguments = copy_table(declaration.arguments)
         self.vhost.add_exchange(declaration)
 
@@ -208,6 +209,7 @@ class Declarations:
             connection.access.check("read", "queue", name)
             connection.access.check("write", "exchange", settings.dead_letter_exchange)
         check_queue_limits(self.vhost, name)
+        self._check_memory(f"queue '{name}'")
         stored = replace(declaration, arguments=copy_table(declaration.arguments))
         return self.vhost.add_queue(stored, settings, connection if declaration.exclusive else None)
 
@@ -267,7 +269,14 @@ class Declarations:
         origin.validate(binding)
         if kind == "queue":
             self.queue(destination, connection)  # ownership is checked last, as in RabbitMQ
+        alarm = self.vhost.broker.alarm
+        if alarm is not None and alarm.active and not origin.find(end, routing_key, arguments):
+            self._check_memory(f"a binding from exchange '{source}'")
         return binding
+
+    def _check_memory(self, what: str) -> None:
+        if self.vhost.broker.alarm is not None:
+            self.vhost.broker.alarm.check_room_for(what)
 
     def unbind(
         self,

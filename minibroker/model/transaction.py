@@ -6,6 +6,8 @@ RabbitMQ 3.10's `rabbit_channel`; RabbitMQ documentation, "Sender-selected Distr
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from .exchanges import Exchange
@@ -37,12 +39,21 @@ class Transaction:
         self.settled: list[Settlement] = []
         self._interned_destinations: dict[Destinations, Destinations] = {}
         """Equal `Destinations` values, stored once and shared between messages."""
+        self._size = 0
+        """The bytes that count towards the memory limit."""
+        self._counted = 0
+        """The number of messages that `_size` covers."""
 
     def publish(self, message: Message, mandatory: bool) -> None:
         """Route a message and buffer it until the commit.
 
-        Some profiles deliver direct replies immediately instead.
+        Some profiles deliver direct replies immediately instead. Raises `PreconditionFailed` if
+        open transactions have reached their memory limit.
         """
+        alarm = self.vhost.broker.alarm
+        if alarm is not None:
+            self._size += alarm.add_uncommitted(message)
+            self._counted += 1
         route = self.vhost.router.plan(self.vhost.exchanges[message.exchange], message)
         for exchange in route.round_robin:
             exchange.advance_round_robin()
@@ -59,6 +70,28 @@ class Transaction:
         self.published.append(
             (message, self._interned_destinations.setdefault(destinations, destinations))
         )
+
+    @contextmanager
+    def handing_over(self, count: int) -> Iterator[None]:
+        """Stop counting the memory of `count` messages, which are enqueued inside the context."""
+        alarm = self.vhost.broker.alarm
+        if alarm is None or not self._counted:
+            yield
+            return
+        size = self._size * count // self._counted
+        self._size -= size
+        self._counted -= count
+        alarm.remove_uncommitted(size)
+        try:
+            yield
+        finally:
+            alarm.update()
+
+    def release_memory(self) -> None:
+        """Stop counting the memory of all remaining messages, because the transaction has ended."""
+        if self._counted:
+            with self.handing_over(self._counted):
+                pass
 
     def queues_of(self, message: Message, destinations: Destinations) -> tuple[BaseQueue, ...]:
         """Look up a message's destination queues by name. Returns `HELD` if it is only delayed."""

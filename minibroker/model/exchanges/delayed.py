@@ -74,9 +74,22 @@ class DelayedExchange(Exchange):
         self.arrivals += 1
         if self.store is not None:
             self.store.on_held(message, self.arrivals, due)
-        self._held[due, self.arrivals] = message
+        self._put(due, self.arrivals, message)
         self._schedule_timer()
         return True
+
+    def _put(self, due: int, arrival: int, message: Message) -> None:
+        self._held[due, arrival] = message
+        counter = self.vhost.broker.message_counter
+        if counter is not None:
+            counter.add(message)
+
+    def _on_released(self, message: Message, arrival: int) -> None:
+        if self.store is not None:
+            self.store.on_released(message, arrival)
+        counter = self.vhost.broker.message_counter
+        if counter is not None:
+            counter.remove(message)
 
     def restore(self, held: list[tuple[int, int, Message]], arrivals: int) -> None:
         """Restore held messages after a restart, from (due time, arrival number, message) tuples.
@@ -85,7 +98,7 @@ class DelayedExchange(Exchange):
         """
         self.arrivals = arrivals
         for due, arrival, message in held:
-            self._held[due, arrival] = message
+            self._put(due, arrival, message)
         self._schedule_timer()
 
     def shift_times_earlier(self, position: int, milliseconds: int) -> None:
@@ -108,9 +121,8 @@ class DelayedExchange(Exchange):
 
     def delete(self) -> None:
         """Discard all held messages, because the exchange is being deleted."""
-        if self.store is not None:
-            for (_, arrival), message in self._held.items():
-                self.store.on_released(message, arrival)
+        for (_, arrival), message in self._held.items():
+            self._on_released(message, arrival)
         self._held.clear()
         self._schedule_timer()
 
@@ -152,8 +164,7 @@ class DelayedExchange(Exchange):
             while budget and self._held and self._held.peekitem(0)[0][0] == due:
                 budget -= 1
                 (_, arrival), message = self._held.popitem(0)
-                if self.store is not None:
-                    self.store.on_released(message, arrival)
+                self._on_released(message, arrival)
                 self.vhost.release_delayed(self, message, self._released_copy(message))
         finally:
             self._schedule_timer()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ..vhost import VHost
 
 DELIVERY_BYTES = 200
-"""Bytes charged to a connection's send budget per delivery, in addition to the body."""
+"""Bytes charged to a connection's send budget per delivery, in addition to the message."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -258,7 +258,11 @@ class BaseQueue(ABC):
         connection = channel.connection
         connection.delivery_queue.append(entry)
         if connection.send_budget is not None:
-            connection.send_budget -= len(entry.message.body) + DELIVERY_BYTES
+            # `encoded_size`, inlined
+            message = entry.message
+            properties = message.properties
+            encoded = properties.sections or properties.encoded or properties.packed or b""
+            connection.send_budget -= len(message.body) + len(encoded) + DELIVERY_BYTES
             if connection.send_budget < 0 and not connection.congested:
                 connection.pause_consumers()
         if connection.needs_wakeup:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ..message import Message
+from ..message_size import encoded_size
 from .base import BaseQueue
 from .entry import Entry
 from .paged import (
@@ -117,6 +118,11 @@ class Offsets:
                 del self._page_cache[first]
 
     @property
+    def in_memory(self) -> range:
+        """The offsets of the entries that are not paged out."""
+        return range(self.next - len(self._in_memory) + self._vacant, self.next)
+
+    @property
     def oldest_in_memory(self) -> bool:
         """Whether the oldest entry is in memory rather than paged out."""
         return not self._pages
@@ -175,7 +181,7 @@ class Offsets:
     def _exceeds_byte_limit(self) -> bool:
         in_memory = len(self._in_memory) - self._vacant
         newest = self._in_memory[-1] if in_memory > 1 else None
-        return newest is not None and in_memory * len(newest.message.body) > 2 * IN_MEMORY_BYTES
+        return newest is not None and in_memory * encoded_size(newest.message) > 2 * IN_MEMORY_BYTES
 
     def _oldest_pageable(self, written: int) -> list[Entry]:
         entries: list[Entry] = []
@@ -189,7 +195,7 @@ class Offsets:
             if not entries:
                 end = self._store.page_end(position)
             entries.append(entry)
-            size += len(entry.message.body)
+            size += entry.message.stored_size
         return entries
 
     def restore(

@@ -16,6 +16,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from ..message import ExtendedMessage, Message
+from ..message_size import encoded_size
 from .entry import Entry
 from .ready import Fifo, entries_from, remove_from
 
@@ -36,7 +37,7 @@ UNSPILLED_MESSAGE_TYPES = {Message, ExtendedMessage}
 IN_MEMORY_ENTRIES = 512
 """The number of entries kept in memory at the head, and again at the tail."""
 IN_MEMORY_BYTES = 512 << 10
-"""The approximate size of the bodies kept in memory at each end, in bytes."""
+"""The approximate size of the messages kept in memory at each end, in bytes."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -174,7 +175,7 @@ class PagedFifo(Fifo):
         while self.fresh and len(kept) < PAGE_ENTRIES and size < PAGE_BYTES:
             entry = self.fresh.popleft()
             kept.append(entry)
-            size += len(entry.message.body)
+            size += encoded_size(entry.message)
         self.fresh, self.tail = kept, self.fresh
         self.append = self.tail.append
 
@@ -200,7 +201,7 @@ class PagedFifo(Fifo):
             elif position >= end or entry.message.spilled != entries[0].message.spilled:
                 break
             entries.append(tail.popleft())
-            size += len(entry.message.body)
+            size += encoded_size(entry.message)
         if not entries:
             return None
         page = Page.from_entries(entries)
@@ -342,5 +343,5 @@ def _exceeds_memory_limit(entries: deque[Entry]) -> bool:
     count = len(entries)
     if count < 2:
         return False
-    first, last = len(entries[0].message.body), len(entries[-1].message.body)
+    first, last = encoded_size(entries[0].message), encoded_size(entries[-1].message)
     return count > IN_MEMORY_ENTRIES or count * (max(first, last)) > IN_MEMORY_BYTES

@@ -218,7 +218,7 @@ class QuorumQueue(Queue):
         The replacement is stored as a new entry, because log records are immutable.
         """
         assert isinstance(entry, QuorumEntry)
-        observer, alarm, store = self.vhost.observer, self.vhost.broker.alarm, self.store
+        observer, alarm, store = self.vhost.observer, self.vhost.broker.message_counter, self.store
         if observer is not None:
             observer.on_annotate(entry, message)
         self.seq += 1

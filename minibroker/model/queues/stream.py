@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from ...errors import InternalError
 from ...wire.properties import STREAM_OFFSET
 from ...wire.typed_values import Long
+from ..alarm import MemoryAlarm
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
 from ..timers import Timer
@@ -52,6 +53,26 @@ class PublishBatch:
 
     def __exit__(self, *_: object) -> None:
         self._depth -= 1
+
+
+@dataclass(slots=True, eq=False)
+class _DeliveryCounter:
+    """A listener that counts a stream's unacked deliveries towards the memory limit.
+
+    Each delivery is a copy, which stays in memory after its entry is paged out or removed.
+    """
+
+    alarm: MemoryAlarm
+
+    def on_enqueue(self, entry: Entry) -> None:
+        pass
+
+    def on_deliver(self, entry: Entry) -> None:
+        self.alarm.add(entry.message)
+
+    def on_remove(self, entry: Entry) -> None:
+        if entry.consumer is not None and not entry.consumer.no_ack:
+            self.alarm.remove(entry.message)
 
 
 class Stream(BaseQueue):
@@ -94,7 +115,9 @@ class Stream(BaseQueue):
         """The timer that removes the oldest entry once it exceeds a retention limit."""
         super().__init__(declaration, settings, vhost, owner, store)
         self.retention_listener: QueueListener | None = self.listener
-        self.listener = None  # acks remove nothing, so only retention notifies the listener
+        # Acks remove nothing from a stream, so only retention notifies the usual listener.
+        counter = vhost.broker.message_counter
+        self.listener = None if counter is None else _DeliveryCounter(counter)
 
     @property
     def message_count(self) -> int:
@@ -131,6 +154,10 @@ class Stream(BaseQueue):
         """Add a consumer at the offset given by its `x-stream-offset`."""
         self.positions[consumer] = self._start_offset(consumer)
         super().subscribe(consumer)
+
+    def unsubscribe(self, consumer: Consumer) -> None:
+        """Remove a consumer. No dispatch is needed, because each consumer has its own offset."""
+        self.detach_consumer(consumer)
 
     def detach_consumer(self, consumer: Consumer) -> None:
         """Remove a consumer and its offset."""
@@ -219,14 +246,21 @@ class Stream(BaseQueue):
                 stored.message,
                 stored.message.with_headers({STREAM_OFFSET: offset}),
             )
+        connection = consumer.channel.connection
+        if connection.send_budget is not None:  # the copy's headers are not encoded yet
+            properties = stored.message.properties
+            connection.send_budget -= len(properties.encoded or properties.packed or b"")
         self.deliver(Entry(self, self.last_delivered[1], stored.seq))
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
-        """Only dispatch: the entries never left the stream, and the credit is already returned."""
+        """Settle the deliveries and dispatch: the entries never left the stream."""
+        for entry in entries:
+            self.settle(entry)
         self.dispatch()
 
     def drop(self, entry: Entry, reason: str) -> None:
-        """Do nothing: rejecting a stream entry acks it, and it remains for other consumers."""
+        """Settle a rejected delivery like an ack. The entry remains for other consumers."""
+        self.settle(entry)
 
     # -- Retention
 

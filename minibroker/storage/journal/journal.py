@@ -107,8 +107,8 @@ class Journal:
         self.reader = MessageReader(log)
         self.committer = committer
         self.clock = clock
-        self.alarm = clock.model.alarm
-        """The memory alarm, which counts the messages in memory."""
+        self.alarm = clock.model.message_counter
+        """The memory alarm, if it counts the messages in memory."""
         self.next_store_id = next_store_id
         self.items: list[Item] = []
         """New entries and other records, in order."""

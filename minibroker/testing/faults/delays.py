@@ -69,8 +69,8 @@ class PublisherBlock:
 
     @property
     def reason(self) -> str:
-        """The alarm to simulate: one that the broker does not manage, or it would clear it."""
-        return MEMORY if self._model.alarm is None else DISK
+        """The alarm to simulate: not one that the next consumed message would clear."""
+        return MEMORY if self._model.message_counter is None else DISK
 
     def begin(self, duration: Duration | None) -> None:
         """Block publishers for `duration` on the broker's clock, or until `end` if it is `None`.

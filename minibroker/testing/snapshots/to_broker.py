@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import cast
 
 from ...broker.broker import Broker
+from ...common.indexed_dict import IndexedDict
 from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import Binding, DelayedExchange, Destination, Exchange
@@ -47,7 +48,7 @@ def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> No
     reused instead of being created again.
     """
     model.limits = replace(snapshot.limits)
-    model.parameters = dict(snapshot.parameters)
+    model.parameters = IndexedDict(snapshot.parameters)
     model.users.by_name = {name: user.copy() for name, user in snapshot.users.items()}
     builder = _BrokerBuilder(model)
     for image in snapshot.vhosts:
@@ -184,7 +185,7 @@ class _BrokerBuilder:
         """Count entries toward the memory alarm. They are not recorded, as this is
         not a publish.
         """
-        alarm = self.model.alarm
+        alarm = self.model.message_counter
         if alarm is not None:
             for entry in entries:
                 alarm.on_enqueue(entry)

@@ -9,8 +9,9 @@ import pytest
 from minibroker import Broker, Message
 from minibroker.errors import PublisherBlocked
 from minibroker.events import Blocked
-from minibroker.model.alarm import ENTRY_BYTES, MemoryAlarm
+from minibroker.model.alarm import MemoryAlarm
 from minibroker.model.flow_control import DISK, LOG_BEHIND, MEMORY, FlowControl
+from minibroker.model.message_size import ENTRY_BYTES
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import PLAIN
 

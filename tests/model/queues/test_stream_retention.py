@@ -150,6 +150,7 @@ def test_stream_entries_count_towards_the_memory_limit_until_removed(
     channel.ack(1)
     assert broker.memory_used == held
     publish(channel, "y" * 1000)
+    channel.ack(2)
     assert broker.memory_used == held
     channel.delete_queue("s")
     assert broker.memory_used == 0

@@ -296,6 +296,7 @@ def test_memory_alarm_counts_only_entries_in_memory(world: Restarts) -> None:
     channel.qos(5000)
     channel.consume("s", tag="t", arguments={"x-stream-offset": "first"})  # reads every entry
     channel.cancel("t")
+    channel.ack(0, multiple=True)
     assert world.broker.memory_used == held
     while channel.get("c", no_ack=True) is not None:
         pass
