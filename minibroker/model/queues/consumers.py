@@ -6,6 +6,7 @@ Consumer".
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -30,7 +31,7 @@ BACKLOG_SEEN = -1
 """A sentinel for `queue.saturated_at_seq`: an entry was ready while no consumer had credit."""
 
 _turn = attrgetter("turn")
-_priority = attrgetter("priority")
+_serial = attrgetter("serial")
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -64,6 +65,8 @@ class Consumer:
     """Whether the channel's global prefetch limit applies. True only for classic queues."""
     active: bool = False
     paused: bool = False
+    serial: int = 0
+    """Increases in the order in which the queue's consumers subscribed."""
     turn: int = 0
     """The round-robin position among the queue's consumers of equal priority. Lowest is next."""
     channel_turn: int = 0
@@ -86,6 +89,26 @@ class Consumer:
 
     def __repr__(self) -> str:
         return f"<Consumer {self.tag!r} of queue {self.queue.name!r}>"
+
+
+def _rank(consumer: Consumer) -> tuple[int, int]:
+    return -consumer.priority, consumer.serial
+
+
+def _round_robin_rank(consumer: Consumer) -> tuple[int, int]:
+    return -consumer.priority, consumer.turn
+
+
+def _remove_from_line(line: deque[Consumer], consumer: Consumer) -> bool:
+    """Remove a consumer from a deque in round-robin order, and return whether it was there."""
+    at = bisect_left(line, _round_robin_rank(consumer), key=_round_robin_rank)
+    if at < len(line) and line[at] is consumer:
+        del line[at]
+    elif consumer in line:  # streams do not keep the order
+        line.remove(consumer)
+    else:
+        return False
+    return True
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -119,6 +142,8 @@ class Consumers:
     """Whether delivery must call `rotate`: there are several consumers, or a handover
     is pending.
     """
+    _ranked: list[Consumer] = field(default_factory=list)
+    """The consumers by descending priority, and in subscription order within a priority."""
     _turn: int = 0
     _passed_turn: dict[int, int] = field(default_factory=dict)
 
@@ -139,12 +164,14 @@ class Consumers:
                 consumer.channel.global_prefetch.individually_paused[consumer] = None
         all_stopped = self.stopped and not self.waiting
         self._update_passed_turns()
+        consumer.serial = self.all[-1].serial + 1 if self.all else 0
         self.all.append(consumer)
+        insort(self._ranked, consumer, key=_rank)
         self.has_priorities = self.has_priorities or consumer.priority != 0
         self._passed_turn.setdefault(consumer.priority, 0)
         if not self.single_active:
             self.has_rotation = len(self.all) > 1
-        if not self.single_active or not any(other.active for other in self.all):
+        if not self.single_active or len(self.all) == 1:
             self._activate(consumer)
         if all_stopped and self.stopped:
             self.stop_waiting_group()
@@ -204,10 +231,14 @@ class Consumers:
 
     def remove(self, consumer: Consumer) -> None:
         """Remove a consumer. If it was the single active consumer, activate the next one."""
-        if consumer not in self.all:
+        at = bisect_left(self.all, consumer.serial, key=_serial)
+        if at == len(self.all) or self.all[at] is not consumer:
             return
-        self.all.remove(consumer)
-        if consumer.priority not in map(_priority, self.all):
+        del self.all[at]
+        at = bisect_left(self._ranked, _rank(consumer), key=_rank)
+        del self._ranked[at]
+        neighbours = self._ranked[max(at - 1, 0) : at + 1]
+        if all(each.priority != consumer.priority for each in neighbours):
             del self._passed_turn[consumer.priority]
         if not self.single_active or consumer is self.yielding:
             self.yielding, self.has_rotation = None, not self.single_active and len(self.all) > 1
@@ -225,8 +256,7 @@ class Consumers:
             if alone.paused and alone.channel.can_deliver_to(alone):
                 self.resume(self.all)
         if self.single_active and was_active and self.all:
-            first = max(self.all, key=_priority) if self.by_priority else self.all[0]
-            self._activate(first)
+            self._activate(self._ranked[0] if self.by_priority else self.all[0])
 
     def preempt_for(self, newcomer: Consumer) -> None:
         """Start a handover if `newcomer` has a higher priority than the single active consumer."""
@@ -240,7 +270,7 @@ class Consumers:
         if yielding.credit == yielding.max_credit:
             self.yielding = None
             self.has_rotation = yielding.active = yielding.paused = False
-            self._activate(max(self.all, key=_priority))
+            self._activate(self._ranked[0])
 
     def _activate(self, consumer: Consumer) -> None:
         consumer.active = True
@@ -298,8 +328,9 @@ class Consumers:
         consumer.paused = consumer.active
 
     def _stop_waiting(self, consumer: Consumer) -> None:
-        if consumer in self.waiting:
-            self.waiting.remove(consumer)
+        if consumer.paused and not self.stopped:
+            return
+        if consumer.active and _remove_from_line(self.waiting, consumer):
             if not self.waiting:
                 consumer.queue.saturated_at_seq = consumer.queue.seq
         elif consumer in self.stopped:
@@ -328,7 +359,7 @@ class Consumers:
 
     def clear(self) -> list[Consumer]:
         """Remove and return all consumers, because the queue was deleted."""
-        removed, self.all = self.all, []
+        removed, self.all, self._ranked = self.all, [], []
         for consumer in removed:
             consumer.channel.global_prefetch.individually_paused.pop(consumer, None)
             consumer.channel.global_prefetch.starved.pop(consumer.channel_turn, None)
@@ -340,6 +371,7 @@ class Consumers:
         return removed
 
     def _check(self) -> None:
+        assert self._ranked == sorted(self.all, key=_rank), "consumers are ranked wrongly"
         assert {*self.waiting, *self.stopped} <= set(self.all), "an unknown consumer is waiting"
         assert not {*self.waiting} & {*self.stopped}, "a consumer is both waiting and stopped"
         assert len(set(self.waiting)) == len(self.waiting), "a consumer is waiting twice"
