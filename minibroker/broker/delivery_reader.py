@@ -11,7 +11,9 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
+from typing import cast
 
+from ..common.delivery_index import DeliveryIndex
 from ..common.real_time import monotonic
 from ..errors import MiniBrokerError
 from ..events import Cancelled, Confirmed, Returned
@@ -45,6 +47,9 @@ class DeliveryReader:
         translate_error: Callable[[MiniBrokerError], Exception],
     ) -> None:
         self._connection = connection
+        self._index = connection.delivery_index
+        # The test kit's subclass of the deque must see every delivery that is popped.
+        self._index.enabled = type(connection.delivery_queue) is deque
         self._handle_event = handle_event
         self._translate_error = translate_error
         self._read_lock = threading.RLock()
@@ -119,9 +124,11 @@ class DeliveryReader:
 
     def _take_next(self) -> Entry | Event | None:
         try:
-            item = self._connection.delivery_queue.popleft()
+            item: Entry | Event | None = self._connection.delivery_queue.popleft()
         except IndexError:  # A thread that is waiting for a confirm has taken it.
             return None
+        if isinstance(item, DeliveryIndex):
+            item = item.pop()
         if not isinstance(item, (Confirmed, Returned)):
             return item
         self._handle_event(item)
@@ -146,6 +153,8 @@ class DeliveryReader:
         sees them in order.
         """
         delivery_queue = self._connection.delivery_queue
+        if self._index:
+            return cast("list[Event]", self._index.take(delivery_queue, [None]))
         new: list[Entry | Event] = []
         with suppress(IndexError):
             while delivery_queue and not self._is_scanned(delivery_queue[-1]):
@@ -153,7 +162,7 @@ class DeliveryReader:
         events: list[Event] = []
         staying: list[Entry | Event] = []
         for item in reversed(new):
-            if not isinstance(item, (Entry, Cancelled)):
+            if not isinstance(item, (Entry, Cancelled, DeliveryIndex)):
                 events.append(item)
                 continue
             staying.append(item)
@@ -165,6 +174,8 @@ class DeliveryReader:
     def _has_event(self) -> bool:
         try:
             for item in reversed(self._connection.delivery_queue):
+                if isinstance(item, DeliveryIndex):
+                    return item.holds(None)
                 if not isinstance(item, (Entry, Cancelled)):
                     return True
                 if self._is_scanned(item):

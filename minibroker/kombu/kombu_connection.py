@@ -129,6 +129,8 @@ class Connection:
     def pop_channel_error(self, channel: Inner) -> AMQPError | None:
         """Remove and return the error that closed a channel, if its event is still queued."""
         with self.inner.vhost.lock:
+            if self.inner.delivery_index.holds(None):  # replace the placeholders by their items
+                self.inner.delivery_queue.extend(self.inner.take_all())
             for item in list(self.inner.delivery_queue):
                 if isinstance(item, ChannelClosed) and item.channel is channel:
                     with suppress(ValueError):  # a draining thread took it first

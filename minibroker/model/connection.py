@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
-from operator import attrgetter
-from typing import TYPE_CHECKING, ClassVar, TypeAlias
+from typing import TYPE_CHECKING, ClassVar, TypeAlias, cast
 
+from ..common.delivery_index import DeliveryIndex
 from ..errors import AMQPError, ConnectionForced
 from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from .access import UNRESTRICTED, Access
@@ -26,7 +25,15 @@ if TYPE_CHECKING:
 
 Event: TypeAlias = Blocked | Cancelled | ChannelClosed | Confirmed | Returned | Unblocked
 
-_consumer = attrgetter("consumer")
+
+def _index_key(item: Entry | Event) -> tuple[Channel | None, str, bool] | None:
+    """Return a delivery's channel, consumer tag and `no_ack`, or None for an event.
+
+    A cancellation gets a key that matches no consumer, because it stays in line with deliveries.
+    """
+    if isinstance(item, Entry) and (consumer := item.consumer) is not None:
+        return consumer.channel, consumer.tag, consumer.no_ack
+    return (None, "", False) if isinstance(item, Entry | Cancelled) else None
 
 
 class Connection:
@@ -65,6 +72,8 @@ class Connection:
         """Whether the user may publish with another user's `user_id`."""
         self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
+        self.delivery_index = DeliveryIndex(_index_key, enabled=False)
+        """Speeds up removals from the delivery queue, once a `DeliveryReader` has enabled it."""
         self.needs_wakeup = server_connection is not None
         """Whether to wake the owner when an item is added to the delivery queue."""
         self.channels: list[Channel] = []
@@ -82,6 +91,20 @@ class Connection:
         self.congested = False
         """Whether consumers are paused because the send budget is used up."""
         self._closing = False
+        self._unsent_reply_bytes = 0
+        """The bytes of direct replies that count towards the memory limit until they are sent."""
+
+    def count_unsent_reply(self, size: int) -> None:
+        """Count a direct reply towards the memory limit while the connection is congested."""
+        alarm = self.vhost.broker.alarm
+        if alarm is not None:
+            self._unsent_reply_bytes += size
+            alarm.reserve(size)
+
+    def _release_unsent_replies(self) -> None:
+        size, self._unsent_reply_bytes = self._unsent_reply_bytes, 0
+        if size and self.vhost.broker.alarm is not None:
+            self.vhost.broker.alarm.release(size)
 
     def pause_consumers(self) -> None:
         """Pause the connection's consumers because its delivery queue is full."""
@@ -96,6 +119,7 @@ class Connection:
         self.send_budget = send_budget
         if self.congested and not self._closing:
             self.congested = False
+            self._release_unsent_replies()
             for channel in list(self.channels):
                 channel.resume()
 
@@ -155,41 +179,40 @@ class Connection:
 
         If `only` is given, remove only that consumer's deliveries.
         """
-        if channel.had_consumers[0]:  # otherwise there are none, so skip the scan
-            self._remove_pending(
+        if not channel.had_consumers[0]:  # there are none, so skip the scan
+            return
+        index, queue = self.delivery_index, self.delivery_queue
+        if only is None and index.update(queue):
+            index.take(queue, [key for key in index.keys if key and key[::2] == (channel, False)])
+        else:
+            self._discard(
                 lambda each: each.channel is channel and not each.no_ack and only in {None, each}
             )
 
     def take_pending(self, channel: Channel, tag: str) -> list[Entry]:
         """Remove a consumer's pending deliveries from the delivery queue and return them in order.
 
-        The caller must settle or requeue them.
+        The caller must settle or requeue them. Requires the lock.
         """
-        return self._remove_pending(lambda each: each.channel is channel and each.tag == tag)
+        keys = (channel, tag, False), (channel, tag, True)
+        return cast("list[Entry]", self.delivery_index.take(self.delivery_queue, keys))
 
     def take_all(self) -> list[Entry | Event]:
         """Empty the delivery queue and return its items in order. Requires the lock.
 
-        Items are popped from the tail. A thread that concurrently drains the head without the lock
-        therefore loses nothing, and still gets items in order after the caller has re-added some.
+        A thread that concurrently drains the head without the lock loses nothing, and still gets
+        items in order after the caller has re-added some.
         """
-        items: list[Entry | Event] = []
-        with suppress(IndexError):
-            items.extend(iter(self.delivery_queue.pop, None))
-        items.reverse()
-        return items
+        return self.delivery_index.take_all(self.delivery_queue)
 
-    def _remove_pending(self, predicate: Callable[[Consumer], bool]) -> list[Entry]:
-        """Remove and return the pending deliveries of consumers that match `predicate`."""
+    def _discard(self, predicate: Callable[[Consumer], bool]) -> None:
+        """Remove the pending deliveries of consumers that match `predicate`."""
         items = self.take_all()
-        entries = [item for item in items if isinstance(item, Entry)]
-        consumers = {*map(_consumer, entries)} - {None}
-        selected = {consumer for consumer in consumers if predicate(consumer)}
-        taken = [entry for entry in entries if entry.consumer in selected]
-        if len(taken) < len(items):
-            taken_ids = {*map(id, taken)}
-            self.delivery_queue.extend([item for item in items if id(item) not in taken_ids])
-        return taken
+        consumers = {item.consumer for item in items if isinstance(item, Entry)}
+        selected = {each for each in consumers if each is not None and predicate(each)}
+        self.delivery_queue.extend(
+            [item for item in items if not isinstance(item, Entry) or item.consumer not in selected]
+        )
 
     def close(self, error: AMQPError | None = None) -> None:
         """Close all channels, then delete the exclusive queues. Closing twice does nothing.
@@ -216,10 +239,11 @@ class Connection:
             for queue in list(self.exclusive_queues.values()):
                 self.vhost.remove_queue(queue)
             self.vhost.connections.discard(self)
+            self._release_unsent_replies()
             self.vhost.broker.churn.connection_closed += 1
             if self.needs_wakeup:
                 self.wake()
-        self._remove_pending(lambda consumer: not consumer.no_ack)  # slow, so done outside the lock
+        self._discard(lambda consumer: not consumer.no_ack)  # slow, so done outside the lock
 
     def run_to_completion(self, step: Callable[[], bool]) -> None:
         """Call `step` until it returns False, letting other threads run between the calls.
@@ -230,7 +254,7 @@ class Connection:
 
     def disable_after_fork(self, lock: BrokerLock) -> None:
         """Disable the connection in a forked child; see `BrokerModel.disable_after_fork`."""
-        deque.clear(self.delivery_queue)
+        self.take_all()
         for channel in self.channels:
             channel.lock = lock
             channel.acquire, channel.release = lock.acquire, lock.release

@@ -224,11 +224,12 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 
 INTERNAL = {
     "minibroker.broker.broker.Broker": "attach directory dry_run_copy forked listeners location "
-    "materialize_guest model new_socket next_deadline refresh_access remove_close_callback run_due "
+    "materialize_guest store_policy model new_socket next_deadline refresh_access remove_close_callback run_due "
     "started_at",
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "add_wake_callback address broker_ref channel_type "
-    "channels_opened close_reason congested disable_after_fork discard_pending error "
+    "channels_opened close_reason congested count_unsent_reply delivery_index disable_after_fork "
+    "discard_pending error "
     "exclusive_queues is_local listed may_impersonate needs_wakeup opened_at pause_consumers "
     "refill_send_budget run_to_completion send send_budget server_connection stop_deliveries "
     "take_all take_pending wait wait_until wake",

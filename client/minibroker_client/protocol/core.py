@@ -306,10 +306,9 @@ class ProtocolChannel(ReleasedMethods):
 
     def has_come(self, tag: str) -> bool:
         """Return whether the inbox holds a prefetched delivery for this consumer."""
-        consumer, deliveries = self.consumers.get(tag), list(self.connection.inbox)
-        return any(
-            isinstance(each, SocketDelivery) and each.consumer is consumer for each in deliveries
-        )
+        with self.connection.guard:
+            consumer = self.consumers.get(tag)
+            return consumer is not None and self.connection.inbox.holds(consumer)
 
     def unsettled(self, tags: Sequence[int]) -> list[int]:
         """Return the tags not settled by `multiple`, `recover` or the loss of an earlier channel.
@@ -529,7 +528,7 @@ class ProtocolConnection:
         """The approximate size of `out` and `batch` in bytes; non-zero whenever either has data."""
         self.address = address
         self.channels: dict[int, ProtocolChannel] = {}
-        self.inbox = Inbox()
+        self.inbox = Inbox(self.on_consumed)
         self.urgent: deque[Callable[[], None]] = deque()
         """Events that are dispatched ahead of earlier deliveries: returns and blocked
         notifications.
@@ -677,7 +676,8 @@ class ProtocolConnection:
 
     def take_prefetched(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
         """Remove and return the prefetched deliveries of the given consumers, in order."""
-        taken = self.inbox.take(consumers)
+        with self.guard:
+            taken = self.inbox.take(consumers)
         self.on_discarded(sum(len(each.body) for each in taken))
         return taken
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import TypeAlias, TypeVar, cast
 
+from minibroker.common.delivery_index import DeliveryIndex
 from minibroker.errors import AMQPError as WireError
 from minibroker.wire.properties import Properties
 
@@ -93,42 +93,52 @@ class SocketDelivery:
         return self.route.properties
 
 
-class Inbox(deque["SocketDelivery | Callable[[], None]"]):
-    """Deliveries and events (as callables) that await dispatch, in arrival order."""
+Item: TypeAlias = "SocketDelivery | Callable[[], None]"
 
-    __slots__ = ()
+
+def _consumer_of(item: Item) -> Subscription | None:
+    return item.consumer if isinstance(item, SocketDelivery) else None
+
+
+class _InboxIndex(DeliveryIndex[Item]):
+    """An index whose placeholders are events: calling one dispatches the item it stands for."""
+
+    def __init__(self, on_consumed: Callable[[int], None]) -> None:
+        super().__init__(_consumer_of)
+        self._on_consumed = on_consumed
+
+    def __call__(self) -> None:
+        item = self.pop()
+        if isinstance(item, SocketDelivery):
+            self._on_consumed(len(item.body))
+            item.consumer.callback(item)  # type: ignore[union-attr]  # consume() gave it one
+        elif item is not None:
+            item()
+
+
+class Inbox(deque[Item]):
+    """Deliveries and events (as callables) that await dispatch, in arrival order.
+
+    `on_consumed` is called with the size of each delivery that an event dispatches.
+    """
+
+    __slots__ = ("_index",)
+
+    def __init__(self, on_consumed: Callable[[int], None]) -> None:
+        super().__init__()
+        self._index = _InboxIndex(on_consumed)
 
     def take(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
         """Remove and return the deliveries of the given consumers, in order."""
-        if not consumers:
-            return []
-        taken: list[SocketDelivery] = []
-        kept: list[SocketDelivery | Callable[[], None]] = []
-        for item in self._pop_all():
-            if isinstance(item, SocketDelivery) and item.consumer in consumers:
-                taken.append(item)
-            else:
-                kept.append(item)
-        self.extend(kept)
-        return taken
+        return cast("list[SocketDelivery]", self._index.take(self, consumers)) if consumers else []
 
-    def _pop_all(self) -> list[SocketDelivery | Callable[[], None]]:
-        """Remove and return all items.
-
-        Popping from the end keeps the order for a concurrent drain.
-        """
-        items: list[SocketDelivery | Callable[[], None]] = []
-        with suppress(IndexError):
-            items.extend(iter(self.pop, None))
-        return items[::-1]
+    def holds(self, consumer: Subscription) -> bool:
+        """Return whether a delivery for the consumer awaits dispatch."""
+        if self._index.update(self):
+            return self._index.holds(consumer)
+        return self._index.holds(consumer) or consumer in map(_consumer_of, list(self))
 
     def end(self) -> None:
         """Drop all but auto-ack deliveries on close: the broker will not resend auto-ack ones."""
-        kept = [
-            item
-            for item in self._pop_all()
-            if isinstance(item, SocketDelivery)
-            and item.consumer is not None
-            and item.consumer.no_ack
-        ]
-        self.extend(kept)
+        items = self._index.take_all(self)
+        self.extend([item for item in items if (each := _consumer_of(item)) and each.no_ack])

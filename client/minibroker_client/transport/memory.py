@@ -19,6 +19,7 @@ from typing import Any, ParamSpec, TypeVar
 from minibroker import Broker
 from minibroker.broker.delivery_reader import DeliveryReader
 from minibroker.broker.local import LocalConnection
+from minibroker.common.delivery_index import DeliveryIndex
 from minibroker.errors import (
     AMQPError,
     BrokerElsewhere,
@@ -135,7 +136,15 @@ class MemoryConnection:
         if isinstance(item, Entry):
             item.consumer.callback(item)  # type: ignore[union-attr, misc]  # consume() gave one
         elif item is not None:
-            self._dispatch(item)
+            self._dispatch_other(item)
+
+    def _dispatch_other(self, item: Event | DeliveryIndex[Entry | Event]) -> None:
+        """Dispatch an event, or the item that a placeholder stands for."""
+        found = item.pop() if isinstance(item, DeliveryIndex) else item
+        if isinstance(found, Entry):
+            found.consumer.callback(found)  # type: ignore[union-attr, misc]  # consume() gave one
+        elif found is not None:
+            self._dispatch(found)
 
     # -- Event loop support
 
