@@ -13,7 +13,7 @@ from itertools import pairwise
 from typing import Any
 
 from ...errors import LogCorrupt
-from ...model.access import Permissions, TopicPermissions
+from ...model.access import restore_permissions, restore_topic_permissions
 from ...model.arguments import QueueDeclaration, settings_from_declaration
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, ExchangeDeclaration
@@ -217,11 +217,11 @@ def _restore_settings(state: State, model: BrokerModel) -> None:
     for name, vhost, permissions, topics in state.permissions.values():
         user = users.get(name)
         if permissions is not None:
-            user.permissions[vhost] = Permissions(*permissions)
-        user.topics[vhost] = [TopicPermissions(*topic) for topic in topics]
+            user.permissions[vhost] = restore_permissions(*permissions)
+        user.topics[vhost] = [restore_topic_permissions(*topic) for topic in topics]
     for vhost, name, operator, pattern, definition, priority, apply_to in state.policies.values():
         table, _ = decode_table(definition)
-        policy = Policy(name, pattern, table, priority, apply_to)
+        policy = Policy(name, pattern, table, priority, apply_to, stored=True)
         model.vhosts[vhost].policies.set(policy, operator)
     for each in model.vhosts.values():
         # Applies them to the predeclared exchanges.
