@@ -17,6 +17,8 @@ from .arguments.formatting import erlang_string
 
 MAX_EXTRA_KEYS = 10_000
 """Maximum number of routing keys in the CC and BCC headers together."""
+MAX_EXTRA_KEY_LENGTH = 4096
+"""Maximum length of one such key. Topic matching is quadratic in the words of a key."""
 _INT64_SIGN_BIT = 1 << 63
 _NUMBER = re.compile(r"([+-]?)0*([0-9]+)(.*)", re.DOTALL)
 _NO_KEYS: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
@@ -218,7 +220,7 @@ def parse_expiration(text: str) -> int:
 def parse_cc_bcc(headers: Table | None) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the routing keys in the CC and BCC headers, skipping non-strings (semantics.md 51).
 
-    Raises `PreconditionFailed` if either header is not an array, or if there are too many keys.
+    Raises `PreconditionFailed` if either header is not an array, or the keys exceed a limit.
     """
     if not headers or ("CC" not in headers and "BCC" not in headers):
         return _NO_KEYS
@@ -239,4 +241,11 @@ def _routing_keys(headers: Table, name: str) -> tuple[str, ...]:
         raise PreconditionFailed(
             f'invalid message: {{unacceptable_type_in_header,"{name}",{type_name(keys)}}}'
         )
-    return tuple(key for key in keys if isinstance(key, str))
+    texts = tuple(key for key in keys if isinstance(key, str))
+    longest = max(map(len, texts), default=0)
+    if longest > MAX_EXTRA_KEY_LENGTH:
+        raise PreconditionFailed(
+            f"invalid message: a routing key in the {name} header has {longest} characters, "
+            f"the limit is {MAX_EXTRA_KEY_LENGTH}"
+        )
+    return texts
