@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, ClassVar
 from ..wire.properties import PSEUDO_QUEUE
 from .arguments import QueueDeclaration, QueueKind, QueueSettings
 from .message import Message
+from .message_size import ENTRY_BYTES, message_size
 from .queues import BaseQueue, Entry
 
 if TYPE_CHECKING:
@@ -45,6 +46,8 @@ class ReplyQueue(BaseQueue):
         """Deliver a reply immediately, or drop it if the consumer is gone."""
         if self.waiting:
             channel = self.waiting[0].channel
+            if channel.connection.congested:  # replies cannot be paused, so they accumulate
+                channel.connection.count_unsent_reply(ENTRY_BYTES + message_size(message))
             self.deliver(Entry(self, message, 0))
             if self.vhost.profile.replies_leave_at_once:
                 channel.last_tag -= 1  # a reply carries the next tag without using it up
