@@ -6,9 +6,20 @@ All settings files are read through this module.
 from __future__ import annotations
 
 import os
+import re
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from pathlib import Path
+from typing import IO, Any
 
+MAX_SETTINGS_SIZE = 16 << 20
+"""The maximum size of a settings file, in bytes."""
+_READ_SIZE = 1 << 20
+_COMPRESSED = (b"\x1f\x8b", b"PK\x03\x04", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
+"""The first bytes of gzip, zip, xz and zstd files."""
+_MAX_KEY_PARTS = 128
+_KEY_PART = r"""(?:[\w-]++|"[^"\\\n]*+(?:\\.[^"\\\n]*+)*"|'[^'\n]*+')"""
+_LONG_DOTTED_KEY = rf"(?:\.[ \t]*+{_KEY_PART}[ \t]*+){{{_MAX_KEY_PARTS}}}"
+"""Matches a TOML key with too many parts. `tomllib` needs quadratic time and memory for one."""
 _BOM_ENCODINGS = (
     (BOM_UTF8, "utf-8-sig"), (BOM_UTF32_LE, "utf-32"), (BOM_UTF32_BE, "utf-32"),
     (BOM_UTF16_LE, "utf-16"), (BOM_UTF16_BE, "utf-16"),
@@ -42,14 +53,45 @@ def check_readable(path: str | os.PathLike[str], label: str) -> str:
     return full_path
 
 
+def read_limited(file: IO[bytes], limit: int) -> bytes:
+    """Read a file to its end. Raises `ValueError` beyond `limit` bytes, as for `/dev/zero`."""
+    parts, size = [], 0
+    while part := file.read(_READ_SIZE):
+        parts.append(part)
+        size += len(part)
+        if size > limit:
+            raise ValueError(f"the file is larger than the limit of {limit >> 20} MiB")
+    return b"".join(parts)
+
+
 def read_text(path: str | os.PathLike[str]) -> str:
     """Read a text file, detecting its encoding with `decode_text`.
 
     Raises:
         OSError: The file cannot be read.
-        ValueError: The encoding is not supported.
+        ValueError: The encoding is not supported, or the file exceeds `MAX_SETTINGS_SIZE`.
     """
-    return decode_text(Path(expand_home(os.fspath(path))).read_bytes())
+    with Path(expand_home(os.fspath(path))).open("rb") as file:
+        return decode_text(read_limited(file, MAX_SETTINGS_SIZE))
+
+
+def parse_toml(text: str) -> dict[str, Any]:
+    """Parse a TOML document. Raises `ValueError` if it is invalid or nested too deeply."""
+    import tomllib  # noqa: PLC0415 -- slow to import, and most programs read no TOML
+
+    if found := re.search(_LONG_DOTTED_KEY, text):
+        line = text.count("\n", 0, found.start()) + 1
+        raise ValueError(f"a name has more than {_MAX_KEY_PARTS} dotted parts (at line {line})")
+    try:
+        return tomllib.loads(text)
+    except RecursionError:
+        raise ValueError("arrays or tables are nested too deeply") from None
+
+
+def check_uncompressed(data: bytes) -> None:
+    """Raise `ValueError` if the data is the start of a compressed file."""
+    if data.startswith(_COMPRESSED):
+        raise ValueError("the file is compressed: decompress it first")
 
 
 def decode_text(data: bytes) -> str:
@@ -58,8 +100,9 @@ def decode_text(data: bytes) -> str:
     Supports UTF-8 and UTF-16 with or without a byte-order mark, and UTF-32 with one.
 
     Raises:
-        ValueError: The data has another encoding. The message advises saving it as UTF-8.
+        ValueError: The data is compressed or has another encoding. The message says how to fix it.
     """
+    check_uncompressed(data)
     encoding = next((name for mark, name in _BOM_ENCODINGS if data.startswith(mark)), None)
     if encoding is None:
         # A settings file starts with an ASCII character, which has a zero byte in UTF-16.

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any, TypeAlias
 
-Parameters: TypeAlias = dict[tuple[str | None, str, str], Any]
-"""JSON values keyed by virtual host (None for the whole broker), component and name."""
+ParameterKey: TypeAlias = tuple[str | None, str, str]
+"""The virtual host (None for the whole broker), component and name of a parameter."""
+Parameters: TypeAlias = dict[ParameterKey, Any]
+"""The JSON value of each parameter."""
 
 METADATA = "vhost-metadata", "metadata"
 """The component and name of a virtual host's metadata."""
@@ -15,3 +17,10 @@ QUEUE_EXPIRY = "queue-expiry"
 """The component that overrides `x-expires`, in milliseconds, keyed by queue name."""
 USER_LIMITS = "user-limits"
 """The component that holds per-user limits, keyed by user name."""
+INTERNAL_COMPONENTS = frozenset({METADATA[0], QUEUE_EXPIRY, USER_LIMITS})
+"""The components that the broker itself writes and reads. They are shown with their object."""
+
+
+def vhost_of(key: ParameterKey, _value: object) -> str | None:
+    """Return a parameter's virtual host, for `IndexedDict.select`."""
+    return key[0]

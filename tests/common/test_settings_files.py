@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import gzip
 from pathlib import Path
 
 import pytest
 
 from minibroker import Broker
-from minibroker.common.userfiles import decode_text, expand_home, read_text
+from minibroker.common.userfiles import decode_text, expand_home, parse_toml, read_text
 
 TEXT = 'name = "größe"\n'
 
@@ -39,3 +40,29 @@ def test_tilde_is_expanded_unless_the_literal_path_exists(
     (tmp_path / "~" / "a").write_text("kept")
     assert expand_home("~/a") == "~/a"
     assert read_text("~/a") == "kept"
+
+
+@pytest.mark.skipif(not Path("/dev/zero").exists(), reason="requires /dev/zero")
+def test_an_endless_file_is_rejected():
+    with pytest.raises(ValueError, match="larger than the limit of 16 MiB"):
+        read_text("/dev/zero")
+
+
+def test_a_compressed_file_is_rejected_as_such():
+    with pytest.raises(ValueError, match="compressed"):
+        decode_text(gzip.compress(TEXT.encode()))
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("a = " + "[" * 100_000, "nested too deeply"),
+        ("a = " + "{a = " * 100_000, "nested too deeply"),
+        ("\n" + "a." * 1000 + "a = 1", r"more than 128 dotted parts \(at line 2\)"),
+        ("[" + "'a' . \"b\"." * 1000 + "a]", "more than 128 dotted parts"),
+    ],
+    ids=["arrays", "tables", "dotted key", "quoted key"],
+)
+def test_deeply_nested_toml_is_rejected(text, said):
+    with pytest.raises(ValueError, match=said):
+        parse_toml(text)
