@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from minibroker_client.exceptions import MiniBrokerClientError
 
+from ..common.safe_text import printable, safe_message
 from ..common.userfiles import expand_home
 from ..recording import Event, Selection, Topology, Trace, paced, publishes, read_trace
 from ..recording.events import ExchangeDeclared, NotRecorded, Published, QueueDeclared
@@ -120,7 +121,7 @@ def run_replay(options: argparse.Namespace) -> int:
         trace = read_trace(options.trace)
         survey = TraceSummary.of(trace, selection)
         for warning in _warnings(trace, survey):
-            print(f"{trace.path}: {warning}", file=sys.stderr)
+            print(f"{trace.path}: {safe_message(warning)}", file=sys.stderr)
         _check(options, survey)
         if options.dry_run:
             if options.declare:
@@ -130,8 +131,12 @@ def run_replay(options: argparse.Namespace) -> int:
         with Targets(options.to) as targets:
             return _replay(options, targets, survey, publishes(trace, selection))
     except (OSError, ValueError, MiniBrokerClientError) as error:
-        print(f"minibroker: {error}", file=sys.stderr)
+        _report(error)
         return EXIT_ERROR
+
+
+def _report(error: object) -> None:
+    print(f"minibroker: {safe_message(error)}", file=sys.stderr)
 
 
 def _warnings(trace: Trace, survey: TraceSummary) -> Iterator[str]:
@@ -175,7 +180,7 @@ def _replay(
         if options.declare:
             targets.declare(survey.topology)
     except DeclarationFailed as error:
-        print(f"minibroker: {error}; use --no-declare to skip the declarations", file=sys.stderr)
+        _report(f"{error}; use --no-declare to skip the declarations")
         return EXIT_FAILED
     with stopped_by_signals(EXIT_FAILED) as stopping:
         counts = replay(messages, targets, options.speed, time.monotonic, stopping.wait)
@@ -201,7 +206,7 @@ def replay(
             targets.publish(message)
         targets.wait_for_confirms()
     except (MiniBrokerClientError, OSError) as error:
-        print(f"minibroker: {error}", file=sys.stderr)
+        _report(error)
         targets.mark_lost()
     return targets.counts
 
@@ -234,5 +239,5 @@ def _show_messages(messages: Iterable[Published]) -> None:
 
 def _describe(event: ExchangeDeclared | QueueDeclared) -> str:
     if isinstance(event, ExchangeDeclared):
-        return f"exchange {event.exchange!r} of type {event.type}"
+        return f"exchange {event.exchange!r} of type {printable(event.type)}"
     return f"queue {event.queue!r}"

@@ -16,8 +16,9 @@ from minibroker_client import Connection
 from minibroker_client.exceptions import ChannelException, MiniBrokerClientError
 from minibroker_client.transport.base import Listener, TransportChannel
 
+from ..common.safe_text import safe_message
 from ..recording import Topology
-from ..recording.events import Bound, ExchangeDeclared, Published, QueueDeclared
+from ..recording.events import MAX_BODY_SIZE, Bound, ExchangeDeclared, Published, QueueDeclared
 from ..recording.playback import VHostTopology
 from ..wire.amqp import spec
 from ..wire.properties import PSEUDO_QUEUE
@@ -35,7 +36,7 @@ class DeclarationFailed(Exception):
 
 
 class UnencodableMessage(Exception):
-    """The client cannot encode a message's properties."""
+    """The client cannot encode a message's properties, or cannot fill in its body."""
 
 
 @dataclass(slots=True)
@@ -118,6 +119,8 @@ class Target:
         values = event.properties.as_dict()
         if event.properties.reply_to is not None:
             values["reply_to"] = self._queue_name(event.properties.reply_to)
+        if event.body is None and not 0 <= event.size <= MAX_BODY_SIZE:
+            raise UnencodableMessage(f"cannot fill in a body of {event.size} bytes")
         body = event.body if event.body is not None else bytes(event.size)
         channel = self._channel
         mandatory = event.mandatory and self._capabilities.returns
@@ -167,7 +170,7 @@ class Target:
             about = f"exchange {event.exchange!r}, routing key {event.routing_key!r}"
         if str(reason) not in self._reasons and len(self._reasons) < MAX_REPORTED_REASONS:
             self._reasons.add(str(reason))
-            print(f"rejected: {about}: {reason}", file=sys.stderr)
+            print(safe_message(f"rejected: {about}: {reason}"), file=sys.stderr)
 
     def mark_lost(self) -> None:
         """Count all unconfirmed messages as lost."""

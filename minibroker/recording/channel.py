@@ -32,6 +32,7 @@ REPLIES: dict[type, type | tuple[type, ...]] = {
     spec.BasicGet: (spec.BasicGetOk, spec.BasicGetEmpty),
 }
 """The requests that become events once they are answered. All other methods do so immediately."""
+_REPLY_TYPES = tuple(REPLIES.values())
 
 
 class ChannelRecorder:
@@ -131,6 +132,8 @@ class ChannelRecorder:
 
         Return the event to record, or `None`.
         """
+        if not isinstance(command.method, _REPLY_TYPES):
+            return None  # such as `basic.qos-ok`, which must not scan all pending requests
         for skipped, request in enumerate(self._waiting):
             if isinstance(command.method, REPLIES[type(request)]):
                 for _ in range(skipped + 1):

@@ -13,11 +13,21 @@ from typing import Literal, TypeAlias
 
 from ..errors import AMQPError, FrameInvalid
 from ..wire.amqp import decode_method, decode_table, spec
-from ..wire.amqp.constants import PROTOCOL_HEADER
+from ..wire.amqp.constants import HEADER, PROTOCOL_HEADER
 from ..wire.amqp.reading import UNLIMITED, Command, CommandAssembler, FrameReader, MalformedFrame
 from ..wire.amqp.spec import MethodRecord, method_name
 from .channel import ChannelRecorder, closed_event
-from .events import Blocked, Closed, Event, NotRecorded, Opened, Origin, Sender, Unblocked
+from .events import (
+    MAX_BODY_SIZE,
+    Blocked,
+    Closed,
+    Event,
+    NotRecorded,
+    Opened,
+    Origin,
+    Sender,
+    Unblocked,
+)
 
 SECRET_METHODS = {
     (10, 21): spec.ConnectionSecureOk(),
@@ -27,6 +37,8 @@ SECRET_METHODS = {
 START_OK = (10, 11)
 INITIAL_FRAME_MAX = 1 << 20
 """The maximum frame size in bytes until `frame_max` has been negotiated."""
+MAX_BYTES_BEFORE_LOGIN = 128 << 10
+"""The number of a client's bytes that are decoded before the broker has opened its connection."""
 Bodies: TypeAlias = Literal["all", "published", "none"]
 """Which bodies to keep: all (including deliveries and returns), only published ones, or none."""
 logger = logging.getLogger("minibroker.recording")
@@ -45,6 +57,7 @@ class Stream:
 
         With `keep_bodies=False`, only the size of each body is recorded.
         """
+        self._keep_bodies = keep_bodies
         self._greeting = b"" if from_client else PROTOCOL_HEADER
         self._contents = CommandAssembler(_decode_without_secrets, keep_bodies=keep_bodies)
         self._reader = FrameReader(self._on_frame, limit=INITIAL_FRAME_MAX)
@@ -83,12 +96,19 @@ class Stream:
     def _on_frame(self, kind: int, channel: int, payload: bytes) -> None:
         command = self._contents.take(kind, channel, payload)
         if command is None:
+            if kind == HEADER and self._keep_bodies:
+                _check_body_size(self._contents.waiting[channel].command.size)
             return
         try:
             _ = command.properties
         except AMQPError as error:
             raise _unreadable(f"properties on channel {channel}", error) from None
         self._commands.append(command)
+
+
+def _check_body_size(size: int) -> None:
+    if size > MAX_BODY_SIZE:
+        raise FrameInvalid(f"a body of {size} bytes exceeds the limit of {MAX_BODY_SIZE}")
 
 
 def _decode_without_secrets(payload: bytes) -> MethodRecord:
@@ -130,6 +150,13 @@ class ConnectionRecorder:
         self._client = ""
         self._recording = True
         self._closed = False
+        self._opened = False
+        """Whether the broker has accepted the login and opened the virtual host."""
+        self._bytes_before_login = 0
+        self._early: list[Callable[[], None]] = []
+        """The handlers of what a client sent without waiting for `connection.open-ok`. They run
+        only if the login succeeds, so that a stranger cannot add messages to a recording.
+        """
 
     def received(self, sender: Sender, data: bytes) -> None:
         """Decode received bytes and emit their events. The listener's exceptions propagate.
@@ -139,21 +166,36 @@ class ConnectionRecorder:
         if not self._recording:
             return
         try:
+            if sender == "client" and not self._opened:
+                self._count_before_login(len(data))
             for command in self._streams[sender].feed(data):
-                self._handle(sender, command)
+                if self._recording:
+                    self._handle(sender, command)
         except Unreadable as error:
             self.stop()
             logger.warning("connection %d: recording stopped: %s", self.number, error)
             self._emit(NotRecorded(*self._origin(0, sender), str(error)))
 
+    def _count_before_login(self, size: int) -> None:
+        self._bytes_before_login += size
+        if self._bytes_before_login > MAX_BYTES_BEFORE_LOGIN:
+            raise Unreadable(
+                f"the client sent over {MAX_BYTES_BEFORE_LOGIN} bytes before its login"
+            )
+
     def stop(self) -> None:
         """Stop recording this connection; not even its close is recorded."""
         self._recording = False
         self._channels.clear()
+        self._streams.clear()
+        self._early.clear()
 
     def ended(self, sender: Sender, text: str) -> None:
         """Record that one side's socket closed, unless a close has already been recorded."""
         if self._closed or not self._recording:
+            return
+        if sender == "client" and self._early:
+            self._early.append(partial(self.ended, sender, text))
             return
         self.stop()
         self._emit(Closed(*self._origin(0, sender), 0, text))
@@ -162,9 +204,20 @@ class ConnectionRecorder:
         return self.number, channel, sender, self._now(), self.vhost
 
     def _handle(self, sender: Sender, command: Command) -> None:
-        if not command.channel:
-            self._connection_method(sender, command.method)
-            return
+        if sender == "client" and not self._opened and (command.channel or self._early):
+            self._early.append(partial(self._handle, sender, command))
+        elif command.channel:
+            self._channel_method(sender, command)
+        elif isinstance(command.method, spec.ConnectionClose):
+            if not self._closed:
+                self._closed = True
+                self._emit(closed_event(self._origin(0, sender), command.method))
+        elif sender == "server":
+            self._server_method(command.method)
+        elif not self._opened:
+            self._handshake_method(command.method)
+
+    def _channel_method(self, sender: Sender, command: Command) -> None:
         channel = self._channels.get(command.channel)
         if channel is None:
             if sender == "server" or self._closed:
@@ -175,7 +228,7 @@ class ConnectionRecorder:
         if channel.closed:
             del self._channels[command.channel]
 
-    def _connection_method(self, sender: Sender, method: MethodRecord) -> None:
+    def _handshake_method(self, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionStartOk):
             self._client = _client_name(method)
         elif isinstance(method, spec.ConnectionTuneOk):
@@ -183,15 +236,18 @@ class ConnectionRecorder:
                 stream.set_frame_max(method.frame_max)
         elif isinstance(method, spec.ConnectionOpen):
             self.vhost = method.virtual_host
-        elif isinstance(method, spec.ConnectionOpenOk):
+
+    def _server_method(self, method: MethodRecord) -> None:
+        if isinstance(method, spec.ConnectionOpenOk):
+            self._opened = True
             self._emit(Opened(*self._origin(0, "client"), self._client))
+            early, self._early = self._early, []
+            for handle in early:
+                handle()
         elif isinstance(method, spec.ConnectionBlocked):
-            self._emit(Blocked(*self._origin(0, sender), method.reason))
+            self._emit(Blocked(*self._origin(0, "server"), method.reason))
         elif isinstance(method, spec.ConnectionUnblocked):
-            self._emit(Unblocked(*self._origin(0, sender)))
-        elif isinstance(method, spec.ConnectionClose) and not self._closed:
-            self._closed = True
-            self._emit(closed_event(self._origin(0, sender), method))
+            self._emit(Unblocked(*self._origin(0, "server")))
 
 
 def _client_name(method: spec.ConnectionStartOk) -> str:

@@ -46,6 +46,8 @@ __all__ = [
 Sender: TypeAlias = Literal["client", "server"]
 Origin: TypeAlias = tuple[int, int, Sender, float, str]
 """The fields of `Event`, which come first in every event."""
+MAX_BODY_SIZE = 512 << 20
+"""The size of the largest body that is recorded, in bytes. It is RabbitMQ's hard limit."""
 
 
 @dataclass(slots=True)

@@ -6,8 +6,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from itertools import islice
+from threading import TIMEOUT_MAX
 from typing import TypeAlias
 
+from ..common.indexed_dict import IndexedDict
 from ..wire.amqp import encode_table
 from ..wire.fields import Table
 from .events import (
@@ -32,16 +34,27 @@ class VHostTopology:
     """The exchanges, queues and bindings of one virtual host, in order of declaration."""
 
     exchanges: dict[str, ExchangeDeclared] = field(default_factory=dict)
-    queues: dict[str, QueueDeclared] = field(default_factory=dict)
-    bindings: dict[BindingKey, Bound] = field(default_factory=dict)
+    queues: IndexedDict[str, QueueDeclared] = field(default_factory=IndexedDict)
+    bindings: IndexedDict[BindingKey, Bound] = field(default_factory=IndexedDict)
 
     def delete(self, name: str, *, is_queue: bool) -> None:
         """Remove a queue or an exchange together with its bindings."""
         (self.queues if is_queue else self.exchanges).pop(name, None)
-        for key, bound in list(self.bindings.items()):
-            is_destination = (bound.to_queue, bound.destination) == (is_queue, name)
-            if is_destination or (not is_queue and bound.source == name):
-                del self.bindings[key]
+        self.bindings.remove_group(_destination, (is_queue, name))
+        if not is_queue:
+            self.bindings.remove_group(_source, name)
+
+
+def _destination(_: BindingKey, bound: Bound) -> tuple[bool, str]:
+    return bound.to_queue, bound.destination
+
+
+def _source(_: BindingKey, bound: Bound) -> str:
+    return bound.source
+
+
+def _owner(_: str, queue: QueueDeclared) -> int | None:
+    return queue.connection if queue.exclusive else None
 
 
 class Topology:
@@ -72,7 +85,9 @@ class Topology:
             self._remove(event)
 
     def _vhost_of(self, event: Event) -> VHostTopology:
-        return self.vhosts.setdefault(event.vhost, VHostTopology())
+        if event.vhost not in self.vhosts:
+            self.vhosts[event.vhost] = VHostTopology()
+        return self.vhosts[event.vhost]
 
     def _declare(self, event: ExchangeDeclared | QueueDeclared) -> None:
         if event.passive:
@@ -95,9 +110,8 @@ class Topology:
         elif isinstance(event, QueueDeleted):
             declared.delete(event.queue, is_queue=True)
         elif isinstance(event, Closed) and event.channel == 0:
-            for name, queue in list(declared.queues.items()):
-                if queue.exclusive and queue.connection == event.connection:
-                    declared.delete(name, is_queue=True)
+            for name in declared.queues.select(_owner, event.connection):
+                declared.delete(name, is_queue=True)
 
 
 def _comparable(arguments: Table) -> bytes:
@@ -163,7 +177,7 @@ def publishes(events: Iterable[Event], selection: Selection | None = None) -> It
 
 
 def _committed(events: Iterable[Event]) -> Iterator[Published]:
-    held: dict[tuple[int, int], list[Published]] = {}
+    held: IndexedDict[tuple[int, int], list[Published]] = IndexedDict()
     for event in events:
         channel = event.connection, event.channel
         if isinstance(event, Published):
@@ -178,9 +192,13 @@ def _committed(events: Iterable[Event]) -> Iterator[Published]:
             if event.outcome == "commit":
                 yield from (replace(message, at=event.at) for message in messages)
         elif isinstance(event, Closed):
-            for connection, number in list(held):
-                if connection == event.connection and event.channel in (0, number):
-                    del held[connection, number]
+            held.pop(channel, None)
+            if event.channel == 0:
+                held.remove_group(_connection, event.connection)
+
+
+def _connection(channel: tuple[int, int], _: object) -> int:
+    return channel[0]
 
 
 def paced(
@@ -211,6 +229,7 @@ def paced(
         left = 0.0
         if speed is not None:
             left = max(began + (message.at - first) / 1000 / speed - now(), 0.0)
-        if wait(left):  # called even for 0 seconds, so that it can stop the iteration
+        # Called even for 0 seconds, so that it can stop the iteration.
+        if wait(min(left, TIMEOUT_MAX)):
             return
         yield message

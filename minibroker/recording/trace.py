@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import MISSING, Field, dataclass, fields, replace
 from datetime import datetime
@@ -18,6 +18,10 @@ from io import FileIO
 from pathlib import Path
 from typing import Any, Self
 
+from ..common.json_values import MAX_NESTING, kind_of
+from ..common.safe_text import safe_message
+from ..common.userfiles import check_uncompressed
+from ..wire.amqp.table import check_short_string
 from ..wire.as_json import (
     Json,
     bytes_from_json,
@@ -41,6 +45,21 @@ TYPES: dict[str, tuple[type, ...]] = {
     "bool": (bool,),
 }
 """The JSON value types that are valid for each field annotation."""
+SHORT_STRINGS = frozenset(
+    {"vhost", "exchange", "type", "queue", "source", "destination", "routing_key"}
+)
+"""The fields that a replay sends as AMQP short strings."""
+CHOICES = {
+    "Sender": ("client", "server"),
+    "Literal['confirm', 'tx']": ("confirm", "tx"),
+    "Literal['commit', 'rollback']": ("commit", "rollback"),
+    "Literal['ack', 'nack', 'reject']": ("ack", "nack", "reject"),
+}
+"""The valid strings for each field annotation that allows only some."""
+MAX_HEADER_SIZE = 1 << 20
+"""The maximum size of the first line, in bytes."""
+MAX_LINE_SIZE = 1 << 30
+"""The maximum size of any other line, in bytes. The largest body takes two thirds of it."""
 _dumps = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
@@ -91,7 +110,7 @@ class Header:
         version = data.get("version")
         if version != VERSION:
             raise ValueError(
-                f"unsupported trace version {version!r} (this MiniBroker reads version "
+                f"unsupported trace version {version!r:.20} (this MiniBroker reads version "
                 f"{VERSION}); upgrade MiniBroker to read it"
             )
         return cls(str(data.get("upstream", "")), str(data.get("created", "")), VERSION)
@@ -167,17 +186,22 @@ def _redact_value(value: Any, names: frozenset[str]) -> Any:
 
 def decode_event(line: bytes) -> Event:
     """Decode one line of a trace, ignoring unknown keys. Raises `ValueError` if it is invalid."""
-    data = json.loads(line)
+    try:
+        return _event(json.loads(line))
+    except json.JSONDecodeError as error:
+        raise ValueError(f"invalid JSON at column {error.pos + 1}: {error.msg}") from None
+    except RecursionError:
+        raise ValueError(f"values are nested more than {MAX_NESTING} deep") from None
+
+
+def _event(data: Json) -> Event:
     if not isinstance(data, dict):
-        raise ValueError(f"expected an event object, got {data!r}")
+        raise ValueError(f"expected an event object, got {kind_of(data)}")
     name = data.get("event")
     kind = KINDS.get(name) if isinstance(name, str) else None
     if kind is None:
-        raise ValueError(f"unknown event {name!r}")
-    try:
-        return kind(**{each.name: _field(kind, each, data) for each in fields(kind)})
-    except TypeError as error:
-        raise ValueError(str(error)) from None
+        raise ValueError(f"unknown event {name!r:.60}")
+    return kind(**{each.name: _field(kind, each, data) for each in fields(kind)})
 
 
 def _field(kind: type[Event], field: Field[Any], data: dict[str, Json]) -> Any:
@@ -191,25 +215,42 @@ def _field(kind: type[Event], field: Field[Any], data: dict[str, Json]) -> Any:
             return field.default
         raise ValueError(f"event {data['event']!r} is missing the field {name!r}")
     value = data[name]
-    if name == "arguments":
-        return table_from_json(value)
-    if name == "properties":
-        return properties_from_json(value)
-    types = TYPES.get(str(field.type), (str,))
-    if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
-        raise ValueError(f"invalid value for {name!r}: {value!r}")
+    if name in {"arguments", "properties"}:
+        return _converted(
+            name, table_from_json if name == "arguments" else properties_from_json, value
+        )
+    if not _is_valid(str(field.type), value):
+        shown = kind_of(value) if isinstance(value, dict | list) else f"{value!r:.60}"
+        raise ValueError(f"invalid value for {name!r}: {shown}")
+    if name in SHORT_STRINGS:
+        check_short_string(f"invalid value for {name!r}", value)
     return value
 
 
-def _read_body(data: dict[str, Json]) -> bytes | None:
+def _is_valid(annotation: str, value: Any) -> bool:
+    if type(value) not in TYPES.get(annotation, (str,)):
+        return False
+    if isinstance(value, str):
+        return value in CHOICES.get(annotation, (value,))
+    return bool(-(1 << 63) <= value < 1 << 64)  # false for NaN, too
+
+
+def _converted(name: str, convert: Callable[[Json], Any], value: Json) -> Any:
+    try:
+        return convert(value)
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"invalid value for {name!r}: {error}") from None
+
+
+def _read_body(data: dict[str, Json]) -> Any:
     if "body64" in data:
-        return bytes_from_json(data["body64"])
+        return _converted("body64", bytes_from_json, data["body64"])
     body = data.get("body")
     if body is None:
         return None
     if not isinstance(body, str):
-        raise ValueError(f"invalid value for 'body': {body!r}")
-    return body.encode()
+        raise ValueError(f"invalid value for 'body': {kind_of(body)}")
+    return _converted("body", str.encode, body)
 
 
 # -- Files
@@ -313,7 +354,11 @@ class Trace:
                 raise TraceError(
                     f"{self.path} is a pipe, but a trace is read twice; save it to a file first"
                 )
-            first = file.readline()
+            first = file.readline(MAX_HEADER_SIZE)
+        try:
+            check_uncompressed(first)
+        except ValueError as error:
+            raise TraceError(f"{self.path}: {error}") from None
         if not first.endswith(b"\n"):
             raise TraceError(
                 f"{self.path} has no complete line: nothing was recorded, or it is not a trace"
@@ -327,17 +372,22 @@ class Trace:
         """Yield the events in order. Raises `TraceError` at a corrupt line."""
         self.torn = None
         with self.path.open("rb") as file:
-            file.readline()
-            for number, line in enumerate(file, 2):
+            file.readline(MAX_HEADER_SIZE)
+            for number, line in enumerate(iter(partial(file.readline, MAX_LINE_SIZE), b""), 2):
+                if len(line) == MAX_LINE_SIZE:
+                    limit = f"{MAX_LINE_SIZE >> 20} MiB"
+                    raise TraceError(
+                        f"{self.path}, line {number}: longer than the limit of {limit}"
+                    )
                 if line.isspace():
                     continue
                 try:
                     event = decode_event(line)
-                except (ValueError, RecursionError) as error:
+                except ValueError as error:
                     if not line.endswith(b"\n"):
                         self.torn = number
                         return
-                    raise TraceError(f"{self.path}, line {number}: {error}") from None
+                    raise TraceError(f"{self.path}, line {number}: {safe_message(error)}") from None
                 yield event
 
 

@@ -111,7 +111,7 @@ def test_amqp_passes_unchanged_and_is_recorded_for_any_chunking(cuts: list[int])
         async with line() as ends:
             assert await ends.say(chunks, "client") == client
             assert await ends.say([server], "server") == server
-        assert [type(each) for each in ends.events] == [Published, Closed]
+        assert [type(each) for each in ends.events] == [Opened, Published, Closed]
 
     run(main)
 
@@ -250,7 +250,9 @@ def test_turn_ended_is_called_after_all_events_of_a_read() -> None:
             data = greeting()[0] + content(spec.BasicPublish("e", "k"), b"x") * 3
             ends.client[1].write(data)
             await ends.server[0].readexactly(len(data))
-            assert turns == [3]
+            ends.server[1].write(greeting()[1])
+            await ends.client[0].readexactly(len(greeting()[1]))
+            assert turns == [0, 4]
 
     run(main)
 
