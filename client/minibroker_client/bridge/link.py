@@ -5,20 +5,22 @@ Settings are validated without connecting. A TOML file has one `[[link]]` table 
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
+from datetime import date, time
 from hashlib import blake2b
 from math import inf
 from os import PathLike
 from typing import Any, Literal, get_args
 
 from minibroker.common.advice import closest_match, did_you_mean
-from minibroker.common.userfiles import read_text
+from minibroker.common.safe_text import safe_message
+from minibroker.common.userfiles import parse_toml, read_text
 from minibroker.errors import PreconditionFailed
 from minibroker.model.arguments import QueueDeclaration, parse_queue
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.profile import get_profile
+from minibroker.wire.amqp import encode_table
 
 from ..connection import Connection
 from ..resilience.retry import RetryPolicy
@@ -27,7 +29,8 @@ from ..settings.spelling import suggest_keywords
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
 from ..transport.dialling import TLS_OPTIONS
-from .locations import EndConnection, parameters_of
+from ..transport.property_records import to_field_table
+from .locations import EndConnection, locations_of, parameters_of
 
 SIDES = "from", "to"
 END_OPTION = "bridge_end"
@@ -60,8 +63,12 @@ _REQUIRED = ("from", "queue", "to", "exchange")
 class LinkError(ValueError):
     """The configuration of a link or bridge is invalid.
 
-    For an invalid setting, the message names the link, the setting and its value.
+    For an invalid setting, the message names the link, the setting and its value, without
+    passwords.
     """
+
+    def __init__(self, message: object = "") -> None:
+        super().__init__(safe_message(message))
 
 
 def _is_string(value: object) -> bool:
@@ -83,7 +90,9 @@ def _are_sides(value: Any) -> bool:
 
 
 def _is_number(value: Any) -> bool:
-    return isinstance(value, (int, float)) and not isinstance(value, bool) and value >= 0
+    if not isinstance(value, (int, float)) or isinstance(value, bool):
+        return False
+    return bool(0 <= value < 1 << 63 or value == inf)
 
 
 _VALIDATORS: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
@@ -255,9 +264,10 @@ class BridgeLink:
             A digest of the two URLs, for the default link name.
         """
         digest = blake2b(digest_size=4)
-        for side, make in (("from", self.source_connection), ("to", self.target_connection)):
+        ends = ("from", self.source, self.source_options), ("to", self.target, self.target_options)
+        for side, where, options in ends:
             try:
-                connection = make()
+                connection = self._checked_connection(side, where, options)
             except (ValueError, ImportError) as error:
                 raise ValueError(f"{side}: {error}") from None
             digest.update(connection.as_uri().encode())
@@ -267,6 +277,20 @@ class BridgeLink:
                     "bridge requires"
                 )
         return digest.hexdigest()
+
+    def _checked_connection(
+        self, side: str, where: Where, options: Mapping[str, Any]
+    ) -> Connection:
+        try:
+            connection = self._connection(side, where, options)
+            locations_of(connection)
+        except (TypeError, OverflowError) as error:
+            # These errors do not name the option, so try each option alone.
+            for name in options if len(options) > 1 else ():
+                self._checked_connection(side, where, {name: options[name]})
+            subject = f"option {', '.join(map(repr, options))}" if options else "the URL"
+            raise ValueError(f"{subject} has an invalid value: {error}") from None
+        return connection
 
     def source_connection(self) -> Connection:
         """Create an unopened connection to the source."""
@@ -316,7 +340,7 @@ def _check_settings(link: BridgeLink) -> None:
                 raise ValueError(f"{setting} must be {expected}, got {value!r}")
     for side, where in (("from", link.source), ("to", link.target)):
         is_wrong_list = isinstance(where, (list, tuple)) and not _are_strings(where)
-        if is_wrong_list or isinstance(where, (bool, int, float, Mapping)) or not where:
+        if is_wrong_list or isinstance(where, (int, float, Mapping, date, time)) or not where:
             raise ValueError(f"{side} must be a URL, got {where!r}")
 
 
@@ -363,6 +387,10 @@ def _check_arguments(link: BridgeLink) -> None:
         hint = "" if name in QUEUE_ARGUMENTS else did_you_mean(str(name), QUEUE_ARGUMENTS)
         if hint:
             raise ValueError(f"queue_arguments: unknown argument {name!r}{hint}")
+    try:
+        encode_table(to_field_table(arguments))
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"queue_arguments: {error}") from None
     if arguments.get("x-queue-type") == "stream":
         raise ValueError(
             "queue_arguments: a stream cannot be a source, because acks do not remove its "
@@ -403,7 +431,7 @@ def read_links(path: str | PathLike[str]) -> list[BridgeLink]:
         OSError: The file cannot be read.
     """
     try:
-        read = tomllib.loads(read_text(path))
+        read = parse_toml(read_text(path))
     except ValueError as error:  # invalid TOML, or invalid text encoding
         raise LinkError(f"{path}: {error}") from None
     unknown = sorted(set(read) - {"link"})

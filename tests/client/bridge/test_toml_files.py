@@ -92,3 +92,26 @@ def test_a_file_saved_on_windows_can_be_read(tmp_path: Path, encoding: str) -> N
     text = '[[link]]\nfrom = "memory://a"\nqueue = "größe"\nto = "memory://b"\nexchange = ""\n'
     file.write_bytes(text.replace("\n", "\r\n").encode(encoding))
     assert read_links(file)[0].queue == "größe"
+
+
+@pytest.mark.parametrize(
+    ("setting", "value", "said"),
+    [
+        ("from", "2020-01-01", "from must be a URL"),
+        ("from", '{ host = "h", password = "s3cret" }', "from must be a URL"),
+        ("to", '["amqp://ann:s3cret@h", 1]', "to must be a URL"),
+        ("rate", "9" * 400, "rate must be"),
+        ("source_options", "{ heartbeat = 1, prefix = [] }", "option 'prefix' has an invalid"),
+        ("target_options", f"{{ heartbeat = {'9' * 400} }}", "heartbeat"),
+        ("queue_arguments", "{ a = 07:32:00 }", "queue_arguments: field 'a'"),
+        ("opposite", "[" * 5000, "nested too deeply"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_a_value_of_any_type_is_reported_without_passwords(tmp_path, setting, value, said):
+    link = {"from": '"memory://a"', "queue": '"q"', "to": '"memory://b"', "exchange": '"e"'}
+    lines = [f"{name} = {each}" for name, each in {**link, setting: value}.items()]
+    (tmp_path / "bridge.toml").write_text("\n".join(["[[link]]", *lines]))
+    with pytest.raises(LinkError, match=said) as caught:
+        read_links(tmp_path / "bridge.toml")
+    assert "s3cret" not in str(caught.value)
