@@ -7,10 +7,11 @@ records in the order in which they were written, with their checksums already ve
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from ...common.indexed_dict import IndexedDict
 from ...model.queues.paged import Page
 from ..segments import record
 from . import kinds
@@ -155,16 +156,18 @@ class State:
     vhosts: dict[str, None] = field(default_factory=lambda: {"/": None})
     times: list[Any] | None = None
     """The fields of the last time record, as returned by `LogTime.values`."""
-    exchanges: dict[tuple[str, str], list[Any]] = field(default_factory=dict)
-    queues: dict[int, QueueState] = field(default_factory=dict)
+    exchanges: IndexedDict[tuple[str, str], list[Any]] = field(default_factory=IndexedDict)
+    queues: IndexedDict[int, QueueState] = field(default_factory=IndexedDict)
     """The queues, by store ID."""
-    bindings: dict[BindingKey, None] = field(default_factory=dict)
+    bindings: IndexedDict[BindingKey, None] = field(default_factory=IndexedDict)
     users: dict[str, list[Any]] = field(default_factory=dict)
     passwords: dict[str, list[Any]] = field(default_factory=dict)
-    permissions: dict[tuple[str, str], list[Any]] = field(default_factory=dict)
-    policies: dict[tuple[str, str, bool], list[Any]] = field(default_factory=dict)
+    permissions: IndexedDict[tuple[str, str], list[Any]] = field(default_factory=IndexedDict)
+    policies: IndexedDict[tuple[str, str, bool], list[Any]] = field(default_factory=IndexedDict)
     limits: dict[str | None, list[Any]] = field(default_factory=dict)
-    parameters: dict[tuple[str | None, str, str], list[Any]] = field(default_factory=dict)
+    parameters: IndexedDict[tuple[str | None, str, str], list[Any]] = field(
+        default_factory=IndexedDict
+    )
     stores: dict[int, StoreState] = field(default_factory=dict)
     next_store_id: int = 1
     _bindings_by_end: dict[tuple[str, bool, str], dict[BindingKey, None]] = field(
@@ -230,25 +233,33 @@ class State:
         """Remove a user with its password and permissions."""
         self.users.pop(name, None)
         self.passwords.pop(name, None)
-        for key in [key for key in self.permissions if key[0] == name]:
-            del self.permissions[key]
+        self.permissions.remove_group(_first, name)
 
     def remove_vhost(self, name: str) -> None:
         """Remove a virtual host and everything in it."""
         self.vhosts.pop(name, None)
         self.limits.pop(name, None)
-        for store_id in [each.store_id for each in self.queues.values() if each.vhost == name]:
+        for store_id in self.queues.select(_queue_vhost, name):
             self.remove_queue(store_id)
-        for vhost, exchange in [key for key in self.exchanges if key[0] == name]:
+        for vhost, exchange in self.exchanges.select(_first, name):
             self.remove_exchange(vhost, exchange)
-        for key in [key for key in self.bindings if key[0] == name]:
+        for key in self.bindings.select(_first, name):
             self.unbind(key)  # Bindings between predeclared exchanges.
-        for user in [key for key in self.permissions if key[1] == name]:
-            del self.permissions[user]
-        for policy in [key for key in self.policies if key[0] == name]:
-            del self.policies[policy]
-        for parameter in [key for key in self.parameters if key[0] == name]:
-            del self.parameters[parameter]
+        self.permissions.remove_group(_second, name)
+        self.policies.remove_group(_first, name)
+        self.parameters.remove_group(_first, name)
+
+
+def _first(key: tuple[Hashable, ...], _: object) -> Hashable:
+    return key[0]
+
+
+def _second(key: tuple[Hashable, ...], _: object) -> Hashable:
+    return key[1]
+
+
+def _queue_vhost(_: int, queue: QueueState) -> str:
+    return queue.vhost
 
 
 def ends_of(key: BindingKey) -> tuple[tuple[str, bool, str], tuple[str, bool, str]]:
