@@ -1,4 +1,8 @@
-"""Accepts clients on a listening socket, and backs off when file descriptors run out."""
+"""Accepts clients on a listening socket, and limits those that have not logged in.
+
+When there is no room for another client, the one that has waited longest without logging in is
+dropped. If there is none, accepting pauses.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +10,9 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from functools import partial
+from itertools import islice
 
 from ..common.descriptors import ensure_spare_descriptors
 from ..common.failures import Outage
@@ -16,6 +21,12 @@ ACCEPT_BATCH = 100
 """Maximum number of clients accepted in one event-loop iteration."""
 RETRY_DELAY = 0.5
 """Seconds to wait before accepting again after the operating system ran out of resources."""
+MAX_PENDING_LOGINS = 1000
+"""Maximum number of a server's clients that have not logged in yet."""
+LOGIN_GRACE = 2.0
+"""Seconds for which a new client is never dropped to make room for another one."""
+ROOM_DELAY = 0.01
+"""Seconds to wait before accepting again while clients log in or dropped sockets close."""
 logger = logging.getLogger("minibroker.server")
 
 
@@ -28,13 +39,43 @@ def new_accept_outage(time: Callable[[], float]) -> Outage:
     return Outage(logger, message, "accepting connections again after %.0f seconds", time)
 
 
+class PendingLogins:
+    """A server's clients that have not logged in yet, oldest first. Not thread-safe."""
+
+    def __init__(self, time: Callable[[], float]) -> None:
+        """Use `time` to get the current time in seconds."""
+        self._time = time
+        self._clients: dict[Hashable, tuple[float, Callable[[], object]]] = {}
+
+    def __len__(self) -> int:
+        return len(self._clients)
+
+    def add(self, client: Hashable, drop: Callable[[], object]) -> None:
+        """Register a new client, and the function that closes its socket."""
+        self._clients[client] = self._time(), drop
+
+    def discard(self, client: Hashable) -> None:
+        """Unregister a client that has logged in or disconnected, if it is registered."""
+        self._clients.pop(client, None)
+
+    def drop_oldest(self) -> bool:
+        """Drop a batch of the clients whose grace period is over; return whether there were any."""
+        latest = self._time() - LOGIN_GRACE
+        oldest = islice(self._clients.items(), ACCEPT_BATCH)
+        overdue = [(client, drop) for client, (since, drop) in oldest if since <= latest]
+        for client, drop in overdue:
+            self.discard(client)
+            drop()
+        return bool(overdue)
+
+
 class Acceptor:
     """Accepts clients on one listening socket in the running event loop.
 
     Raises `NotImplementedError` if the loop does not support `add_reader` (Windows).
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 -- all but three are optional
         self,
         sock: socket.socket,
         protocol_factory: Callable[[], asyncio.BaseProtocol],
@@ -42,11 +83,13 @@ class Acceptor:
         tls: ssl.SSLContext | None = None,
         handshake_timeout: float | None = None,
         on_error: Callable[[str, Exception], None] = lambda _what, _error: None,
+        pending: PendingLogins | None = None,
     ) -> None:
         """Start accepting clients.
 
         `protocol_factory` creates the asyncio protocol for each client. `on_error` is called with
-        any unexpected error raised while a client is being set up.
+        any unexpected error raised while a client is being set up. Clients are in `pending` until
+        their transport is set up; after that, the protocol registers them.
         """
         self._loop = asyncio.get_running_loop()
         self._socket = sock
@@ -55,6 +98,7 @@ class Acceptor:
         self._tls = tls
         self._handshake_timeout = handshake_timeout
         self._on_error = on_error
+        self._pending = PendingLogins(self._loop.time) if pending is None else pending
         self._retry_timer: asyncio.TimerHandle | None = None
         self.setup_tasks: set[asyncio.Task[None]] = set()
         """One task for each accepted client whose transport is still being set up."""
@@ -89,14 +133,19 @@ class Acceptor:
         try:
             self._watch()
         except OSError as error:  # registering the socket can also fail for lack of resources
-            self._schedule_retry(error)
+            self._outage.begin(error)
+            self._pause(RETRY_DELAY)
 
-    def _schedule_retry(self, error: OSError) -> None:
-        self._outage.begin(error)
-        self._retry_timer = self._loop.call_later(RETRY_DELAY, self._retry_watch)
+    def _pause(self, seconds: float) -> None:
+        # The socket stays readable, so leaving it registered would cause a busy loop.
+        self._loop.remove_reader(self._socket)
+        self._retry_timer = self._loop.call_later(seconds, self._retry_watch)
 
     def _accept(self) -> None:
         for _ in range(ACCEPT_BATCH):
+            if len(self._pending) >= MAX_PENDING_LOGINS and not self._pending.drop_oldest():
+                self._pause(ROOM_DELAY)
+                return
             try:
                 ensure_spare_descriptors(self._socket.fileno())
                 client, _address = self._socket.accept()
@@ -106,17 +155,18 @@ class Acceptor:
             except ConnectionAbortedError:
                 continue  # the client has already disconnected
             except OSError as error:
-                # The socket stays readable, so leaving it registered would cause a busy loop.
-                self._loop.remove_reader(self._socket)
-                self._schedule_retry(error)
+                self._outage.begin(error)
+                self._pause(ROOM_DELAY if self._pending.drop_oldest() else RETRY_DELAY)
                 return
             client.setblocking(False)
             task = self._loop.create_task(self._set_up(client))
             self.setup_tasks.add(task)
+            self._pending.add(task, task.cancel)
             task.add_done_callback(partial(self._on_setup_done, client))
 
     def _on_setup_done(self, client: socket.socket, task: asyncio.Task[None]) -> None:
         self.setup_tasks.discard(task)
+        self._pending.discard(task)
         if task.cancelled():
             client.close()  # the task may have been cancelled before it started
 

@@ -23,13 +23,13 @@ from ..errors import ConnectionForced, InternalError
 from ..wire.amqp.frames import Piece
 from ..wire.amqp1.frames import AMQP1_HEADER, SASL_HEADER
 from ..wire.native import MAGIC
-from .accepting import Acceptor, new_accept_outage
+from .accepting import Acceptor, PendingLogins, new_accept_outage
 from .amqp import AMQPConnection
 from .amqp1 import AMQP1Connection
 from .mqtt import MQTTConnection
 from .native import NativeConnection
 from .pacing import Pacer
-from .protocol import ServerConnection, log_event
+from .protocol import GREETING, ServerConnection, log_event
 from .sasl import Peer
 from .settings import ServerSettings
 from .sockets import (
@@ -96,6 +96,7 @@ class Server:
         self._thread = threading.get_ident()
         self._servers: list[Acceptor | asyncio.Server] = []
         self._accept_outage = new_accept_outage(self.loop.time)
+        self._pending_logins = PendingLogins(self.loop.time)
         self._endpoints: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
         self._listeners: list[Listener] = []
         self._dirty: list[_Socket] = []
@@ -184,7 +185,9 @@ class Server:
         server: Acceptor | asyncio.Server
         try:
             failed = self.broker.model.on_error
-            server = Acceptor(sock, connect, self._accept_outage, tls, timeout, failed)
+            server = Acceptor(
+                sock, connect, self._accept_outage, tls, timeout, failed, self._pending_logins
+            )
         except NotImplementedError:  # pragma: no cover -- Windows
             server = await self.loop.create_server(
                 connect, sock=sock, ssl=tls, ssl_handshake_timeout=timeout
@@ -320,6 +323,7 @@ class Server:
     def remove_connection(self, connection: _Socket) -> None:
         """Unregister a connection whose socket has closed."""
         self.connections.discard(connection)
+        self._pending_logins.discard(connection)
         if not self.connections:
             self.empty.set()
 
@@ -352,6 +356,7 @@ class _Socket(asyncio.BufferedProtocol):
         """The buffer for the next read, if it is not the server's shared buffer."""
         self._first_bytes: bytes | None = b""
         """The bytes received while the protocol is still unknown; `None` once it is detected."""
+        self._logged_in = False
 
     # -- Callbacks from asyncio
 
@@ -373,12 +378,17 @@ class _Socket(asyncio.BufferedProtocol):
         )
         self._first_bytes = None if self.is_mqtt else b""
         protocol = MQTTConnection if self.is_mqtt else AMQPConnection
-        self.protocol = protocol(server.broker, server.settings, client, self)
+        with server.broker.model.lock:  # the constructor sets a timer
+            self.protocol = protocol(server.broker, server.settings, client, self)
         self._lost = False
         server.connections.add(self)
+        server._pending_logins.add(self, self._make_room)
         server.empty.clear()
         if server._closing:
             transport.abort()
+
+    def _make_room(self) -> None:
+        self.protocol.abort("the client has not logged in, and other clients are waiting")
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
@@ -398,14 +408,15 @@ class _Socket(asyncio.BufferedProtocol):
             if self._first_bytes is not None:
                 data = self._detect_protocol(self._first_bytes + data)
             self._handle(self.protocol.receive, data)
+            if not self._logged_in and self.protocol.user:
+                self._logged_in = True
+                self.server._pending_logins.discard(self)
         if self.server._pacer is not None:
             self.server._pacer.record_read(
                 nbytes, self.protocol.publishes, self.protocol.awaits_reply
             )
         self._reads += 1
-        if self._reads >= MAX_READS_PER_ITERATION or (
-            self._writing_paused and not self.protocol.reading
-        ):
+        if self._reads >= MAX_READS_PER_ITERATION or not self.protocol.reading:
             self._pause_reading()
         self.server.mark_dirty(self)
 
@@ -426,10 +437,11 @@ class _Socket(asyncio.BufferedProtocol):
             return b""
         self._first_bytes = None
         for begins, protocol in PROTOCOLS.items():
-            if first.startswith(begins):
-                self.protocol.end("")  # discard the unused default connection
-                server = self.server
-                self.protocol = protocol(server.broker, server.settings, self.protocol.peer, self)
+            if first.startswith(begins) and self.protocol.state is GREETING:
+                server, default = self.server, self.protocol
+                with default.lock:
+                    self.protocol = protocol(server.broker, server.settings, default.peer, self)
+                    self.protocol.take_over_from(default)
         return first
 
     def pause_writing(self) -> None:
@@ -496,7 +508,7 @@ class _Socket(asyncio.BufferedProtocol):
         ):
             # Produce no more output, but keep reading: the client may read only after it has
             # finished sending.
-            protocol.poll_broker()
+            protocol.poll()
         else:
             pieces = protocol.take()
             if protocol.has_large_pieces:
@@ -506,15 +518,21 @@ class _Socket(asyncio.BufferedProtocol):
                 self._unwritten.append(b"".join(pieces))
             self._write()
             if protocol.ending:
-                transport.close()
-                if transport.get_write_buffer_size():
-                    self.server.loop.call_later(self.server.settings.close_timeout, transport.abort)
+                self._close()
                 return
         if not protocol.reading:
             self._pause_reading()
         elif self._reading_paused:
             self._reading_paused = False
             transport.resume_reading()
+
+    def _close(self) -> None:
+        transport = self.transport
+        if transport.is_closing():
+            return  # a TLS transport cannot be aborted after a second `close`
+        transport.close()
+        if transport.get_write_buffer_size():
+            self.server.loop.call_later(self.server.settings.close_timeout, transport.abort)
 
     def _write(self) -> None:
         """Write pending output until the transport pauses, or all of it when closing."""

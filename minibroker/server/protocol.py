@@ -15,12 +15,13 @@ from abc import ABC, abstractmethod
 from enum import Enum
 from typing import TYPE_CHECKING, Protocol
 
-from ..errors import AMQPError
+from ..errors import AMQPError, ResourceError
 from ..model.connection import Connection
 from ..model.flow_control import QUIET_PERIOD
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
 from .heartbeats import Heartbeats
+from .incomplete import MAX_BLOCKED_SHARE, IncompleteMessages
 from .login import Authenticator
 from .sasl import Peer
 from .settings import ServerSettings
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 
 PROTOCOL_HEADER_SIZE = 8
 """Size in bytes of the protocol header of AMQP and of the native protocol."""
+LOGIN_BUDGET = 72 << 10
+"""Maximum bytes that a client may send before it has logged in. An MQTT CONNECT may have 64 KiB."""
 MAX_REPLY_BACKLOG = 1 << 20
 """The server stops reading from a client when this many bytes of replies are unwritten."""
 DELIVERY_WINDOW = 1 << 18
@@ -39,7 +42,7 @@ MAX_QUEUED_EVENTS = 1000
 BUSY_UNACKED = 100
 """A consumer with this many unacked deliveries stays busy for longer than a server pause."""
 logger = logging.getLogger("minibroker.server")
-_WARNINGS = {"login refused", "closing", "channel closed", "blocked", "dropped"}
+_WARNINGS = {"login refused", "closing", "channel closed", "blocked", "dropped", "headers omitted"}
 
 
 class State(Enum):
@@ -96,6 +99,8 @@ class ServerConnection(ABC):
     """The protocol name shown to administrators."""
     heartbeat_frame = b""
     """The encoded heartbeat; empty if only the client sends heartbeats."""
+    login_budget = LOGIN_BUDGET
+    """Maximum bytes that are read before the client has logged in."""
 
     def __init__(
         self, broker: Broker, settings: ServerSettings, peer: Peer, owner: SocketOwner
@@ -110,6 +115,12 @@ class ServerConnection(ABC):
         self.publish_batch = shared.publish_batch
         self.state: State = GREETING
         self.user = ""
+        """The user name; empty until the client has logged in."""
+        self.login_deadline = self.now() + round(settings.handshake_timeout * 1000)
+        """The time at which the socket is closed, in any state, unless the client has logged in."""
+        self._bytes_before_login = 0
+        self._bytes_since_drain = 0
+        self.incomplete = IncompleteMessages(shared.alarm)
         self.client_properties: Table = {}
         self.model: Connection | None = None
         """The model connection; `None` until a virtual host is opened."""
@@ -141,7 +152,7 @@ class ServerConnection(ABC):
         )
         self.blocked_sent = False
         self.held: bytes | None = None
-        """Input postponed by flow control or by a reply backlog; `None` while reading normally."""
+        """Input postponed to a later event-loop iteration; `None` while reading normally."""
         self._blocked = False
         """Whether the input is postponed because of flow control."""
         self._quiet_until = 0
@@ -175,6 +186,10 @@ class ServerConnection(ABC):
     def send_unblocked(self) -> None:  # noqa: B027 -- optional hook
         """Notify a client that received a blocked notification that it may publish again."""
 
+    def log_text(self, error: AMQPError, class_id: int, method_id: int) -> str:
+        """Return the log text for a connection error and the method that caused it, if any."""
+        return error.log_text
+
     def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         return None
@@ -195,7 +210,25 @@ class ServerConnection(ABC):
 
     def receive(self, data: bytes) -> None:
         """Handle bytes received from the client."""
-        if self.discarding:
+        if not self.user:
+            data = self._receive_before_login(data)
+            if not data:
+                return
+        self._receive(data)
+
+    def _receive_before_login(self, data: bytes) -> bytes:
+        """Handle as much of `data` as the budget allows; return the rest if the login succeeded."""
+        left = self.login_budget - self._bytes_before_login
+        self._bytes_before_login += min(len(data), left)
+        self._receive(data[:left])
+        if self.user or len(data) <= left:
+            return data[left:]
+        with self.lock:
+            self.hang_up(f"the client sent more than {self.login_budget} bytes without logging in")
+        return b""
+
+    def _receive(self, data: bytes) -> None:
+        if self.state is CLOSED:
             return
         self.heartbeats.received = True
         with self.lock, self.publish_batch:
@@ -214,8 +247,21 @@ class ServerConnection(ABC):
             before, self.publishes = len(self.out) + len(delivery_queue), 0
             self.consume(data)
             self._answered = len(self.out) + len(delivery_queue) != before
-            if len(delivery_queue) > MAX_QUEUED_EVENTS:
-                self.drain()  # only encoded output counts towards the reply backlog
+            self.limit_queued_events(len(data))
+
+    def limit_queued_events(self, received: int) -> None:
+        """Encode the delivery queue if it may have grown large, after handling `received` bytes.
+
+        Only encoded output counts towards the reply backlog, and a returned message is as large as
+        the input that caused it.
+        """
+        self._bytes_since_drain += received
+        if self.model is not None and (
+            len(self.model.delivery_queue) > MAX_QUEUED_EVENTS
+            or self._bytes_since_drain > MAX_REPLY_BACKLOG
+        ):
+            self._bytes_since_drain = 0
+            self.drain()
 
     def keep_partial(self, data: bytes, missing: int) -> None:
         """Buffer an incomplete frame; retry `consume` after `missing` more bytes arrive."""
@@ -272,10 +318,18 @@ class ServerConnection(ABC):
             out, self.out = self.out, []
             if self.full:
                 self.owner.wake()  # reading can resume
-            self.reply_bytes = 0
+            self.reply_bytes = self._bytes_since_drain = 0
             if out:
                 self.heartbeats.sent = True
             return out
+
+    def poll(self) -> None:
+        """Continue without taking output. The owner calls this while it cannot write."""
+        with self.lock:
+            self.poll_broker()
+            if self.held is not None and not self._blocked and not self.full:
+                self.resume()
+                self.limit_queued_events(0)
 
     @property
     def full(self) -> bool:
@@ -292,9 +346,21 @@ class ServerConnection(ABC):
         self.held = data
         self._blocked = blocked
         self.heartbeats.paused = True
-        if blocked:
-            self.flow_control.call_when_unblocked(self.owner.wake)
-            self.notify_blocked()
+        if not blocked:
+            return
+        if self.incomplete.reserved and self._could_deadlock():
+            text = "low on memory, with too much of it held by incomplete messages"
+            self.fail(ResourceError(f"{text}; finish each message before starting the next"))
+            return
+        self.flow_control.call_when_unblocked(self.owner.wake)
+        self.notify_blocked()
+
+    def _could_deadlock(self) -> bool:
+        """Return whether memory that only blocked clients can release could sustain the alarm."""
+        alarm = self.broker.model.alarm
+        clients = (each.server_connection for each in self.broker.model.connections())
+        held = sum(each.incomplete.reserved for each in clients if each and each._blocked)
+        return alarm is not None and held + alarm.uncommitted > alarm.limit * MAX_BLOCKED_SHARE
 
     def notify_blocked(self) -> None:
         """Notify a blocked publisher of the reason (16).
@@ -332,9 +398,19 @@ class ServerConnection(ABC):
     # -- Timers
 
     def set_deadline(self, seconds: float, reason: str) -> None:
-        """Abort the connection after `seconds`, logging `reason`, unless cleared first."""
+        """Abort the connection after `seconds`, logging `reason`, unless cleared first.
+
+        A client that has not logged in never gets more time than `login_deadline` allows.
+        """
         self._timeout_reason = reason
-        self._deadline.set(self.now() + round(seconds * 1000))
+        deadline = self.now() + round(seconds * 1000)
+        self._deadline.set(deadline if self.user else min(deadline, self.login_deadline))
+
+    def take_over_from(self, other: ServerConnection) -> None:
+        """Replace the connection that waited for the protocol header, and keep its deadline."""
+        other.end("")
+        self.login_deadline = other.login_deadline
+        self.set_deadline(self.settings.handshake_timeout, self._timeout_reason)
 
     def _send_heartbeat(self) -> None:
         if self.heartbeat_frame:
@@ -367,7 +443,9 @@ class ServerConnection(ABC):
                 self.hang_up(error.reply_text)
                 return
             self.close_model()
-            self.owner.log("closing", reason=error.log_text, user=self.user)
+            self.owner.log(
+                "closing", reason=self.log_text(error, class_id, method_id), user=self.user
+            )
             self.state = CLOSING
             self.set_deadline(
                 self.settings.close_timeout, "timed out waiting for the reply to connection.close"
@@ -382,11 +460,14 @@ class ServerConnection(ABC):
             self.drain()
             self.model.needs_wakeup = False
             self.model.close()
+            self.incomplete.clear()
 
     def hang_up(self, reason: str) -> None:
         """Stop reading, and close the socket once all output is written."""
         self.end(reason)
         self.ending = True
+        if not self.user:  # closing a TLS connection waits for the client
+            self.set_deadline(self.settings.close_timeout, "")
         self.owner.wake()
 
     def linger(self, reason: str) -> None:
@@ -425,3 +506,4 @@ class ServerConnection(ABC):
         self.held, self._blocked = None, False
         self._blocked_timer.clear()
         self._partial = []
+        self.incomplete.clear()

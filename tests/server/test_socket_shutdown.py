@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
-from minibroker.wire.native import MAGIC
+from minibroker.wire.native import LOGIN, MAGIC, frame
 from minibroker.wire.native import method_frame as native_frame
 
 from .pair import publishing
@@ -48,7 +48,8 @@ def test_a_native_client_also_closes_the_socket_first(
 ) -> None:
     server = serve(running)
     with Caller(server.url) as caller:
-        caller.send(MAGIC + native_frame(0, spec.ConnectionClose()) + bytes(16 * MIB))
+        login = frame([LOGIN, 0, {"response": b"\0guest\0guest"}])
+        caller.send(MAGIC + login + native_frame(0, spec.ConnectionClose()) + bytes(16 * MIB))
         answer = native_frame(0, spec.ConnectionCloseOk())
         said = b""
         while not said.endswith(answer):
