@@ -16,6 +16,8 @@ from .queues import BaseQueue
 
 ROUTE_CACHE_SIZE: Final = 4096
 """Maximum number of routing keys cached per exchange. A full cache is cleared."""
+MAX_CACHED_ROUTES: Final = 1 << 18
+"""The number of cached routes plus their queues at which a virtual host's caches are cleared."""
 
 
 class _Held(tuple[()]):
@@ -59,12 +61,13 @@ class Router:
     before any queue does.
     """
 
-    __slots__ = ("_cached_exchanges", "_exchanges", "_immediate_replies")
+    __slots__ = ("_cached_exchanges", "_cached_size", "_exchanges", "_immediate_replies")
 
     def __init__(self, exchanges: Mapping[str, Exchange], immediate_replies: bool = False) -> None:
         self._exchanges = exchanges
         self._immediate_replies = immediate_replies
         self._cached_exchanges: list[Exchange] = []
+        self._cached_size = 0
 
     def route(self, exchange: Exchange, message: Message) -> tuple[BaseQueue, ...]:
         """Route a message and return its queues without duplicates; empty means unroutable.
@@ -99,8 +102,12 @@ class Router:
         for exchange in self._cached_exchanges:
             exchange.route_cache.clear()
         self._cached_exchanges.clear()
+        self._cached_size = 0
 
     def _cache_route(self, exchange: Exchange, key: str, queues: tuple[BaseQueue, ...]) -> None:
+        if self._cached_size >= MAX_CACHED_ROUTES:
+            self.clear_cache()
+        self._cached_size += 1 + len(queues)
         cache = exchange.route_cache
         if not cache:
             self._cached_exchanges.append(exchange)

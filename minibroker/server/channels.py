@@ -7,23 +7,35 @@ output before a reply.
 
 from __future__ import annotations
 
+import re
 from abc import abstractmethod
 from collections.abc import Callable
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from ..errors import AMQPError, ChannelException, ChannelInvalid, CommandInvalid, NotAllowed
+from ..errors import (
+    AMQPError,
+    ChannelException,
+    ChannelInvalid,
+    CommandInvalid,
+    NotAllowed,
+    SyntaxInvalid,
+)
 from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ..model.channel import Channel
 from ..model.commits import Committed
 from ..model.message import Message
+from ..model.message_size import properties_size
 from ..model.method_table import METHODS, call
 from ..model.queues import Entry
 from ..wire.amqp import spec
 from ..wire.amqp.frames import method_frame
 from ..wire.amqp.spec import MethodRecord
+from ..wire.fields import short
 from ..wire.properties import Properties
 from .confirms import Confirms
+from .incomplete import UNCOUNTED_BYTES
+from .large_headers import Encode, without_largest_headers
 from .protocol import CLOSING, OPEN, ServerConnection
 from .sasl import LoginRefused
 
@@ -33,12 +45,17 @@ if TYPE_CHECKING:
 
 OPEN_CHANNEL, CLOSE, CLOSE_OK = (20, 10), (20, 40), (20, 41)
 CLOSING_IDS = {(10, 50), (10, 51)}
+UPDATE_SECRET = (10, 70)
+_QUOTED_OCTETS = re.compile(r"<<.*>>")
 CACHE_SIZE = 1000
 """Maximum number of entries in each of a connection's encoding caches."""
 MAX_CACHED_PROPERTIES = 256
 """Maximum size in bytes of encoded properties that are cached."""
 MAX_BODY_SIZE = 512 << 20
 """Bodies above this size in bytes are rejected unread (RabbitMQ documentation, "Limits")."""
+SMALL_PROPERTIES = 4096
+DECODED_FACTOR = 32
+"""Small properties count as this multiple of their encoded size, which avoids measuring them."""
 BULK_ACK_THRESHOLD = 4
 """Up to this many acks are as fast one at a time as with `multiple`."""
 
@@ -73,6 +90,8 @@ class MethodConnection(ServerConnection):
 
     deliveries: DeliveryEncoder | NativeDeliveryEncoder
     """The encoder for outgoing messages."""
+    login_budget = 16 << 10
+    """Twice the size of the one frame that a login takes."""
 
     def begin(self) -> None:
         """Initialize with no channels and with AMQP 0-9-1 method encoding."""
@@ -143,6 +162,14 @@ class MethodConnection(ServerConnection):
         else:
             self.fail(error, class_id, method_id)
 
+    def log_text(self, error: AMQPError, class_id: int, method_id: int) -> str:
+        """Return the log text for a connection error, without quoted input near a password."""
+        if self.user and (class_id, method_id) != UPDATE_SECRET:
+            return error.log_text
+        if isinstance(error, SyntaxInvalid):
+            return f"{error.reply_name} - malformed frame, not shown because it may have a password"
+        return _QUOTED_OCTETS.sub("<<...>>", error.log_text)
+
     # -- Methods on channel 0 and on channels that are not open
 
     def _connection_method(self, method: MethodRecord) -> None:
@@ -210,8 +237,18 @@ class MethodConnection(ServerConnection):
 
     def send_content(self, number: int, method: MethodRecord, message: Message) -> None:
         """Queue a method and its message for sending."""
+        start = len(self.out)
         self.deliveries.content(number, method, message, self.out)
-        self.reply_bytes += len(message.body)
+        self.reply_bytes += sum(map(len, self.out[start:]))
+
+    def shorten_headers(self, properties: Properties, encode: Encode, limit: int) -> bytes:
+        """Encode properties that exceed `limit` bytes without their largest headers, and log it."""
+        size = len(encode(properties))
+        self.reply_bytes += size  # limits how often one read can cause this work
+        shortened, omitted = without_largest_headers(properties, encode, limit)
+        reason = f"properties of {size} bytes do not fit the client's frame_max ({self.frame_max})"
+        self.owner.log("headers omitted", headers=short.repr(omitted), reason=reason)
+        return encode(shortened)
 
     def drain(self) -> None:
         """Encode the deliveries and events in the model's delivery queue as frames, in order."""
@@ -249,7 +286,7 @@ class MethodConnection(ServerConnection):
         """
         self.owner.log("dropped", queue=entry.queue.name, reason=str(error))
         consumer = entry.consumer
-        if consumer is not None and not consumer.no_ack:
+        if consumer is not None and consumer.channel.unacked.get(entry.tag) is entry:
             consumer.channel.ack(entry.tag)
 
     def _forward_event(self, event: object) -> None:
@@ -303,13 +340,16 @@ class MethodConnection(ServerConnection):
 class ServerChannel:
     """A channel that is open, or that the server has closed and is awaiting `close-ok` for."""
 
-    __slots__ = ("closing", "confirms", "connection", "content", "model", "number")
+    __slots__ = ("closing", "confirms", "connection", "content", "counted", "model", "number")
 
     def __init__(self, connection: MethodConnection, number: int, model: Channel) -> None:
         self.connection = connection
         self.number = number
         self.model = model
         self.content: Any = None
+        """The publish that has not fully arrived, if any."""
+        self.counted = 0
+        """The bytes that `content` adds to the connection's incomplete messages."""
         self.closing = False
         """Whether the server has sent `channel.close`. Frames are ignored until the
         reply arrives.
@@ -335,6 +375,28 @@ class ServerChannel:
         else:
             raise CommandInvalid("unimplemented method")
 
+    def count_content(self, exchange: str, properties: Properties, size: int) -> None:
+        """Count a message whose body of `size` bytes is still to come. Raises `AccessRefused`."""
+        if size > UNCOUNTED_BYTES:  # a user who may not publish must not raise the alarm either
+            self.model.connection.access.check("write", "exchange", exchange)
+        encoded = len(properties.encoded or properties.packed or b"")
+        is_small = encoded <= SMALL_PROPERTIES
+        self.counted = size + (
+            DECODED_FACTOR * encoded if is_small else properties_size(properties)
+        )
+        self.connection.incomplete.add(self.counted)
+
+    def end_content(self) -> None:
+        """Forget the incomplete publish, because it is now complete or the channel is closing."""
+        self.content = None
+        self.connection.incomplete.remove(self.counted)
+        self.counted = 0
+
+    @property
+    def may_finish(self) -> bool:
+        """Whether the rest of the current body is exempt from flow control; see `incomplete`."""
+        return bool(self.counted and self.connection.incomplete.reserved)
+
     def ack_range(self, first: int, last: int) -> None:
         """Ack the delivery tags from `first` to `last`.
 
@@ -358,7 +420,7 @@ class ServerChannel:
     def send_close(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Send `channel.close` with the error, after the model channel has been closed."""
         self.closing = True
-        self.content = None
+        self.end_content()
         self.connection.deliveries.clear_cache()
         self.connection.send(
             self.number, spec.ChannelClose(error.reply_code, error.reply_text, class_id, method_id)

@@ -45,6 +45,8 @@ Table: TypeAlias = Mapping[str, FieldValue]
 
 MAX_DEPTH = 100
 """Maximum nesting depth of tables. Deeper nesting would exhaust Python's stack."""
+MAX_VALUES = 65_536
+"""Maximum number of values, including nested ones, that a client may send in one table or frame."""
 MAX_KEY = 255
 """Maximum size of a field name in UTF-8 bytes (a short string, AMQP 0-9-1 section 4.2.5.3)."""
 

@@ -8,7 +8,8 @@ therefore keeps its type between AMQP clients and native clients.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Mapping, Sequence
+import sys
+from collections.abc import Iterator, Mapping, Sequence, Sized
 from datetime import datetime
 from decimal import Decimal
 from functools import cache
@@ -47,6 +48,10 @@ LARGE_BODY_SIZE = 64 << 10
 """Bodies of at least this many bytes are sent in PART frames, which avoids copying them."""
 RETAINED_FREE_MEMORY = 32 << 20
 """Bytes of freed memory that the allocator should keep for later large bodies."""
+PREALLOCATION_FACTOR = 16
+"""A large body gets its full buffer once that is at most this many times the bytes received."""
+SHORT_ARRAY = 64
+"""An array of up to this many elements is allocated without checking that they exist."""
 SIZE = 4
 _pack_size = struct.Struct(">I").pack
 _read_size = struct.Struct(">I").unpack_from
@@ -88,7 +93,7 @@ def _from_extension(code: int, data: bytes) -> object:
         raise SyntaxInvalid(f"extension type {code} is not known")
     table, _ = decode_table(_pack_size(len(NAME) + len(data)) + NAME + data)
     if len(table) != 1:
-        raise SyntaxInvalid(f"extension {data!r} is not one field")
+        raise SyntaxInvalid(f"extension {short.repr(data)} is not one field")
     return table["v"]
 
 
@@ -102,14 +107,52 @@ def pack(value: object) -> bytes:
     return data
 
 
-def unpack(data: bytes | memoryview) -> Any:
-    """Decode exactly one msgpack value. Raises `SyntaxInvalid` for malformed data.
+class _ValueCounter:
+    """Hooks for msgpack that count the decoded values, and stop at a limit."""
 
-    A value that declares a length beyond the data is rejected, so allocation is bounded by the
-    input size.
+    def __init__(self, limit: int) -> None:
+        self._limit = self._left = limit
+
+    def _count(self, values: int) -> None:
+        self._left -= values
+        if self._left < 0:
+            raise SyntaxInvalid(f"a frame or its properties have more than {self._limit} values")
+
+    def container(self, value: Sized) -> Sized:
+        self._count(len(value))
+        return value
+
+    def extension(self, code: int, data: bytes) -> object:
+        self._count(len(data) if data[:1] in {b"A", b"F"} else 1)
+        return _from_extension(code, data)
+
+
+def _unpack(data: bytes | memoryview, max_values: int) -> Any:
+    if len(data) <= max_values:
+        try:
+            return msgpack.unpackb(data, ext_hook=_from_extension, max_array_len=SHORT_ARRAY)
+        except ValueError:
+            pass  # a longer array, or an error that recurs below
+    # msgpack allocates each array with its declared length, at up to 1,024 levels of nesting.
+    # Skipping allocates nothing, and fails unless the elements exist.
+    unpacker = msgpack.Unpacker(max_buffer_size=len(data))
+    unpacker.feed(data)
+    unpacker.skip()
+    if len(data) <= max_values:
+        return msgpack.unpackb(data, ext_hook=_from_extension)
+    counter = _ValueCounter(max_values)
+    return msgpack.unpackb(
+        data, ext_hook=counter.extension, list_hook=counter.container, object_hook=counter.container
+    )
+
+
+def unpack(data: bytes | memoryview, max_values: int = sys.maxsize) -> Any:
+    """Decode exactly one msgpack value, allocating memory in proportion to the input.
+
+    Raises `SyntaxInvalid` for malformed data, or for more than `max_values` nested values.
     """
     try:
-        return msgpack.unpackb(data, ext_hook=_from_extension)
+        return _unpack(data, max_values)
     except UnicodeDecodeError as error:
         raise SyntaxInvalid(f"text is not UTF-8: {error.object[:20]!r}") from None
     except (ValueError, msgpack.UnpackException) as error:
@@ -139,14 +182,14 @@ def pack_properties(properties: Properties) -> bytes:
     return data
 
 
-def unpack_properties(data: bytes) -> Properties:
+def unpack_properties(data: bytes, max_values: int = sys.maxsize) -> Properties:
     """Decode properties and cache the bytes on them.
 
     Raises `SyntaxInvalid`, naming the property.
     """
     if not data:
         return PLAIN
-    values = unpack(data)
+    values = unpack(data, max_values)
     if type(values) is not dict:
         raise SyntaxInvalid(f"properties are not a map: {short.repr(values)}")
     try:
@@ -209,20 +252,29 @@ def _reuse_large_blocks() -> None:
 
 
 class LargeBody:
-    """A body that arrives in parts. It is assembled in its final buffer and never copied."""
+    """A body that arrives in parts. It is assembled in its final buffer."""
 
-    __slots__ = ("_buffer", "remaining", "size")
+    __slots__ = ("_buffer", "allocated", "remaining", "size")
 
     def __init__(self, size: int) -> None:
         _reuse_large_blocks()
         self.size = size
         self.remaining = size
         """Bytes not yet received."""
-        self._buffer = BytesIO(bytes(size))
+        self.allocated = False
+        """Whether the buffer has its final size."""
+        self._buffer = BytesIO()
 
     def add(self, part: bytes) -> None:
-        """Append the next part, which must not be longer than `remaining`."""
-        self.next_buffer(len(part))[:] = part
+        """Append the next part, which must not be longer than `remaining`.
+
+        The final buffer is not allocated on the strength of the announced size alone.
+        """
+        received = self.size - self.remaining + len(part)
+        if self.allocated or received * PREALLOCATION_FACTOR >= self.size:
+            self.next_buffer(len(part))[:] = part
+        else:
+            self._buffer.write(part)
         self.remaining -= len(part)
 
     def next_buffer(self, size: int) -> memoryview:
@@ -231,6 +283,10 @@ class LargeBody:
         Do not keep the view: it would prevent the buffer from being garbage-collected.
         """
         at = self.size - self.remaining
+        if not self.allocated:
+            start, self._buffer = self._buffer.getvalue(), BytesIO(bytes(self.size))
+            self._buffer.getbuffer()[:at] = start
+            self.allocated = True
         return self._buffer.getbuffer()[at : at + size]
 
     def whole(self) -> bytes:
@@ -263,11 +319,13 @@ class Reader:
     large PART is not buffered: each read yields a smaller PART with the bytes that have arrived.
     """
 
-    __slots__ = ("_missing", "_parts", "failure", "limit", "part")
+    __slots__ = ("_missing", "_parts", "failure", "limit", "max_values", "part")
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, max_values: int = sys.maxsize) -> None:
         self.limit = limit
         """Maximum accepted payload size, in bytes."""
+        self.max_values = max_values
+        """Maximum accepted number of values in a payload."""
         self._parts: list[bytes] = []
         self._missing = 0
         self.part = (0, 0)
@@ -353,7 +411,7 @@ class Reader:
                     return end
                 self._missing = stop - end
                 return at
-            payload = unpack(view[at + SIZE : stop])
+            payload = unpack(view[at + SIZE : stop], self.max_values)
             if type(payload) is not list or len(payload) < 2:
                 raise SyntaxInvalid(
                     "payload is not an array that starts with kind and channel: "

@@ -38,9 +38,8 @@ class DirectExchange(Exchange):
         if self._lazy_bindings:
             self._load_lazy_bindings()
         table = self._table
-        return [
-            binding.destination for key in keys if key in table for binding in table[key].values()
-        ]
+        bound = {key: table[key] for key in keys if key in table}  # CC and BCC can repeat a key
+        return [binding.destination for each in bound.values() for binding in each.values()]
 
     def _add(self, binding: Binding) -> None:
         self._table.setdefault(binding.routing_key, {})[binding.identity] = binding

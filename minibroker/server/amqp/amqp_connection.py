@@ -40,7 +40,7 @@ class AMQPConnection(MethodConnection):
         """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
         super().begin()
         frame_min = self.broker.profile.frame_min
-        self.deliveries = DeliveryEncoder(frame_min)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
+        self.deliveries = DeliveryEncoder(frame_min, self.shorten_headers)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
         self.properties = PropertiesCache(decode_header_properties)
         self.publisher = PublishReader(self.properties)
         self.reader = FrameReader(self._handle_frame, self._fast_path, frame_min)
@@ -109,7 +109,7 @@ class AMQPConnection(MethodConnection):
 
     def _handle_frame(self, kind: int, number: int, payload: bytes) -> str | None:
         """Handle one frame, or return `LATER` if flow control blocks it."""
-        if self.flow_control.should_wait and self._is_publish_frame(kind, number, payload):
+        if self.flow_control.should_wait and self._must_wait(kind, number, payload):
             self._blocked = True
             return LATER
         if kind == METHOD and len(payload) >= 4:
@@ -123,10 +123,10 @@ class AMQPConnection(MethodConnection):
             raise UnexpectedFrame(describe_frame(kind, payload))
         return STOP if self.state is CLOSED or self.full else None
 
-    def _is_publish_frame(self, kind: int, number: int, payload: bytes) -> bool:
-        """Return whether a frame is part of a publish on an open channel."""
+    def _must_wait(self, kind: int, number: int, payload: bytes) -> bool:
+        """Return whether a frame is part of a publish that flow control applies to."""
         channel = self.channels.get(number)
-        if channel is None or channel.closing:
+        if channel is None or channel.closing or channel.may_finish:
             return False
         return kind in {HEADER, BODY} or (kind == METHOD and payload[:4] == PUBLISH_IDS)
 

@@ -17,6 +17,7 @@ from ...wire.amqp.frames import BASIC, Piece, body_frames, content_frames
 from ...wire.amqp.layout import encode_short_string
 from ...wire.amqp.spec import MethodRecord
 from ..channels import CACHE_SIZE
+from ..large_headers import Shorten
 
 DELIVER = b"\x00\x3c\x00\x3c"
 _pack_frame = struct.Struct(">BHI").pack
@@ -27,12 +28,14 @@ _END = b"\xce"
 class DeliveryEncoder:
     """Encodes the deliveries of one connection. Not thread-safe."""
 
-    __slots__ = ("_templates", "frame_max", "max_body_per_frame")
+    __slots__ = ("_max_header", "_shorten", "_templates", "frame_max", "max_body_per_frame")
 
-    def __init__(self, frame_max: int) -> None:
+    def __init__(self, frame_max: int, shorten: Shorten) -> None:
         self.frame_max = frame_max
         self.max_body_per_frame = frame_max - FRAME_OVERHEAD if frame_max else 1 << 62
         """Maximum number of body bytes in one frame."""
+        self._max_header = self.max_body_per_frame - 12
+        self._shorten = shorten
         self._templates: dict[
             tuple[Consumer, str, str], tuple[Callable[..., bytes], bytes, bytes]
         ] = {}
@@ -55,6 +58,8 @@ class DeliveryEncoder:
         header = message.properties.encoded
         if header is None:
             header = encode_properties_cached(message.properties)
+        if len(header) > self._max_header:
+            header = self._shorten(message.properties, encode_properties_cached, self._max_header)
         body = message.body
         size = len(body)
         begin = pack(head, entry.tag, entry.redelivered, route, 12 + len(header), BASIC, 0, size)
@@ -88,4 +93,6 @@ class DeliveryEncoder:
     ) -> None:
         """Append the frames of a `basic.return` or `basic.get-ok` and its message to `out`."""
         header = encode_properties_cached(message.properties)
+        if len(header) > self._max_header:
+            header = self._shorten(message.properties, encode_properties_cached, self._max_header)
         out += content_frames(number, method, header, message.body, self.frame_max)

@@ -15,7 +15,7 @@ from ...errors import NotAllowed
 from ...model.profile import Profile, profile_hint, with_profile_hint
 from ...version import __version__
 from ...wire.amqp import spec, version_0_8
-from ...wire.amqp.constants import LAST_CHANNEL, PROTOCOL_HEADER
+from ...wire.amqp.constants import FRAME_OVERHEAD, LAST_CHANNEL, PROTOCOL_HEADER
 from ...wire.fields import Table
 from ..protocol import OPEN, OPENING, STARTING, TUNING, State
 from .deliveries import DeliveryEncoder
@@ -29,6 +29,8 @@ HEADERS_0_8 = {b"AMQP\x01\x01\x08\x00", b"AMQP\x01\x01\x09\x01"}
 """The protocol headers of AMQP 0-8: the one most clients send, and the one in the specification."""
 AMQP_1 = {b"AMQP\x00\x01\x00\x00", b"AMQP\x02\x01\x00\x00", b"AMQP\x03\x01\x00\x00"}
 """The protocol headers of AMQP 1.0: plain, TLS and SASL (AMQP 1.0 part 2, 2.2)."""
+UNLIMITED_FRAME_MAX = 16 << 20
+"""Maximum size of an incoming frame with `frame_max` 0, unless a message may be larger."""
 CAPABILITIES = (
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -105,8 +107,9 @@ def _tune_ok(connection: AMQPConnection, method: spec.ConnectionTuneOk) -> None:
     _check_negotiated("channel_max", 1, settings.channel_max, method.channel_max)
     connection.channel_max = method.channel_max or LAST_CHANNEL
     connection.frame_max = method.frame_max
-    connection.reader.limit = method.frame_max or 1 << 31
-    connection.deliveries = DeliveryEncoder(method.frame_max)
+    largest = max(connection.broker.profile.max_message_size + FRAME_OVERHEAD, UNLIMITED_FRAME_MAX)
+    connection.reader.limit = min(method.frame_max or largest, settings.frame_max or largest)
+    connection.deliveries = DeliveryEncoder(method.frame_max, connection.shorten_headers)
     connection.heartbeats.start(connection.now(), method.heartbeat)
     connection.state = OPENING
 

@@ -14,12 +14,15 @@ from typing import TYPE_CHECKING
 
 from ...errors import FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
+from ...model.flow_control import ADMITTED
 from ...model.limits import check_size
 from ...model.statistics import SIZE_BUCKETS, count_size
 from ...wire.amqp import decode_method, decode_properties
 from ...wire.amqp.constants import FRAME_END, HEADER
 from ...wire.amqp.frames import BASIC
+from ...wire.amqp.property_list import check_header_count
 from ...wire.amqp.spec import BasicPublish, MethodRecord
+from ...wire.fields import MAX_VALUES
 from ...wire.properties import Properties
 from ..channels import CACHE_SIZE, MAX_BODY_SIZE, PropertiesCache, ServerChannel
 
@@ -34,6 +37,8 @@ MIN_PUBLISH_SIZE = 39
 """Size in bytes of the smallest possible publish."""
 LOOKAHEAD_AFTER_METHOD = 24
 """Number of bytes that the fast path reads after the end of the method payload."""
+SMALL_PART = 1024
+"""Body frames are joined until they have this many bytes, because each part has an overhead."""
 _read_method = struct.Struct(">II").unpack_from
 _read_header = struct.Struct(">HHQ").unpack_from
 _read_header_frame = struct.Struct(">IIQ").unpack_from
@@ -52,6 +57,13 @@ class PartialPublish:
     remaining: int = 0
     """Body bytes not yet received."""
     parts: list[bytes] = field(default_factory=list)
+
+    def add(self, payload: bytes) -> None:
+        """Store the payload of a body frame."""
+        if self.parts and len(self.parts[-1]) < SMALL_PART:
+            self.parts[-1] += payload
+        else:
+            self.parts.append(payload)
 
     def unexpected(self) -> UnexpectedFrame:
         """Return the error for a frame that arrives instead of the expected header or body."""
@@ -104,18 +116,21 @@ class FramedChannel(ServerChannel):
                 )
             content.properties = self.connection.properties.get(payload[HEADER_SIZE:])
             content.size = content.remaining = size
+            stored = size if size <= self.model.max_message_size else 0
+            if size:
+                self.count_content(content.method.exchange, content.properties, stored)
         else:
             content.remaining -= len(payload)
             if content.remaining < 0:
                 raise FrameInvalid(f"body is {-content.remaining} bytes longer than announced")
             # oversized: count, do not store
-            if payload and content.size <= self.model.max_message_size:
-                content.parts.append(payload)
+            if content.size <= self.model.max_message_size:
+                content.add(payload)
         if not content.remaining:
             self._complete(content)
 
     def _complete(self, content: PartialPublish) -> None:
-        self.content = None
+        self.end_content()
         check_size(content.size, self.model.max_message_size)
         method, properties = content.method, content.properties
         assert properties is not None
@@ -126,12 +141,15 @@ class FramedChannel(ServerChannel):
             b"".join(content.parts),
             properties,
             method.mandatory,
+            timeout=ADMITTED,
             immediate=method.immediate,
         )
 
 
 def decode_header_properties(payload: bytes) -> Properties:
     """Decode the properties of a content header and cache the encoded bytes on them."""
+    if len(payload) > MAX_VALUES:
+        check_header_count(payload)
     properties, end = decode_properties(payload)
     if end != len(payload):
         raise FrameInvalid(f"{len(payload) - end} unexpected bytes after the properties")

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ...errors import AMQPError, FrameInvalid, SyntaxInvalid, UnexpectedFrame
+from ...model.flow_control import ADMITTED
 from ...model.limits import check_size
 from ...wire.fields import short
 from ...wire.native import ACK, PUBLISH, SIZE, LargeBody, frame, pack
@@ -17,6 +18,11 @@ from ..protocol import OPEN
 if TYPE_CHECKING:
     from .native_connection import NativeConnection
 
+WORK_PER_STEP = 256 << 10
+"""The work after which the rest of a connection's batches waits for other clients. A message costs
+`MESSAGE_WORK` plus the size of its properties, which a batch sends only once for many messages.
+"""
+MESSAGE_WORK = 16
 MAX_DELIVERY_TAG = (1 << 64) - 1
 _read_size = struct.Struct(">I").unpack_from
 UINT64 = 0xCF
@@ -61,25 +67,32 @@ class NativeChannel(ServerChannel):
         items = payload[2] if len(payload) == 3 else None
         if type(items) is not list:
             raise SyntaxInvalid("PUBLISH must contain exactly one array")
-        flow_control, publish = self.connection.flow_control, self.model.publish
+        connection, publish = self.connection, self.model.publish
+        flow_control = connection.flow_control
         route: Route | None = None
         exchange = routing_key = properties = mandatory = None
+        first = last = -1  # the indexes of the route's first body, and of the last one in this step
+        work = index = 0
         for index, item in enumerate(items):
-            if item.__class__ is bytes and route is not None:
-                if flow_control.should_wait:
+            if item.__class__ is bytes:
+                if index > last or flow_control.should_wait:
                     self._defer_rest(payload, route, index)
-                    return
+                    break
                 try:
                     publish(exchange, routing_key, item, properties, mandatory)  # type: ignore[arg-type]  # set by the preceding route
                 except (TypeError, ValueError) as error:
                     raise SyntaxInvalid(str(error)) from error
             elif item.__class__ is list:
                 route = exchange, routing_key, properties, mandatory = self._route(item)
+                connection.work_left -= (index - first) * work
+                first, work = index + 1, MESSAGE_WORK + len(item[2])
+                last = first + connection.work_left // work
                 if len(items) == 2:
-                    self.connection.publishes += 1
-                    self.connection.repeated.published(self, item, route)
+                    connection.publishes += 1
+                    connection.repeated.published(self, item, route)
             else:
                 self._begin_large_body(items, index, route)
+        connection.work_left -= (index + 1 - first) * work
 
     def _route(self, item: list[Any]) -> Route:
         if len(item) != 4:
@@ -100,8 +113,10 @@ class NativeChannel(ServerChannel):
                 raise SyntaxInvalid(f"{short.repr(name)} is longer than 255 bytes")
         return exchange, routing_key, self.connection.properties.get(properties), mandatory
 
-    def _defer_rest(self, payload: list[Any], route: Route, index: int) -> None:
-        """Put the rest of a batch back into the input queue, because flow control is active."""
+    def _defer_rest(self, payload: list[Any], route: Route | None, index: int) -> None:
+        """Put the rest of a batch back into the input queue, to be published later."""
+        if route is None:
+            raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: a body before its route")
         exchange, routing_key, properties, mandatory = route
         packed = properties.packed or b""
         rest = [[exchange, routing_key, packed, mandatory], *payload[2][index:]]
@@ -116,6 +131,7 @@ class NativeChannel(ServerChannel):
         if size > MAX_BODY_SIZE:
             raise FrameInvalid(f"body size of {size} bytes exceeds the maximum of {MAX_BODY_SIZE}")
         check_size(size, self.model.max_message_size)
+        self.count_content(route[0], route[2], size)
         self.content = LargePublish(route, LargeBody(size))
         if not size:
             self._complete(self.content)
@@ -140,13 +156,14 @@ class NativeChannel(ServerChannel):
         large = self.content
         if large is None or self.closing or self.model.closed or size > large.body.remaining:
             return None
-        return large.body.next_buffer(size)
+        return large.body.next_buffer(size) if large.body.allocated else None
 
     def _complete(self, large: LargePublish) -> None:
-        self.content = None
+        self.end_content()
         exchange, routing_key, properties, mandatory = large.route
+        body = large.body.whole()
         try:
-            self.model.publish(exchange, routing_key, large.body.whole(), properties, mandatory)
+            self.model.publish(exchange, routing_key, body, properties, mandatory, ADMITTED)
         except (TypeError, ValueError) as error:
             raise SyntaxInvalid(str(error)) from error
 

@@ -24,18 +24,22 @@ from ...wire.native import (
     pack_properties,
     part_frames,
 )
+from ..large_headers import Shorten
 
 UNLIMITED_CREDIT = 1 << 62
 FRAME_RESERVE = 1024
 """Bytes per frame reserved for everything other than bodies and properties."""
 BODY_OVERHEAD = 5
 """Maximum size in bytes of the msgpack header of a body."""
+ROUTE_OVERHEAD = 16
+"""Maximum size in bytes of the msgpack headers in a route."""
 
 
 class NativeDeliveryEncoder:
     """Encodes the deliveries of one native protocol connection. Not thread-safe."""
 
-    def __init__(self, frame_max: int, credit: int = 0) -> None:
+    def __init__(self, frame_max: int, shorten: Shorten, credit: int = 0) -> None:
+        self._shorten = shorten
         self.max_content_per_frame = frame_max - FRAME_RESERVE
         """Maximum total size in bytes of the bodies and properties in one frame."""
         self.large_body_size = min(self.max_content_per_frame + 1, LARGE_BODY_SIZE)
@@ -72,7 +76,7 @@ class NativeDeliveryEncoder:
             self.finish(out)
             self._consumer = consumer
             self._first = tag
-        last = self._last
+        last, large = self._last, self.large_body_size
         if not (
             last
             and message.properties is last[2]
@@ -81,8 +85,10 @@ class NativeDeliveryEncoder:
             and entry.redelivered == last[3]
         ):
             self._route(entry, out)
+            if len(self._items[-1][2]) + size > self.max_content_per_frame:
+                large = 1  # the properties leave no room for a body
         self.credit -= size
-        if size >= self.large_body_size:
+        if size >= large:
             self._large(body, out)
             return
         self._items.append(body)
@@ -99,10 +105,11 @@ class NativeDeliveryEncoder:
                 if not self._items:
                     self._consumer = None  # the frame is still empty
                 raise
-        if (
-            self._items
-            and self._size + len(packed) + len(message.body) > self.max_content_per_frame
-        ):
+        if len(packed) > self.max_content_per_frame:
+            packed = self._shorten(message.properties, pack_properties, self.max_content_per_frame)
+        # A character takes up to four bytes.
+        size = ROUTE_OVERHEAD + len(packed) + 4 * (len(message.exchange) + len(message.routing_key))
+        if self._items and self._size + size + len(message.body) > self.max_content_per_frame:
             consumer = self._consumer
             self.finish(out)
             self._consumer, self._first = consumer, entry.tag
@@ -110,7 +117,7 @@ class NativeDeliveryEncoder:
             message.exchange, message.routing_key, message.properties, entry.redelivered
         )  # fmt: skip
         self._items.append([message.exchange, message.routing_key, packed, entry.redelivered])
-        self._size += len(packed) + len(message.exchange) + len(message.routing_key)
+        self._size += size
 
     def _large(self, body: bytes, out: list[Piece]) -> None:
         """Send a body in PART frames. Its route must be the last item of the current frame."""
@@ -161,6 +168,8 @@ class NativeDeliveryEncoder:
         """Append the RETURN or GOT frames for a message to `out`."""
         self.finish(out)
         packed = pack_properties(message.properties)
+        if len(packed) > self.max_content_per_frame:
+            packed = self._shorten(message.properties, pack_properties, self.max_content_per_frame)
         body = message.body
         redelivered = isinstance(method, BasicGetOk) and method.redelivered
         route = [message.exchange, message.routing_key, packed, redelivered]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
+from ...wire.amqp import encode_table
 from ...wire.fields import short
 from ...wire.native import FRAME_MIN, HELLO, MAGIC, OPEN, frame
 from ..amqp.handshake import server_properties
@@ -66,7 +67,9 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
         raise NotAllowed(f"frame_max = {frame_max} is lower than the minimum ({FRAME_MIN})")
     connection.frame_max = connection.reader.limit = frame_max
     connection.channel_max = connection.settings.channel_max or 0xFFFF
-    connection.deliveries = NativeDeliveryEncoder(frame_max, fields["credit"])
+    connection.deliveries = NativeDeliveryEncoder(
+        frame_max, connection.shorten_headers, fields["credit"]
+    )
     connection.heartbeats.start(connection.now(), fields["heartbeat"])
     connection.attach(fields["vhost"])
     connection.state = State.OPEN
@@ -92,4 +95,8 @@ def _fields(payload: list[Any]) -> dict[str, Any]:
         raise SyntaxInvalid(
             f"LOGIN field heartbeat must be at most {MAX_HEARTBEAT}, not {fields['heartbeat']}"
         )
+    try:
+        encode_table(fields["properties"] or {})
+    except (TypeError, ValueError) as error:
+        raise SyntaxInvalid(f"LOGIN field properties: {error}") from None
     return fields

@@ -15,7 +15,7 @@ from ...model.channel import Channel
 from ...wire.amqp import spec
 from ...wire.amqp.frames import Piece
 from ...wire.amqp.spec import MethodRecord
-from ...wire.fields import short
+from ...wire.fields import MAX_VALUES, short
 from ...wire.native import (
     ACK,
     CREDIT,
@@ -34,7 +34,7 @@ from ...wire.native import (
 )
 from ..channels import MethodConnection, PropertiesCache
 from ..protocol import CLOSED, CLOSING, DELIVERY_WINDOW, GREETING, OPEN, PROTOCOL_HEADER_SIZE
-from .batches import NativeChannel, RepeatedFrames
+from .batches import WORK_PER_STEP, NativeChannel, RepeatedFrames
 from .deliveries import NativeDeliveryEncoder
 from .handshake import CAPABILITIES, handle_protocol_header, login
 
@@ -52,14 +52,16 @@ class NativeConnection(MethodConnection):
     def begin(self) -> None:
         """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
         super().begin()
-        self.deliveries = NativeDeliveryEncoder(FRAME_MIN)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
+        self.deliveries = NativeDeliveryEncoder(FRAME_MIN, self.shorten_headers)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
         self.capabilities = CAPABILITIES
         self.frame_max = self.settings.native_frame_max
-        self.reader = Reader(FRAME_MIN)
-        self.properties = PropertiesCache(unpack_properties)
+        self.reader = Reader(FRAME_MIN, MAX_VALUES)
+        self.properties = PropertiesCache(lambda data: unpack_properties(data, MAX_VALUES))
         self.repeated = RepeatedFrames(self)
         self.payloads: deque[list[Any]] = deque()
         """Decoded frames that have not been handled yet."""
+        self.work_left = WORK_PER_STEP
+        """The work that batches may still cause before other clients are served."""
 
     # -- Input
 
@@ -83,29 +85,34 @@ class NativeConnection(MethodConnection):
             self.fail(error)
 
     def _handle(self) -> None:
-        payloads = self.payloads
+        payloads, self.work_left = self.payloads, WORK_PER_STEP
         while payloads and self.state is not CLOSED:
-            payload = payloads.popleft()
-            kind, number = payload[0], payload[1]
-            if type(number) is not int or not 0 <= number <= 0xFFFF:
-                raise SyntaxInvalid(f"{short.repr(number)} is not a valid channel number")
-            handle = HANDLERS.get(kind) if type(kind) is int else None
-            if handle is None:
-                raise CommandInvalid(f"frame of unknown kind {short.repr(kind)}")
-            if self.flow_control.should_wait and kind in _CONTENT and self._can_publish(number):
-                payloads.appendleft(payload)
+            if self.flow_control.should_wait and self._must_wait(payloads[0]):
                 self.hold(b"", blocked=True)
                 return
-            handle(self, number, payload)
-            if self.full and payloads:
+            payload = payloads.popleft()
+            kind, number = payload[0], payload[1]
+            try:
+                if type(number) is not int or not 0 <= number <= 0xFFFF:
+                    raise SyntaxInvalid(f"{short.repr(number)} is not a valid channel number")
+                handle = HANDLERS.get(kind) if type(kind) is int else None
+                if handle is None:
+                    raise CommandInvalid(f"frame of unknown kind {short.repr(kind)}")
+                handle(self, number, payload)
+            except AMQPError as error:
+                self.fail(error)  # and continue, so that frames do not pile up while closing
+            if payloads and (self.full or self.work_left < 0):
                 self.hold(b"")
+                self.owner.wake()
                 return
         if self.reader.failure is not None and self.state is not CLOSED:
             raise self.reader.failure
 
-    def _can_publish(self, number: int) -> bool:
-        channel = self.channels.get(number)
-        return channel is not None and not channel.closing
+    def _must_wait(self, payload: list[Any]) -> bool:
+        """Return whether a frame is part of a publish that flow control applies to."""
+        kind, number = payload[0], payload[1]
+        channel = self.channels.get(number) if type(number) is int else None
+        return kind in _CONTENT and not (channel is None or channel.closing or channel.may_finish)
 
     def end(self, reason: str) -> None:
         """Mark the connection closed and discard unhandled frames."""
@@ -141,6 +148,7 @@ class NativeConnection(MethodConnection):
             if not body.remaining:  # finish via an empty PART, which is subject to flow control
                 self.payloads.append([PART, number, b""])
                 self.consume(b"")
+            self.limit_queued_events(size)
 
     def delivery_capacity(self) -> int:
         """Return the client's remaining credit in bytes, capped at one delivery window."""
@@ -174,7 +182,7 @@ class NativeConnection(MethodConnection):
 
 # -- Frame handlers
 
-_CONTENT = frozenset({PUBLISH, PART})
+_CONTENT = (PUBLISH, PART)
 REPLACED_METHODS = (
     spec.BasicPublish, spec.BasicDeliver, spec.BasicReturn, spec.BasicGetOk, spec.ConnectionStartOk,
     spec.ConnectionTuneOk, spec.ConnectionOpen, spec.ConnectionSecureOk,

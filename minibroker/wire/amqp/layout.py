@@ -10,9 +10,16 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
 
 from ...errors import FrameInvalid
-from ..fields import short
+from ..fields import Table, short
 from ..properties import MAX_TEXT
-from .table import ENCODING_ERRORS, Reader, decode_short_string, decode_table, encode_table
+from .table import (
+    ENCODING_ERRORS,
+    Reader,
+    check_value_count,
+    decode_short_string,
+    decode_table,
+    encode_table,
+)
 
 MAX_SHOWN_OCTETS = 60
 """Maximum number of octets quoted in an error. RabbitMQ truncates reply texts at 255 bytes."""
@@ -48,6 +55,11 @@ def _write_long_bytes(data: bytes) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
+def _read_table(data: bytes, at: int) -> tuple[Table, int]:
+    check_value_count(data, at)
+    return decode_table(data, at)
+
+
 _DOMAINS: dict[str, tuple[Reader, _Writer]] = {
     "octet": _number(">B"),
     "short": _number(">H"),
@@ -55,7 +67,7 @@ _DOMAINS: dict[str, tuple[Reader, _Writer]] = {
     "longlong": _number(">Q"),
     "shortstr": (decode_short_string, encode_short_string),
     "longstr": (_read_long_bytes, _write_long_bytes),
-    "table": (decode_table, encode_table),
+    "table": (_read_table, encode_table),
 }
 _BLANK: dict[str, object] = {"short": 0, "shortstr": "", "longstr": b"", "bit": False}
 """The value written for a reserved field, by domain."""

@@ -22,6 +22,7 @@ from .table import (
     OCTETS,
     Reader,
     check_short_string,
+    check_value_count,
     decode_short_string,
     decode_table,
     decode_timestamp,
@@ -191,6 +192,21 @@ def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:
         properties.checked = True
         return properties, at
     raise SyntaxInvalid(f"property {_READERS[index][0]!r} at byte {start} {problem}")
+
+
+def check_header_count(data: bytes) -> None:
+    """Raise `SyntaxInvalid` if large encoded properties have too many values to be decoded.
+
+    Call this before `decode_properties` for input from a peer, if it exceeds `MAX_VALUES` bytes.
+    """
+    flags, at = _decode_flags(data, 0), 2
+    if flags & _MORE:
+        raise SyntaxInvalid("large properties must have only one word of property flags")
+    for before_headers in (0x8000, 0x4000):
+        if flags & before_headers:
+            at += 1 + data[at]
+    if flags & 0x2000:
+        check_value_count(data, at)
 
 
 def _decode_flags(data: bytes, at: int) -> int:

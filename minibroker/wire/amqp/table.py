@@ -23,13 +23,24 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from typing import Any, TypeAlias, cast
 
 from ...errors import SyntaxInvalid
-from ..fields import MAX_DEPTH, MAX_KEY, FarTimestamp, FieldValue, Table, scaled, short, type_class
+from ..fields import (
+    MAX_DEPTH,
+    MAX_KEY,
+    MAX_VALUES,
+    FarTimestamp,
+    FieldValue,
+    Table,
+    scaled,
+    short,
+    type_class,
+)
 from ..typed_values import TYPES_BY_LETTER, RawLongString
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -261,6 +272,31 @@ def decode_table(data: bytes, offset: int = 0) -> tuple[dict[str, FieldValue], i
     return _decode_fields(data, start, end, 0), end
 
 
+def check_value_count(data: bytes, offset: int) -> None:
+    """Raise `SyntaxInvalid` if the table at `offset` has more than `MAX_VALUES` values.
+
+    Call this before `decode_table` for input from a peer. It leaves other errors to that function.
+    """
+    if len(data) - offset <= MAX_VALUES:
+        return
+    with suppress(IndexError, struct.error):
+        at = offset + 4
+        containers = [(at + _read_u32(data, offset)[0], _TABLE)]
+        for _ in range(MAX_VALUES + 1):
+            while at >= containers[-1][0]:
+                containers.pop()
+                if not containers:
+                    return
+            if containers[-1][1] == _TABLE:
+                at += 1 + data[at]
+            if data[at] in _CONTAINERS:
+                containers.append((at + 5 + _read_u32(data, at + 1)[0], data[at]))
+                at += 5
+            else:
+                _, at = _decode_value(data, at, len(data), 0)
+        raise SyntaxInvalid(f"table at byte {offset} has more than {MAX_VALUES} values")
+
+
 def decode_short_string(data: bytes, at: int) -> tuple[str, int]:
     """Decode the short string at `at`; return it and the offset after it.
 
@@ -374,6 +410,7 @@ def _decode_decimal(data: bytes, at: int) -> tuple[Decimal, int]:
 
 
 _TEXT = ord("S")
+_TABLE = ord("F")
 
 _FIXED: dict[int, tuple[Callable[[bytes, int], tuple[Any, ...]], int, Callable[[Any], Any] | None]]
 _FIXED = {

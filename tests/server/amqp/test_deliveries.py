@@ -22,6 +22,10 @@ if TYPE_CHECKING:
 NAMES = st.text(max_size=40).filter(lambda text: len(text.encode()) < 250)
 
 
+def unshortened(properties, encode, _limit):
+    return encode(properties)
+
+
 def entries(broker: Broker) -> list[Entry]:
     """What lies in the outbox of the one connection of a broker."""
     (connection,) = broker.vhosts["/"].connections
@@ -45,7 +49,7 @@ def test_a_delivery_has_the_bytes_of_the_generic_codec(
         first, second = entries(broker)
         channel.reject(first.tag)
         (again,) = entries(broker)
-        deliveries = DeliveryEncoder(frame_max)
+        deliveries = DeliveryEncoder(frame_max, unshortened)
         for entry in (first, second, again):
             out: list[Piece] = []
             deliveries.deliver(entry, out)
@@ -66,7 +70,7 @@ def test_bodies_are_split_at_the_negotiated_frame_size(
     channel.publish("", "q", bytes(size))
     out: list[Piece] = []
     (entry,) = entries(broker)
-    DeliveryEncoder(frame_max).deliver(entry, out)
+    DeliveryEncoder(frame_max, unshortened).deliver(entry, out)
     frames = Frames()
     frames.frame_max = frame_max
     (said,) = frames.read(b"".join(out))

@@ -216,13 +216,16 @@ def test_a_directly_read_body_is_blocked_if_flow_control_started_meanwhile(make_
     client.declare(durable=True)
     client.send([PUBLISH, 1, [["", "q", b"", False], size]])
     head, _ = part_frames(1, bytes(size), size)
-    client.raw(head + b"xx")
-    client.server.direct_buffer()[:] = b"y" * (size - 2)
+    start = b"x" * 20_000
+    client.raw(head + start[:2])
+    assert client.server.direct_buffer() is None  # two bytes do not justify the whole buffer
+    client.raw(start[2:])
+    client.server.direct_buffer()[:] = b"y" * (size - len(start))
     with broker.model.lock:
         broker.model.flow_control.block(LOG_BEHIND, str)  # by another thread
-        client.server.direct_buffer_updated(size - 2)
+        client.server.direct_buffer_updated(size - len(start))
         assert not client.server.reading
         broker.model.flow_control.unblock(LOG_BEHIND)
     assert not client.said()
     got = broker.connect().channel().get("q")
-    assert got.entry.message.body == b"xx" + b"y" * (size - 2)
+    assert got.entry.message.body == start + b"y" * (size - len(start))

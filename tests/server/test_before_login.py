@@ -1,0 +1,230 @@
+"""Until it has logged in, a client gets a small budget of bytes and time, in every protocol."""
+
+import socket
+import ssl
+import struct
+
+import pytest
+
+from minibroker.server import HostedServer, ServerSettings, accepting
+from minibroker.server.accepting import PendingLogins
+from minibroker.server.amqp import AMQPConnection
+from minibroker.server.amqp1 import AMQP1Connection
+from minibroker.server.hosting import Address
+from minibroker.server.mqtt import MQTTConnection
+from minibroker.server.native import NativeConnection
+from minibroker.server.protocol import CLOSED, LOGIN_BUDGET, OPEN
+from minibroker.server.sasl import Peer
+from minibroker.wire import native
+from minibroker.wire.amqp import spec
+from minibroker.wire.amqp.constants import HEARTBEAT_FRAME, METHOD, PROTOCOL_HEADER
+from minibroker.wire.amqp.frames import method_frame
+from minibroker.wire.amqp1.frames import SASL_HEADER
+
+from ..fuzz.cost import cost_of
+from .fuzz import native_sessions, sessions
+from .pair import Client, Outlet, frame, publishing
+from .socket_client import Caller, inside
+
+NOTIFIED = {"capabilities": {"authentication_failure_close": True}}
+WRONG = spec.ConnectionStartOk(NOTIFIED, "PLAIN", b"\0guest\0wrong")
+CLOSE = spec.ConnectionClose()
+STALLED = {
+    "0-9-1 heartbeats": (AMQPConnection, PROTOCOL_HEADER, HEARTBEAT_FRAME),
+    "0-9-1 refused": (AMQPConnection, PROTOCOL_HEADER + method_frame(0, WRONG), HEARTBEAT_FRAME),
+    "0-9-1 closed": (AMQPConnection, PROTOCOL_HEADER + method_frame(0, CLOSE), b"x"),
+    "native heartbeats": (NativeConnection, native.MAGIC, native.HEARTBEAT_FRAME),
+    "native refused": (
+        NativeConnection,
+        native.MAGIC + native.frame([native.LOGIN, 0, {}]),
+        native.HEARTBEAT_FRAME,
+    ),
+    "native closed": (NativeConnection, native.MAGIC + native.method_frame(0, CLOSE), b"x"),
+    "1.0 empty frames": (AMQP1Connection, SASL_HEADER, b"\0\0\0\x08\x02\x01\0\0"),
+    "mqtt refused": (MQTTConnection, b"\x10\x00", b"\xc0\x00"),
+}
+"""Clients that never log in: the connection class, the first bytes, and a frame to repeat."""
+
+
+def connect(broker, kind, first):
+    connection = kind(broker, ServerSettings(), Peer(loopback=True), Outlet())
+    connection.receive(first)
+    return connection
+
+
+@pytest.mark.parametrize("name", STALLED)
+@pytest.mark.parametrize("reads", [1, 100])
+def test_a_client_that_exceeds_the_byte_budget_is_disconnected(make_broker, name, reads):
+    kind, first, again = STALLED[name]
+    connection = connect(make_broker(), kind, first)
+    for _ in range(reads):
+        connection.receive(again * (LOGIN_BUDGET // len(again) // reads + 1))
+    assert connection.ending
+    assert cost_of(connection.receive, again * 10_000).steps < 100
+
+
+@pytest.mark.parametrize("name", STALLED)
+def test_the_handshake_timeout_also_ends_a_closing_handshake(make_broker, clock, name):
+    kind, first, _ = STALLED[name]
+    connection = connect(make_broker(), kind, first[:1])
+    clock.advance(9)
+    connection.receive(first[1:])
+    assert not connection.aborted
+    clock.advance(1)
+    assert connection.aborted
+
+
+def test_data_pipelined_behind_the_login_does_not_count(broker):
+    declare = spec.QueueDeclare("q", durable=True)
+    start = [method_frame(1, spec.ChannelOpen()), method_frame(1, declare)]
+    messages = [publishing(1, bytes(1000), key="q")] * 200
+    connection = connect(broker, AMQPConnection, b"".join(sessions.HANDSHAKE + start + messages))
+    assert connection.state is OPEN
+    start = [native.method_frame(1, spec.ChannelOpen())]
+    messages = [native.frame([native.PUBLISH, 1, [["", "q", b"", False], bytes(1000)]])] * 200
+    data = b"".join(native_sessions.HANDSHAKE + start + messages)
+    assert connect(broker, NativeConnection, data).state is OPEN
+    assert broker.vhosts["/"].queues["q"].message_count == 400
+
+
+def test_a_login_may_fill_its_frame(make_broker):
+    broker, token = make_broker(), "t" * 4000
+    broker.add_user("app", password=token)
+    client = Client(broker)
+    client.greet()
+    start_ok = spec.ConnectionStartOk({"x": "y" * 4000}, "PLAIN", f"\0app\0{token}".encode())
+    client.ask(0, start_ok, spec.ConnectionTune)
+
+
+def sized(payload):
+    return struct.pack(">I", len(payload)) + payload
+
+
+START_OK = method_frame(0, spec.ConnectionStartOk({}, "PLAIN", b"\0\0pw1234"))[7:-1]
+SECRET = method_frame(0, spec.ConnectionUpdateSecret(b"pw1234", ""))[7:-1]
+LEAKS = [
+    (AMQPConnection, PROTOCOL_HEADER + frame(METHOD, 0, START_OK + b"x")),
+    (AMQPConnection, PROTOCOL_HEADER + frame(METHOD, 0, b"pw1234", end=0)),
+    (AMQPConnection, b"".join(sessions.HANDSHAKE) + frame(METHOD, 0, SECRET + b"x")),
+    (NativeConnection, native.MAGIC + native.frame([native.LOGIN, 0, {"response": "\0a\0pw1234"}])),
+    (NativeConnection, native.MAGIC + sized(native.pack({"response": b"\0a\0pw1234"}))),
+    (NativeConnection, native.MAGIC + sized(b"\xa7pw1234\xff")),
+]
+
+
+@pytest.mark.parametrize(("kind", "data"), LEAKS, ids=range(len(LEAKS)))
+def test_a_malformed_login_is_logged_without_its_password(broker, kind, data):
+    logged = str(connect(broker, kind, data).owner.events)
+    assert "closing" in logged
+    assert "pw1234" not in logged
+    assert ",".join(map(str, b"pw1234")) not in logged
+
+
+def test_input_is_ignored_once_the_server_has_hung_up(broker):
+    connection = connect(broker, AMQPConnection, b"GET / HTTP/1.1")
+    connection.receive(method_frame(0, CLOSE))
+    assert connection.state is CLOSED
+    assert connection.take() == [PROTOCOL_HEADER]
+
+
+# -- On sockets
+
+
+def wait_for_clients(server, count):
+    while inside(server, lambda inner: len(inner.connections)) != count:
+        pass
+
+
+def test_choosing_a_protocol_does_not_restart_the_handshake_timeout(stopped, clock, serve):
+    server = serve(stopped)
+    with Caller(server.url) as caller:
+        wait_for_clients(server, 1)
+        clock.advance(9)
+        caller.send(native.MAGIC)
+        assert caller.receive()
+        clock.advance(1)
+        assert inside(server, lambda inner: all(c.protocol.aborted for c in inner.connections))
+
+
+def test_silent_clients_are_dropped_to_make_room_for_new_ones(stopped, serve, monkeypatch):
+    monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 3)
+    server = serve(stopped)
+    with Caller(server.url) as established:
+        established.open(1)
+        silent = [Caller(server.url) for _ in range(3)]
+        wait_for_clients(server, 4)
+        with Caller(server.url) as newcomer:
+            established.ask(1, spec.BasicQos(), spec.BasicQosOk)
+            assert inside(server, lambda inner: len(inner.connections)) == 4
+            monkeypatch.setattr(accepting, "LOGIN_GRACE", 0)
+            newcomer.open(1)
+        for caller in silent:
+            with caller:
+                assert caller.receive() == b""
+        established.ask(1, spec.BasicQos(), spec.BasicQosOk)
+
+
+def test_silent_clients_are_dropped_when_descriptors_run_out(stopped, serve, monkeypatch):
+    def check_descriptors(_):
+        if server._server.connections:
+            raise OSError("no descriptors left")
+
+    server = serve(stopped)
+    with Caller(server.url) as silent:
+        wait_for_clients(server, 1)
+        inside(server, lambda _: monkeypatch.setattr(accepting, "LOGIN_GRACE", 0))
+        monkeypatch.setattr(accepting, "ensure_spare_descriptors", check_descriptors)
+        with Caller(server.url):
+            assert silent.receive() == b""
+
+
+def test_only_clients_past_their_grace_period_are_dropped():
+    now, dropped = 0.0, []
+    pending = PendingLogins(lambda: now)
+    for name in ("logged in", "old"):
+        pending.add(name, lambda name=name: dropped.append(name))
+    pending.discard("logged in")
+    assert not pending.drop_oldest()
+    now = accepting.LOGIN_GRACE
+    pending.add("new", lambda: dropped.append("new"))
+    assert pending.drop_oldest()
+    assert (dropped, len(pending)) == (["old"], 1)
+
+
+@pytest.fixture(params=[False, True], ids=["asyncio", "uvloop"])
+def tls_server(request, stopped):
+    """A TLS server, and a client context that trusts it."""
+    if request.param:
+        pytest.importorskip("uvloop")
+    authority = pytest.importorskip("trustme").CA()
+    own, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
+    authority.issue_cert("localhost").configure_cert(own)
+    authority.configure_trust(client)
+    settings = ServerSettings(handshake_timeout=1000)
+    server = HostedServer(
+        stopped, Address("127.0.0.1", 0, None, own), settings, uvloop=request.param
+    )
+    yield server, client
+    server.close(timeout=0.2)
+
+
+def test_clients_in_the_tls_handshake_are_dropped_to_make_room(tls_server, monkeypatch):
+    server, _ = tls_server
+    monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 1)
+    monkeypatch.setattr(accepting, "LOGIN_GRACE", 0)
+    with Caller(server.url) as silent, Caller(server.url):
+        assert silent.receive() == b""
+
+
+def test_a_tls_client_cannot_delay_its_disconnection(tls_server, clock):
+    server, context = tls_server
+    with (
+        Caller(server.url) as caller,
+        context.wrap_socket(caller.socket, server_hostname="localhost") as secure,
+    ):
+        secure.sendall(b"GET / HTTP/1.1")
+        assert secure.recv(8) == PROTOCOL_HEADER
+        clock.advance(30)
+        secure.settimeout(20)  # the event loop would wait 30 s for the client's close_notify
+        while socket.socket.recv(secure, 100):
+            pass

@@ -1,0 +1,107 @@
+"""No message ends the connection of an AMQP 0-9-1 or native consumer."""
+
+import pytest
+
+from minibroker import Properties
+from minibroker.server.large_headers import OMITTED_HEADERS
+from minibroker.wire import native
+from minibroker.wire.amqp import decode_properties, spec
+from minibroker.wire.amqp.frames import method_frame
+
+from .native.native_pair import NativeClient
+from .pair import Client
+
+FRAME_MAX = 8192
+FETCHES = [spec.BasicConsume("q", "t", nowait=True), spec.BasicGet("q")]
+
+
+@pytest.fixture
+def local(broker):
+    channel = broker.connect().channel()
+    channel.declare_queue("q", durable=True)
+    return channel
+
+
+def fetch_amqp(broker, method):
+    """Return the properties and body of one message, and the log. The client checks frame sizes."""
+    client = Client(broker).open(1, frame_max=FRAME_MAX)
+    (said,) = client.send(1, method)
+    client.server.lost()
+    return decode_properties(said.header)[0], said.body, client.outlet.events
+
+
+def fetch_native(broker, method):
+    client = NativeClient(broker).open(1, frame_max=FRAME_MAX)
+    client.reader.limit = FRAME_MAX
+    first, *parts = client.tell(1, method)
+    client.server.lost()
+    route, body = (first[-1] if first[0] == native.DELIVER else first)[-2:]
+    body = b"".join(part[2] for part in parts) if parts else body
+    return native.unpack_properties(route[2]), body, client.outlet.events
+
+
+@pytest.mark.parametrize("fetch", [fetch_amqp, fetch_native])
+@pytest.mark.parametrize("method", FETCHES, ids=["consume", "get"])
+class TestHeadersLargerThanAFrame:
+    def test_the_largest_are_omitted_from_the_delivery_only(self, broker, local, fetch, method):
+        headers = {"trace": "x" * 9000, "id": 1, "medium": "y" * 3000, "list": [1000] * 5000}
+        local.publish("", "q", b"body", Properties(message_id="m", headers=headers))
+        properties, body, log = fetch(broker, method)
+        assert properties.headers == {"id": 1, "medium": "y" * 3000, OMITTED_HEADERS: 2}
+        assert (properties.message_id, body) == ("m", b"body")
+        assert "trace" in dict(log)["headers omitted"]["headers"]
+        assert local.get("q").entry.message.headers == headers
+
+    def test_many_small_headers_are_cut_to_fit(self, broker, local, fetch, method):
+        local.publish("", "q", b"", Properties(headers={f"h{n}": n for n in range(3000)}))
+        headers = fetch(broker, method)[0].headers
+        assert 100 < len(headers) == 3001 - headers[OMITTED_HEADERS]
+
+    @pytest.mark.parametrize("body", [b"", bytes(5000)], ids=["empty", "large"])
+    def test_every_size_near_the_limit_fits(self, broker, local, fetch, method, body):
+        for size in (*range(7140, 7165), *range(8150, 8175)):
+            local.publish("", "q", body, Properties(headers={"a": "x" * size}))
+            assert fetch(broker, method)[1] == body
+            local.purge_queue("q")
+
+
+def test_native_frames_with_many_routes_stay_within_frame_max(broker, local):
+    local.bind_queue("q", "amq.fanout")
+    for number in range(300):
+        local.publish("amq.fanout", f"{number}" + "\N{GRINNING FACE}" * 50, b"")
+    client = NativeClient(broker).open(1, frame_max=FRAME_MAX)
+    client.reader.limit = FRAME_MAX
+    said = client.tell(1, FETCHES[0]) + client.settle()
+    assert sum(len(each[4]) for each in said) == 600
+
+
+SETTLEMENTS = [
+    spec.BasicAck(1),
+    spec.BasicReject(1, requeue=True),
+    spec.BasicReject(1, requeue=False),
+    spec.BasicNack(0, multiple=True, requeue=True),
+]
+
+
+@pytest.mark.filterwarnings("ignore:.*only an in-memory broker")
+@pytest.mark.parametrize("headers", [None, {"a": {1}}], ids=["plain", "unencodable"])
+@pytest.mark.parametrize("settlement", SETTLEMENTS, ids=repr)
+@pytest.mark.parametrize("consumers", [0, 1])
+def test_settling_a_delivery_before_it_is_sent_is_harmless(
+    broker, local, headers, settlement, consumers
+):
+    local.publish("", "q", b"", Properties(headers=headers))
+    client = Client(broker).open(1)
+    client.server.receive(method_frame(1, FETCHES[0]))
+    for _ in range(consumers):
+        local.consume("q", arguments={"x-priority": 1})
+    client.send(1, settlement)
+    client.ask(1, spec.BasicQos(), spec.BasicQosOk)
+
+
+@pytest.mark.parametrize("value", [(1 << 64) - 1, {b"key": 1}], ids=["uint64", "bytes key"])
+def test_native_client_properties_must_be_a_field_table(broker, value):
+    client = NativeClient(broker)
+    client.greet()
+    [[_, _, close]] = client.login(properties={"a": value})
+    assert close.reply_code == 502
