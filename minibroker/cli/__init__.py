@@ -12,11 +12,13 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from io import TextIOWrapper
-from typing import Any
+from typing import Any, NoReturn
 
 from ..common.advice import did_you_mean
+from ..common.safe_text import safe_message
 from ..version import __version__
 from . import remote
+from .terminal import escaping_output
 
 __all__ = ["Parser", "main", "make_parser"]
 
@@ -71,6 +73,10 @@ class Parser(argparse.ArgumentParser):
                 self.error(f"unknown option {name}{did_you_mean(name, known)}")
         return options, unknown
 
+    def error(self, message: str) -> NoReturn:
+        """Exit with a usage error, masking any password in an argument that it quotes."""
+        super().error(safe_message(message))
+
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
             self.error(
@@ -100,8 +106,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, TextIOWrapper):
         # On Windows, a pipe's encoding cannot represent most characters.
         sys.stdout.reconfigure(errors="backslashreplace")
-    options = make_parser().parse_args(arguments)
-    return options.run(options) or 0
+    parser = make_parser()
+    options = parser.parse_args(arguments)
+    if options.run is None:
+        parser.print_help()
+        return 0
+    with escaping_output():
+        return options.run(options) or 0
 
 
 def make_parser() -> Parser:
@@ -113,7 +124,7 @@ def make_parser() -> Parser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--version", action="version", version=f"minibroker {__version__}")
-    parser.set_defaults(run=lambda _: print(parser.format_help(), end=""))
+    parser.set_defaults(run=None)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     for name, summary in COMMANDS.items():
         commands.add_parser(name, help=summary).module = name

@@ -7,7 +7,16 @@ import logging
 import sys
 from datetime import UTC, datetime
 
+from ..common.safe_text import printable
+
 TEXT_FORMAT = "%(asctime)s %(levelname)-7s %(message)s"
+
+
+class _TextFormatter(logging.Formatter):
+    """Formats a record as one line, so that text from a client cannot pose as another record."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 -- an override
+        return printable(super().formatMessage(record))
 
 
 class _JsonFormatter(logging.Formatter):
@@ -29,9 +38,7 @@ class _JsonFormatter(logging.Formatter):
 def set_up(level: str, log_format: str) -> None:
     """Send log records of at least `level` to standard error, formatted as "text" or "json"."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(
-        _JsonFormatter() if log_format == "json" else logging.Formatter(TEXT_FORMAT)
-    )
+    handler.setFormatter(_JsonFormatter() if log_format == "json" else _TextFormatter(TEXT_FORMAT))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias
 
+from ...common.safe_text import safe_message
 from .api import DEFAULT_URL, URL_VARIABLE, Api, RequestRejected, Unreachable
 from .completion import SHELLS, add_name, run_completion
 from .lists import LISTS, run_list, run_status
@@ -56,7 +57,7 @@ def _run(run: Run, options: Namespace) -> int | None:
         status, reason = 1, str(error)
     except (Unreachable, ValueError) as error:
         status, reason = 2, str(error)
-    print(f"minibroker {options.command}: {reason}", file=sys.stderr)
+    print(f"minibroker {options.command}: {safe_message(reason)}", file=sys.stderr)
     return status
 
 

@@ -10,11 +10,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from ...common.advice import did_you_mean
+from ...common.safe_text import printable
 from ...wire.properties import FIELDS
 from . import rabbitmq
 from .api import Api, NotFound, RequestRejected
 from .objects import json_pairs, string_pairs
-from .text import as_text, escaped, print_json, table, terminal_width
+from .text import as_text, print_json, table, terminal_width
 
 PREVIEW_BYTES = 500
 """Number of body bytes to request for a one-line preview."""
@@ -91,7 +92,7 @@ def _show(messages: Iterable[Any], full: bool) -> None:
             body = each.pop("body")
             for name, value in each.items():
                 print(f"{name.replace('_', ' ')}: {as_text(value)}")
-            lines = [escaped(line.removesuffix("\r")) for line in body.split("\n")]
+            lines = [printable(line.removesuffix("\r")) for line in body.split("\n")]
             print("", *lines, "", sep="\n")
         return
     columns = {
@@ -164,7 +165,7 @@ def _unroutable_text(options: Namespace) -> str:
 def run_purge(api: Api, options: Namespace) -> None:
     """Delete all ready messages from a queue."""
     api.request("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
-    print(f"purged queue {escaped(options.name)}")
+    print(f"purged queue {printable(options.name)}")
 
 
 def run_delete_messages(api: Api, options: Namespace) -> int:
@@ -208,5 +209,5 @@ def _change_messages(
         uncounted = "not all" if found["left"] else "all"
         print(f"{uncounted if found['count'] is None else found['count']} {done}")
         for each in found["left"]:
-            print(f"{each['count']} not {done}: {escaped(each['reason'])}", file=sys.stderr)
+            print(f"{each['count']} not {done}: {printable(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ...common.safe_text import printable
 from .api import VHOST_SCOPED, Api, NotFound
-from .text import escaped
 
 
 def string_pairs(items: list[str] | None) -> dict[str, str]:
@@ -106,19 +106,19 @@ def run_declare(api: Api, options: Namespace) -> None:
     if options.object == "binding":
         body = {"routing_key": options.key, "arguments": json_pairs(options.argument)}
         api.request("POST", *_path(options), body=body)
-        print(f"bound {escaped(options.name)} to exchange {escaped(options.source)}")
+        print(f"bound {printable(options.name)} to exchange {printable(options.source)}")
         return
     # A PUT on an existing virtual host would reset its description and default queue type.
     if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
         api.request("PUT", *_path(options), body=OBJECTS[options.object].body(options))
-    print(f"declared {options.object} {escaped(options.name)}")
+    print(f"declared {options.object} {printable(options.name)}")
 
 
 def run_delete(api: Api, options: Namespace) -> None:
     """Delete an object."""
     key = [_binding_key(api, options)] if options.object == "binding" else []
     api.request("DELETE", *_path(options), *key)
-    print(f"deleted {options.object} {escaped(options.name)}")
+    print(f"deleted {options.object} {printable(options.name)}")
 
 
 def _path(options: Namespace) -> tuple[str, ...]:
@@ -149,8 +149,8 @@ def run_close(api: Api, options: Namespace) -> None:
     ]
     if not found:
         raise NotFound(
-            f"there is no connection {escaped(wanted)}; list them with `minibroker connections`"
+            f"there is no connection {printable(wanted)}; list them with `minibroker connections`"
         )
     for name in found:
         api.request("DELETE", "connections", name, headers={"X-Reason": options.reason})
-        print(f"closed connection {escaped(name)}")
+        print(f"closed connection {printable(name)}")

@@ -10,21 +10,11 @@ from itertools import accumulate, takewhile
 from typing import Any
 from unicodedata import combining, east_asian_width
 
+from ...common.safe_text import printable
+
 GAP = "  "
 MIN_COLUMN_WIDTH = 10
 """A column is never truncated to fewer characters than this."""
-
-
-def escaped(text: str) -> str:
-    """Return the text on one line, with every non-printable character escaped.
-
-    This covers control characters and also, for example, marks that reverse the text direction.
-    """
-    if text.isprintable():
-        return text
-    return "".join(
-        each if each.isprintable() else each.encode("unicode_escape").decode() for each in text
-    )
 
 
 def as_text(value: Any) -> str:
@@ -34,10 +24,10 @@ def as_text(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
-        return escaped(", ".join(value))
+        return printable(", ".join(value))
     if isinstance(value, dict | list):
-        return escaped(json.dumps(value, ensure_ascii=False)) if value else ""
-    return escaped(str(value))
+        return printable(json.dumps(value, ensure_ascii=False)) if value else ""
+    return printable(str(value))
 
 
 def table(

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.cli.remote.text import escaped, table
+from minibroker.cli.remote.text import table
+from minibroker.common.safe_text import printable
 
 
 @pytest.mark.parametrize(
@@ -19,7 +20,7 @@ from minibroker.cli.remote.text import escaped, table
     ],
 )
 def test_non_printable_characters_are_escaped(text: str, shown: str) -> None:
-    assert escaped(text) == shown
+    assert printable(text) == shown
 
 
 def test_numbers_are_right_aligned_and_wide_characters_take_two_columns() -> None:
