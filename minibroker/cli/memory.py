@@ -49,6 +49,8 @@ class MemoryLimit:
         self._setting = setting
         self._limit: int | None = None
         """The limit on the whole process, or None."""
+        self._baseline = 0
+        """The memory that the process used before it accepted clients."""
         is_share = isinstance(setting, str) and setting.endswith("%")
         self._available = available = available_memory() if is_share else None
         if available is None:
@@ -62,24 +64,15 @@ class MemoryLimit:
 
     @contextmanager
     def enforce(self, model: BrokerModel) -> Iterator[None]:
-        """Log the limit, and measure the process until the context exits if the limit needs it."""
+        """Measure the process until the context exits, if the limit applies to the process."""
         available, limit = self._available, self._limit
         if available is None or limit is None:
-            self._log_counted_limit()
             yield
             return
-        share = f"{self._setting} of {_mib(available.size)} ({available.source})"
-        fields = {"fields": {"memory_limit": limit}}
-        logger.info("memory limit: %s for the process, %s", _mib(limit), share, extra=fields)
         with closing(MemoryMeter(available.source == ADDRESS_SPACE)) as meter:
             watcher = MemoryWatcher(model, limit, available.size, meter.read)
             watcher.check()
-            if watcher.alarm.used > limit:
-                logger.warning(
-                    "the process already uses %s, which is above its memory limit; give it more "
-                    "memory, or set --memory-limit",
-                    _mib(watcher.alarm.used),
-                )
+            self._baseline = watcher.alarm.used
             stopping = threading.Event()
             thread = threading.Thread(
                 target=watcher.run, args=(stopping,), name="minibroker-memory", daemon=True
@@ -91,9 +84,20 @@ class MemoryLimit:
                 stopping.set()
                 thread.join()
 
-    def _log_counted_limit(self) -> None:
-        fields = {"fields": {"memory_limit": self.counted}}
-        if self.counted is not None:
+    def log(self) -> None:
+        """Log the limit, and warn if the process has no room below it."""
+        available, limit = self._available, self._limit
+        fields = {"fields": {"memory_limit": self.counted if limit is None else limit}}
+        if available is not None and limit is not None:
+            share = f"{self._setting} of {_mib(available.size)} ({available.source})"
+            logger.info("memory limit: %s for the process, %s", _mib(limit), share, extra=fields)
+            if self._baseline > limit:
+                logger.warning(
+                    "the process already uses %s, which is above its memory limit; give it more "
+                    "memory, or set --memory-limit",
+                    _mib(self._baseline),
+                )
+        elif self.counted is not None:
             logger.info("memory limit: %d bytes for messages", self.counted, extra=fields)
         elif self._setting == "off":
             logger.info("memory limit: off", extra=fields)

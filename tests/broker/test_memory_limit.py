@@ -218,7 +218,8 @@ def test_direct_replies_count_while_their_client_is_not_reading(broker, channel,
         channel.publish("", caller.reply_queue.name, bytes(LIMIT // 2))
     assert broker.blocked
     if ending == "reads":
-        caller.connection.refill_send_budget(1000)
+        with broker.model.lock:
+            caller.connection.refill_send_budget(1000)
     else:
         caller.connection.close()
     assert (broker.memory_used, broker.blocked) == (0, None)

@@ -183,4 +183,5 @@ def test_the_setting_selects_the_kind_of_limit(
     model = make_broker(memory_limit=counted).model
     with resolved.enforce(model):
         assert (model.alarm and model.alarm.limit) == limit
+        resolved.log()
     assert logged in caplog.text
