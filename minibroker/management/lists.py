@@ -8,14 +8,16 @@ and RabbitMQ's `rabbit_mgmt_util`.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from time import thread_time
 from typing import Any, TypeAlias, TypeVar
 
+from ..common.patterns import Matcher, compile_pattern
 from ..common.time_slices import run_in_slices
 from ..model.locks import BrokerLock
 from .errors import ApiError, bad_request
+from .from_json import is_number
 from .request import ApiRequest
 from .to_json import OMITTED, Fields, Row, row_of
 
@@ -29,6 +31,8 @@ all of them.
 BATCH_SIZE = 16
 """The number of objects processed between opportunities to release the broker's lock."""
 PAGE_SIZE, MAX_PAGE_SIZE = 100, 500
+FILTER_SECONDS, FILTER_SECONDS_PER_NAME = 1.0, 0.00002
+"""The CPU time that the `name` filter may take: a fixed part, and a part for each name."""
 
 
 def detailed(request: ApiRequest, found: T, fields: Fields[T] | None = None) -> Row:
@@ -52,7 +56,7 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
     if "name" in query:
         matches = _matcher(query["name"], request.query_flag("use_regex"))
         name_of = _field(fields, "name")
-        matching = [each for each in found if matches(str(name_of(each)))]
+        matching = _filtered(found, lambda each: matches(str(name_of(each))))
     count = -(-len(matching) // size)
     if number > max(count, 1):
         reason = f"page {number} is out of range: the page count is {count} at page size {size}"
@@ -77,7 +81,7 @@ def _field(fields: Fields[Any] | None, name: str) -> Callable[[Any], object]:
 
 
 def _number(text: str, name: str, maximum: int | None) -> int:
-    if not text.removeprefix("-").isdecimal():
+    if not is_number(text.removeprefix("-")):
         raise bad_request(f"{name} must be an integer, not {text!r:.100}")
     if int(text) >= 1 and (maximum is None or int(text) <= maximum):
         return int(text)
@@ -86,16 +90,28 @@ def _number(text: str, name: str, maximum: int | None) -> int:
     raise ApiError(400, "invalid_pagination_parameters", reason)
 
 
-def _matcher(name: str, is_pattern: bool) -> Callable[[str], object]:
+def _matcher(name: str, is_pattern: bool) -> Matcher:
     if not is_pattern:
         wanted = name.lower()
         return lambda each: wanted in each.lower()
     try:
-        return re.compile(name, re.IGNORECASE).search
-    except re.error as error:
+        return compile_pattern(name, ignore_case=True)
+    except ValueError as error:
         raise bad_request(
             f"name: {name!r:.100} is not a valid regular expression: {error}"
         ) from None
+
+
+def _filtered(found: Sequence[T], matches: Callable[[T], bool]) -> list[T]:
+    deadline = thread_time() + FILTER_SECONDS + FILTER_SECONDS_PER_NAME * len(found)
+    matching: list[T] = []
+    for begin in range(0, len(found), BATCH_SIZE):
+        if thread_time() > deadline:
+            raise bad_request(
+                f"name: the regular expression takes too long for {len(found)} names; simplify it"
+            )
+        matching += filter(matches, found[begin : begin + BATCH_SIZE])
+    return matching
 
 
 def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -> Sequence[T]:
@@ -117,7 +133,9 @@ def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -
 def _rank(value: object, inner: Sequence[str]) -> tuple[int, Any]:
     """Return the sort key of a value: missing values first, then numbers, then strings."""
     for name in inner:
-        value = value.get(name) if isinstance(value, Mapping) else None
+        if not isinstance(value, Mapping):
+            return 0, 0
+        value = value.get(name)
     if value is None or value is OMITTED:
         return 0, 0
     return (1, value) if isinstance(value, int | float) else (2, str(value))
@@ -158,8 +176,9 @@ def _columns(text: str) -> Columns:
 
 def _select_columns(row: Mapping[str, object], columns: Columns) -> Row:
     chosen: Row = {}
-    for name, inner in columns.items():
-        value = row.get(name, OMITTED)
+    # A query can name thousands of columns that no row has.
+    for name in columns if len(columns) <= len(row) else filter(columns.__contains__, row):
+        value, inner = row.get(name, OMITTED), columns[name]
         if inner and isinstance(value, Mapping):
             value = _select_columns(value, inner) or OMITTED
         if value is not OMITTED:

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
+from ..common.patterns import Matcher, compile_pattern, compile_stored_pattern
 from ..errors import AccessRefused
 from .profile import Profile, get_profile, with_profile_hint
 
@@ -19,14 +20,18 @@ ResourceKind: TypeAlias = Literal["queue", "exchange"]
 
 CACHE_SIZE = 4096
 """Maximum number of successful checks that an `Access` caches. A full cache is cleared."""
+MAX_CACHED_KEY = 255
+"""The longest routing key that an `Access` caches. Only a `CC` or `BCC` header has longer ones."""
+EMPTY = "^$"
+"""The meaning of an empty pattern, which matches no non-empty name."""
 
 
-def _compile_pattern(label: str, pattern: str) -> re.Pattern[str]:
+def _compile_pattern(label: str, pattern: str) -> Matcher:
     try:
-        return re.compile(pattern or "^$")  # an empty pattern matches no non-empty name
-    except re.error as error:
+        return compile_pattern(pattern or EMPTY)
+    except ValueError as error:
         raise ValueError(
-            f"{label} permission {pattern!r} is not a valid regular expression: {error}"
+            f"{label} permission {pattern!r:.200} is not a valid regular expression: {error}"
         ) from None
 
 
@@ -34,8 +39,8 @@ def _compile_pattern(label: str, pattern: str) -> re.Pattern[str]:
 class Permissions:
     """A user's permissions in one virtual host: one regular expression per operation.
 
-    A pattern may match anywhere in a name. An empty pattern matches no name. Treat instances as
-    immutable.
+    A pattern may match anywhere in a name. An empty pattern matches no name, and a search that
+    takes too long denies access. Treat instances as immutable.
 
     Args:
         configure: Pattern for queues and exchanges that the user may declare and delete.
@@ -52,7 +57,7 @@ class Permissions:
     """Pattern for names that the user may publish to, or bind as a destination."""
     read: str
     """Pattern for names that the user may consume from, or bind as a source."""
-    _patterns: dict[Verb, re.Pattern[str]] = field(init=False, repr=False)
+    _patterns: dict[Verb, Matcher] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self._patterns = {
@@ -71,7 +76,7 @@ class Permissions:
         Returns:
             `True` if the pattern matches the name.
         """
-        return self._patterns[verb].search(name) is not None
+        return self._patterns[verb](name)
 
 
 @dataclass(slots=True, eq=False)
@@ -111,9 +116,28 @@ class TopicPermissions:
         Returns:
             `True` if the expanded pattern matches the key.
         """
-        pattern = self.write if verb == "write" else self.read
-        expanded = _expand_variables(pattern, variables)
-        return _compile_pattern(f"topic {verb}", expanded).search(routing_key) is not None
+        return _topic_matcher(self, verb, variables)(routing_key)
+
+
+def restore_permissions(configure: str, write: str, read: str) -> Permissions:
+    """Rebuild stored permissions. A pattern that is no longer valid matches nothing."""
+    restored = Permissions("", "", "")
+    restored.configure, restored.write, restored.read = configure, write, read
+    for verb in restored._patterns:
+        restored._patterns[verb] = compile_stored_pattern(getattr(restored, verb) or EMPTY)
+    return restored
+
+
+def restore_topic_permissions(exchange: str, write: str, read: str) -> TopicPermissions:
+    """Rebuild stored topic permissions. A pattern that is no longer valid matches nothing."""
+    restored = TopicPermissions(exchange, "", "")
+    restored.write, restored.read = write, read
+    return restored
+
+
+def _topic_matcher(topic: TopicPermissions, verb: Verb, variables: dict[str, str]) -> Matcher:
+    pattern = topic.write if verb == "write" else topic.read
+    return compile_stored_pattern(_expand_variables(pattern, variables) or EMPTY)
 
 
 def _expand_variables(pattern: str, variables: dict[str, str]) -> str:
@@ -150,6 +174,7 @@ class Access:
         if client_id is not None:
             self._variables["client_id"] = client_id
         self._allowed: set[tuple[str, ...]] = set()
+        self._topic_matchers: dict[tuple[Verb, str], Matcher] = {}
 
     def check(self, verb: Verb, kind: ResourceKind, name: str) -> None:
         """Raise `AccessRefused` unless the user has the permission `verb` on a queue or exchange.
@@ -180,9 +205,14 @@ class Access:
         topic = self.topics.get(exchange)
         if topic is None or ("topic", verb, exchange, routing_key) in self._allowed:
             return
-        if not topic.allows(verb, routing_key, self._variables):
+        matches = self._topic_matchers.get((verb, exchange))
+        if matches is None:
+            matches = _topic_matcher(topic, verb, self._variables)
+            self._topic_matchers[verb, exchange] = matches
+        if not matches(routing_key):
             raise self._access_refused(verb, f"topic '{routing_key}' in exchange '{exchange}'")
-        self._cache_allowed("topic", verb, exchange, routing_key)
+        if len(routing_key) <= MAX_CACHED_KEY:
+            self._cache_allowed("topic", verb, exchange, routing_key)
 
     def allows(self, verb: Verb, name: str) -> bool:
         """Return whether the user has the permission `verb` on a queue or exchange."""

@@ -6,11 +6,11 @@ exclude a queue type from each type's `capabilities`, and precedence from `args_
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import InitVar, dataclass, field, replace
 from typing import Literal, TypeAlias, get_args
 
+from ..common.patterns import Matcher, compile_pattern, compile_stored_pattern
 from ..wire.fields import FieldValue
 from .arguments import QueueKind, QueueSettings, parse_age
 from .arguments.queue_settings import is_known_argument, quorum_overflow
@@ -88,13 +88,17 @@ class Policy:
     priority: int = 0
     """Only the matching policy with the highest priority applies."""
     apply_to: ApplyTo = "all"
-    matches: Callable[[str], object] = field(init=False, repr=False)
+    stored: InitVar[bool] = False
+    """True during recovery, when a pattern that is no longer valid matches nothing."""
+    matches: Matcher = field(init=False, repr=False)
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, stored: bool) -> None:
         try:
-            self.matches = re.compile(self.pattern).search
-        except re.error as error:
-            raise ValueError(f"policy {self.name!r}: pattern {self.pattern!r}: {error}") from None
+            self.matches = (compile_stored_pattern if stored else compile_pattern)(self.pattern)
+        except ValueError as error:
+            raise ValueError(
+                f"policy {self.name!r}: pattern {self.pattern!r:.200}: {error}"
+            ) from None
         if self.apply_to not in get_args(ApplyTo):
             raise ValueError(
                 f"policy {self.name!r}: apply-to is {self.apply_to!r}, "
@@ -156,14 +160,14 @@ class Policy:
         has_leader_locator = kind != "classic" or profile.classic_leader_locator
         return (
             self.apply_to in _QUEUE_TARGETS[kind]
-            and self.matches(name) is not None
+            and self.matches(name)
             and all(kind in _kinds_supporting(key) for key in self.definition)
             and (has_leader_locator or "queue-leader-locator" not in self.definition)
         )
 
     def applies_to_exchange(self, name: str) -> bool:
         """Return whether the policy matches an exchange of this name."""
-        return self.apply_to in _EXCHANGE_TARGETS and self.matches(name) is not None
+        return self.apply_to in _EXCHANGE_TARGETS and self.matches(name)
 
 
 class PolicySet:
@@ -178,6 +182,10 @@ class PolicySet:
 
     def __len__(self) -> int:
         return sum(map(len, self._by_name.values()))
+
+    def get(self, name: str, operator: bool = False) -> Policy | None:
+        """Return the named policy, or None if it does not exist."""
+        return self._by_name[operator].get(name)
 
     def set(self, policy: Policy, operator: bool = False) -> None:
         """Add a validated policy, replacing any existing one of the same name."""

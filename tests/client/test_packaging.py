@@ -26,6 +26,7 @@ async def declare(url):
         await (await connection.channel()).declare_queue("awaited")
 
 with Broker() as broker, broker.listen() as server:
+    broker.set_policy("p", "^q[[:digit:]]+$", {"max-length": 1})  # imports the regex package
     for url in (broker, "memory://", "file:queues", server.url, server.native_url):
         with Connection(url) as connection:
             for serializer in ("json", "msgpack"):

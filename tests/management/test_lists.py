@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import count
+from types import SimpleNamespace
+from urllib.parse import quote
+
 import pytest
+
+from minibroker.management import lists
+
+from ..fuzz.cost import cost_of
 
 
 @pytest.fixture(autouse=True)
@@ -85,3 +93,29 @@ def test_sort_reverse_reverses_the_entire_list(ask):
 def test_an_empty_list_has_no_pages(ask):
     page = ask.get("/queues?page=1&name=none")
     assert (page["items"], page["page_count"]) == ([], 0)
+
+
+def test_a_name_that_takes_too_long_to_match_is_left_out(ask):
+    ask("PUT", f"/queues/%2F/{'a' * 200}b1", {})
+    pattern = quote(r"^(a|aa)+\1\d$|^Q[[:digit:]](?<![2-5])\z")
+    assert names(ask.get(f"/queues?page=1&use_regex=true&name={pattern}")["items"]) == ["q1"]
+
+
+def test_a_filter_that_takes_too_long_in_total_is_rejected(ask, monkeypatch):
+    monkeypatch.setattr(lists, "thread_time", count(step=0.6).__next__)
+    monkeypatch.setattr(lists, "BATCH_SIZE", 2)
+    answer = ask("GET", "/queues?page=1&use_regex=true&name=q%2B")
+    assert answer.status == 400
+    assert "takes too long for 5 names" in answer.reason
+
+
+@pytest.mark.parametrize("query", ["page=" + "9" * 5000, "page=1&page_size=" + "9" * 5000], ids=len)
+def test_a_number_with_thousands_of_digits_is_rejected(ask, query):
+    assert "must be an integer" in ask("GET", f"/queues?{query}").reason
+
+
+@pytest.mark.parametrize(("name", "separator"), [("columns", ","), ("sort", ".")])
+def test_the_length_of_the_query_does_not_multiply_the_work_per_row(broker, name, separator):
+    query = {name: separator.join(["name", *map(str, range(1000))])}
+    request = SimpleNamespace(query=query, query_flag=lambda _: False, broker=broker)
+    assert cost_of(lists.listed, request, [{"name": "q"}] * 1000).steps < 50_000

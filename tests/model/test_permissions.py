@@ -290,3 +290,26 @@ def test_a_passive_declare_needs_a_permission_from_4_3(
             assert "access to" in refusal(call)
         else:
             call()
+
+
+def test_a_pattern_that_takes_too_long_denies_only_that_name() -> None:
+    slow, name = r"^(a|aa)+\1\d$|b1$", "a" * 200 + "b1"
+    access = Access("ann", "/", NEW, Permissions(slow, "", ""), [TopicPermissions("x", slow, "")])
+    with pytest.raises(AccessRefused):
+        access.check("configure", "queue", name)
+    with pytest.raises(AccessRefused):
+        access.check_topic("write", "x", name)
+    access.check("configure", "queue", "b1")
+    access.check_topic("write", "x", "b1")
+
+
+def test_a_client_id_that_makes_a_topic_pattern_invalid_denies() -> None:
+    topic = TopicPermissions("x", "[b-{client_id}]", "")
+    with pytest.raises(AccessRefused):
+        Access("ann", "/", NEW, None, [topic], "a").check_topic("write", "x", "b")
+
+
+def test_long_cc_keys_are_not_cached() -> None:
+    access = Access("ann", "/", NEW, None, [TopicPermissions("x", ".*", "")])
+    access.check_topic("write", "x", "k" * 256)
+    assert not access._allowed

@@ -630,3 +630,14 @@ def test_the_next_policy_applies_when_a_policy_stops_matching(broker, channel, c
     assert (queue.settings.max_length, exchange.alternate) == (2, "high")
     broker.set_policy("high", **high | change, priority=1)
     assert (queue.settings.max_length, exchange.alternate) == (1, "low")
+
+
+def test_a_policy_does_not_apply_to_a_name_that_takes_too_long() -> None:
+    slow = [f"{'a' * 200}b{number}" for number in range(200)]
+    with Broker(clock=ManualClock()) as broker:
+        channel = broker.connect().channel()
+        for name in [*slow, "aa1"]:
+            channel.declare_queue(name, durable=True)
+        broker.set_policy("p", r"^(a|aa)+\1\d$", {"max-length": 1})
+        queues = channel.vhost.queues.values()
+        assert [queue.name for queue in queues if queue.settings.max_length] == ["aa1"]

@@ -17,7 +17,7 @@ __all__ = ["CHECKOUT", "DEPENDENCIES", "SUITES", "Suite", "beside"]
 ROOT = Path(__file__).parents[3]
 CHECKOUT = {"PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'client'}"}
 """The variable that leads a suite to this checkout."""
-DEPENDENCIES = ("lz4", "msgpack", "sortedcontainers")
+DEPENDENCIES = ("lz4", "msgpack", "regex", "sortedcontainers")
 """What the checkout needs there."""
 
 TOO_LATE = ("--reruns=2", "--only-rerun=Timeout", "--only-rerun=not all publishes were completed")
