@@ -47,24 +47,32 @@ class Pattern:
     exact: bool
     """See `Profile.exact_header_numbers`."""
 
-    def matches(self, headers: Table) -> bool:
-        """Return whether a message's headers satisfy the binding."""
+    def matches(self, headers: Table, converted: dict[str, Any]) -> bool:
+        """Return whether a message's headers satisfy the binding.
+
+        `converted` caches the comparable forms of the headers, which may be large, across bindings.
+        """
         match_all = self.match_all
         for name, value, content in self.required:
-            matched = name in headers and (
-                value is None or self._equals(headers[name], value, content)
-            )
+            actual = headers.get(name)
+            kind = type(actual)
+            if value is None or name not in headers:
+                matched = name in headers
+            elif kind is type(value) and kind in SCALARS:
+                # Almost all headers have these types, and converting them takes four times as long.
+                matched = actual == value
+            else:
+                if name not in converted:
+                    converted[name] = actual if kind in SELF_COMPARABLE else _comparable(actual)
+                matched = self._equals(actual, converted[name], value, content)
             if matched is not match_all:
                 return matched
         return match_all
 
-    def _equals(self, actual: FieldValue, expected: FieldValue, content: object) -> bool:
-        # Almost all headers have these types, and converting them takes four times as long.
-        kind = type(actual)
-        if kind is type(expected) and kind in SCALARS:
-            return actual == expected
-        found: Any = actual if kind in SELF_COMPARABLE else _comparable(actual)
-        if kind in TIMESTAMP_TYPES and self.exact:
+    def _equals(
+        self, actual: FieldValue, found: Any, expected: FieldValue, content: object
+    ) -> bool:
+        if type(actual) in TIMESTAMP_TYPES and self.exact:
             found *= 1000
         if found != content:
             return False
@@ -94,7 +102,8 @@ class HeadersExchange(Exchange):
         if self._lazy_bindings:
             self._load_lazy_bindings()
         headers = message.headers
-        return [p.destination for p in self._patterns.values() if p.matches(headers)]
+        converted: dict[str, Any] = {}
+        return [p.destination for p in self._patterns.values() if p.matches(headers, converted)]
 
     def validate(self, binding: Binding) -> None:
         """Raise `PreconditionFailed` if the binding's `x-match` is invalid."""

@@ -5,9 +5,9 @@ Source: AMQP 0-9-1 section 3.1.3.3; semantics.md 45 and 48.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import PreconditionFailed
@@ -20,16 +20,17 @@ if TYPE_CHECKING:
 
 ONE_WORD = "*"
 ANY_WORDS = "#"
+BATCH_BITS = 4096
+"""The size of a batch of `CC` and `BCC` keys, as the bits that `_walk` needs for them."""
 
-_order = attrgetter("order")
+_destination = attrgetter("destination")
+_last = itemgetter(-1)
 
 
 @dataclass(slots=True, eq=False)
 class Node:
     """A trie node, which represents one prefix of binding key words."""
 
-    loops: bool = False
-    """True for a `#` node, which can consume further words without advancing."""
     children: dict[str, Node] = field(default_factory=dict)
     """Child nodes by the next binding key word, which may be `*` or `#`."""
     bindings: dict[BindingIdentity, Binding] = field(default_factory=dict)
@@ -39,8 +40,8 @@ class TopicExchange(Exchange):
     """An exchange that matches routing keys against binding key patterns.
 
     Keys are split into words at `.`. Words may be empty, but the empty key has no words. `*`
-    matches one word and `#` matches any number of words. Matching is O(words x active trie nodes),
-    regardless of the number of `#` wildcards.
+    matches one word and `#` matches any number of words. Matching visits each reachable trie node
+    once, regardless of the number of `#` wildcards and of keys.
     """
 
     __slots__ = ("_max_hashes", "_root")
@@ -53,36 +54,70 @@ class TopicExchange(Exchange):
         self._root = Node()
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """Return the destinations whose binding key matches one of the keys."""
+        """Return the destinations whose binding key matches one of the keys.
+
+        They are ordered by the first key that matches, and then by binding.
+        """
         if self._lazy_bindings:
             self._load_lazy_bindings()
-        found: list[Destination] = []
-        for key in keys:
-            matched = [
-                binding
-                for node in self._matching_nodes(split_key(key))
-                for binding in node.bindings.values()
-            ]
-            matched.sort(key=_order)
-            found.extend([binding.destination for binding in matched])
-        return found
+        hits = self._walk(keys) if len(keys) == 1 else self._walk_in_batches(keys)
+        if len(hits) == 1:
+            return list(map(_destination, hits[0][0].bindings.values()))
+        ranked = [
+            (rank, binding.order, binding.destination)
+            for node, rank in hits
+            for binding in node.bindings.values()
+        ]
+        ranked.sort()
+        return list(map(_last, ranked))
 
-    def _matching_nodes(self, words: list[str]) -> Iterable[Node]:
-        # All paths through the trie advance together, one word at a time. A node is visited once
-        # per word however many paths reach it, and a long key needs no recursion.
-        active = _add_with_hash_closure(self._root, {})
-        for word in words:
-            following: dict[Node, None] = {}
-            for node in active:
-                if node.loops:
-                    _add_with_hash_closure(node, following)
-                children = node.children
-                if ONE_WORD in children:
-                    _add_with_hash_closure(children[ONE_WORD], following)
-                if word in children:
-                    _add_with_hash_closure(children[word], following)
-            active = following
-        return active
+    def _walk(self, keys: Sequence[str]) -> list[tuple[Node, int]]:
+        """Return the nodes with matching bindings, each with one bit set per key that matches."""
+        # The keys are laid end to end in an integer: one bit for the position before each word, and
+        # one for the end of each key. Each node is visited once, with all positions that its prefix
+        # can reach. Consuming a word moves a bit up by one, which is a doubling.
+        before: dict[str, int] = {}
+        starts, ends, bit = 0, 0, 1
+        for key in keys:
+            starts += bit
+            for word in key.split(".") if key else ():  # `split_key`, inlined
+                before[word] = before[word] + bit if word in before else bit
+                bit += bit
+            ends += bit
+            bit += bit
+        words = before[ONE_WORD] = before[ANY_WORDS] = bit - 1 - ends
+        distinct_words = len(before)
+        hits, visits = [], [(self._root, starts)]
+        for node, reached in visits:  # the list grows during iteration
+            if node.bindings and reached & ends:
+                hits.append((node, reached & ends))
+            children = node.children
+            if not children:
+                continue
+            for word in children if len(children) < distinct_words else before:
+                if word not in children or word not in before:
+                    continue
+                consumed = reached & before[word]
+                if word == ANY_WORDS:
+                    # The carry of the addition sets every later position of the same key.
+                    visits.append((children[word], ((consumed + words) ^ words) | reached))
+                elif consumed:
+                    visits.append((children[word], consumed + consumed))
+        return hits
+
+    def _walk_in_batches(self, keys: Sequence[str]) -> list[tuple[Node, int]]:
+        """Return the nodes with matching bindings, ranked by the first key that matches."""
+        ranks: dict[Node, int] = {}
+        batch: list[str] = []
+        start = end = 0
+        for number, key in enumerate(keys, 1):
+            batch.append(key)
+            end += key.count(".") + 2
+            if end - start >= BATCH_BITS or number == len(keys):
+                for node, matching in self._walk(batch):
+                    ranks.setdefault(node, start + (matching & -matching).bit_length())
+                batch, start = [], end
+        return list(ranks.items())
 
     def validate(self, binding: Binding) -> None:
         """Raise `PreconditionFailed` if the binding key has more `#` than the profile allows."""
@@ -99,7 +134,7 @@ class TopicExchange(Exchange):
         node = self._root
         for word in split_key(binding.routing_key):
             if word not in node.children:
-                node.children[word] = Node(loops=word == ANY_WORDS)
+                node.children[word] = Node()
             node = node.children[word]
         node.bindings[binding.identity] = binding
 
@@ -121,7 +156,6 @@ class TopicExchange(Exchange):
         for node, words in nodes:  # the list grows during iteration
             nodes += [(child, [*words, word]) for word, child in node.children.items()]
             assert node.bindings or node.children or node is self._root
-            assert node.loops == (words[-1:] == [ANY_WORDS])
             assert all(split_key(b.routing_key) == words for b in node.bindings.values())
             found.extend(node.bindings.values())
         assert sorted(binding.order for binding in found) == [b.order for b in self.bindings]
@@ -130,11 +164,3 @@ class TopicExchange(Exchange):
 def split_key(key: str) -> list[str]:
     """Split a key into words. The empty key has none, not one empty word (semantics.md 48)."""
     return key.split(".") if key else []
-
-
-def _add_with_hash_closure(node: Node | None, nodes: dict[Node, None]) -> dict[Node, None]:
-    """Add a node to `nodes`, along with all nodes reachable by matching `#` to zero words."""
-    while node is not None and node not in nodes:
-        nodes[node] = None
-        node = node.children.get(ANY_WORDS)
-    return nodes

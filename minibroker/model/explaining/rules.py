@@ -124,7 +124,7 @@ def _match_headers(binding: Binding, headers: Table, exact: bool) -> BindingMatc
     misses: list[str] = []
     for name, wanted in counted.items():
         # Use the exchange's own `Pattern` on a single header, so that equality is defined once.
-        header_matches = Pattern(binding.destination, True, (wanted,), exact).matches(headers)
+        header_matches = Pattern(binding.destination, True, (wanted,), exact).matches(headers, {})
         (hits if header_matches else misses).append(
             _describe_header(name, arguments[name], headers, header_matches)
         )

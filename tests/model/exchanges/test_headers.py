@@ -15,6 +15,7 @@ from minibroker.model.profile import get_profile
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.typed_values import RawLongString
 
+from ...fuzz.cost import cost_of
 from ...header_values import VALUES, matching
 
 if TYPE_CHECKING:
@@ -307,3 +308,11 @@ def test_a_headers_exchange_ignores_the_routing_key(channel: Channel) -> None:
     assert is_reached(channel, "amq.match", "other", headers={"a": 1})
     assert not is_reached(channel, "amq.match", "k", headers={"a": 2})
     assert is_reached(channel, "amq.match", "k", headers={"a": 1})
+
+
+def test_a_large_header_is_converted_once_for_all_bindings(channel: Channel) -> None:
+    channel.declare_queue("q")
+    for number in range(200):
+        channel.bind_queue("q", "amq.match", "", {"a": [number]})
+    properties = Properties(headers={"a": list(range(1000))})
+    assert cost_of(channel.publish, "amq.match", "", b"", properties).steps < 100_000

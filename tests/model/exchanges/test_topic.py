@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -16,6 +18,8 @@ from minibroker.model.message import Message
 from minibroker.model.profile import get_profile
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN
+
+from ...fuzz.cost import cost_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -115,7 +119,7 @@ def test_destinations_come_in_the_order_of_the_bindings_for_each_key(
     for name, pattern in (("a", "#"), ("b", "k.x"), ("c", "*.x"), ("d", "k.#"), ("e", "k.x")):
         bind(topic, declare(name=name), pattern)
     assert matched(topic, "k.x") == ["a", "b", "c", "d", "e"]
-    assert matched(topic, "k.y", "j.x") == ["a", "d", "a", "c"]
+    assert matched(topic, "k.y", "j.x") == ["a", "d", "c"]
 
 
 def test_a_key_of_255_dots_and_many_hashes_is_matched_quickly(
@@ -260,3 +264,28 @@ def test_more_than_two_hashes_in_a_binding_key_are_rejected_from_4_3(
             channel.bind_queue("q", "amq.topic", key)
             channel.bind_exchange("x", "amq.topic", key)
     channel.bind_queue("q", "amq.direct", "#.#.#")  # a key like any other
+
+
+@settings(deadline=None)
+@given(st.lists(PATTERNS, max_size=8, unique=True), st.lists(KEYS, min_size=2), st.integers(1, 30))
+def test_several_keys_reach_the_union_of_their_destinations(
+    patterns: list[str], keys: list[str], batch_bits: int
+) -> None:
+    topic = TopicExchange(ExchangeDeclaration("x", "topic"), VHOST)
+    for pattern in patterns:
+        destination = FanoutExchange(ExchangeDeclaration(pattern, "fanout"), VHOST)
+        topic.bind(Binding(topic, destination, pattern, {}))
+    expected = [each for key in keys for each in patterns if reference(split(each), split(key))]
+    with patch("minibroker.model.exchanges.topic.BATCH_BITS", batch_bits):
+        found = topic.match(Message("x", "", PLAIN, b""), tuple(keys))
+    assert [each.name for each in found] == list(dict.fromkeys(expected))
+
+
+@pytest.mark.parametrize(
+    "keys", [(".".join("a" * 128),), tuple(f"a.a.a.a.{number}" for number in range(2000))], ids=len
+)
+def test_the_work_is_not_the_product_of_words_and_wildcards(keys: tuple[str, ...]) -> None:
+    topic = TopicExchange(ExchangeDeclaration("x", "topic"), VHOST)
+    for words in product("*#", repeat=9):
+        topic.bind(Binding(topic, topic, ".".join(words), {}))
+    assert cost_of(topic.match, Message("x", "", PLAIN, b""), keys).steps < 50_000
