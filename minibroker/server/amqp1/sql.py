@@ -13,6 +13,7 @@ import operator
 import re
 from collections.abc import Callable
 from dataclasses import fields
+from decimal import Decimal
 from functools import partial
 from math import isfinite
 from typing import Any, NamedTuple, TypeAlias
@@ -27,7 +28,9 @@ Term: TypeAlias = Callable[[Sections], Any]
 MAX_LENGTH = 4096
 """Maximum length of an expression, in characters."""
 MAX_TOKENS = 200
-"""Maximum number of tokens, and of `%` signs: a pattern with many takes seconds to compile."""
+"""Maximum number of tokens, and of `%` signs."""
+MAX_LIKE_COMPARISONS = 2_000_000
+"""Maximum product of a value's length and the width of a `LIKE` part such as `%a_b%`."""
 DEFAULT_PRIORITY = 4
 """The priority of a message that has none."""
 _TOKEN = re.compile(
@@ -67,6 +70,15 @@ class BadExpression(Exception):
 class _Token(NamedTuple):
     kind: str
     text: str
+
+
+class _Part(NamedTuple):
+    """The text before, between or after the `%` signs of a LIKE pattern."""
+
+    regex: re.Pattern[str]
+    width: int
+    is_literal: bool
+    """Whether it has no `_`, so that a search for it takes linear time."""
 
 
 def compile_filter(expression: str, now: Callable[[], int]) -> Callable[[Sections], bool]:
@@ -219,10 +231,10 @@ def _constant(kind: str, text: str) -> bool | float | bytes:
         return _unquoted(text).encode()
     if kind == "binary":
         return bytes.fromhex(text[2:])
-    if kind == "number":
-        number = float(text) if "." in text else int(text)
-        if isfinite(number):
-            return number
+    if kind == "number" and "." not in text:
+        return int(Decimal(text))  # An application can lower the number of digits that `int` reads.
+    if kind == "number" and isfinite(float(text)):
+        return float(text)
     if text in {"TRUE", "FALSE"}:
         return text == "TRUE"
     raise BadExpression(f"expected a value, found {text or 'end of expression'!r}")
@@ -346,12 +358,13 @@ _OPERATORS: dict[str, Callable[[Term, Term, Sections], Any]] = {
 }
 
 
-def _pattern(pattern: str, escape: str | None) -> re.Pattern[str]:
+def _pattern(pattern: str, escape: str | None) -> list[_Part]:
     """Compile a LIKE pattern: `%` matches any string, `_` one character. Raises `BadExpression`."""
     _check_printable(pattern)
     if escape is not None and len(escape) != 1:
         raise BadExpression(f"ESCAPE requires exactly one character, not {escape!r}")
-    pieces, characters = [""], iter(pattern)
+    parts: list[list[str]] = [[]]
+    characters = iter(pattern)
     for each in characters:
         if each == escape:
             literal = next(characters, "")
@@ -359,24 +372,37 @@ def _pattern(pattern: str, escape: str | None) -> re.Pattern[str]:
                 raise BadExpression(
                     f"pattern {pattern!r} ends with the escape character {escape!r}"
                 )
-            pieces[-1] += re.escape(literal)
+            parts[-1].append(re.escape(literal))
         elif each == "%":
-            pieces.append("")
+            parts.append([])
         else:
-            pieces[-1] += "." if each == "_" else re.escape(each)
-    first, *others = pieces
-    if not others:
-        return re.compile(first, re.DOTALL)
-    # Atomic groups prevent backtracking, which could take exponential time on one message.
-    middle = "".join(f"(?>.*?{piece})" for piece in others[:-1] if piece)
-    return re.compile(f"{first}{middle}.*{others[-1]}", re.DOTALL)
+            parts[-1].append("." if each == "_" else re.escape(each))
+    return [_Part(re.compile("".join(p), re.DOTALL), len(p), "." not in p) for p in parts]
 
 
-def _like(left: Term, pattern: re.Pattern[str], message: Sections) -> bool | None:
+def _like(left: Term, parts: list[_Part], message: Sections) -> bool | None:
     value = left(message)
     if not isinstance(value, bytes):
         return None
     try:
-        return pattern.fullmatch(value.decode()) is not None
+        return _matches_parts(value.decode(), parts)
     except UnicodeDecodeError:
         return None
+
+
+def _matches_parts(text: str, parts: list[_Part]) -> bool | None:
+    """Match a LIKE pattern without backtracking. The result is unknown if that takes too long."""
+    first, last = parts[0], parts[-1]
+    if len(parts) == 1:
+        return first.regex.fullmatch(text) is not None
+    at, end = first.width, len(text) - last.width
+    if at > end or not first.regex.match(text) or not last.regex.match(text, end):
+        return False
+    for part in parts[1:-1]:
+        if not part.is_literal and len(text) * part.width > MAX_LIKE_COMPARISONS:
+            return None
+        found = part.regex.search(text, at, end)
+        if found is None:
+            return False
+        at = found.end()
+    return True

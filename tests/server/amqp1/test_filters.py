@@ -20,6 +20,7 @@ from minibroker.wire.amqp1.sections import (
     AMQP1Properties,
     StoredSections,
     data_head,
+    read,
     section,
 )
 from minibroker.wire.amqp1.values import Array, Described, Symbol, encode
@@ -141,7 +142,7 @@ def test_a_filter_with_an_invalid_value_is_omitted_from_the_reply(
     assert attached(stream, "s", {Symbol(f"rabbitmq:stream-{name}"): value}) is None
 
 
-def test_a_filter_skips_a_message_that_only_claims_to_have_sections(
+def test_a_filter_applies_to_a_message_that_only_claims_to_have_sections(
     client: Client, channel: Channel
 ) -> None:
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -149,8 +150,7 @@ def test_a_filter_skips_a_message_that_only_claims_to_have_sections(
     channel.publish("", "s", b"good", Properties(headers={"colour": "red"}))
     red = expression("application-properties", {"colour": "red"})
     attached(client, "s", {**FIRST, Symbol("f"): red})
-    (message,) = client.bodies()
-    assert message.endswith(b"good")
+    assert [read(each).body for each in client.bodies()] == [b"\xff", b"good"]
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,18 @@ The expected results come from RabbitMQ's documentation, "Stream Filtering".
 
 from __future__ import annotations
 
-import pytest
+import re
 
-from minibroker.server.amqp1.sql import MAX_TOKENS, BadExpression, compile_filter
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from minibroker.server.amqp1.sql import (
+    MAX_LIKE_COMPARISONS,
+    MAX_TOKENS,
+    BadExpression,
+    compile_filter,
+)
 from minibroker.wire.amqp1.records import Header, MessageProperties
 from minibroker.wire.amqp1.sections import Sections
 from minibroker.wire.amqp1.values import Symbol
@@ -157,3 +166,30 @@ def test_an_invalid_expression_is_rejected(expression: str) -> None:
 def test_the_most_deeply_nested_expression_is_accepted() -> None:
     assert fulfils("(" * 99 + "rush" + ")" * 99)
     assert fulfils("NOT " * 198 + "rush")
+
+
+@pytest.mark.parametrize("pattern", ["%{}b%", "%{}b", "%a%{}b%", "{}%_b"])
+def test_like_takes_linear_time_on_a_long_value(pattern: str) -> None:
+    like = f"t NOT LIKE '{pattern.format('a' * 4000)}'"
+    assert fulfils(like, Sections(application={"t": "a" * 10_000_000}))
+
+
+def test_a_search_with_underscores_in_a_very_long_value_is_unknown() -> None:
+    def results(length: int) -> list[bool]:
+        message = Sections(application={"t": "a" * length})
+        return [fulfils(f"t {like} '%{'a_' * 500}%'", message) for like in ("LIKE", "NOT LIKE")]
+
+    assert results(MAX_LIKE_COMPARISONS // 1000) == [True, False]
+    assert results(MAX_LIKE_COMPARISONS // 1000 + 1) == [False, False]
+
+
+@given(st.text("ab%_", max_size=7), st.text("ab", max_size=7))
+def test_like_agrees_with_a_regular_expression(pattern: str, text: str) -> None:
+    expected = re.fullmatch(pattern.replace("%", ".*").replace("_", "."), text) is not None
+    assert fulfils(f"t LIKE '{pattern}'", Sections(application={"t": text})) is expected
+
+
+def test_integers_may_exceed_the_range_of_a_float() -> None:
+    huge = "9" * 400
+    assert fulfils(f"price < {huge} AND {huge} * {huge} > {huge} AND {huge} % 2 = 1")
+    assert not fulfils(f"price + {huge} > 0 OR {huge} / count > 0")
