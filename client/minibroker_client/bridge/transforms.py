@@ -269,6 +269,14 @@ def topic_pattern(pattern: str) -> re.Pattern[str]:
 
     `*` matches exactly one word, and `#` matches zero or more words.
     """
-    wildcards = {"*": r"\.[^.]*", "#": r"(?:\.[^.]*)*"}
-    words = pattern.split(".")
-    return re.compile("".join(wildcards.get(word) or re.escape(f".{word}") for word in words))
+    any_word = r"\.[^.]*+"
+    pieces = [""]
+    for word in pattern.split("."):
+        if word == "#":
+            pieces.append("")
+        else:
+            pieces[-1] += any_word if word == "*" else re.escape(f".{word}") + r"(?![^.])"
+    first, *others = pieces
+    # Atomic groups keep the first match of each piece. Backtracking would be exponential in `#`.
+    middle = "".join(f"(?>(?:{any_word})*?{piece})" for piece in others[:-1])
+    return re.compile(first + middle + (f"(?:{any_word})*{others[-1]}" if others else ""))

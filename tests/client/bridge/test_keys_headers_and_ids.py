@@ -178,3 +178,9 @@ def test_a_message_that_cannot_be_decoded_is_unfit() -> None:
     made = Transforms(BridgeLink(**USUAL)).outgoing(delivery)
     assert (made.tag, made.skipped) == (5, None)
     assert "cannot decode the message properties: (501) no such type" in str(made.unfit)
+
+
+def test_many_hashes_in_a_pattern_do_not_backtrack() -> None:
+    pattern = topic_pattern("#.a." * 20 + "#.b")
+    assert not pattern.fullmatch(".a" * 120)
+    assert pattern.fullmatch(".aa.a" * 20 + ".b")
