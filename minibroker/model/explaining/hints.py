@@ -4,14 +4,25 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Collection
+from heapq import nlargest
+from itertools import pairwise
+
+MAX_CANDIDATES = 10
+"""The number of names that are compared in full, which takes more than quadratic time."""
 
 
 def closest_name(name: str, names: Collection[str]) -> str | None:
     """Return the name in `names` that is most similar to `name`, or None if none is close."""
+    normalized, pairs = _normalize(name), set(pairwise(name))
     for other in names:
-        if other != name and _normalize(other) == _normalize(name):
+        if other != name and _normalize(other) == normalized:
             return other
-    return next(iter(difflib.get_close_matches(name, names, 1)), None)
+
+    def resemblance(other: str) -> float:
+        return len(pairs.intersection(pairwise(other))) / (len(name) + len(other) + 1)
+
+    candidates = nlargest(MAX_CANDIDATES, names, key=resemblance)
+    return next(iter(difflib.get_close_matches(name, candidates, 1)), None)
 
 
 def suggestion(name: str, names: Collection[str]) -> str:

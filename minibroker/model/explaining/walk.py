@@ -6,6 +6,8 @@ Nothing is published, cached or held. Not thread-safe: callers must hold the bro
 
 from __future__ import annotations
 
+from math import inf
+
 from ...errors import AMQPError
 from ...wire.fields import Table
 from ...wire.properties import PLAIN, Properties
@@ -21,6 +23,7 @@ from ..message import Message, build_message, parse_cc_bcc
 from ..naming import describe_exchange
 from ..queues import BaseQueue
 from ..vhost import VHost
+from .budget import Budget
 from .hints import suggestion
 from .in_queue import explain_queue
 from .notes import exchange_notes, named_exchanges, unknown_exchange_notes
@@ -34,6 +37,7 @@ def explain(
     routing_key: str = "",
     headers: Table | None = None,
     properties: Properties = PLAIN,
+    max_work: float = inf,
 ) -> Explanation:
     """Explain where a message published now would be routed, binding by binding.
 
@@ -47,9 +51,11 @@ def explain(
         headers: The message's headers, including any CC and BCC.
         properties: Other properties that affect the result: `expiration`, and any property that an
             exchange hashes.
+        max_work: A limit on the size of the explanation, such as `MAX_WORK`.
 
     Raises:
         TypeError: The exchange name or routing key is not a string.
+        ValueError: The explanation would exceed `max_work`.
     """
     if headers is not None:
         properties = properties.replace(headers=headers)
@@ -65,7 +71,7 @@ def explain(
             explanation.notes += unknown_exchange_notes(vhost, exchange, routing_key)
         return explanation
     explanation.keys = [str(key) for key in keys]
-    walk = Walk(vhost, message, keys)
+    walk = Walk(vhost, message, keys, Budget(max_work, [key.text for key in keys], headers))
     walk.run(vhost.exchanges[exchange], "where it is published")
     _fill_explanation(explanation, walk, message)
     return explanation
@@ -98,7 +104,7 @@ def _fill_explanation(explanation: Explanation, walk: Walk, message: Message) ->
         hop = walk.hops[exchange]
         assert hop.held_for is not None
         explanation.held.append(HoldReport(exchange.name, hop.held_for))
-        then = Walk(walk.vhost, with_delay_negated(message), walk.keys)
+        then = Walk(walk.vhost, with_delay_negated(message), walk.keys, walk.budget)
         then.run(exchange, f"after {hop.held_for} ms")
         hop.later = list(then.hops.values())
         del hop.later[0].notes[0]  # the note that the delay has elapsed
@@ -109,8 +115,9 @@ def _fill_explanation(explanation: Explanation, walk: Walk, message: Message) ->
 class Walk:
     """A breadth-first traversal of a virtual host's exchanges that visits each one once."""
 
-    def __init__(self, vhost: VHost, message: Message, keys: list[Key]) -> None:
+    def __init__(self, vhost: VHost, message: Message, keys: list[Key], budget: Budget) -> None:
         self.vhost = vhost
+        self.budget = budget
         self.keys = keys
         self.query = RoutingQuery(message, keys)
         self.queues: dict[BaseQueue, None] = {}
@@ -130,6 +137,7 @@ class Walk:
 
     def _visit(self, exchange: Exchange, hop: Hop) -> list[Exchange]:
         """Fill in an exchange's hop, and return the exchanges to visit next."""
+        self.budget.spend_on_exchange(exchange)
         if exchange.would_hold(self.query.message):
             self.holders.append(exchange)
             hop.held_for = parse_delay(self.query.message.headers[X_DELAY])
@@ -161,25 +169,25 @@ class Walk:
             if queue is not None:
                 binding = Binding(default, queue, key.text, {})
                 found[key.text] = BindingMatch(binding, because, [index])
+            else:
+                self.budget.spend_on_suggestion(key.text, self.vhost.queues)
         return list(found.values())
 
     def _follow(self, hop: Hop, matches: list[BindingMatch]) -> list[Exchange]:
         """Collect the matched queues, and return the matched exchanges not yet visited."""
         following: list[Exchange] = []
-        for index in range(len(self.keys)):  # key by key, as in the router
-            for each, binding_report in zip(matches, hop.bindings, strict=True):
-                if index not in each.key_indexes:
-                    continue
-                destination = each.binding.destination
-                if not isinstance(destination, Exchange):
-                    self.queues[destination] = None
-                elif destination not in self.hops:
-                    binding_report.hop = self._enter(
-                        destination, f"bound to {describe_exchange(hop.exchange)}"
-                    )
-                    following.append(destination)
-                elif binding_report.hop is None and index == each.key_indexes[0]:
-                    binding_report.because += "; already visited"
+        matched = [pair for pair in zip(matches, hop.bindings, strict=True) if pair[0].key_indexes]
+        matched.sort(key=lambda pair: pair[0].key_indexes[0])  # key by key, as in the router
+        for each, binding_report in matched:
+            destination = each.binding.destination
+            if not isinstance(destination, Exchange):
+                self.queues[destination] = None
+            elif destination in self.hops:
+                binding_report.because += "; already visited"
+            else:
+                via = f"bound to {describe_exchange(hop.exchange)}"
+                binding_report.hop = self._enter(destination, via)
+                following.append(destination)
         return following
 
     def _enter(self, exchange: Exchange, via: str) -> Hop:
@@ -195,6 +203,7 @@ class Walk:
             if all(binding.kind == "exchange" for binding in hop.bindings if binding.matched):
                 alternate.because += ", even if that exchange routes to no queue"
         elif exchange is None:
+            self.budget.spend_on_suggestion(name, self.vhost.exchanges)
             alternate.because += (
                 f", but it does not exist{suggestion(name, named_exchanges(self.vhost))}"
             )
