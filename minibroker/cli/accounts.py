@@ -10,6 +10,7 @@ from typing import Any
 from ..broker.broker import Broker
 from ..management.to_json import VERBS
 from ..model.access import Permissions
+from ..model.users import GUEST
 from ..server.settings import OptionError, parse_name
 
 logger = logging.getLogger("minibroker.serve")
@@ -20,10 +21,44 @@ class Account:
     """A user as specified by `--user` or a `[[users]]` table."""
 
     name: str
-    password: str | None
+    password: str | None = field(repr=False)
     tags: list[str] = field(default_factory=list)
     permissions: dict[str, dict[str, str]] | None = None
     """Permission patterns by virtual host; `None` grants full access to every virtual host."""
+
+
+@dataclass(slots=True)
+class DefaultUser:
+    """The user that RabbitMQ creates on an empty broker: `default_user` and its related keys."""
+
+    name: str
+    password: str = field(repr=False)
+    tags: list[str]
+    vhost: str
+    permissions: dict[str, str] | None
+    """The patterns for `vhost`, or `None` for full access."""
+    is_implicit: bool
+    """Whether nothing is configured, so that the broker's implicit `guest` is the default user."""
+
+
+def add_default_user(broker: Broker, values: Mapping[str, Any]) -> None:
+    """Create the default user, unless the broker has users or definitions are configured."""
+    user: DefaultUser | None = values["default-user"]
+    if user is None or user.is_implicit:
+        return
+    if broker.users.by_name or values["definitions"] is not None:
+        reason = "the broker has users" if values["definitions"] is None else "of the definitions"
+        logger.info("the default user %r is not created or changed, because %s", user.name, reason)
+        return
+    vhosts = {user.vhost}
+    if user.permissions is None:
+        # A test broker derives the permissions in new virtual hosts from those in `/`.
+        vhosts |= {*values["vhost"], *(["/"] if values["test"] else [])}
+    patterns = user.permissions or dict.fromkeys(VERBS, ".*")
+    permissions = dict.fromkeys(sorted(vhosts & broker.vhosts.keys()), patterns)
+    apply_accounts(broker, [Account(user.name, user.password, user.tags, permissions)])
+    if user.password == GUEST and user.name != GUEST:
+        logger.warning("the default user %r has the default password; set default_pass", user.name)
 
 
 def accounts_of(values: Mapping[str, Any]) -> list[Account]:
@@ -46,7 +81,7 @@ def accounts_of(values: Mapping[str, Any]) -> list[Account]:
 def _account(table: Mapping[str, Any]) -> Account:
     name, password = table.get("name"), table.get("password")
     if not isinstance(name, str):
-        raise OptionError(f"[[users]]: name must be a string, not {name!r}")
+        raise OptionError("[[users]]: name must be a string")
     try:
         parse_name(name)
     except ValueError as error:
@@ -55,7 +90,7 @@ def _account(table: Mapping[str, Any]) -> Account:
         raise OptionError(f"[[users]] {name}: password must be a non-empty string")
     tags, permissions = table.get("tags", []), table.get("permissions")
     if not isinstance(tags, list) or not all(isinstance(tag, str) for tag in tags):
-        raise OptionError(f"[[users]] {name}: tags must be a list of strings, not {tags!r}")
+        raise OptionError(f"[[users]] {name}: tags must be a list of strings")
     if permissions is not None:
         _check_permissions(name, permissions)
     return Account(name, password, tags, permissions)
@@ -63,13 +98,14 @@ def _account(table: Mapping[str, Any]) -> Account:
 
 def _check_permissions(name: str, permissions: object) -> None:
     if not isinstance(permissions, dict):
-        raise OptionError(f"[[users]] {name}: permissions must be a table, not {permissions!r}")
+        raise OptionError(f"[[users]] {name}: permissions must be a table")
+    # The values are not quoted: a `password` line below `[users.permissions]` ends up here.
     for vhost, verbs in permissions.items():
         for verb in verbs if isinstance(verbs, dict) else ["?"]:
             if verb not in VERBS or not isinstance(verbs[verb], str):
                 raise OptionError(
                     f"[[users]] {name}: permissions in {vhost!r} must be a table of "
-                    f"configure, write and read patterns, not {verbs!r}"
+                    "configure, write and read patterns"
                 )
 
 

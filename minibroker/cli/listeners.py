@@ -13,8 +13,8 @@ from ..broker.broker import Broker
 from ..common.userfiles import check_readable
 from ..management import serve, serve_metrics
 from ..server import Server
-from ..server.settings import LISTEN, OPTIONS, OptionError
-from ..server.tls import ServerContext, reload_context, server_context
+from ..server.settings import LISTEN, OPTIONS, OptionError, server_settings_of
+from ..server.tls import ServerContext, TLSPolicy, reload_context, server_context
 
 if TYPE_CHECKING:
     from ..management.application import Control  # needs an optional dependency
@@ -32,6 +32,7 @@ class Listeners:
     def __init__(self, values: Mapping[str, Any]) -> None:
         self.configs = _listener_configs(values)
         self._mqtt = values["mqtt"]
+        self._mqtt_configs = [{**DEFAULTS, **table} for table in values["mqtt-listen"]]
         self._contexts: list[tuple[ServerContext, Mapping[str, Any]]] = []
 
     async def open(self, server: Server) -> None:
@@ -51,10 +52,13 @@ class Listeners:
                 await _listen(
                     server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", alternative
                 )
+        for config in self._mqtt_configs:
+            tls, host, port = self._context(config), config["host"], config["port"]
+            await _listen(server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", "port")
 
     def _context(self, config: Mapping[str, Any]) -> ssl.SSLContext | None:
         if config["tls-cert"] is None:
-            for name in ("tls-key", "tls-ca"):
+            for name in ("tls-key", "tls-ca", "tls-depth", "tls-ciphers"):
                 if config[name] is not None:
                     raise OptionError(f"--{name} requires --tls-cert")
             return None
@@ -62,7 +66,8 @@ class Listeners:
             for name in ("tls-cert", "tls-key", "tls-ca"):
                 if config[name] is not None:
                     check_readable(config[name], f"{name}:")
-            context = server_context(*_tls_arguments(config))
+            policy = TLSPolicy(config["tls-versions"], config["tls-ciphers"], config["tls-depth"])
+            context = server_context(*_tls_arguments(config), policy=policy)
         except OSError as error:
             raise OptionError(error.strerror) from None
         except ValueError as error:
@@ -140,11 +145,13 @@ def open_http(
         return urls
     api = partial(serve, control=control, prefix=values["management-prefix"] or "")
     for name, start in (("management", api), ("metrics", serve_metrics)):
+        if values[name] is False:
+            continue
         offset_port = values["port"] + HTTP_PORT_OFFSETS[name]
         default_port = offset_port if values["port"] and offset_port <= MAX_PORT else 0
         host, port = values[name] or (values["host"], default_port)
         try:
-            urls[name] = start(broker, host, port).url
+            urls[name] = start(broker, host, port, settings=server_settings_of(values)).url
         except (ImportError, OSError) as error:
             reason = error.strerror if isinstance(error, OSError) else error
             message = f"--{name} {host}:{port}: {reason}"

@@ -6,13 +6,12 @@ The precedence is: command line, then environment, then configuration file, then
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from ..common.advice import closest_match, did_you_mean
-from ..common.userfiles import expand_home, read_text
+from ..common.userfiles import expand_home, parse_toml, read_text
 from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
 from .rabbitmq_conf import EQUIVALENT_SETTINGS, Configuration, read_configuration
 
@@ -37,11 +36,13 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
 
     Returns:
         The value of every option by name, the file's "listen" and "users" tables, and "notes", a
-        list of warnings to log. An option that is not set has its default, or its test default with
-        `--test`.
+        list of warnings to log. A RabbitMQ configuration adds "mqtt-listen", its MQTT listeners
+        with TLS, and "default-user". An option that is not set has its default, or its test default
+        with `--test`.
 
     Raises:
-        OptionError: A key or value is invalid, or the file cannot be read.
+        OptionError: A key or value is invalid, the file cannot be read, or it has a restriction
+            that MiniBroker cannot enforce.
     """
     config = given.get("config") or environment.get(f"{PREFIX}CONFIG")
     rabbitmq_config, content = _read(config, environment)
@@ -53,6 +54,10 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         ]
         for name in TABLES
     }
+    tables["mqtt-listen"] = [
+        _table(each, "listen", str(config))
+        for each in rabbitmq_config.settings.get("mqtt-listen", ())
+    ]
     for key in content:
         if key not in KNOWN:
             hint = did_you_mean(key, KNOWN) or "; see `minibroker serve --help`"
@@ -76,7 +81,9 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         defaults |= {
             each.name: each.test_default for each in OPTIONS if each.test_default is not None
         }
-    return defaults | values | tables | {"notes": rabbitmq_config.notes}
+    values = defaults | values | tables
+    rabbitmq_config.check(values)
+    return values | {"default-user": rabbitmq_config.default_user, "notes": rabbitmq_config.notes}
 
 
 def _read(
@@ -88,7 +95,9 @@ def _read(
             return read_configuration(expand_home(config), environment), {}
         return read_configuration(None, environment), _toml(config) if config else {}
     except OSError as error:
-        raise OptionError(f"{config} cannot be read: {error.strerror or error}") from None
+        raise OptionError(
+            f"{error.filename or config} cannot be read: {error.strerror or error}"
+        ) from None
 
 
 def _is_rabbitmq_config(path: str) -> bool:
@@ -122,20 +131,24 @@ def _value(option: Option, raw: object, where: str) -> Any:
 
 
 def _parsed(option: Option, value: object, where: str) -> Any:
-    if option.flag and isinstance(value, bool):
+    if isinstance(value, bool) and option.metavar == "YES":
         return value
     if isinstance(value, bool) or not isinstance(value, str | int | float):
-        raise OptionError(f"{where}: expected a string or a number, not {value!r}")
+        # A list or table is not quoted, because it may contain a password.
+        found = {list: "a list", dict: "a table"}.get(type(value), "") or repr(value)
+        raise OptionError(f"{where}: expected a string or a number, not {found}")
+    if isinstance(value, int) and value.bit_length() > 64:
+        raise OptionError(f"{where}: the number is too large")
     try:
         return option.parse(str(value))
     except ValueError as error:
-        shown = "***" if option.name == "user" else repr(str(value))
+        shown = "***" if option.secret else repr(str(value))
         raise OptionError(f"{where}: {shown}: {error}") from None
 
 
 def _toml(path: str) -> dict[str, Any]:
     try:
-        content = tomllib.loads(read_text(path))
+        content = parse_toml(read_text(path))
     except ValueError as error:  # invalid TOML or invalid encoding
         raise OptionError(f"{path} is not valid TOML: {error}") from None
     return _with_dashes(content, path)

@@ -24,10 +24,12 @@ from ..server import Server
 from ..server.hosting import new_event_loop, report_loop_errors
 from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
 from . import logging_setup
-from .accounts import accounts_of, apply_accounts, log_stored_users
+from .accounts import accounts_of, apply_accounts
 from .listeners import Listeners, open_http
+from .memory import MemoryLimit
 from .options import collect, unknown_variable_warnings
 from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, on_signal, remove_signal_handler
+from .startup import prepare
 
 if TYPE_CHECKING:
     from .kit import BrokerUnderTest
@@ -62,7 +64,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             parser.add_argument(name, action="store_const", const="yes", help=option.help)
             continue
         value = option.default
-        shown = ", ".join(value) if isinstance(value, frozenset) else value
+        shown = ",".join(value) if isinstance(value, frozenset | tuple) else value
         default = "" if value is None else f" (default: {shown})"
         parser.add_argument(
             name,
@@ -87,33 +89,11 @@ def _run(options: argparse.Namespace) -> int:
             raise OptionError(f"--loop: {error}") from None
         logging_setup.set_up(values["log-level"], values["log-format"])
         for text in [*unknown_variable_warnings(os.environ), *values["notes"]]:
-            logger.warning(text)
+            logger.warning("%s", text)
         return BrokerProcess(vars(options), values).run(loop)
     except OptionError as error:
         print(f"minibroker: {error}", file=sys.stderr)
         return 2
-
-
-def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
-    """Apply the configured virtual hosts, definitions, limits and users. Raises `OptionError`."""
-    earlier_users = set(broker.users.by_name)
-    broker.users.loopback = values["loopback-users"]
-    broker.model.default_queue_type = values["default-queue-type"]
-    for name in values["vhost"]:
-        broker.add_vhost(name)
-    if values["definitions"] is not None:
-        # This import adds a few milliseconds to startup, so it is done only when needed.
-        from .definitions import import_files  # noqa: PLC0415 -- see above
-
-        earlier_users -= import_files(broker, values["definitions"])
-    # Apply the limits even if none are set: the data directory holds those of the previous run.
-    limits = broker.model.limits
-    queues, connections = values["max-queues"], values["max-connections"]
-    if (queues, connections) != (limits.queues, limits.connections):
-        broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)
-    accounts = accounts_of(values)
-    apply_accounts(broker, accounts)
-    log_stored_users(broker, accounts, earlier_users, values["data"])
 
 
 def _tune_garbage_collector() -> None:
@@ -142,6 +122,7 @@ class BrokerProcess:
         self._given = given
         self._values = values
         self._listeners = Listeners(values)
+        self._memory = MemoryLimit(values["memory-limit"])
         self._parent = Parent(values["parent-pid"]) if values["parent-pid"] else None
         self._ready = ReadyFile(values["ready-file"]) if values["ready-file"] else None
         self._kit: BrokerUnderTest | None = None
@@ -161,8 +142,9 @@ class BrokerProcess:
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
             broker = self._open_broker()
             try:
-                _prepare(broker, self._values)
-                runner.run(self._serve(broker))
+                prepare(broker, self._values)
+                with self._memory.enforce(broker.model):
+                    runner.run(self._serve(broker))
             finally:
                 try:
                     broker.close()
@@ -179,9 +161,9 @@ class BrokerProcess:
                 # Importing the test kit takes 50 ms, so it is done only when needed.
                 from .kit import BrokerUnderTest  # noqa: PLC0415 -- see above
 
-                self._kit = BrokerUnderTest(values)
+                self._kit = BrokerUnderTest(values, self._memory.counted)
                 return self._kit.broker
-            profile, limit = profile_of(values), values["memory-limit"]
+            profile, limit = profile_of(values), self._memory.counted
             return Broker(profile=profile, memory_limit=limit, data=data, fsync=values["fsync"])
         except LogLocked as error:
             raise OptionError(
@@ -255,6 +237,7 @@ class BrokerProcess:
             print(f"management {management}", flush=True)
         elif management is not None:  # a script that did not pass --management expects one line
             logger.info("management %s", management)
+        self._memory.log()
         logger.info("Server startup complete")  # RabbitMQ's log line, which some tools wait for.
         logger.info("ready on %s", ", ".join(server.urls), extra={"fields": {"urls": server.urls}})
 
@@ -307,5 +290,10 @@ class BrokerProcess:
         except OptionError as error:
             logger.error("could not reload users, keeping the current ones: %s", error)  # noqa: TRY400 -- no traceback
             return
-        self._values = values
+        users = {name: values[name] for name in ("user", "users")}
+        self._values = self._values | users
+        if changed := [
+            name for name in values if name != "notes" and values[name] != self._values[name]
+        ]:
+            logger.warning("changes that need a restart are not in effect: %s", ", ".join(changed))
         logger.info("reloaded users")

@@ -52,6 +52,10 @@ class Users:
         self.by_name: dict[str, User] = {}
         self.loopback = frozenset({GUEST})
         """Users that may log in only from the local machine (RabbitMQ's `loopback_users`)."""
+        self.implicit_guest = True
+        """Whether `guest` can log in while there are no users."""
+        self.guest_returns = True
+        """Whether removing the last user restores the implicit `guest`, unlike on RabbitMQ."""
         self.attempts: Counter[tuple[str, bool]] = Counter()
         """Login attempts, counted by protocol and success."""
 
@@ -72,28 +76,24 @@ class Users:
         """Remove the named user, or raise `KeyError`."""
         self.get(name)
         del self.by_name[name]
+        self.implicit_guest &= self.guest_returns
 
     def exists(self, name: str) -> bool:
         """Return whether a user exists, counting the implicit `guest` of a broker without users."""
-        return name in self.by_name or (not self.by_name and name == GUEST)
+        return name in self.by_name if self.by_name else self.implicit_guest and name == GUEST
 
     def verify(self, name: str, password: bytes) -> bool:
         """Return whether a password is correct. Takes equally long for an unknown user."""
         if not self.by_name:
-            return name == GUEST and password == GUEST.encode()
+            return self.exists(name) and password == GUEST.encode()
         user = self.by_name.get(name)
         password_hash = None if user is None else user.password
         return verify_password(password, password_hash or DUMMY_HASH) and password_hash is not None
 
-    @property
-    def guest_password_changed(self) -> bool:
-        """Whether a `guest` user exists whose password is not `guest`. Counts as no
-        login attempt.
-        """
-        user = self.by_name.get(GUEST)
-        return user is not None and not (
-            user.password and verify_password(GUEST.encode(), user.password)
-        )
+    def has_other_password(self, name: str, password: bytes) -> bool:
+        """Return whether a user exists but does not have this password. Not a login attempt."""
+        user = self.by_name.get(name)
+        return user is not None and not (user.password and verify_password(password, user.password))
 
     def may_impersonate(self, name: str) -> bool:
         """Return whether a user may publish with another user's `user_id`."""

@@ -6,9 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ..model.users import GUEST
-from .sasl import LoginRefused, Peer, authenticate, mechanisms
-from .settings import ServerSettings
+from ..errors import CommandInvalid
+from ..model.declare import MAX_NAME_BYTES
+from ..model.users import GUEST, Users
+from .certificates import user_name
+from .sasl import PASSWORD_READERS, LoginRefused, Peer
+from .settings import MECHANISMS, ServerSettings
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
@@ -16,7 +19,11 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class Authenticator:
-    """Decides which SASL mechanisms one client may use, and verifies its response."""
+    """Decides how one client may log in, and verifies its credentials.
+
+    Each login method counts the attempt and returns the user name, or logs the reason for the
+    failure and raises `LoginRefused`.
+    """
 
     broker: Broker
     settings: ServerSettings
@@ -24,28 +31,88 @@ class Authenticator:
     log: Callable[..., None]
 
     @property
-    def anonymous_user(self) -> str:
-        """The user for SASL ANONYMOUS logins, or an empty string if they are disabled (8).
-
-        RabbitMQ logs such a client in as `guest` with the password `guest`, so changing that
-        password disables anonymous logins.
-        """
-        name = self.settings.anonymous_user
-        if name == GUEST and self.broker.users.guest_password_changed:
-            return ""
-        return name if self.broker.profile.anonymous_login else ""
-
-    @property
     def mechanisms(self) -> list[str]:
-        """The SASL mechanisms to offer to the client."""
-        return mechanisms(self.peer, self.anonymous_user).split()
+        """The SASL mechanisms to offer to the client, which are the only ones accepted."""
+        return [each for each in self.settings.auth_mechanisms if self._is_usable(each)]
+
+    def _is_usable(self, mechanism: str) -> bool:
+        if mechanism == "EXTERNAL":
+            return bool(self.peer.certificate)
+        if mechanism != "ANONYMOUS":
+            return True
+        name = self.settings.anonymous_user
+        if not name or not self.broker.profile.anonymous_login:
+            return False
+        password = self._anonymous_password(name)
+        return password is None or not self.broker.users.has_other_password(name, password)
+
+    def _anonymous_password(self, name: str) -> bytes | None:
+        """Return the password that the user of an anonymous login must have, if any (8)."""
+        password = self.settings.anonymous_password or (GUEST if name == GUEST else None)
+        return None if password is None else password.encode()
 
     def authenticate(self, mechanism: str, response: bytes) -> str:
-        """Return the client's user name, or log the failure. Raises as `sasl.authenticate` does."""
-        try:
-            return authenticate(
-                mechanism, response, self.broker.users, self.peer, self.anonymous_user
-            )
-        except LoginRefused as error:
-            self.log("login refused", user=error.user, reason=error.reason)
-            raise
+        """Log in with SASL. Raises `CommandInvalid` if the mechanism was not offered."""
+        enabled = mechanism in self.settings.auth_mechanisms
+        if not enabled or not self._is_usable(mechanism):
+            self.broker.users.attempts[self.peer.protocol, False] += 1
+            problem = "invalid" if mechanism in MECHANISMS and not enabled else "unknown"
+            raise CommandInvalid(f"{problem} authentication mechanism '{mechanism}'")
+        if mechanism == "EXTERNAL":
+            return self.with_certificate()
+        if mechanism == "ANONYMOUS":
+            return self.anonymously(mechanism, self.settings.anonymous_user)
+        credentials = PASSWORD_READERS[mechanism](response)
+        if credentials is None:
+            raise self._refusal(mechanism, "", "malformed SASL response")
+        return self.with_password(mechanism, *credentials)
+
+    def with_password(self, mechanism: str, name: str, password: bytes) -> str:
+        """Log in with a user name and a password."""
+        if not self.broker.users.verify(name, password):
+            raise self._refusal(mechanism, name, _failure_reason(self.broker.users, name))
+        return self._admit(mechanism, name)
+
+    def with_certificate(self) -> str:
+        """Log in as the user that the client's verified certificate names."""
+        source = self.settings.cert_login_from
+        name = user_name(self.peer.certificate or {}, source)
+        if not self.broker.users.exists(name):
+            part = source.replace("_", " ") if "_" in source else f"alternative name ({source})"
+            reason = f"the certificate's {part} does not match any user"
+            raise self._refusal("EXTERNAL", name, reason)
+        return self._admit("EXTERNAL", name)
+
+    def anonymously(self, mechanism: str, name: str) -> str:
+        """Log a client without credentials in as `name`, which is empty if that is not allowed."""
+        if not name:
+            raise self._refusal(mechanism, "", "no credentials, and anonymous logins are disabled")
+        if not self.broker.users.exists(name):
+            raise self._refusal(mechanism, name, "the user for anonymous logins does not exist")
+        password = self._anonymous_password(name)
+        if password is None:
+            return self._admit(mechanism, name)
+        return self.with_password(mechanism, name, password)
+
+    def _admit(self, mechanism: str, name: str) -> str:
+        if name in self.broker.users.loopback and not self.peer.loopback:
+            raise self._refusal(mechanism, name, "the user can only connect from localhost")
+        self.broker.users.attempts[self.peer.protocol, True] += 1
+        self.peer.mechanism = mechanism
+        return name
+
+    def _refusal(self, mechanism: str, name: str, reason: str) -> LoginRefused:
+        self.broker.users.attempts[self.peer.protocol, False] += 1
+        self.log("login refused", user=name[:MAX_NAME_BYTES], reason=reason)
+        return LoginRefused(mechanism, name, reason)
+
+
+def _failure_reason(users: Users, name: str) -> str:
+    if not users.exists(name):
+        return "no such user"
+    if name in users.by_name and users.by_name[name].password is None:
+        return (
+            "the user has no password; set one with `minibroker serve --user "
+            f"{name}:PASSWORD` or Broker.change_password"
+        )
+    return "wrong password"

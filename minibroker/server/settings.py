@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, fields, replace
-from typing import Any
+from dataclasses import dataclass, field, fields, replace
+from typing import Any, Literal
 
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
 from ..model.declare import MAX_NAME_BYTES
 from ..model.profile import DEFAULT, PROFILES, Profile, get_profile
 from ..model.users import GUEST
+from .certificates import NAME_SOURCE
 
 RANGES = {
     "channel_max": (0, 0xFFFF),
@@ -28,13 +29,18 @@ BOOLEANS = {"yes": True, "true": True, "on": True, "1": True,
          "no": False, "false": False, "off": False, "0": False}  # fmt: skip
 LOOPBACK_HOSTS = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::1"}
 """Loopback host names, and the address that each maps to."""
+MECHANISMS = ("PLAIN", "AMQPLAIN", "EXTERNAL", "ANONYMOUS")
+"""The supported SASL mechanisms."""
+TLS_VERSIONS = ("1.2", "1.3")
 NO_TIMEOUT = 10.0**9
 """A timeout in seconds so long that advancing a test clock never triggers it."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
-    """Protocol limits and timeouts of a server. Immutable; the defaults are RabbitMQ's.
+    """Protocol limits, timeouts and login rules of a server. Immutable.
+
+    The defaults are RabbitMQ's, except that a verified client certificate logs its common name in.
 
     Args:
         channel_max: Maximum number of open channels per connection, up to 65,535. 0 leaves only the
@@ -47,9 +53,22 @@ class ServerSettings:
         refusal_delay: Seconds before disconnecting a client whose login failed and that does not
             support authentication failure notifications.
         anonymous_user: The user for SASL ANONYMOUS logins. An empty string disables them.
+        anonymous_password: Anonymous logins, also over MQTT, work only while their user has this
+            password. `None` requires `guest` for the user `guest`, and nothing for other users.
+        auth_mechanisms: The SASL mechanisms that clients of AMQP and the native protocol may use.
+            As on RabbitMQ, they do not apply to MQTT or the HTTP API.
+        cert_login_from: The part of a client certificate that is the user name: `common_name`,
+            `distinguished_name`, or the first subject alternative name of the type `dns`, `email`
+            or `uri`. `dns:1` selects the second.
+        mqtt_anonymous_user: The user for MQTT clients without credentials. An empty string rejects
+            such clients.
+        mqtt_cert_login: Whether an MQTT client without credentials is logged in with its
+            certificate.
+        mqtt_vhost: The virtual host of MQTT clients whose user name does not specify one.
+        web_mqtt: Whether the HTTP API's port accepts MQTT over WebSocket.
 
     Raises:
-        ValueError: A value is out of range. The message names it.
+        ValueError: A value is invalid. The message names it.
     """
 
     channel_max: int = 2047
@@ -72,6 +91,20 @@ class ServerSettings:
     """
     anonymous_user: str = GUEST
     """The user for AMQP clients that log in with SASL ANONYMOUS; empty disables such logins."""
+    anonymous_password: str | None = field(default=None, repr=False)
+    """The password that an anonymous client's user must have; `None` checks only `guest`'s."""
+    auth_mechanisms: tuple[str, ...] = MECHANISMS
+    """The SASL mechanisms that clients of AMQP and the native protocol may use."""
+    cert_login_from: str = "common_name"
+    """The part of a client certificate that is the user name."""
+    mqtt_anonymous_user: str = GUEST
+    """The user for MQTT clients without credentials; empty rejects such clients."""
+    mqtt_cert_login: bool = True
+    """Whether an MQTT client without credentials is logged in with its certificate."""
+    mqtt_vhost: str = "/"
+    """The virtual host of MQTT clients whose user name does not specify one."""
+    web_mqtt: bool = True
+    """Whether the HTTP API's port accepts MQTT over WebSocket."""
 
     def __post_init__(self) -> None:
         for name, (minimum, maximum) in RANGES.items():
@@ -81,6 +114,15 @@ class ServerSettings:
         for name in ("handshake_timeout", "close_timeout"):
             if getattr(self, name) <= 0:
                 raise ValueError(f"{name} must be more than 0 seconds, not {getattr(self, name)}")
+        if not self.auth_mechanisms or not set(self.auth_mechanisms) <= set(MECHANISMS):
+            raise ValueError(
+                f"auth_mechanisms must be a tuple with some of {', '.join(MECHANISMS)}, not "
+                f"{self.auth_mechanisms!r}"
+            )
+        try:
+            _name_source(self.cert_login_from)
+        except ValueError as error:
+            raise ValueError(f"cert_login_from: {self.cert_login_from!r}: {error}") from None
 
 
 class OptionError(ValueError):
@@ -102,6 +144,8 @@ class Option:
     """The default with `--test`, if it differs."""
     flag: bool = False
     """Whether the option is a flag on the command line. Elsewhere its value is yes or no."""
+    secret: bool = False
+    """Whether the value contains a password, and so must not appear in error messages."""
 
     @property
     def key(self) -> str:
@@ -111,7 +155,7 @@ class Option:
 
 def _number(minimum: int, maximum: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
-        if not re.fullmatch(r"[0-9]+", text) or not minimum <= int(text) <= maximum:
+        if not re.fullmatch(r"[0-9]{1,30}", text) or not minimum <= int(text) <= maximum:
             raise ValueError(f"expected a number from {minimum} to {maximum}")
         return int(text)
 
@@ -119,7 +163,7 @@ def _number(minimum: int, maximum: int) -> Callable[[str], int]:
 
 
 def _seconds(text: str) -> float:
-    if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) or float(text) <= 0:
+    if not re.fullmatch(r"[0-9]{1,12}(\.[0-9]+)?", text) or float(text) <= 0:
         raise ValueError("expected a number of seconds greater than 0")
     return float(text)
 
@@ -133,17 +177,47 @@ def _one_of(*choices: str) -> Callable[[str], str]:
     return parse
 
 
+def _some_of(*choices: str) -> Callable[[str], tuple[str, ...]]:
+    def parse(text: str) -> tuple[str, ...]:
+        found = tuple(dict.fromkeys(each.strip() for each in text.split(",")))
+        if not set(found) <= set(choices):
+            raise ValueError(f"expected some of {', '.join(choices)}, separated by commas")
+        return found
+
+    return parse
+
+
+def _name_source(text: str) -> str:
+    if not NAME_SOURCE.fullmatch(text):
+        raise ValueError("expected common_name, distinguished_name, dns, email or uri")
+    return text
+
+
 def _size(text: str) -> int:
-    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *([a-z]*?)b?", text.strip().lower())
+    match = re.fullmatch(r"([0-9]{1,20}(?:\.[0-9]+)?) *([a-z]{0,2}?)b?", text.strip().lower())
     if match is None or match[2] not in UNITS:
         raise ValueError("expected a size such as 512MB or 1GiB")
     return round(float(match[1]) * UNITS[match[2]])
 
 
+def _memory_limit(text: str) -> int | str:
+    text = text.strip().lower()
+    if text == "off":
+        return text
+    if not text.endswith("%"):
+        try:
+            return _size(text)
+        except ValueError as error:
+            raise ValueError(f"{error}, a percentage such as 60%, or off") from None
+    if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]+)?%", text) or float(text[:-1]) > 100:
+        raise ValueError("expected a percentage from 0% to 100%")
+    return text
+
+
 def _fsync(text: str) -> str:
     if text in {"always", "never"}:
         return text
-    match = re.fullmatch(r"interval:([0-9]+)(ms)?", text)
+    match = re.fullmatch(r"interval:([0-9]{1,12})(ms)?", text)
     if match is None or not int(match[1]):
         raise ValueError("expected always, never or interval:MILLISECONDS")
     return f"interval:{match[1]}ms"
@@ -153,8 +227,16 @@ def _user(text: str) -> tuple[str, str]:
     name, colon, password = text.partition(":")
     if not name or not colon or not password:
         raise ValueError("expected NAME:PASSWORD")
-    password.encode()
-    return parse_name(name), password
+    return parse_name(name), parse_password(password)
+
+
+def parse_password(text: str) -> str:
+    """Validate a password. Raises `ValueError`, with a message that reveals no part of it."""
+    try:
+        _non_empty(text).encode()
+    except UnicodeEncodeError:
+        raise ValueError("must be valid UTF-8") from None
+    return text
 
 
 def _non_empty(text: str) -> str:
@@ -186,7 +268,7 @@ def _names(text: str) -> frozenset[str]:
 
 
 def _pid(text: str) -> int:
-    if not re.fullmatch(r"[0-9]+", text) or not 1 < int(text) < 1 << 31:
+    if not re.fullmatch(r"[0-9]{1,30}", text) or not 1 < int(text) < 1 << 31:
         raise ValueError("expected a process ID greater than 1 (processes 0 and 1 never exit)")
     return int(text)
 
@@ -204,6 +286,10 @@ def _address(text: str) -> tuple[str, int]:
     if not host:
         raise ValueError("expected [HOST:]PORT")
     return LOOPBACK_HOSTS.get(host, host), _PORT(port)
+
+
+def _address_or_none(text: str) -> tuple[str, int] | Literal[False]:
+    return text != "none" and _address(text)
 
 
 def _loopback(text: str) -> tuple[str, int]:
@@ -230,37 +316,63 @@ OPTIONS = (
            "publisher confirm guarantees: always, interval:MS or never", "always"),
     Option("profile", _one_of(*PROFILES), "NAME", "RabbitMQ version to emulate: "
            + ", ".join(PROFILES), DEFAULT),
-    Option("management", _address, "[HOST:]PORT", "address of the web UI and the "
-           "RabbitMQ-compatible HTTP API; by default the same host, at --port plus 10000"),
+    Option("web-mqtt", _boolean, "YES", "whether the HTTP API's port accepts MQTT over WebSocket: "
+           "yes (the default) or no"),
+    Option("mqtt-vhost", parse_name, "NAME", "virtual host of MQTT clients whose user name does "
+           "not specify one", _DEFAULTS.mqtt_vhost),
+    Option("management", _address_or_none, "[HOST:]PORT", "address of the web UI and the "
+           "RabbitMQ-compatible HTTP API, or none; by default the same host, at --port plus "
+           "10000"),
     Option("management-prefix", _non_empty, "PATH", "URL path prefix for the web UI and the HTTP "
            "API, such as /rabbitmq"),
-    Option("metrics", _address, "[HOST:]PORT", "address of the Prometheus metrics endpoint; by "
-           "default the same host, at --port plus 10020"),
+    Option("metrics", _address_or_none, "[HOST:]PORT", "address of the Prometheus metrics "
+           "endpoint, or none; by default the same host, at --port plus 10020"),
     Option("no-management", _boolean, "YES", "disable the web UI, the HTTP API and the metrics",
            default=False, flag=True),
     Option("user", _user, "NAME:PASSWORD", "create a user with full permissions; repeatable. "
-           "Without any user, guest:guest can log in from this machine only", repeatable=True),
+           "Without any user, guest:guest can log in from this machine only", repeatable=True,
+           secret=True),
     Option("vhost", parse_name, "NAME", "create a virtual host in addition to /; repeatable",
            repeatable=True),
     Option("definitions", _path, "FILE", "import a definitions file exported by RabbitMQ or by "
            "`minibroker definitions export`"),
+    Option("skip-unchanged-definitions", _boolean, "YES", "with --data: import --definitions only "
+           "if they have changed since the last import", default=False, flag=True),
     Option("default-queue-type", _one_of(*KINDS), "TYPE", "queue type to use if neither the "
            "queue nor its virtual host specifies one: " + ", ".join(KINDS)),
     Option("loopback-users", _names, "NAMES", "comma-separated users that may log in only from "
            "this machine, or none", frozenset({GUEST})),
     Option("anonymous-user", _anonymous, "NAME", "user for AMQP clients that log in with SASL "
            "ANONYMOUS; none disables anonymous logins", GUEST),
+    Option("mqtt-anonymous-user", _anonymous, "NAME", "user for MQTT clients without credentials; "
+           "none rejects such clients", GUEST),
+    Option("anonymous-password", parse_password, "PASSWORD", "allow anonymous logins only while "
+           "their user has this password; by default, only guest's is checked", secret=True),
+    Option("auth-mechanisms", _some_of(*MECHANISMS), "NAMES", "comma-separated SASL mechanisms "
+           "for AMQP and the native protocol", MECHANISMS),
+    Option("cert-login-from", _name_source, "PART", "part of a client certificate that is the user "
+           "name: common_name, distinguished_name, or a subject alternative name of the type dns, "
+           "email or uri (dns:1 is the second)", _DEFAULTS.cert_login_from),
+    Option("mqtt-cert-login", _boolean, "YES", "whether an MQTT client without credentials is "
+           "logged in with its certificate: yes (the default) or no"),
     Option("max-message-size", _size, "SIZE", "maximum message size; the default depends on the "
            "profile"),
     Option("consumer-timeout", _number(1, 1 << 53), "MS", "milliseconds within which a consumer "
            "must ack a delivery; the default depends on the profile"),
-    Option("memory-limit", _size, "SIZE", "block publishers while the queues hold more than this "
-           "in memory, such as 512MB or 1GiB"),
+    Option("memory-limit", _memory_limit, "LIMIT", "when to block publishers: a percentage of the "
+           "available memory for the whole process, a size such as 512MB or 1GiB for the messages "
+           "in memory, or off", "60%"),
     Option("tls-cert", _path, "FILE", "enable TLS with this certificate"),
     Option("tls-key", _path, "FILE", "private key, if it is not in the certificate file"),
     Option("tls-ca", _path, "FILE", "request client certificates and verify them against this CA"),
     Option("tls-verify", _one_of("required", "optional"), "HOW", "with --tls-ca: whether a client "
            "certificate is required or optional", "required"),
+    Option("tls-depth", _number(0, 255), "N", "with --tls-ca: maximum number of intermediate CAs "
+           "in a client's certificate chain"),
+    Option("tls-versions", _some_of(*TLS_VERSIONS), "VERSIONS", "comma-separated TLS versions to "
+           "accept", TLS_VERSIONS),
+    Option("tls-ciphers", _non_empty, "LIST", "cipher suites for TLS 1.2, as an OpenSSL cipher "
+           "list"),
     Option("heartbeat", _number(*RANGES["heartbeat"]), "S", "heartbeat timeout proposed to "
            "clients, in seconds; 0 for none", _DEFAULTS.heartbeat, test_default=0),
     Option("handshake-timeout", _seconds, "S", "seconds within which a client must log in",
@@ -291,7 +403,10 @@ OPTIONS = (
 )  # fmt: skip
 PROFILE_SETTINGS = ("consumer_timeout", "max_message_size")
 """The options that override a value of the profile."""
-LISTEN = ("host", "port", "unix", "tls-cert", "tls-key", "tls-ca", "tls-verify")
+LISTEN = (
+    "host", "port", "unix", "tls-cert", "tls-key", "tls-ca", "tls-verify", "tls-depth",
+    "tls-versions", "tls-ciphers",
+)  # fmt: skip
 """The keys of a `[[listen]]` table, which adds a listener."""
 USER = ("name", "password", "tags", "permissions")
 """The keys of a `[[users]]` table."""

@@ -4,12 +4,33 @@ from __future__ import annotations
 
 import logging
 import ssl
+from dataclasses import dataclass
 
 from ..common.userfiles import check_readable
+from .settings import TLS_VERSIONS
 
-__all__ = ["ServerContext", "reload_context", "server_context"]
+__all__ = ["ServerContext", "TLSPolicy", "reload_context", "server_context"]
 
 logger = logging.getLogger("minibroker.server")
+
+
+@dataclass(frozen=True, slots=True)
+class TLSPolicy:
+    """Restrictions on the TLS connections that a server accepts.
+
+    Args:
+        versions: The TLS versions to accept: "1.2", "1.3" or both.
+        ciphers: The cipher suites for TLS 1.2, as an OpenSSL cipher list. `None` uses Python's.
+        depth: Maximum number of intermediate CAs in a client's certificate chain. `None` uses
+            OpenSSL's limit.
+    """
+
+    versions: tuple[str, ...] = TLS_VERSIONS
+    """The TLS versions to accept."""
+    ciphers: str | None = None
+    """The cipher suites for TLS 1.2, as an OpenSSL cipher list."""
+    depth: int | None = None
+    """Maximum number of intermediate CAs in a client's certificate chain."""
 
 
 class ServerContext(ssl.SSLContext):
@@ -24,6 +45,10 @@ class ServerContext(ssl.SSLContext):
     """The context from the latest `reload_context` call, or `None` before the first."""
     certificate = ""
     """The path of the certificate file that this context was loaded from."""
+    policy = TLSPolicy()
+    """The restrictions on connections, which a reload keeps."""
+    _within_depth: set[bytes | None]
+    """The client certificates whose chain has been checked against `policy.depth`."""
 
     def expires(self) -> float:
         """Return the expiry time of the current certificate.
@@ -64,7 +89,12 @@ class ServerContext(ssl.SSLContext):
 
 
 def server_context(
-    certificate: str, key: str | None = None, authority: str | None = None, required: bool = True
+    certificate: str,
+    key: str | None = None,
+    authority: str | None = None,
+    required: bool = True,
+    *,
+    policy: TLSPolicy | None = None,
 ) -> ServerContext:
     """Create a server-side SSL context that requires TLS 1.2 or newer and logs failed handshakes.
 
@@ -75,15 +105,17 @@ def server_context(
         authority: Path of the CA certificates used to verify clients. With `None`, clients are not
             asked for a certificate.
         required: Whether to reject clients without a certificate. Applies only with `authority`.
+        policy: Further restrictions on TLS versions, cipher suites and certificate chains.
 
     Returns:
         A context to pass as `tls` to `Broker.listen` or `Server.listen`.
 
     Raises:
-        ValueError: A file is unreadable or has invalid contents. The message names the file.
+        ValueError: A file is unreadable or has invalid contents, or the policy is invalid. The
+            message names the file or the value.
     """
     context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # some Python builds use OpenSSL's default
+    _restrict(context, policy or TLSPolicy())
     context.sslobject_class = _Handshake
     try:
         chain = check_readable(certificate, "certificate")
@@ -100,6 +132,22 @@ def server_context(
             raise ValueError(f"cannot load CA certificates from {authority}: {error}") from None
         context.verify_mode = ssl.CERT_REQUIRED if required else ssl.CERT_OPTIONAL
     return context
+
+
+def _restrict(context: ServerContext, policy: TLSPolicy) -> None:
+    if not policy.versions or not set(policy.versions) <= set(TLS_VERSIONS):
+        raise ValueError(
+            f"the TLS versions must be some of {TLS_VERSIONS}, not {policy.versions!r}"
+        )
+    versions = [ssl.TLSVersion[f"TLSv{each.replace('.', '_')}"] for each in policy.versions]
+    context.minimum_version, context.maximum_version = min(versions), max(versions)
+    context.options |= ssl.OP_NO_RENEGOTIATION  # it could replace the verified certificate
+    if policy.ciphers is not None:
+        try:
+            context.set_ciphers(policy.ciphers)
+        except ssl.SSLError:
+            raise ValueError(f"OpenSSL supports none of the ciphers {policy.ciphers!r}") from None
+    context.policy, context._within_depth = policy, set()
 
 
 def reload_context(
@@ -123,7 +171,7 @@ def reload_context(
     Raises:
         ValueError: A file is unreadable or has invalid contents. The context is then unchanged.
     """
-    context.newest = server_context(certificate, key, authority, required)
+    context.newest = server_context(certificate, key, authority, required, policy=context.policy)
 
 
 class _Handshake(ssl.SSLObject):
@@ -132,15 +180,30 @@ class _Handshake(ssl.SSLObject):
     def do_handshake(self) -> None:
         try:
             super().do_handshake()
+            self._check_depth()
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise
         except ssl.SSLError as error:
-            reason = (error.reason or str(error)).replace("_", " ").lower()
+            reason = (getattr(error, "reason", None) or str(error)).replace("_", " ").lower()
             if isinstance(error, ssl.SSLCertVerificationError):
                 reason += f": {error.verify_message}"
             extra = {"fields": {"event": "handshake failed", "reason": reason}}
             logger.warning("TLS handshake failed reason=%r", reason, extra=extra)
             raise
+
+    def _check_depth(self) -> None:
+        """Enforce `TLSPolicy.depth`, because the `ssl` module cannot pass it to OpenSSL."""
+        context = self.context
+        assert isinstance(context, ServerContext)
+        depth, certificate = context.policy.depth, self.getpeercert(binary_form=True)
+        if depth is None or certificate is None:
+            return
+        chain = self._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # public from 3.13
+        if chain and len(chain) <= depth + 2:  # the client's own certificate and the root CA
+            context._within_depth.add(certificate)
+        elif chain or certificate not in context._within_depth:  # a resumed session has no chain
+            text = f"the client's certificate chain exceeds the depth of {depth}"
+            raise ssl.SSLError(ssl.SSL_ERROR_SSL, text)
 
 
 def _no_password() -> str:

@@ -77,7 +77,7 @@ def test_duplicate_user_names_are_rejected() -> None:
 @pytest.mark.parametrize(
     ("table", "said"),
     [
-        ({}, "name must be a string, not None"),
+        ({}, "name must be a string"),
         ({"name": ""}, "invalid name ''"),
         ({"name": "n" * 256}, "expected a name of 1 to 255 bytes"),
         ({"name": "ann", "password": 5}, "ann: password must be a non-empty string"),

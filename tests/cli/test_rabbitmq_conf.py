@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from minibroker.cli.accounts import DefaultUser
 from minibroker.cli.options import OptionError, collect
 
 LOCAL = """\
@@ -47,7 +48,9 @@ def test_common_keys_are_translated_to_settings(tmp_path: Path) -> None:
         "heartbeat": 30,
         "frame-max": 131072,
     }
-    assert values["users"] == [{"name": "ann", "password": "a # b", "tags": ["administrator"]}]
+    assert values["default-user"] == DefaultUser(
+        "ann", "a # b", ["administrator"], "shop", None, is_implicit=False
+    )
     assert values["loopback-users"] == frozenset()
     assert values["max-message-size"] == 1_000_000
     assert values["consumer-timeout"] == 3_600_000
@@ -106,6 +109,8 @@ def test_unsupported_keys_are_reported_with_their_line(tmp_path: Path) -> None:
         ("loopback_users.guest = no", "line 1: .*: 'no': expected true or false"),
         ('default_user_tags.monitoring = "true"', "line 1: .*: expected true or false"),
         ("listeners.ssl.default = 0", "line 1: .*: ssl_options.certfile is missing"),
+        ("include a.conf", "line 1: expected KEY = VALUE; use conf.d instead"),
+        ("a = '''\n\n'''\n\nb", "line 5: expected KEY = VALUE"),
         ("heartbeat", "line 1: expected KEY = VALUE"),
         ("[{rabbit, []}].", "line 1: expected KEY = VALUE"),
     ],
@@ -176,23 +181,15 @@ def test_rabbitmq_environment_variables_override_the_file(tmp_path: Path) -> Non
         "RABBITMQ_DEFAULT_VHOST": "orders",
     }
     for values in (collect({}, environment), read(tmp_path, LOCAL, environment)):
-        assert values["users"] == [{"name": "bob", "password": "secret", "tags": ["administrator"]}]
+        assert (values["default-user"].name, values["default-user"].password) == ("bob", "secret")
         assert values["vhost"] == ["orders"]
-    assert collect({}, {"RABBITMQ_DEFAULT_PASS": "x"})["users"][0]["name"] == "guest"
+    assert collect({}, {"RABBITMQ_DEFAULT_PASS": "x"})["default-user"].name == "guest"
     assert collect({"vhost": ["own"]}, environment)["vhost"] == ["own"]
 
 
-def test_default_user_permissions_apply_to_the_default_vhost(tmp_path: Path) -> None:
-    values = read(
-        tmp_path, "default_vhost = shop\ndefault_user = a\ndefault_permissions.write = ^x"
-    )
-    (user,) = values["users"]
-    assert user["permissions"] == {"shop": {"configure": ".*", "write": "^x", "read": ".*"}}
-
-
-def test_a_relative_memory_limit_is_a_fraction_of_the_machines_memory(tmp_path: Path) -> None:
-    half = read(tmp_path, "vm_memory_high_watermark.relative = 0.5")["memory-limit"]
-    assert read(tmp_path, "vm_memory_high_watermark = 0.25")["memory-limit"] == half // 2
+def test_a_relative_memory_limit_becomes_a_percentage(tmp_path: Path) -> None:
+    assert read(tmp_path, "vm_memory_high_watermark.relative = 0.5")["memory-limit"] == "50%"
+    assert read(tmp_path, "vm_memory_high_watermark = 0.255")["memory-limit"] == "25.5%"
 
 
 @pytest.mark.parametrize("share", ["much", "inf", "nan"])
@@ -201,18 +198,10 @@ def test_a_relative_memory_limit_must_be_a_number(tmp_path: Path, share: str) ->
         read(tmp_path, f"vm_memory_high_watermark = {share}")
 
 
-def test_a_relative_memory_limit_is_rejected_if_the_memory_size_is_unknown(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delattr("os.sysconf")
-    with pytest.raises(OptionError, match=r"line 1: .* vm_memory_high_watermark\.absolute"):
-        read(tmp_path, "vm_memory_high_watermark.relative = 0.5")
-
-
 def test_a_value_can_reference_another_key_or_a_variable(tmp_path: Path) -> None:
     text = "default_user = $( default_vhost )-1\ndefault_vhost = shop\ndefault_pass = '$(SECRET)'"
-    (user,) = read(tmp_path, text, {"SECRET": "a$(b)"})["users"]
-    assert (user["name"], user["password"]) == ("shop-1", "a$(b)")
+    user = read(tmp_path, text, {"SECRET": "a$(b)"})["default-user"]
+    assert (user.name, user.password) == ("shop-1", "a$(b)")
     with pytest.raises(OptionError, match=r"line 3: default_pass: \$\(SECRET\) is not set"):
         read(tmp_path, text)
     with pytest.raises(OptionError, match=r"\$\(default_user\) is not set"):
@@ -220,10 +209,66 @@ def test_a_value_can_reference_another_key_or_a_variable(tmp_path: Path) -> None
 
 
 def test_double_quotes_are_part_of_a_value(tmp_path: Path) -> None:
-    assert read(tmp_path, 'default_pass = "abc"')["users"][0]["password"] == '"abc"'
+    assert read(tmp_path, 'default_pass = "abc"')["default-user"].password == '"abc"'
 
 
 def test_any_user_can_be_restricted_to_loopback(tmp_path: Path) -> None:
     assert read(tmp_path, "loopback_users.ann = true")["loopback-users"] == {"ann", "guest"}
     text = "loopback_users.ann = true\nloopback_users.guest = false"
     assert read(tmp_path, text)["loopback-users"] == {"ann"}
+
+
+@pytest.mark.parametrize(
+    ("text", "password"),
+    [
+        ("a b  # comment", "a b"),
+        ("'''a#'b'''", "a#'b"),
+        ("'''\nfirst\nsecond\n''' # comment", "first\nsecond"),
+        ("it's", "it's"),
+        ("a\x0cb\u2028c", "a\x0cb\u2028c"),
+    ],
+)
+def test_quotes_and_comments_delimit_a_value(tmp_path, text, password):
+    assert read(tmp_path, f"default_pass = {text}\n")["default-user"].password == password
+
+
+def test_a_key_can_contain_an_escaped_dot(tmp_path):
+    assert "a.b" in read(tmp_path, r"loopback_users.a\.b = true")["loopback-users"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_the_encoding_and_line_endings_make_no_difference(tmp_path, encoding, newline):
+    expected = read(tmp_path, LOCAL)
+    (tmp_path / "rabbitmq.conf").write_text(LOCAL, encoding=encoding, newline=newline)
+    assert collect({"config": str(tmp_path)}, {}) == expected
+
+
+def doubling(first, count):
+    lines = [f"log.a{n} = $(log.a{n - 1})$(log.a{n - 1})" for n in range(1, count)]
+    return "\n".join([f"log.a0 = {first}", *lines])
+
+
+def test_references_cannot_grow_exponentially(tmp_path):
+    with pytest.raises(OptionError, match="references insert more than 250000 characters"):
+        read(tmp_path, doubling("x", 100))
+    assert len(read(tmp_path, doubling("''", 100))["notes"]) == 100
+
+
+def test_references_cannot_exhaust_the_stack(tmp_path):
+    with pytest.raises(OptionError, match=r"line 1: a0: \$\(NAME\) is nested more than 32 deep"):
+        read(tmp_path, "\n".join(f"a{n} = $(a{n + 1})" for n in range(5000)))
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated"),
+    [("a", " "), ("", "a"), ("a = b", " "), ("a = $(", " "), ("a = ", "$("), ("a = '''", "'a")],
+)
+def test_a_long_line_is_parsed_in_linear_time(tmp_path, start, repeated):
+    with pytest.raises(OptionError, match="expected KEY = VALUE|is not set"):
+        read(tmp_path, f"{start}{repeated * 2_000_000}x\nb = $(missing)")
+
+
+def test_the_number_of_unknown_keys_is_limited(tmp_path):
+    with pytest.raises(OptionError, match="line 101: a100: more than 100 keys are unknown"):
+        read(tmp_path, "\n".join(f"a{n} = 1" for n in range(101)))

@@ -6,10 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from minibroker import Broker, ManualClock
 from minibroker.errors import CommandInvalid
 from minibroker.model.passwords import hash_password
 from minibroker.model.users import Users
-from minibroker.server.sasl import LoginRefused, Peer, authenticate, mechanisms
+from minibroker.server import ServerSettings
+from minibroker.server.login import Authenticator
+from minibroker.server.sasl import LoginRefused, Peer
 from minibroker.wire.amqp import encode_table
 
 HERE = Peer(loopback=True)
@@ -33,9 +36,11 @@ def amqplain(**fields: object) -> bytes:
     return encode_table(fields)[4:]  # type: ignore[arg-type]  # some are meant to be wrong
 
 
-def test_external_is_offered_to_clients_with_a_certificate() -> None:
-    assert mechanisms(HERE) == "PLAIN AMQPLAIN"
-    assert mechanisms(certified("ann")) == "PLAIN AMQPLAIN EXTERNAL"
+def authenticate(mechanism, response, known, peer):
+    with Broker(clock=ManualClock()) as broker:
+        vars(broker.users).update(vars(known))
+        authenticator = Authenticator(broker, ServerSettings(), peer, lambda *_, **__: None)
+        return authenticator.authenticate(mechanism, response)
 
 
 @pytest.mark.parametrize(

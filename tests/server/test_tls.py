@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import pytest
 
-from minibroker.server.tls import reload_context, server_context
+from minibroker.server.tls import TLSPolicy, reload_context, server_context
 
 if TYPE_CHECKING:
     import trustme
@@ -131,3 +131,42 @@ def test_certificates_and_cas_come_from_the_last_reload(folder: Path) -> None:
     reload_context(context, two, authority=str(folder / "other.pem"))
     with pytest.raises(ssl.SSLError):
         handshake(context, trusting(folder))
+
+
+@pytest.mark.parametrize(
+    ("allowed", "other"), [("1.2", ssl.TLSVersion.TLSv1_3), ("1.3", ssl.TLSVersion.TLSv1_2)]
+)
+def test_the_policy_restricts_the_version_also_after_a_reload(folder, allowed, other):
+    context = server_context(str(folder / "one.pem"), policy=TLSPolicy(versions=(allowed,)))
+    reload_context(context, str(folder / "two.pem"))
+    client = trusting(folder)
+    assert handshake(context, client)[0].version() == f"TLSv{allowed}"
+    client.minimum_version = client.maximum_version = other
+    with pytest.raises(ssl.SSLError):
+        handshake(context, client)
+
+
+def test_the_policy_restricts_the_ciphers(folder):
+    cipher, file = "ECDHE-ECDSA-CHACHA20-POLY1305", str(folder / "one.pem")
+    context = server_context(file, policy=TLSPolicy(("1.2",), cipher))
+    assert handshake(context, trusting(folder))[0].cipher()[0] == cipher
+    with pytest.raises(ValueError, match="OpenSSL supports none of the ciphers 'ROT13'"):
+        server_context(file, policy=TLSPolicy(ciphers="ROT13"))
+
+
+@pytest.mark.parametrize("version", ["1.2", "1.3"])
+def test_the_policy_limits_the_number_of_intermediate_cas(folder, tmp_path, version, caplog):
+    root = trustme.CA()
+    root.cert_pem.write_to_path(tmp_path / "root.pem")
+    policy = TLSPolicy((version,), depth=1)
+    context = server_context(
+        str(folder / "one.pem"), None, str(tmp_path / "root.pem"), policy=policy
+    )
+    near, far = (ssl.create_default_context(cafile=str(folder / "ca.pem")) for _ in range(2))
+    root.create_child_ca().issue_cert("a").configure_cert(near)
+    root.create_child_ca().create_child_ca().issue_cert("a").configure_cert(far)
+    session = handshake(context, near)[1].session
+    assert handshake(context, near, session)[0].session_reused
+    with pytest.raises(ssl.SSLError):
+        handshake(context, far)
+    assert "certificate chain exceeds the depth of 1" in caplog.text

@@ -12,15 +12,16 @@ def log_in(authenticator: Authenticator, packet: Connect) -> tuple[str, str]:
         raise MQTTError(
             Reason.BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"
         )
-    mechanism, name, password = "PLAIN", packet.user, packet.password
-    if name is None and password is None:
-        name, password = "guest", b"guest"
-        mechanism = "EXTERNAL" if authenticator.peer.certificate else "PLAIN"
-    vhost, colon, user = (name or "").rpartition(":")
-    response = b"\0" + user.encode() + b"\0" + (password or b"")
-    authenticator.peer.protocol = "mqtt"
-    user = authenticator.authenticate(mechanism, response)
-    vhost = vhost if colon else "/"
+    settings, peer = authenticator.settings, authenticator.peer
+    peer.protocol = "mqtt"
+    vhost, colon, name = (packet.user or "").rpartition(":")
+    if packet.user is not None or packet.password is not None:
+        user = authenticator.with_password("PLAIN", name, packet.password or b"")
+    elif peer.certificate and settings.mqtt_cert_login:
+        user = authenticator.with_certificate()
+    else:
+        user = authenticator.anonymously("PLAIN", settings.mqtt_anonymous_user)
+    vhost = vhost if colon else settings.mqtt_vhost
     if vhost not in authenticator.broker.vhosts:
         detail = f"virtual host {vhost!r} does not exist"
         raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, detail)

@@ -1,0 +1,166 @@
+"""The state of a translation, and the keys that need little more than a new name."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+from ...server.settings import NO_TIMEOUT, OptionError
+from ..accounts import DefaultUser
+from .syntax import Entry
+
+EQUIVALENT_SETTINGS = {
+    "channel_max": "channel-max",
+    "consumer_timeout": "consumer-timeout",
+    "default_queue_type": "default-queue-type",
+    "default_vhost": "vhost",
+    "definitions.local.path": "definitions",
+    "definitions.skip_if_unchanged": "skip-unchanged-definitions",
+    "frame_max": "frame-max",
+    "heartbeat": "heartbeat",
+    "anonymous_login_user": "anonymous-user",
+    "load_definitions": "definitions",
+    "management.load_definitions": "definitions",
+    "management.path_prefix": "management-prefix",
+    "max_message_size": "max-message-size",
+    "mqtt.default_user": "mqtt-anonymous-user",
+    "mqtt.ssl_cert_login": "mqtt-cert-login",
+    "mqtt.vhost": "mqtt-vhost",
+    "vm_memory_high_watermark.absolute": "memory-limit",
+}
+"""RabbitMQ keys that map directly to a MiniBroker setting."""
+LIMITS = {
+    "max-connections": ("connection_max", "max_connections", "ranch_connection_max"),
+    "max-queues": ("cluster_queue_limit",),
+}
+"""MiniBroker's limits, each of which is the lowest of some RabbitMQ keys."""
+LEVELS = {"notice": "info", "critical": "error", "none": "error"}
+
+Values: TypeAlias = Mapping[str, Any]
+"""The final value of each option."""
+
+
+def _always(_: Values) -> bool:
+    return True
+
+
+@dataclass(frozen=True, slots=True)
+class Remedy:
+    """The way to start the broker despite a restriction that it cannot enforce."""
+
+    advice: str = "remove the line to run without it"
+    is_needed: Callable[[Values], bool] = _always
+    """Returns false if the restricted service is disabled, so that the restriction is moot."""
+
+
+class Configuration:
+    """The settings translated from RabbitMQ configuration lines.
+
+    Each key is removed as it is translated, so the keys that remain are the unsupported ones.
+    """
+
+    def __init__(self, entries: Mapping[str, Entry]) -> None:
+        self.entries = entries
+        self.remaining = {key: entry.value for key, entry in entries.items()}
+        self.settings: dict[str, Any] = {}
+        """The settings, in the structure of MiniBroker's TOML file."""
+        self.locations: dict[str, str] = {}
+        """The file, line and key that each setting came from, for error messages."""
+        self.default_user: DefaultUser | None = None
+        """The user for an empty broker, or `None` if no RabbitMQ configuration is in use."""
+        self.notes: list[str] = []
+        """Warnings to log."""
+        self._unenforceable: list[tuple[str, Remedy]] = []
+
+    def take(self, key: str) -> str | None:
+        """Consume a key and return its value, or `None` if it is not set."""
+        return self.remaining.pop(key, None)
+
+    def take_choice(self, key: str, default: str, *others: str) -> str:
+        """Consume a key that has one of a few values. Raises `OptionError` for another value."""
+        value = self.remaining.pop(key, default).lower()
+        if value != default and value not in others:
+            raise self.error(key, f"{value!r}: expected {' or '.join([*others, default])}")
+        return value
+
+    def take_flag(self, key: str, default: bool = False) -> bool:
+        """Consume a key whose value must be `true` or `false`."""
+        return self.take_choice(key, str(default).lower(), str(not default).lower()) == "true"
+
+    def take_all(self, prefix: str) -> dict[str, str]:
+        """Consume the keys with a prefix, and return their values."""
+        return {key: self.remaining.pop(key) for key in self.keys(prefix)}
+
+    def keys(self, prefix: str) -> list[str]:
+        """Return the remaining keys with a prefix."""
+        return [key for key in self.remaining if key.startswith(prefix)]
+
+    def set(self, key: str, name: str, value: object) -> None:
+        """Set the option `name`, and record `key` as its origin."""
+        self.settings[name] = value
+        self.locations[name] = self.entries[key].location
+
+    def translate(self, key: str, name: str, change: Callable[[str], str] = str) -> None:
+        """Consume a key, if it is set, and set the option `name` to its converted value."""
+        if (value := self.take(key)) is not None:
+            try:
+                self.set(key, name, change(value))
+            except ValueError as error:
+                raise self.error(key, f"{value!r}: {error}") from None
+
+    def error(self, key: str, text: str) -> OptionError:
+        """Return an error that names a key and its location."""
+        return OptionError(f"{self.entries[key].location}: {text}")
+
+    def ignore(self, key: str) -> None:
+        """Consume a key, and warn that it has no effect."""
+        self.take(key)
+        self.notes.append(f"{self.entries[key].location} is not supported and has no effect")
+
+    def reject(self, key: str, remedy: Remedy) -> None:
+        """Consume a key with a restriction that MiniBroker cannot enforce, for `check`."""
+        self.take(key)
+        self._unenforceable.append((key, remedy))
+
+    def check(self, values: Values) -> None:
+        """Raise `OptionError` if a broker with these options would ignore a restriction."""
+        for key, remedy in self._unenforceable:
+            if remedy.is_needed(values):
+                raise self.error(
+                    key, f"MiniBroker cannot enforce this restriction; {remedy.advice}"
+                )
+
+
+def translate_general(config: Configuration) -> None:
+    """Translate the keys that do not depend on other keys."""
+    for key, name in EQUIVALENT_SETTINGS.items():
+        config.translate(key, name)
+    for key in ("vm_memory_high_watermark", "vm_memory_high_watermark.relative"):
+        config.translate(key, "memory-limit", _percentage)
+    for key in ("log.level", "log.default.level", "log.console.level"):
+        config.translate(key, "log-level", lambda level: LEVELS.get(level, level))
+    config.translate("handshake_timeout", "handshake-timeout", _seconds)
+    for name, keys in LIMITS.items():
+        limits = {key: value for key in keys if (value := config.take(key)) is not None}
+        finite = [key for key in limits if limits[key] != "infinity"]
+        if finite:
+            key = min(finite, key=lambda each: (len(limits[each]), limits[each]))
+            config.set(key, name, limits[key])
+
+
+def _percentage(fraction: str) -> str:
+    try:
+        if 0 <= float(fraction) <= 1:
+            return f"{float(fraction) * 100:f}".rstrip("0").rstrip(".") + "%"
+    except ValueError:
+        pass
+    raise ValueError("expected a number from 0 to 1")
+
+
+def _seconds(milliseconds: str) -> str:
+    if milliseconds == "infinity":
+        return str(NO_TIMEOUT)
+    if not milliseconds.isdecimal():
+        raise ValueError("expected a number of milliseconds, or infinity")
+    return f"{float(milliseconds) / 1000:f}"

@@ -1,0 +1,77 @@
+"""Applies the configured virtual hosts, definitions, limits and users when `serve` starts."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from ..broker.broker import Broker
+from .accounts import accounts_of, add_default_user, apply_accounts, log_stored_users
+
+DEFINITIONS_HASH = "minibroker_definitions_hash"
+"""The global parameter that identifies the last import, for `--skip-unchanged-definitions`."""
+logger = logging.getLogger("minibroker.serve")
+
+
+def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
+    """Apply the collected options to a broker that has just been opened. Raises `OptionError`."""
+    users, default_user = broker.users, values["default-user"]
+    earlier_users = set(users.by_name)
+    users.loopback = values["loopback-users"]
+    if default_user is not None:
+        users.implicit_guest, users.guest_returns = default_user.is_implicit, False
+        earlier_users.discard(default_user.name)
+    broker.model.default_queue_type = values["default-queue-type"]
+    for name in values["vhost"]:
+        broker.add_vhost(name)
+    if values["definitions"] is not None:
+        earlier_users -= _import(
+            broker, values["definitions"], values["skip-unchanged-definitions"]
+        )
+    # Apply the limits even if none are set: the data directory holds those of the previous run.
+    limits = broker.model.limits
+    queues, connections = values["max-queues"], values["max-connections"]
+    if (queues, connections) != (limits.queues, limits.connections):
+        broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)
+    accounts = accounts_of(values)
+    add_default_user(broker, values)
+    apply_accounts(broker, accounts)
+    log_stored_users(broker, accounts, earlier_users, values["data"])
+    if not users.by_name and not users.implicit_guest:
+        logger.warning(
+            "no client can log in: as on RabbitMQ, no default user is created if definitions are "
+            "loaded; add a user to the definitions, or pass --user"
+        )
+
+
+def _import(broker: Broker, path: str, skip_unchanged: bool) -> set[str]:
+    """Import the definitions, and return the names of the users that they account for."""
+    digest = _hash_of(Path(path)) if skip_unchanged else None
+    previous = broker.parameters("", vhost=None).get(("", DEFINITIONS_HASH))
+    if digest is not None and digest == previous:
+        logger.info("the definitions in %s have not changed, so they are not imported", path)
+        return set(broker.users.by_name)
+    # This import adds a few milliseconds to startup, so it is done only when needed.
+    from .definitions import import_files  # noqa: PLC0415 -- see above
+
+    names = import_files(broker, path)
+    if digest is not None or previous is not None:
+        broker.set_parameter("", DEFINITIONS_HASH, digest, vhost=None)
+    return names
+
+
+def _hash_of(path: Path) -> str | None:
+    """Return a hash of the definitions files, or `None` if one is not a readable regular file."""
+    digest = hashlib.sha256()
+    try:
+        for file in sorted(path.glob("*.json")) if path.is_dir() else [path]:
+            if not file.is_file():
+                return None
+            with file.open("rb") as content:
+                digest.update(hashlib.file_digest(content, "sha256").digest())
+    except OSError:
+        return None  # the import reports the error
+    return digest.hexdigest()

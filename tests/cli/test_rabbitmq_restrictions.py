@@ -1,0 +1,277 @@
+"""Each restriction in a RabbitMQ configuration is honoured or stops the start."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from minibroker.cli.options import OptionError, collect
+from minibroker.cli.rabbitmq_conf.unsupported import FIXED_LIMITS
+from minibroker.server.amqp1.amqp1_connection import MAX_SESSIONS
+from minibroker.server.amqp1.session import MAX_LINKS
+
+TLS = "listeners.tcp = none\nlisteners.ssl.default = 5671\nssl_options.certfile = server.pem\n"
+VERIFIED = TLS + "ssl_options.verify = verify_peer\nssl_options.cacertfile = ca.pem\n"
+MODERN = ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"]
+ORDINARY = """
+loopback_users.guest = false
+listeners.tcp.default = 5672
+log.console = true
+log.file = false
+hipe_compile = false
+management.listener.port = 15672
+management.listener.ssl = false
+management.disable_basic_auth = false
+management_agent.disable_metrics_collector = true
+prometheus.tcp.port = 9419
+cluster_name = shop
+cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s
+cluster_partition_handling = autoheal
+queue_master_locator = min-masters
+disk_free_limit.absolute = 2GB
+total_memory_available_override_value = 858993460
+definitions.import_backend = local_filesystem
+auth_backends.1 = internal
+auth_mechanisms.1 = PLAIN
+auth_mechanisms.2 = AMQPLAIN
+connection_max = infinity
+proxy_protocol = false
+mqtt.exchange = amq.topic
+web_mqtt.tcp.port = 15675
+stomp.default_user = guest
+listeners.ssl.default = 5671
+ssl_options.certfile = server.pem
+ssl_options.cacertfile = ca.pem
+ssl_options.verify = verify_peer
+ssl_options.fail_if_no_peer_cert = false
+ssl_options.depth = 2
+ssl_options.versions.1 = tlsv1.2
+ssl_options.versions.2 = tlsv1.1
+ssl_options.honor_cipher_order = true
+"""
+
+
+@pytest.fixture
+def read(tmp_path):
+    def collected(text="", environment=None, files=None, **given):
+        for name, content in {"rabbitmq.conf": text, **(files or {})}.items():
+            (tmp_path / name).write_text(content)
+        return collect({"config": str(tmp_path), **given}, environment or {})
+
+    return collected
+
+
+def ciphers(*names):
+    return "".join(f"ssl_options.ciphers.{n} = {name}\n" for n, name in enumerate(names))
+
+
+def test_an_ordinary_configuration_starts(read):
+    values = read(ORDINARY)
+    assert values["web-mqtt"] is None
+    assert not [note for note in values["notes"] if "unknown" in note]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("mqtt.allow_anonymous = false", {"mqtt-anonymous-user": "", "anonymous-user": "guest"}),
+        ("anonymous_login_user = none", {"mqtt-anonymous-user": "", "anonymous-user": ""}),
+        ("anonymous_login_user = a", {"mqtt-anonymous-user": "a", "anonymous-password": "guest"}),
+        ("anonymous_login_pass = b", {"anonymous-password": "b"}),
+        ("mqtt.default_user = a\nmqtt.default_pass = b",
+         {"mqtt-anonymous-user": "a", "anonymous-password": "b"}),
+        ("auth_mechanisms.2 = PLAIN\nauth_mechanisms.1 = EXTERNAL\nauth_mechanisms.3 = OTHER",
+         {"auth-mechanisms": ("EXTERNAL", "PLAIN")}),
+        ("mqtt.vhost = plant", {"mqtt-vhost": "plant"}),
+        ("connection_max = 100\nranch_connection_max = 99", {"max-connections": 99}),
+        ("cluster_queue_limit = 5", {"max-queues": 5}),
+        ("handshake_timeout = 2500", {"handshake-timeout": 2.5}),
+        ("management.listener.ip = 127.0.0.1", {"management": ("127.0.0.1", 15672)}),
+        ("prometheus.tcp.listener = none", {"metrics": False}),
+        ("prometheus.tcp.listener = 127.0.0.1:9", {"metrics": ("127.0.0.1", 9)}),
+        ("web_mqtt.tcp.listener = none", {"web-mqtt": False}),
+        ("mqtt.listeners.tcp = none\nmqtt.listeners.tcp.1 = 1883", {"mqtt": None}),
+        (TLS + "listeners.tcp.1 = 5672", {"port": 5671, "listen": []}),
+        ("listeners.ssl = none\nlisteners.ssl.1 = 5671", {"listen": []}),
+        (TLS + "mqtt.listeners.ssl.1 = 8883",
+         {"mqtt-listen": [{"host": "*", "port": 8883, "tls-cert": "server.pem"}]}),
+        (VERIFIED, {"tls-verify": "required", "auth-mechanisms": ("PLAIN", "AMQPLAIN", "ANONYMOUS"),
+                    "mqtt-cert-login": False, "cert-login-from": "distinguished_name"}),
+        (VERIFIED + "mqtt.ssl_cert_login = true\nssl_cert_login_from = common_name",
+         {"mqtt-cert-login": True, "cert-login-from": "common_name"}),
+        ("ssl_cert_login_from = subject_alt_name\nssl_cert_login_san_type = uri\n"
+         "ssl_cert_login_san_index = 1", {"cert-login-from": "uri:1"}),
+        (VERIFIED + "ssl_options.depth = 1", {"tls-depth": 1}),
+        (TLS + "ssl_options.versions.1 = tlsv1.3", {"tls-versions": ("1.3",)}),
+        (TLS + ciphers("A", "B", MODERN[0]), {"tls-versions": ("1.2",), "tls-ciphers": "A:B"}),
+        (TLS + ciphers(*MODERN), {"tls-versions": ("1.3",), "tls-ciphers": None}),
+    ],
+)  # fmt: skip
+def test_a_restriction_is_honoured(read, text, expected):
+    values = read(text)
+    assert {name: values[name] for name in expected} == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "listeners.tcp = none",
+        "listeners.tcp.1 = :5672",
+        "auth_mechanisms.1 = OTHER",
+        "auth_backends.1 = ldap",
+        "auth_backends.1 = internal_loopback",
+        "auth_backends.1.authn = internal\nauth_backends.1.authz = http",
+        "http_dispatch.auth_backends.1 = oauth2",
+        "credential_validator.validation_backend = rabbit_credential_validator_min_password_length",
+        "default_users.ann.password = hunter2",
+        "default_limits.vhosts.1.max_connections = 5",
+        "default_user =",
+        "default_permissions.read = (",
+        "definitions.https.url = https://ann:hunter2@example.test",
+        "proxy_protocol = true",
+        "trust_store.directory = /certificates",
+        "channel_max_per_node = 5",
+        "session_max_per_connection = 1",
+        "queue_types.stream.enabled = false",
+        "management.disable_basic_auth = true",
+        "management.ssl.port = 15671",
+        "management.listener.port = 15671\nmanagement.listener.ssl = true",
+        "prometheus.authentication.enabled = true",
+        "mqtt.ssl_cert_client_id_from = distinguished_name",
+        "mqtt.allow_anonymous = no",
+        "management.tcp.port = 15672\nweb_mqtt.tcp.ip = 127.0.0.1",
+        "ssl_cert_login_from = subject_alt_name\nssl_cert_login_san_type = other_name",
+        TLS + "ssl_options.verify = verify_peer",
+        TLS + "ssl_options.fail_if_no_peer_cert = true",
+        TLS + "ssl_options.versions.1 = tlsv1.1",
+        TLS + ciphers(MODERN[1]),
+        VERIFIED + "ssl_options.crl_check = true",
+        "mqtt.allow_anonymus = false",
+        "auth_mechanism.1 = EXTERNAL",
+        "user = ann:hunter2",
+    ],
+)
+def test_a_restriction_that_cannot_be_honoured_stops_the_start(read, text):
+    lines = text.splitlines()
+    location = f"line {len(lines)}: {lines[-1].partition(' ')[0]}: "
+    with pytest.raises(OptionError, match=re.escape(location)) as caught:
+        read(text)
+    assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "given"),
+    [
+        ("management.disable_basic_auth = true", {"management": "none"}),
+        ("management.ssl.port = 15671", {"no_management": "yes"}),
+        ("management.ssl.port = 15671\nmanagement.tcp.port = 15672", {}),
+        ("prometheus.authentication.enabled = true", {"metrics": "none"}),
+        ("web_mqtt.tcp.ip = 10.0.0.1", {"host": "*", "web_mqtt": "no"}),
+        ("web_mqtt.tcp.ip = 10.0.0.1", {"host": "10.0.0.1"}),
+        ("mqtt.proxy_protocol = true", {"web_mqtt": "no"}),
+        ("ssl_options.crl_check = true", {}),
+        ("auth_backends.1 = oauth2\nauth_backends.2 = internal", {}),
+    ],
+)
+def test_a_restriction_that_no_client_can_bypass_does_not_stop_the_start(read, text, given):
+    read(text, **given)
+
+
+def test_the_fixed_limits_are_those_of_the_server():
+    assert list(FIXED_LIMITS.values()) == [MAX_SESSIONS, MAX_LINKS]
+
+
+def test_the_tls_options_keep_certificate_logins(read):
+    values = read("heartbeat = 5", tls_cert="server.pem", tls_ca="ca.pem")
+    assert "EXTERNAL" in values["auth-mechanisms"]
+    assert (values["cert-login-from"], values["mqtt-cert-login"]) == ("common_name", None)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        TLS,
+        "mqtt.listeners.tcp = none\n",
+        "auth_mechanisms.1 = EXTERNAL\n",
+        "listeners.tcp.1 = 127.0.0.1:5672\nmanagement.tcp.port = 15672\n",
+    ],
+)
+def test_mqtt_over_websocket_bypasses_a_restriction_only_on_request(read, text):
+    assert read(text)["web-mqtt"] is False
+    assert read(text + "web_mqtt.tcp.port = 15675")["web-mqtt"] is None
+    assert read(text, web_mqtt="yes")["web-mqtt"] is True
+
+
+@pytest.mark.parametrize(
+    ("plugins", "disabled"),
+    [
+        ("[].", {"management", "metrics", "web-mqtt"}),
+        ("[rabbitmq_management_agent,\n rabbitmq_prometheus].", {"management", "web-mqtt"}),
+        ("[rabbitmq_shovel_management, rabbitmq_web_mqtt]. % rabbitmq_prometheus", {"metrics"}),
+    ],
+)
+def test_a_service_whose_plugin_is_not_enabled_is_off(read, plugins, disabled):
+    values = read(files={"enabled_plugins": plugins})
+    assert {
+        name for name in ("management", "metrics", "web-mqtt") if values[name] is False
+    } == disabled
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "named"),
+    [
+        ("advanced.config", "[{rabbit, [{auth_backends, [ldap]}]}].", "auth_backends"),
+        ("advanced.config", '[{rabbit, [{a, "%"}, {loopback_users, [<<"a">>]}]}].', "loopback"),
+        ("rabbitmq.config", "[{rabbitmq_mqtt, [{ 'allow_anonymous' , false}]}].", "anonymous"),
+        ("enabled_plugins", "[rabbitmq_trust_store].", "rabbitmq_trust_store"),
+    ],
+)
+def test_a_restriction_in_an_erlang_file_stops_the_start(read, name, content, named):
+    with pytest.raises(OptionError, match=f"{name}: .*{named}"):
+        read(files={name: content})
+
+
+def test_an_erlang_file_without_restrictions_causes_a_warning(read):
+    content = "% {auth_backends, []}\n[{rabbit, [{loopback_users, []}, {consumer_timeout, 5}]}]."
+    (note,) = read(files={"advanced.config": content})["notes"]
+    assert "advanced.config is ignored" in note
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("RABBITMQ_DEFAULT_PASS_FILE", "/run/secrets/password"),
+        ("RABBITMQ_SSL_VERIFY", "verify_peer"),
+        ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "+S 2 -rabbit auth_mechanisms ['EXTERNAL']"),
+    ],
+)
+def test_a_variable_that_cannot_be_honoured_stops_the_start(read, name, value):
+    with pytest.raises(OptionError, match=name):
+        read(environment={name: value})
+
+
+def test_the_node_address_is_the_default_for_the_listener(read):
+    files = {"rabbitmq-env.conf": '# a comment\nNODE_IP_ADDRESS="10.0.0.1"\nNODE_PORT=1\n'}
+    values = read(files=files, environment={"RABBITMQ_NODE_PORT": "2"})
+    assert (values["host"], values["port"]) == ("10.0.0.1", 2)
+    assert read("listeners.tcp.1 = 127.0.0.1:3")["host"] == "127.0.0.1"
+    assert collect({}, {"RABBITMQ_NODE_IP_ADDRESS": "0.0.0.0"})["host"] == "localhost"
+
+
+def test_variables_can_move_the_files(read, tmp_path):
+    files = {"main.conf": "heartbeat = 1", "a.extra": "mqtt.allow_anonymous = false"}
+    environment = {
+        "RABBITMQ_CONFIG_FILE": str(tmp_path / "main"),
+        "RABBITMQ_CONFIG_FILES": str(tmp_path / "*.extra"),
+    }
+    values = read(files=files, environment=environment)
+    assert (values["heartbeat"], values["mqtt-anonymous-user"]) == (1, "")
+    with pytest.raises(OptionError, match=r"missing\.conf cannot be read"):
+        read(environment={"RABBITMQ_CONFIG_FILE": str(tmp_path / "missing.conf")})
+
+
+def test_a_broken_link_is_not_an_empty_configuration(tmp_path):
+    (tmp_path / "rabbitmq.conf").symlink_to(tmp_path / "missing")
+    with pytest.raises(OptionError, match=r"rabbitmq\.conf cannot be read"):
+        collect({"config": str(tmp_path)}, {})
