@@ -324,10 +324,10 @@ class AMQPConnection(ProtocolConnection):
             return at
         kind, _, size = _read_frame(data, header)
         header_end = header + 7 + size
-        if kind != HEADER or header_end >= end:
-            return at
         begin_tag = at + 12
         end_tag = begin_tag + data[at + 11]
+        if kind != HEADER or header_end >= end or end_tag + 11 > stop:
+            return at
         body_size: int = _read_size(data, header + 11)[0]
         after: int = header_end + 1
         body = b""

@@ -776,9 +776,9 @@ def pop_pending(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingA
 
     RabbitMQ may answer consume, cancel and commit after methods that were sent later.
     """
-    if len(waiting) == 1:
-        return waiting.popleft()
     asked, tag = name_of(answer).rpartition("-")[0], getattr(answer, "consumer_tag", "")
+    if len(waiting) == 1 and waiting[0].method == asked:
+        return waiting.popleft()
     for place in range(len(waiting)):  # a signal handler may append during the loop
         pending = waiting[place]
         if pending.method == asked and pending.tag in {tag, ""}:

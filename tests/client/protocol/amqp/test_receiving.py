@@ -13,7 +13,7 @@ from minibroker import Broker, Properties
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.frames import content_frames, method_frame
 from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid
+from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from minibroker_client.protocol.amqp_client import decode_header_properties
 from minibroker_client.protocol.deliveries import CACHE_SIZE, Route
 
@@ -183,3 +183,18 @@ def test_out_of_order_replies_reach_the_right_request(pair: Pair, channel: Proto
     for answer in reversed(answers):
         pair.client.receive(method_frame(1, spec.BasicGetEmpty() if answer is None else answer))
     assert [repr(each.result()) for each in asked] == [repr(each) for each in answers]
+
+
+@pytest.mark.parametrize("length", [9, 14, 30, 255])
+def test_a_consumer_tag_that_overruns_its_frame_ends_the_connection(pair, channel, length):
+    data = bytearray(delivery(b"body"))
+    data[11] = length
+    pair.client.receive(bytes(data))
+    assert isinstance(pair.client.reason, FrameInvalid | SyntaxInvalid)
+
+
+def test_a_reply_to_another_method_ends_the_connection(pair, channel):
+    pending = channel.request(QueueDeclare("q"))
+    pair.client.receive(method_frame(1, spec.BasicQosOk()))
+    with pytest.raises(UnexpectedFrame):
+        pending.result()
