@@ -21,6 +21,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=60)
     parser.add_argument("--replay", type=Path, metavar="FILE", help="run one saved input")
     options = parser.parse_args()
+    sys.path.append(str(Path(__file__).parents[1] / "storage" / "segments"))  # as under pytest
     if options.target is None:
         for module in target_modules():
             sys.stdout.writelines(f"{name}\n" for name in targets_of(module))

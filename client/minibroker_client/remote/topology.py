@@ -16,6 +16,7 @@ from minibroker.model.arguments import QueueDeclaration
 from minibroker.model.exchanges import Exchange, ExchangeDeclaration
 
 from ..serialization import typed_json
+from .fields import PARSE_ERRORS
 
 
 class BindingEntry(NamedTuple):
@@ -41,12 +42,31 @@ def binding_key(binding: BindingEntry) -> str:
 @lru_cache(maxsize=4096)
 def parse_key(key: str) -> tuple[str, str] | BindingEntry:
     """Parse a topology key into `(kind, name)` or a binding. Raises `ValueError` for other keys."""
-    found = typed_json.decode(key)
-    if isinstance(found, list) and len(found) == 6 and found[0] == "b":
-        return BindingEntry(*found[1:])
-    if isinstance(found, list) and len(found) == 2 and found[0] in {"e", "q"}:
-        return found[0], found[1]
-    raise ValueError(f"{key!r} is not a topology key that this version supports")
+    match _decode(key):
+        case ["b", str(source), to_exchange, str(destination), str(routing_key), dict(arguments)]:
+            return BindingEntry(source, to_exchange, destination, routing_key, arguments)
+        case ["e" | "q" as kind, str(name)]:
+            return kind, name
+    raise ValueError(f"{key!r:.200} is not a topology key that this version supports")
+
+
+def _decode(text: str) -> Any:
+    """Decode typed JSON that another program may have written. Returns `None` if it is invalid."""
+    try:
+        return typed_json.decode(text)
+    except PARSE_ERRORS:
+        return None
+
+
+def _decode_fields(name: str, value: str, *required: str) -> dict[str, Any]:
+    fields = _decode(value)
+    if (
+        not isinstance(fields, dict)
+        or not isinstance(fields.get("arguments", {}), dict)
+        or not all(isinstance(fields.get(each), str) for each in required)
+    ):
+        raise ValueError(f"the topology entry of {name!r} is invalid: {value!r:.200}")
+    return fields
 
 
 def names_in_key(key: str) -> set[Hashable]:
@@ -82,14 +102,14 @@ def encode_queue(declaration: QueueDeclaration, owner: str) -> str:
 
 def decode_exchange(name: str, value: str) -> ExchangeDeclaration:
     """Decode an exchange declaration from the value of its topology entry."""
-    fields = typed_json.decode(value)
+    fields = _decode_fields(name, value, "type")
     flags = {flag: fields.get(flag, False) for flag in ("durable", "auto_delete", "internal")}
     return ExchangeDeclaration(name, fields["type"], **flags, arguments=fields.get("arguments", {}))
 
 
 def decode_queue(name: str, value: str, vhost: str) -> QueueDeclaration:
     """Decode a queue declaration from the value of its topology entry."""
-    fields = typed_json.decode(value)
+    fields = _decode_fields(name, value)
     flags = {flag: fields.get(flag, False) for flag in ("durable", "exclusive", "auto_delete")}
     return QueueDeclaration(name, **flags, arguments=fields.get("arguments", {}), vhost=vhost)
 
