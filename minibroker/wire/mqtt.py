@@ -20,8 +20,10 @@ MQTT5 = 5
 """The protocol level of MQTT 5 in CONNECT. Level 4 is MQTT 3.1.1, and level 3 is MQTT 3.1."""
 MAX_VARINT_BYTES = 4
 """Maximum size of a variable byte integer, in bytes."""
-MAX_PACKET_SIZE = (1 << 28) - 1
-"""The largest packet size that a variable byte integer can express."""
+MAX_VARINT = MAX_PACKET_SIZE = (1 << 28) - 1
+"""The largest value of a variable byte integer, and therefore the largest packet size."""
+MAX_PROPERTIES = 1000
+"""The default limit on the number of properties in one property list."""
 
 PropertyValues: TypeAlias = Mapping[str, Any]
 
@@ -94,6 +96,7 @@ class Reader:
     data: bytes
     at: int
     end: int
+    max_properties: int = MAX_PROPERTIES
 
     def _take(self, size: int) -> int:
         at = self.at
@@ -160,7 +163,12 @@ class Reader:
         if self.end > outer_end:
             raise _malformed("properties extend past the end of the packet")
         values: dict[str, Any] = {}
+        count = 0
         while self.at < self.end:
+            count += 1
+            if count > self.max_properties:
+                detail = f"packet has more than {self.max_properties} properties"
+                raise MQTTError(Reason.PACKET_TOO_LARGE, detail)
             code = self.varint()
             if code not in _PROPERTIES:
                 raise _malformed(f"unknown property identifier {code}")
@@ -195,6 +203,8 @@ def read_publish(reader: Reader, flags: int, is_5: bool) -> Publish:
     """Parse a PUBLISH packet. Raises `MQTTError`."""
     topic, qos = reader.text(), flags >> 1 & 3
     identifier = reader.number() if qos else 0
+    if qos > 2 or (qos and not identifier):
+        raise _malformed("PUBLISH has an invalid QoS or packet identifier")
     values = reader.properties() if is_5 else {}
     return Publish(topic, reader.rest(), qos, bool(flags & 1), identifier, values, bool(flags & 8))
 
@@ -213,19 +223,26 @@ class Connect:
     password: bytes | None = None
 
 
-def read_connect(reader: Reader) -> Connect:
-    """Parse a CONNECT packet. Raises `MQTTError`; parsing stops at an unsupported version."""
+def read_version(reader: Reader) -> int:
+    """Read the protocol level that starts a CONNECT. Raises `MQTTError` if it is unsupported."""
     name, version = reader.text(), reader.byte()
     if (name, version) not in {("MQIsdp", 3), ("MQTT", 4), ("MQTT", MQTT5)}:
         raise MQTTError(
-            Reason.UNSUPPORTED_VERSION, f"unsupported protocol {name!r}, level {version}"
+            Reason.UNSUPPORTED_VERSION, f"unsupported protocol {name[:20]!r}, level {version}"
         )
+    return version
+
+
+def read_connect(reader: Reader, version: int) -> Connect:
+    """Parse the rest of a CONNECT packet, after `read_version`. Raises `MQTTError`."""
     flags, keep_alive = reader.byte(), reader.number()
     if flags & 1:
         raise _malformed("a reserved flag is set")
     values = reader.properties() if version == MQTT5 else {}
     connect = Connect(version, bool(flags & 2), keep_alive, values, reader.text())
     if flags & 4:
+        if flags >> 3 & 3 > 2:
+            raise _malformed("the will has an invalid QoS")
         values = reader.properties() if version == MQTT5 else {}
         topic, body = reader.text(), reader.binary()
         connect.will = Publish(topic, body, flags >> 3 & 3, bool(flags & 32), properties=values)

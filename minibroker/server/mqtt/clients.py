@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from ...model.vhost import VHost
+from .memory import QueueMemory
 from .retained import RetainedMessages
 from .session import Session
 
@@ -14,6 +15,7 @@ class VHostClients:
     """The connected MQTT clients and retained messages of one virtual host. Guarded by the lock."""
 
     retained: RetainedMessages
+    memory: QueueMemory = field(default_factory=QueueMemory)
     sessions: dict[str, Session] = field(default_factory=dict)
     """The sessions of the connected clients, by client ID."""
 

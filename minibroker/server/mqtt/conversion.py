@@ -5,17 +5,19 @@ Source: RabbitMQ's `mc_mqtt` and `rabbit_mqtt_util`.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
-from functools import lru_cache
+from itertools import islice
 from typing import Any
 
 from ...model.arguments import MAX_EXPIRY
+from ...model.message import Message
 from ...wire import mqtt
 from ...wire.fields import Table
-from ...wire.mqtt import MQTTError, PropertyValues, Reader, Reason
+from ...wire.mqtt import MAX_PROPERTIES, MQTTError, PropertyValues, Reader, Reason
 from ...wire.properties import MAX_TEXT, PERSISTENT, Properties
 from ...wire.typed_values import RawLongString
 
@@ -24,6 +26,10 @@ Shape = tuple[str, ...]
 TRANSIENT = 1
 MAX_STRING_SIZE = 65_535
 """Maximum size of an MQTT string, in bytes."""
+MAX_TOPIC_SIZE = MAX_TEXT
+"""Maximum size of a topic or topic filter in bytes, because it becomes a routing key."""
+MAX_EXPIRY_INTERVAL = (1 << 32) - 1
+"""The longest message expiry that MQTT can express, in seconds."""
 REPLY, CORRELATION = "x-reply-to-topic", "x-correlation-id"
 """RabbitMQ's headers for the response topic and for correlation data that is not a short string."""
 RETAIN, FORMAT = "x-mqtt-retain", "x-mqtt-payload-format"
@@ -41,15 +47,19 @@ _ROUTING = {"CC", "BCC"}
 _HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE, EXACT, *_ROUTING}
 DEATH_HEADER_PREFIXES = ("x-first-death-", "x-last-death-")
 """Name prefixes of the dead-letter headers, which a delayed will acquires."""
-_TO_KEY = str.maketrans("/+", ".*")
+_DISALLOWED = re.compile(
+    "[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef"
+    + "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))
+    + "]"
+)
+"""Control characters, surrogates and noncharacters (MQTT 5, 1.5.4)."""
 _DEFAULT_PROPERTIES = Properties(delivery_mode=TRANSIENT), Properties(delivery_mode=PERSISTENT)
 """Properties of a message without any, by QoS. Shared, so they are validated and encoded once."""
 
 
-@lru_cache(1000)
 def key_of(topic: str) -> str:
     """Convert a topic to a routing key, or a topic filter to a binding key."""
-    return topic.translate(_TO_KEY)
+    return topic.replace("/", ".").replace("+", "*")
 
 
 def topic_of(key: str) -> str:
@@ -59,13 +69,30 @@ def topic_of(key: str) -> str:
 
 def filter_of(key: str) -> str:
     """Convert a binding key to a topic filter. Only a whole word `*` becomes `+`."""
-    return "/".join("+" if word == "*" else word for word in key.split("."))
+    return "/".join(["+" if word == "*" else word for word in key.split(".")])
+
+
+def is_valid_topic(topic: str, max_size: int = MAX_TOPIC_SIZE) -> bool:
+    """Return whether a topic has 1 to `max_size` bytes, and no wildcard or null character."""
+    if "+" in topic or "#" in topic or "\0" in topic:
+        return False
+    return 0 < len(topic.encode(errors="surrogatepass")) <= max_size
+
+
+def printable(text: str) -> str:
+    """Replace the characters for which an MQTT client may disconnect with U+FFFD.
+
+    Such a client would receive the message again after every reconnect (MQTT 5, 5.4.9).
+    """
+    return text if text.isprintable() else _DISALLOWED.sub("\ufffd", text)
 
 
 def is_valid_filter(topic_filter: str) -> bool:
-    """Return whether `+` and `#` are whole levels and `#` is the last one (MQTT 5, 4.7.1)."""
+    """Return whether a filter has a valid size and valid wildcards (MQTT 5, 4.7.1)."""
+    if not 0 < len(topic_filter.encode()) <= MAX_TOPIC_SIZE:
+        return False
     levels = topic_filter.split("/")
-    return bool(topic_filter) and all(
+    return all(
         level == "+" or (level == "#" and position == len(levels)) or not {"+", "#"} & {*level}
         for position, level in enumerate(levels, 1)
     )
@@ -73,7 +100,7 @@ def is_valid_filter(topic_filter: str) -> bool:
 
 def shape_of(topic_filter: str) -> Shape:
     """Return a filter's shape: its levels, with everything but the wildcards blanked out."""
-    return tuple(level if level in {"+", "#"} else "" for level in topic_filter.split("/"))
+    return tuple([level if level in {"+", "#"} else "" for level in topic_filter.split("/")])
 
 
 def filters_for(topic: str, shapes: Iterable[Shape]) -> list[str]:
@@ -108,7 +135,7 @@ def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Propertie
     data = values.get("correlation_data")
     correlation = None if data is None else _short_string(data)
     if data is not None and correlation is None:
-        headers[CORRELATION] = _header_string(data) or RawLongString(data)  # always a long string
+        headers[CORRELATION] = _long_string(data)
     kind = values.get("content_type")
     if kind is not None and not (kind.isascii() and len(kind) <= MAX_TEXT):
         exact["content_type"], kind = kind, None
@@ -157,27 +184,52 @@ def _short_string(value: bytes) -> str | None:
         return None
 
 
+def _long_string(value: bytes) -> str | RawLongString:
+    """Convert bytes to a value that AMQP encodes as a long string with the same bytes."""
+    try:
+        return RawLongString(value) if 0 in value else value.decode()
+    except UnicodeDecodeError:
+        return RawLongString(value)
+
+
+def expiry_of(message: Message, now: int) -> int | None:
+    """Return the seconds until a retained message or delayed will expires, or `None` for never."""
+    due = message.headers.get(DUE)
+    if not isinstance(due, int) or isinstance(due, bool):
+        return None
+    return min(max(-(-(due - now) // 1000), 0), MAX_EXPIRY_INTERVAL)
+
+
 def to_mqtt(properties: Properties) -> dict[str, Any]:
-    """Convert AMQP properties to MQTT 5 properties, except for the message expiry."""
+    """Convert AMQP properties to MQTT 5 properties, except for the message expiry.
+
+    The result is valid in MQTT, whatever the publisher has set: other values are omitted.
+    """
     values: dict[str, Any] = {}
-    if properties.content_type is not None and "\0" not in properties.content_type:
-        values["content_type"] = properties.content_type
-    if properties.correlation_id is not None:
-        values["correlation_data"] = properties.correlation_id.encode()
+    kind, correlation = properties.content_type, properties.correlation_id
+    if kind is not None and (kind := _header_string(kind)) is not None:
+        values["content_type"] = kind
+    if correlation is not None:
+        _add_correlation(correlation, values)
     if properties.headers:
         _add_headers(properties.headers, values)
     return values
 
 
+def _add_correlation(data: object, values: dict[str, Any]) -> None:
+    if isinstance(data, str):
+        data = data.encode(errors="surrogatepass")
+    if isinstance(data, bytes) and len(data) <= MAX_STRING_SIZE:
+        values.setdefault("correlation_data", data)
+
+
 def _add_headers(headers: Table, values: dict[str, Any]) -> None:
-    reply, correlation = headers.get(REPLY), headers.get(CORRELATION)
-    if isinstance(reply, str) and _header_string(reply) is not None:
+    reply, payload_format = headers.get(REPLY), headers.get(FORMAT)
+    reply = _mqtt_string(reply) if isinstance(reply, str) else None
+    if reply is not None and is_valid_topic(reply, MAX_STRING_SIZE):
         values["response_topic"] = topic_of(reply)
-    if isinstance(correlation, str):
-        correlation = correlation.encode()
-    if isinstance(correlation, bytes) and len(correlation) <= MAX_STRING_SIZE:
-        values.setdefault("correlation_data", correlation)
-    if headers.get(FORMAT) == 1:
+    _add_correlation(headers.get(CORRELATION), values)
+    if isinstance(payload_format, int) and payload_format == 1:
         values["payload_format"] = 1
     if user := _user_properties(headers):
         values["user"] = user
@@ -188,40 +240,59 @@ def _add_headers(headers: Table, values: dict[str, Any]) -> None:
 
 def _restore(exact: PropertyValues, values: dict[str, Any]) -> None:
     """Restore the original MQTT properties, except those that an AMQP client has since changed."""
-    if "content_type" in exact:
-        values.setdefault("content_type", exact["content_type"])
+    if "content_type" in exact and (kind := _header_string(exact["content_type"])) is not None:
+        values.setdefault("content_type", kind)
     reply = exact.get("response_topic")
-    if reply and topic_of(key_of(reply)) == values.get("response_topic"):
+    if reply and "+" not in reply and topic_of(key_of(reply)) == values.get("response_topic"):
         values["response_topic"] = reply
     if sent := exact.get("user"):
         then, now = Counter(_user_properties(_headers(sent))), Counter(values.get("user", ()))
         if then <= now:
-            values["user"] = [*sent, *(now - then).elements()]
+            values["user"] = _string_pairs([*sent, *(now - then).elements()])
 
 
 def _user_properties(headers: Table) -> list[tuple[str, str]]:
+    return _string_pairs(_visible_headers(headers))
+
+
+def _visible_headers(headers: Mapping[Any, object]) -> Iterator[tuple[str, object]]:
+    """Yield the headers that subscribers receive, with one pair for each item of a list."""
+    for name, value in headers.items():
+        if isinstance(name, str) and not (
+            name in _HIDDEN or name.startswith(DEATH_HEADER_PREFIXES)
+        ):
+            for each in value if isinstance(value, list) else (value,):
+                yield name, each
+
+
+def _string_pairs(pairs: Iterable[tuple[str, object]]) -> list[tuple[str, str]]:
+    """Convert the first `MAX_PROPERTIES` pairs to user properties, omitting invalid ones."""
     return [
-        (name, text)
-        for name, value in headers.items()
-        if name not in _HIDDEN and not name.startswith(DEATH_HEADER_PREFIXES) and "\0" not in name
-        for each in (value if isinstance(value, list) else (value,))
-        if (text := _header_string(each)) is not None
+        (key, text)
+        for name, value in islice(pairs, MAX_PROPERTIES)
+        if (key := _mqtt_string(name)) is not None and (text := _header_string(value)) is not None
     ]
 
 
 def _header_string(value: object) -> str | None:
     """Format a header value as an MQTT string, or return `None` if that is not possible."""
+    if isinstance(value, str):
+        return _mqtt_string(value)
     if isinstance(value, bool):
         return str(value).lower()
-    if isinstance(value, int | float):
-        return str(value)
-    if isinstance(value, datetime):
-        return str(int(value.timestamp()))
-    if isinstance(value, bytes):
-        try:
-            value = value.decode()
-        except UnicodeDecodeError:
-            return None
-    if not isinstance(value, str) or "\0" in value or len(value.encode()) > MAX_STRING_SIZE:
-        return "" if value is None else None
-    return value
+    with suppress(ValueError, OverflowError, OSError):  # not UTF-8, or out of range
+        if isinstance(value, int | float):
+            return str(value)
+        if isinstance(value, datetime):
+            return str(int(value.timestamp()))
+        if isinstance(value, bytes):
+            return _mqtt_string(value.decode())
+    return "" if value is None else None
+
+
+def _mqtt_string(text: str) -> str | None:
+    """Return `printable(text)`, or `None` if the text has a null character or is too long."""
+    if len(text) > MAX_STRING_SIZE or "\0" in text:
+        return None
+    text = printable(text)
+    return text if text.isascii() or len(text.encode()) <= MAX_STRING_SIZE else None

@@ -6,20 +6,28 @@ and for behaviour that the specification leaves open.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from ...errors import AccessRefused, AMQPError, ConnectionForced, NotAllowed, PreconditionFailed
+from ...model.declare import MAX_NAME_BYTES
+from ...model.flow_control import ADMITTED
 from ...model.limits import TooManyConnections, TooManyQueues
 from ...wire import mqtt
+from ...wire.amqp.frames import Piece
 from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
-from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
+from ..incomplete import UNCOUNTED_BYTES
+from ..protocol import CLOSED, DELIVERY_WINDOW, GREETING, OPEN, OPENING, ServerConnection
 from ..sasl import LoginRefused
 from .clients import clients_of
-from .conversion import is_valid_filter, to_amqp
+from .conversion import MAX_TOPIC_SIZE, is_valid_filter, key_of, to_amqp
 from .login import log_in
-from .session import MAX_SESSION_EXPIRY, QUEUES, Session, Subscription
+from .memory import has_headroom
+from .queues import SESSION_QUEUES, queue_name
+from .session import MAX_SESSION_EXPIRY, Session
+from .subscriptions import Subscription
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """The supported protocol levels, and RabbitMQ's display name for each."""
@@ -27,7 +35,10 @@ MAX_CONNECT_SIZE = 65_536
 """Maximum packet size in bytes before login, and the lower bound of the limit after login."""
 MAX_TOPIC_ALIASES = 16
 """Maximum number of topic aliases that a client may define."""
-MAX_NAME_SIZE = 255
+FILTER_BATCH = 100
+"""The number of topic filters to subscribe or unsubscribe before other clients are served."""
+LEVELS_PER_FILTER = 10
+"""Each further 10 levels of a topic filter count as another filter in `FILTER_BATCH`."""
 SHARED = "$share/"
 _OLD_CODES = {
     Reason.UNSUPPORTED_VERSION: 1, Reason.CLIENT_ID_NOT_VALID: 2,
@@ -60,41 +71,79 @@ class MQTTConnection(ServerConnection):
         self._max_packet_size = MAX_CONNECT_SIZE
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
+        self._request: Iterator[str] | None = None
+        """The unfinished SUBSCRIBE or UNSUBSCRIBE. Each step handles and yields one filter."""
+        self._filters_left = FILTER_BATCH
 
     # -- Input
 
     def consume(self, data: bytes) -> None:
         """Parse and handle the next bytes from the client."""
-        at = 0
+        at, self._filters_left = 0, FILTER_BATCH
         try:
-            while at < len(data) and self.state is not CLOSED:
+            while self.state is not CLOSED:
+                if self._request is not None and not self._continue_request(self._request):
+                    self.hold(data[at:])
+                    return
+                if at == len(data):
+                    return
                 bounds = mqtt.split(data, at, self._max_packet_size)
                 if bounds is None or bounds[1] > len(data):
-                    self.keep_partial(data[at:], 1 if bounds is None else bounds[1] - len(data))
+                    self._await_rest(data[at:], 1 if bounds is None else bounds[1] - len(data))
                     return
-                kind = data[at] >> 4
-                if self.full or (kind == mqtt.PUBLISH and self.flow_control.should_wait):
-                    self.hold(data[at:], not self.full)
-                    return
-                if (self.state is GREETING) is not (kind == mqtt.CONNECT):
-                    detail = f"unexpected packet type {kind} in connection state {self.state.value}"
-                    raise MQTTError(Reason.PROTOCOL_ERROR, detail)
+                kind, flags = data[at] >> 4, data[at] & 15
                 handler = _HANDLERS.get(kind)
-                if handler is None:
-                    raise MQTTError(
-                        Reason.MALFORMED_PACKET, f"packet type {kind} is not valid from a client"
-                    )
-                handler(self, Reader(data, *bounds), data[at] & 15)
+                if handler is None or (self.state is GREETING) is not (kind == mqtt.CONNECT):
+                    raise self._unexpected(kind)
+                if self.full:
+                    self.hold(data[at:])
+                    return
+                if kind != mqtt.PUBLISH or not (
+                    self.flow_control.should_wait or self.incomplete.size
+                ):
+                    handler(self, Reader(data, *bounds), flags)
+                elif not self._publish_if_exempt(Reader(data, *bounds), flags):
+                    self.hold(data[at:], blocked=True)
+                    return
                 at = bounds[1]
         except AMQPError as error:
             self.fail(error)
+
+    def _await_rest(self, start: bytes, missing: int) -> None:
+        """Buffer an incomplete packet. Flow control applies to a large PUBLISH at this point."""
+        size = len(start) + missing
+        if size > UNCOUNTED_BYTES and start[0] >> 4 == mqtt.PUBLISH:
+            if self.flow_control.should_wait:
+                self.hold(start, blocked=True)
+                return
+            self.incomplete.add(size)
+        self.keep_partial(start, missing)
+
+    def _unexpected(self, kind: int) -> MQTTError:
+        if kind not in _HANDLERS:
+            detail = f"packet type {kind} is not valid from a client"
+            return MQTTError(Reason.MALFORMED_PACKET, detail)
+        detail = f"unexpected packet type {kind} in connection state {self.state.value}"
+        return MQTTError(Reason.PROTOCOL_ERROR, detail)
+
+    def _continue_request(self, request: Iterator[str]) -> bool:
+        """Handle topic filters up to the end of the batch. Return whether the request is done."""
+        while self._filters_left > 0:
+            topic_filter = next(request, None)
+            if topic_filter is None:
+                self._request = None
+                return True
+            self._filters_left -= 1 + key_of(topic_filter).count(".") // LEVELS_PER_FILTER
+        self.owner.wake()
+        return False
 
     def connect(self, reader: Reader, _: int) -> None:
         """Handle CONNECT: authenticate, then resume the session or start a new one."""
         self.state = OPENING
         try:
-            packet = mqtt.read_connect(reader)
-            self.version, self.protocol = packet.version, VERSIONS[packet.version]
+            self.version = mqtt.read_version(reader)  # determines the format of a rejection
+            self.protocol = VERSIONS[self.version]
+            packet = mqtt.read_connect(reader, self.version)
             id_was_assigned = not packet.client_id
             self.user, vhost = log_in(self.authenticator, packet)
             present = self._open(packet, vhost)
@@ -116,7 +165,7 @@ class MQTTConnection(ServerConnection):
                 )
             packet.client_id = self.broker.model.unique_name()
         client_id = packet.client_id
-        if len(QUEUES[0].format(client_id).encode()) > MAX_NAME_SIZE:
+        if len(queue_name(SESSION_QUEUES[0], client_id).encode()) > MAX_NAME_BYTES:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")
         self._check_will_and_limits(packet)
         self.client_properties = {"client_id": client_id, "connection_name": client_id}
@@ -128,7 +177,7 @@ class MQTTConnection(ServerConnection):
                 before.expiry = 0  # the old session ends now, so a delayed will is due
             detail = "another connection with the same client identifier took over the session"
             before.connection.fail(MQTTError(Reason.SESSION_TAKEN_OVER, detail))
-        self.session = Session(self, shared.retained, packet)
+        self.session = Session(self, shared.retained, shared.memory, packet)
         present = self.session.begin(packet.clean)
         shared.sessions[client_id] = self.session
         return present
@@ -176,18 +225,32 @@ class MQTTConnection(ServerConnection):
         self.close_model()
         self.hang_up(detail)
 
-    def publish(self, reader: Reader, flags: int) -> None:
+    def publish(self, reader: Reader, flags: int, timeout: float | None = None) -> None:
         """Handle PUBLISH: validate the packet and publish its message."""
         message = mqtt.read_publish(reader, flags, self.version == MQTT5)
-        if message.qos > 2 or (message.qos and not message.identifier):
-            raise MQTTError(
-                Reason.MALFORMED_PACKET, "PUBLISH has an invalid QoS or packet identifier"
-            )
         if message.qos == 2 and self.version == MQTT5:
             raise MQTTError(Reason.QOS_NOT_SUPPORTED, "QoS 2 is not supported with MQTT 5")
         message.topic = self._topic(message.topic, message.properties)
         assert self.session is not None  # `_session`, inlined for the hot path
-        self.session.publish(message)
+        self.session.publish(message, timeout)
+
+    def _publish_if_exempt(self, reader: Reader, flags: int) -> bool:
+        """Handle a PUBLISH that is exempt from flow control, and return `False` for any other.
+
+        A message that is already counted as incomplete is exempt. So is clearing a retained
+        message, because no subscriber can end an alarm that retained messages have caused.
+        """
+        if not (self.incomplete.size or self._may_clear_retained(replace(reader), flags)):
+            return False
+        self.publish(reader, flags, ADMITTED)
+        self.incomplete.clear()
+        return True
+
+    def _may_clear_retained(self, reader: Reader, flags: int) -> bool:
+        alarm = self.broker.model.alarm
+        if not (flags & 1 and alarm is not None and alarm.active and has_headroom(alarm)):
+            return False
+        return not mqtt.read_publish(reader, flags, self.version == MQTT5).body
 
     def _topic(self, topic: str, values: dict[str, Any]) -> str:
         alias = values.pop("topic_alias", None)
@@ -200,15 +263,16 @@ class MQTTConnection(ServerConnection):
             raise MQTTError(
                 Reason.PROTOCOL_ERROR, "message has an empty topic or an unknown topic alias"
             )
-        if "+" in topic or "#" in topic or len(topic.encode()) > MAX_NAME_SIZE:
-            detail = f"topic {topic[:60]!r} contains a wildcard or exceeds {MAX_NAME_SIZE} bytes"
+        if "+" in topic or "#" in topic or len(topic.encode()) > MAX_TOPIC_SIZE:
+            detail = f"topic {topic[:60]!r} contains a wildcard or exceeds {MAX_TOPIC_SIZE} bytes"
             raise MQTTError(Reason.TOPIC_NAME_INVALID, detail)
         return topic
 
     def acked(self, reader: Reader, _: int) -> None:
         """Handle PUBACK: settle the delivery."""
         identifier = reader.number()
-        self._session.ack(identifier, reader.left > 0 and reader.byte() >= Reason.UNSPECIFIED)
+        rejected = reader.left > 0 and reader.byte() >= Reason.UNSPECIFIED
+        self._session.sender.ack(identifier, rejected)
 
     def release(self, reader: Reader, _: int) -> None:
         """Handle PUBREL: complete a QoS 2 publish with PUBCOMP."""
@@ -217,39 +281,47 @@ class MQTTConnection(ServerConnection):
         self.write(mqtt.packet(mqtt.PUBCOMP, mqtt.number(identifier)))
 
     def subscribe(self, reader: Reader, flags: int) -> None:
-        """Handle SUBSCRIBE: send SUBACK, then any retained messages.
-
-        If the broker rejects a subscription, the remaining filters are not tried and the connection
-        is closed.
-        """
-        session, identifier, values = self._session, reader.number(), self._read_properties(reader)
+        """Start handling a SUBSCRIBE."""
+        identifier, values = reader.number(), self._read_properties(reader)
         if flags != 2 or not reader.left:
             raise MQTTError(
                 Reason.MALFORMED_PACKET, "SUBSCRIBE has invalid flags or no topic filter"
             )
-        codes, retained = bytearray(), []
+        if values.get("subscription_id", [None])[0] == 0:
+            raise MQTTError(Reason.PROTOCOL_ERROR, "the subscription identifier must not be 0")
+        self._request = self._subscribe(reader, identifier, values)
+
+    def _subscribe(self, reader: Reader, identifier: int, values: PropertyValues) -> Iterator[str]:
+        """Subscribe to one filter per step, then send SUBACK and the first retained messages.
+
+        If the model rejects a subscription, the remaining filters are not tried and the connection
+        is closed. A subscription that exceeds a limit fails on its own.
+        """
+        session, codes = self._session, bytearray()
         refusal: AMQPError | None = None
+        limit = ""
+        session.sender.paused = True
         while reader.left:
-            topic_filter, subscription = (
-                reader.text(),
-                self._parse_subscription(reader.byte(), values),
-            )
-            reason = self._filter_error(topic_filter)
-            if reason is None and refusal is None:
-                try:
-                    if session.subscribe(topic_filter, subscription):
-                        retained.append((topic_filter, subscription))
-                except AMQPError as error:
-                    refusal = error
-            if refusal is not None:
-                reason = _reason_of(refusal)
+            topic_filter = reader.text()
+            subscription = self._parse_subscription(reader.byte(), values)
+            reason = self._filter_error(topic_filter) if refusal is None else _reason_of(refusal)
+            try:
+                if reason is None:
+                    session.subscribe(topic_filter, subscription)
+            except MQTTError as error:
+                reason, limit = error.reason, str(error)
+            except AMQPError as error:
+                reason, refusal = _reason_of(error), error
             refused = Reason.UNSPECIFIED if self.version < MQTT5 else reason
             codes.append(subscription.qos if reason is None else refused or 0)
+            yield topic_filter
         self._reply(mqtt.SUBACK, identifier, codes)
+        if limit:
+            self.owner.log("dropped", request="SUBSCRIBE", reason=limit, user=self.user)
         if refusal is not None:
             raise refusal
-        for topic_filter, subscription in retained:
-            session.send_retained(topic_filter, subscription)
+        session.sender.paused = False
+        session.sender.send_backlog()
 
     def _parse_subscription(self, options: int, values: PropertyValues) -> Subscription:
         qos, handling = options & 3, options >> 4 & 3
@@ -263,17 +335,24 @@ class MQTTConnection(ServerConnection):
     def _filter_error(self, topic_filter: str) -> Reason | None:
         if topic_filter.startswith(SHARED):
             return Reason.SHARED_SUBSCRIPTIONS_NOT_SUPPORTED
-        if not is_valid_filter(topic_filter) or len(topic_filter.encode()) > MAX_NAME_SIZE:
+        if not is_valid_filter(topic_filter):
             return Reason.TOPIC_FILTER_INVALID
         return None
 
     def unsubscribe(self, reader: Reader, _: int) -> None:
-        """Handle UNSUBSCRIBE: remove the subscriptions and send UNSUBACK."""
-        identifier, codes = reader.number(), bytearray()
+        """Start handling an UNSUBSCRIBE."""
+        identifier = reader.number()
         self._read_properties(reader)
+        self._request = self._unsubscribe(reader, identifier)
+
+    def _unsubscribe(self, reader: Reader, identifier: int) -> Iterator[str]:
+        """Remove one subscription per step, then send UNSUBACK."""
+        codes = bytearray()
         while reader.left:
-            existed = self._session.unsubscribe(reader.text())
+            topic_filter = reader.text()
+            existed = self._session.unsubscribe(topic_filter)
             codes.append(Reason.SUCCESS if existed else Reason.NO_SUBSCRIPTION_EXISTED)
+            yield topic_filter
         self._reply(mqtt.UNSUBACK, identifier, codes if self.version == MQTT5 else b"")
 
     def ping(self, _: Reader, __: int) -> None:
@@ -308,12 +387,33 @@ class MQTTConnection(ServerConnection):
         self.write(mqtt.packet(kind, mqtt.number(identifier) + more + codes))
 
     def drain(self) -> None:
-        """Encode the deliveries and events in the model's delivery queue as packets."""
-        if self.session is not None and self.model is not None and self.model.delivery_queue:
+        """Encode the sender's backlog and the model's delivery queue as packets."""
+        session = self.session
+        if session is not None and self.model is not None:
             try:
-                self.session.drain()
+                if self.model.delivery_queue:
+                    session.drain()
+                if session.sender.has_backlog:
+                    session.sender.send_backlog()
             except AMQPError as error:
                 self.fail(error)
+
+    def delivery_capacity(self) -> int:
+        """Return the bytes of deliveries to take from the queues: none while there is a backlog."""
+        has_backlog = self.session is not None and self.session.sender.has_backlog
+        return 0 if has_backlog else DELIVERY_WINDOW
+
+    def take(self) -> list[Piece]:
+        """Return and clear the pending output, and let the sender produce more."""
+        pieces = ServerConnection.take(self)  # faster than `super()` before Python 3.12
+        session = self.session
+        if session is not None:
+            sender = session.sender
+            if sender.has_backlog and sender.budget <= 0:
+                with self.lock:
+                    self.owner.wake()
+            sender.budget = DELIVERY_WINDOW
+        return pieces
 
     # -- Closing
 
@@ -328,9 +428,10 @@ class MQTTConnection(ServerConnection):
 
     def close_model(self) -> None:
         """Publish the will, end a non-persistent session, and close the model connection."""
-        self.drain()
-        session, self.session = self.session, None
+        session, self.session, self._request = self.session, None, None
         if session is not None and self.model is not None:
+            with suppress(AMQPError):  # the connection is already closing
+                session.drain()
             will, self._will = self._will, None
             vhost = self.model.vhost
             vhost_exists = not self.broker.closed and self.broker.vhosts.get(vhost.name) is vhost

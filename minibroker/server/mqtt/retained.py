@@ -9,24 +9,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from itertools import takewhile
+from itertools import islice, takewhile
 
 from sortedcontainers import SortedDict
 
-from ...model.arguments import QueueDeclaration, parse_queue
-from ...model.arguments.consumer import ConsumerSettings
+from ...errors import PreconditionFailed
+from ...model.arguments import MAX_EXPIRY, QueueDeclaration, check_equivalent_queue, parse_queue
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.message import Message
-from ...model.queues import Entry
+from ...model.queues import BaseQueue, Entry
+from ...model.timers import Timer
 from ...model.vhost import VHost
-from ...wire.amqp import encode_properties_cached
 from ...wire.properties import Properties
-from .conversion import DUE, TOPIC, filter_of, filters_for, key_of, shape_of, topic_of
+from .conversion import DUE, TOPIC, expiry_of, filters_for, is_valid_topic, shape_of, topic_of
+from .queues import RETAINED_QUEUE, consume_alone, delete_unusable, enqueue
 
-QUEUE = "mqtt-retained"
-NO_CONSUMER_TIMEOUT = ConsumerSettings(timeout=1 << 53)
-"""Consumer settings that effectively disable the consumer timeout."""
+SEARCH_BATCH = 1000
+"""The number of topics that a search takes from the index at a time."""
 
 
 class _RetainingConnection(Connection):
@@ -43,22 +43,44 @@ class RetainedMessages:
     def __init__(self, vhost: VHost) -> None:
         self._vhost = vhost
         self._entries: SortedDict[str, Entry] = SortedDict()
+        self._expiry_timers: dict[str, Timer] = {}
         self._channel: Channel | None = None
 
     def _open(self) -> None:
-        connection = _RetainingConnection(self._vhost)
+        vhost, queue = self._vhost, self._declare()
+        connection = _RetainingConnection(vhost, user="")  # no user's limits apply
         connection.name, connection.listed = "MQTT retained messages", False
-        self._vhost.connections.add(connection)
+        vhost.connections.add(connection)
         self._channel = channel = connection.channel()
-        vhost, arguments = self._vhost, {"x-queue-type": "classic"}
-        if QUEUE not in vhost.queues:  # bypasses `max-queues`: RabbitMQ needs no queue here
-            declaration = QueueDeclaration(
-                QUEUE, durable=True, arguments=arguments, vhost=vhost.name
-            )
-            vhost.add_queue(declaration, parse_queue(declaration, vhost.profile))
-        channel.declare_queue(QUEUE, durable=True, arguments=arguments)
-        tag = channel.consume(QUEUE)
-        channel.consumers[tag].settings = NO_CONSUMER_TIMEOUT
+        vhost.add_deletion_listener(queue, self)
+        consume_alone(channel, queue, exclusive=True)
+
+    def _declare(self) -> BaseQueue:
+        """Return the queue, after creating it if it is missing or has other settings."""
+        vhost = self._vhost
+        declaration = QueueDeclaration(
+            RETAINED_QUEUE, durable=True, arguments={"x-queue-type": "classic"}, vhost=vhost.name
+        )
+        queue = vhost.queues.get(RETAINED_QUEUE)
+        if queue is not None:
+            if _is_declared_as(queue, declaration):
+                return queue
+            delete_unusable(queue)
+        # This bypasses `max-queues`, because RabbitMQ needs no queue here.
+        return vhost.add_queue(declaration, parse_queue(declaration, vhost.profile))
+
+    def queue_deleted(self) -> None:
+        """Release all messages at once, because their memory may be blocking publishers."""
+        self._close()
+
+    def _close(self) -> None:
+        channel, self._channel = self._channel, None
+        for timer in self._expiry_timers.values():
+            timer.clear()
+        self._expiry_timers.clear()
+        self._entries.clear()
+        if channel is not None:
+            channel.connection.close()
 
     def store(self, publisher: Channel, topic: str, body: bytes, properties: Properties) -> int:
         """Replace the retained message of a topic. An empty body clears it.
@@ -75,7 +97,7 @@ class RetainedMessages:
         self._catch_up()
         if self._channel is None:
             self._open()
-        return QUEUE
+        return RETAINED_QUEUE
 
     def stored_properties(self, topic: str, properties: Properties, delay: int = 0) -> Properties:
         """Return the properties to store for a message that is published in `delay` milliseconds.
@@ -87,38 +109,48 @@ class RetainedMessages:
             headers[DUE] = self._vhost.now() + delay + int(properties.expiration)
         return properties.replace(headers=headers, expiration=None)
 
-    def find(self, topic_filter: str) -> Iterator[tuple[str, Message]]:
-        """Yield the topic and message of each unexpired match for a filter, oldest first."""
+    def newest(self) -> int:
+        """Return the sequence number of the newest message, or 0 if no message is retained."""
         self._catch_up()
-        found = self._topics(filter_of(key_of(topic_filter)))
-        found.sort(key=lambda topic: self._entries[topic].tag)
-        now = self._vhost.now()
-        for topic in found:
-            message = self._entries[topic].message
-            if expiry_of(message, now) == 0:
-                self._drop(topic)
-            else:
-                yield topic, message
+        return self._vhost.queues[RETAINED_QUEUE].seq if self._entries else 0
 
-    def _topics(self, topic_filter: str) -> list[str]:
-        """Return the topics that match a filter, scanning only those with its literal prefix."""
-        start = re.split(r"[+#]", topic_filter, maxsplit=1)[0]
-        if start == topic_filter:
-            return [start] if start in self._entries else []
-        near = [*takewhile(lambda topic: topic.startswith(start), self._entries.irange(start))]
-        if start[:-1] in self._entries:  # "a/#" also matches "a"
-            near.append(start[:-1])
+    def get(self, topic: str, newest: int) -> Message | None:
+        """Return a topic's retained message, unless its sequence number is above `newest`."""
+        entry = self._entries.get(topic)
+        return entry.message if entry is not None and entry.seq <= newest else None
+
+    def search(self, topic_filter: str) -> Iterator[str]:
+        """Yield the topics that match a filter, and an empty string for each other topic checked.
+
+        The caller can therefore pause after any amount of work, and the messages may change in the
+        meantime. Only topics with the filter's literal prefix are checked.
+        """
+        prefix = re.split(r"[+#]", topic_filter, maxsplit=1)[0]
+        if prefix == topic_filter:
+            yield topic_filter
+            return
         shapes = [shape_of(topic_filter)]
-        return [topic for topic in near if topic_filter in filters_for(topic, shapes)]
+        for topic in self._topics_under(prefix):
+            yield topic if topic_filter in filters_for(topic, shapes) else ""
+
+    def _topics_under(self, prefix: str) -> Iterator[str]:
+        """Yield the topics that start with a prefix, oldest first within each batch."""
+        entries, start = self._entries, prefix
+        batch = [prefix[:-1]] if prefix[:-1] in entries else []  # "a/#" also matches "a"
+        while True:
+            following = islice(entries.irange(start), SEARCH_BATCH)
+            batch += takewhile(lambda topic: topic.startswith(prefix), following)
+            if not batch:
+                return
+            start = max(start, batch[-1] + "\0")
+            yield from sorted(batch, key=lambda topic: entries[topic].seq)
+            batch = []
 
     def _catch_up(self) -> None:
         """Index the messages that have arrived in the queue since the last call."""
-        channel = self._channel
-        if channel is not None and not channel.consumers:  # queue deleted or connection closed
-            channel.connection.close()
-            self._entries.clear()
-            self._channel = None
-        if self._channel is None and QUEUE in self._vhost.queues:
+        if self._channel is not None and not self._channel.consumers:  # its connection was closed
+            self._close()
+        if self._channel is None and RETAINED_QUEUE in self._vhost.queues:
             self._open()
         delivery_queue = () if self._channel is None else self._channel.connection.delivery_queue
         while delivery_queue:
@@ -128,31 +160,29 @@ class RetainedMessages:
 
     def _index(self, entry: Entry) -> None:
         """Make an entry the retained message of its topic, acking the previous one."""
-        topic = str(entry.message.headers.get(TOPIC, ""))
+        message, now = entry.message, self._vhost.now()
+        header = message.headers.get(TOPIC)  # an AMQP client can put anything in the queue
+        topic = topic_of(header) if isinstance(header, str) else ""
         self._drop(topic)
         self._entries[topic] = entry
-        if not (topic and entry.message.body):
+        seconds = expiry_of(message, now)
+        if not (is_valid_topic(topic) and message.body) or seconds == 0:
             self._drop(topic)
+        elif seconds is not None and 1000 * seconds <= MAX_EXPIRY:
+            timer = self._expiry_timers[topic] = self._vhost.timers.new(lambda _: self._drop(topic))
+            timer.set(now + 1000 * seconds)
 
     def _drop(self, topic: str) -> None:
-        entry = self._entries.pop(topic, None)
-        if entry is not None and self._channel is not None:
+        entry, timer = self._entries.pop(topic, None), self._expiry_timers.pop(topic, None)
+        if timer is not None:
+            timer.clear()
+        if entry is not None and self._channel is not None and not self._channel.closed:
             self._channel.ack(entry.tag)
 
 
-def enqueue(channel: Channel, queue: str, properties: Properties, body: bytes) -> int:
-    """Put a message directly into a queue, bypassing permissions and flow control.
-
-    Returns the publish sequence number, like `Channel.publish`.
-    """
-    if channel.vhost.journal is not None:
-        encode_properties_cached(properties)
-    return channel.enqueue(
-        Message("", queue, properties, body), (channel.vhost.queues[queue],), False
-    )
-
-
-def expiry_of(message: Message, now: int) -> int | None:
-    """Return the seconds until a retained message or delayed will expires, or `None` for never."""
-    due = message.headers.get(DUE)
-    return max(-(-(due - now) // 1000), 0) if isinstance(due, int) else None
+def _is_declared_as(queue: BaseQueue, declaration: QueueDeclaration) -> bool:
+    try:
+        check_equivalent_queue(queue.declaration, declaration, queue.vhost.profile)
+    except PreconditionFailed:
+        return False
+    return queue.owner is None and queue.kind != "stream"

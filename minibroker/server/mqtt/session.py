@@ -7,99 +7,44 @@ A persistent session is therefore a queue that survives the connection. Source: 
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import Any
+from functools import lru_cache
 
 from ...events import Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel, validate_publish
-from ...model.message import Message
-from ...model.queues import Entry
+from ...model.queues import BaseQueue, Entry
 from ...model.statistics import count_size
 from ...wire import mqtt
 from ...wire.amqp import encode_properties_cached
 from ...wire.fields import Table
-from ...wire.mqtt import MQTT5, Connect, Publish, Reason
+from ...wire.mqtt import MQTT5, Connect, MQTTError, Publish, Reason
 from ...wire.properties import PERSISTENT, Properties
 from ..protocol import ServerConnection
-from .conversion import (
-    CLIENT,
-    RETAIN,
-    Shape,
-    filter_of,
-    filters_for,
-    key_of,
-    shape_of,
-    to_amqp,
-    to_mqtt,
-    topic_of,
+from .conversion import CLIENT, MAX_TOPIC_SIZE, filter_of, key_of, to_amqp
+from .memory import QueueMemory, has_headroom
+from .queues import (
+    SESSION_QUEUES,
+    WILL_QUEUES,
+    consume_alone,
+    delete_unusable,
+    enqueue,
+    queue_name,
 )
-from .retained import NO_CONSUMER_TIMEOUT, RetainedMessages, enqueue, expiry_of
+from .retained import RetainedMessages
+from .sender import Sender
+from .subscriptions import Subscription, Subscriptions
 
 EXCHANGE = "amq.topic"
-QUEUES = ("mqtt-subscription-{}qos0", "mqtt-subscription-{}qos1")
-"""Name templates of a client's subscription queues, by QoS."""
-WILL_QUEUES = ("mqtt-will-{}", "mqtt-retained-will-{}")
-"""Name templates of the queues that hold a delayed will and its retained copy."""
 MAX_SESSION_EXPIRY = 86_400
 """Maximum session expiry in seconds (RabbitMQ's default)."""
 PREFETCH = 10
-"""Maximum number of unacked QoS 1 messages per client (RabbitMQ's `mqtt.prefetch`)."""
-LAST_IDENTIFIER = 0xFFFF
-TOPIC_CACHE_SIZE = 1000
-"""Maximum number of cached conversions from routing key to topic."""
+"""Maximum number of unacked live QoS 1 messages per client (RabbitMQ's `mqtt.prefetch`)."""
 WILL_QUEUE_GRACE = 60_000
 """Milliseconds for which a will's queue is kept after the will is due."""
-OPTIONS, KEY = "x-mqtt-subscription-opts", "x-binding-key"
+NO_HEADROOM = "the broker's memory use is too far above its limit"
 
-
-@dataclass(slots=True)
-class Subscription:
-    """The QoS and options of one subscription."""
-
-    qos: int
-    no_local: bool = False
-    """Whether messages that the client published itself are excluded."""
-    as_published: bool = False
-    """Whether live messages keep the retain flag that they were published with."""
-    retain_handling: int = 0
-    """When to send retained messages: 0 always, 1 only for a new subscription, 2 never."""
-    identifier: int | None = None
-    arguments: Table = field(default_factory=dict, compare=False)
-    """The arguments of the binding."""
-
-    @property
-    def has_options(self) -> bool:
-        """Whether the subscription has an option that affects how each message is sent."""
-        return self.no_local or self.as_published or self.identifier is not None
-
-    def as_arguments(self, key: str) -> Table:
-        """Return the binding arguments that store this subscription for an MQTT 5 client."""
-        options: dict[str, Any] = {
-            "no-local": self.no_local,
-            "qos": self.qos,
-            "retain-as-published": self.as_published,
-            "retain-handling": self.retain_handling,
-        }
-        if self.identifier is not None:
-            options["id"] = self.identifier
-        return {OPTIONS: options, KEY: key}
-
-    @classmethod
-    def of(cls, qos: int, arguments: Table) -> Subscription:
-        """Rebuild a subscription from the arguments of its binding."""
-        stored = arguments.get(OPTIONS)
-        options: dict[str, Any] = stored if isinstance(stored, dict) else {}
-        return cls(
-            qos,
-            options.get("no-local", False),
-            options.get("retain-as-published", False),
-            options.get("retain-handling", 0),
-            options.get("id"),
-            arguments,
-        )
+_routing_key = lru_cache(1000)(key_of)
+"""`key_of` for validated topics, whose size is limited."""
 
 
 class Session:
@@ -109,7 +54,11 @@ class Session:
     """
 
     def __init__(
-        self, connection: ServerConnection, retained: RetainedMessages, packet: Connect
+        self,
+        connection: ServerConnection,
+        retained: RetainedMessages,
+        memory: QueueMemory,
+        packet: Connect,
     ) -> None:
         assert connection.model is not None
         self.connection = connection
@@ -119,25 +68,18 @@ class Session:
         """Seconds for which the session is kept after the client disconnects."""
         if self._is_5:
             self.expiry = min(packet.properties.get("session_expiry", 0), MAX_SESSION_EXPIRY)
-        self._window = packet.properties.get("receive_maximum", 0xFFFF)
-        """The client's receive maximum: how many unacked QoS 1 messages it accepts."""
-        self._max_packet_size = packet.properties.get("maximum_packet_size", mqtt.MAX_PACKET_SIZE)
-        self.subscriptions: dict[str, Subscription] = {}
-        self._with_options: set[str] = set()
-        """The filters whose subscription options require inspecting each message."""
-        self._no_local: set[str] = set()
-        self._shapes: dict[Shape, None] = {}
-        """The distinct shapes of all filters so far, in order. Thousands of filters share a few."""
-        self._names = tuple(name.format(self.client_id) for name in QUEUES)
+        self._subscriptions = Subscriptions(self._is_5)
+        self._names = [queue_name(name, self.client_id) for name in SESSION_QUEUES]
+        self._queues: dict[int, BaseQueue] = {}
+        """The queues that this connection consumes, by QoS."""
         self._model = connection.model
         self._vhost = self._model.vhost
         self._retained = retained
+        self._memory = memory
         self._channel = self._model.channel(1)
-        self._channel.qos(min(self._window, PREFETCH))
+        self.sender = Sender(connection, self._channel, self._subscriptions, retained, packet)
+        self._channel.qos(min(self.sender.window, PREFETCH))
         self._confirming: Channel | None = None
-        self._identifier = 0
-        self._unacked: dict[int, int] = {}
-        """Delivery tags by packet identifier; 0 for retained messages, which have no tag."""
         self._awaited: dict[int, int] = {}
         """Packet identifiers of unconfirmed publishes, by publish sequence number."""
         self.unreleased: set[int] = set()
@@ -146,129 +88,164 @@ class Session:
         """Whether the next message to be confirmed was unroutable."""
         self._unrouted: set[int] = set()
         """Sequence numbers of unconfirmed publishes that were unroutable."""
-        self._topics: dict[str, bytes | None] = {}
-        self._held: deque[Entry | tuple[str, Message, Subscription]] = deque()
-        """Retained messages that exceed the receive maximum, and deliveries queued after them."""
 
     # -- Queues
 
     def begin(self, clean: bool) -> bool:
         """Resume the stored session, or discard it if `clean` is set. Return whether it resumed."""
-        for will in (each.format(self.client_id) for each in WILL_QUEUES):
-            if will in self._vhost.queues:  # reconnected in time: cancel the delayed will
-                self._channel.delete_queue(will)
-        present = False
+        for template in WILL_QUEUES:  # reconnected in time: cancel the delayed will
+            self._delete(queue_name(template, self.client_id))
         for qos, name in enumerate(self._names):
-            queue = self._vhost.queues.get(name)
-            if queue is None:
-                continue
             if clean:
-                self._channel.delete_queue(name)
-                continue
-            present = True
-            for binding in self._vhost.exchanges[EXCHANGE].bindings_to(queue):
-                known = Subscription.of(qos, binding.arguments)
-                self._register(filter_of(binding.routing_key), known)
-            self._consume(qos)
-            self._vhost.set_expiry(queue, 1000 * self.expiry or 1)  # in case the broker crashes
-        return present
+                self._delete(name)
+            else:
+                self._resume(qos)
+        return bool(self._queues)
 
-    def _consume(self, qos: int) -> None:
-        name = self._names[qos]
-        if name not in self._channel.consumers:
-            self._channel.consume(name, tag=name, no_ack=not qos)
-            self._channel.consumers[name].settings = NO_CONSUMER_TIMEOUT
+    def _delete(self, name: str) -> None:
+        """Delete one of the client's queues, even if it is exclusive to another connection."""
+        queue = self._vhost.queues.get(name)
+        if queue is not None:
+            self._model.access.check("configure", "queue", name)
+            self._vhost.remove_queue(queue)
+
+    def _resume(self, qos: int) -> None:
+        """Consume the stored queue of a QoS, if there is one, and restore its subscriptions."""
+        queue = self._vhost.queues.get(self._names[qos])
+        if queue is None:
+            return
+        is_locked = queue.owner is not None and queue.owner is not self._model
+        if is_locked or queue.kind == "stream" or queue.declaration.auto_delete:
+            self._model.access.check("configure", "queue", queue.name)
+            delete_unusable(queue)
+            return
+        self._consume(qos, queue)
+        for binding in self._vhost.exchanges[EXCHANGE].bindings_to(queue):
+            known = Subscription.of(qos, binding.arguments)
+            self._subscriptions.add(filter_of(binding.routing_key), known)
+        self._count_memory()
+        if queue.owner is None:  # in case the broker crashes
+            self._vhost.set_expiry(queue, 1000 * self.expiry or 1)
+
+    def _consume(self, qos: int, queue: BaseQueue) -> None:
+        consume_alone(self._channel, queue, no_ack=not qos)
+        self._queues[qos] = queue
+
+    def _count_memory(self) -> None:
+        for qos, queue in self._queues.items():
+            self._memory.count(queue, self._subscriptions.sizes[qos])
 
     def end(self) -> None:
         """Start the session expiry after a disconnect, or delete the queues if the expiry is 0."""
-        for name in self._names:
-            queue = self._vhost.queues.get(name)
-            if queue is None:
+        for queue in self._queues.values():
+            if queue.deleted:
                 continue
             if self.expiry:
                 self._vhost.set_expiry(queue, 1000 * self.expiry)
             else:
-                self._channel.delete_queue(name)
+                self._channel.delete_queue(queue.name)
 
-    def subscribe(self, topic_filter: str, subscription: Subscription) -> bool:
-        """Add or change a subscription, and return whether to send retained messages for it."""
-        key, name = key_of(topic_filter), self._names[subscription.qos]
+    # -- Subscriptions
+
+    def subscribe(self, topic_filter: str, subscription: Subscription) -> None:
+        """Add or change a subscription, and add its retained messages to the sender's backlog.
+
+        Raises `MQTTError` if a limit is reached, and another `AMQPError` if the model rejects it.
+        """
+        key, qos = key_of(topic_filter), subscription.qos
         topic_filter = filter_of(key)
-        known = self.subscriptions.get(topic_filter)
-        if known == subscription:
-            return subscription.retain_handling == 0
-        if name not in self._vhost.queues:
+        if qos not in self._queues:
+            self._resume(qos)
+        known = self._subscriptions.by_filter.get(topic_filter)
+        if known is None:
+            self._subscriptions.check_limits(topic_filter)
+            if not has_headroom(self._vhost.broker.alarm):
+                raise MQTTError(Reason.QUOTA_EXCEEDED, NO_HEADROOM)
+        if known is None or known != subscription or not self._is_bound(key, known):
+            self._bind(key, subscription, known)
+            self._subscriptions.add(topic_filter, subscription)
+            self._count_memory()
+        self.sender.on_subscribe(topic_filter)
+        if subscription.retain_handling < 2 - (known is not None):
+            self.sender.add_retained(topic_filter, subscription)
+
+    def _is_bound(self, key: str, known: Subscription) -> bool:
+        """Return whether a subscription's binding exists. An AMQP client may have removed it."""
+        exchange = self._vhost.exchanges[EXCHANGE]
+        return exchange.find(self._queues[known.qos], key, known.arguments) is not None
+
+    def _bind(self, key: str, subscription: Subscription, known: Subscription | None) -> None:
+        qos = subscription.qos
+        name = self._names[qos]
+        if qos not in self._queues:
             expiry_argument = {"x-expires": 1000 * self.expiry} if self.expiry else {}
             arguments: Table = {"x-queue-type": "classic", **expiry_argument}
             self._channel.declare_queue(
                 name, durable=True, exclusive=not self.expiry, arguments=arguments
             )
+            self._memory.count(self._vhost.queues[name])
+            self._consume(qos, self._vhost.queues[name])
         if self._is_5:
             subscription.arguments = subscription.as_arguments(key)
         self._channel.bind_queue(name, EXCHANGE, key, subscription.arguments)
-        if known is not None and (known.qos, known.arguments) != (
-            subscription.qos,
-            subscription.arguments,
-        ):
+        if known is not None and (known.qos, known.arguments) != (qos, subscription.arguments):
             self._unbind(key, known)
-        self._register(topic_filter, subscription)
-        self._consume(subscription.qos)
-        return subscription.retain_handling < 2 - (known is not None)
 
     def unsubscribe(self, topic_filter: str) -> bool:
         """Remove a subscription, and return whether it existed."""
-        topic_filter = filter_of(key_of(topic_filter))
-        known = self.subscriptions.get(topic_filter)
+        if len(topic_filter) > MAX_TOPIC_SIZE:
+            return False
+        key = key_of(topic_filter)
+        topic_filter = filter_of(key)
+        known = self._subscriptions.by_filter.get(topic_filter)
         if known is not None:
-            self._unbind(key_of(topic_filter), known)
-            del self.subscriptions[topic_filter]
-            self._with_options.discard(topic_filter)
-            self._no_local.discard(topic_filter)
+            self._unbind(key, known)
+            self._subscriptions.remove(topic_filter)
+            self._count_memory()
+            self.sender.cancel_retained(topic_filter)
         return known is not None
-
-    def _register(self, topic_filter: str, subscription: Subscription) -> None:
-        self.subscriptions[topic_filter] = subscription
-        self._shapes[shape_of(topic_filter)] = None
-        for group, is_in in (
-            (self._with_options, subscription.has_options),
-            (self._no_local, subscription.no_local),
-        ):
-            (group.add if self._is_5 and is_in else group.discard)(topic_filter)
 
     def _unbind(self, key: str, known: Subscription) -> None:
         self._channel.unbind_queue(self._names[known.qos], EXCHANGE, key, known.arguments)
 
     # -- Input
 
-    def publish(self, message: Publish) -> None:
-        """Publish a message. With QoS 1 or 2 it is acknowledged once the broker confirms it."""
+    def publish(self, message: Publish, timeout: float | None = None) -> None:
+        """Publish a message. With QoS 1 or 2 it is acknowledged once the broker confirms it.
+
+        `timeout` is passed to `Channel.publish`.
+        """
         if message.qos == 2:
             if message.identifier in self.unreleased:  # a retransmission
                 self._acknowledge(message.identifier, Reason.SUCCESS)
                 return
             self.unreleased.add(message.identifier)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
-        if self._no_local:
+        if self._subscriptions.no_local:
             values = values.replace(headers={**(values.headers or {}), CLIENT: self.client_id})
-        key, channel = key_of(message.topic), self._channel
+        key, channel = _routing_key(message.topic), self._channel
         if message.qos:
             if self._confirming is None:
                 self._confirming = self._model.channel(2)
                 self._confirming.confirm_select()
             channel = self._confirming
         count_size(self._vhost.broker.size_histogram, len(message.body))
-        tag = channel.publish(EXCHANGE, key, message.body, values, self._is_5 and message.qos > 0)
+        mandatory = self._is_5 and message.qos > 0
+        tag = channel.publish(EXCHANGE, key, message.body, values, mandatory, timeout)
         if message.retain:
             tag = self._retained.store(channel, message.topic, message.body, values)
         if message.qos:
             self._awaited[tag] = message.identifier
 
     def publish_will(self, message: Publish) -> None:
-        """Publish the will, bypassing flow control.
+        """Publish the will, bypassing flow control. Without memory headroom it is dropped.
 
         A will with a delay waits in a queue, from which it is dead-lettered to its topic. The delay
         is capped at the session expiry.
         """
+        if not has_headroom(self._vhost.broker.alarm):
+            self.connection.owner.log("dropped", will=message.topic, reason=NO_HEADROOM)
+            return
         channel, delay = self._channel, min(message.properties.get("will_delay", 0), self.expiry)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
         published = validate_publish(channel, EXCHANGE, key_of(message.topic), values, message.body)
@@ -276,7 +253,7 @@ class Session:
             encode_properties_cached(published.properties)
         if delay:
             due = 1000 * delay
-            topic, retained = (name.format(self.client_id) for name in WILL_QUEUES)
+            topic, retained = (queue_name(name, self.client_id) for name in WILL_QUEUES)
             kept = self._retained.stored_properties(message.topic, values, due)
             self._delay_will(topic, EXCHANGE, key_of(message.topic), kept, message.body, due)
             if message.retain:
@@ -300,21 +277,11 @@ class Session:
         declaration = QueueDeclaration(
             name, durable=True, arguments=arguments, vhost=self._vhost.name
         )
+        self._delete(name)
         # the channel may be closed
         self._vhost.declarations.declare_queue(declaration, self._model, False)
+        self._memory.count(self._vhost.queues[name])
         enqueue(self._channel, name, values.replace(delivery_mode=PERSISTENT), body)
-
-    def ack(self, identifier: int, rejected: bool) -> None:
-        """Ack or reject the delivery with this packet identifier.
-
-        Unknown identifiers are ignored.
-        """
-        tag = self._unacked.pop(identifier, 0)
-        if tag and rejected:
-            self._channel.reject(tag, requeue=False)
-        elif tag:
-            self._channel.ack(tag)
-        self._send_held()
 
     # -- Output
 
@@ -323,14 +290,11 @@ class Session:
 
         Raises `AMQPError` if the broker ended the session.
         """
-        delivery_queue = self._model.delivery_queue
+        delivery_queue, deliver = self._model.delivery_queue, self.sender.deliver
         while delivery_queue:
             item = delivery_queue.popleft()
             if isinstance(item, Entry):
-                if (self._held or len(self._unacked) >= self._window) and _needs_ack(item):
-                    self._held.append(item)
-                else:
-                    self._deliver(item)
+                deliver(item)
             elif type(item) is Confirmed:
                 self._confirmed(item)
             elif type(item) is Returned:
@@ -367,117 +331,3 @@ class Session:
         kind = mqtt.PUBREC if identifier in self.unreleased else mqtt.PUBACK
         more = bytes((reason,)) if self._is_5 and reason else b""
         self.connection.write(mqtt.packet(kind, mqtt.number(identifier) + more))
-
-    def _deliver(self, entry: Entry) -> None:
-        message, to_ack = entry.message, _needs_ack(entry)
-        qos = int(to_ack and message.persistent)
-        topic = self._topic(message.routing_key)
-        sent = False
-        if topic is not None and (qos or not (to_ack and entry.redelivered)):
-            tag = entry.tag if qos else 0
-            if self._with_options or message.properties.headers or entry.expires is not None:
-                sent = self._send_with_options(entry, topic, qos, tag)
-            else:
-                sent = self._send(topic, message, qos, tag, None, (), dup=entry.redelivered)
-        if to_ack and not (sent and qos):
-            self._channel.ack(entry.tag)
-
-    def _send_with_options(self, entry: Entry, topic: bytes, qos: int, tag: int) -> bool:
-        """Send a message that has headers or an expiry, or that subscription options may affect."""
-        message, now = entry.message, self._vhost.now()
-        matched: list[Subscription] = []
-        if self._with_options:
-            is_own = message.headers.get(CLIENT) == self.client_id
-            queue = int(_needs_ack(entry))  # the queue of the other QoS has its own copy
-            found = map(self.subscriptions.get, filters_for(topic.decode(), self._shapes))
-            matched = [each for each in found if each is not None and each.qos == queue]
-            if is_own and not (matched := [each for each in matched if not each.no_local]):
-                return False
-        expiry = expiry_of(message, now)
-        if expiry == 0:
-            return False
-        retain = RETAIN in message.headers and any(each.as_published for each in matched)
-        if entry.expires is not None and message.ttl is not None:
-            expiry = max(-(-(entry.expires - now) // 1000), 0)
-        ids = [each.identifier for each in matched if each.identifier is not None]
-        return self._send(
-            topic, message, qos, tag, expiry, ids, dup=entry.redelivered, retain=retain
-        )
-
-    def _topic(self, key: str) -> bytes | None:
-        """Return the encoded topic for a routing key, or `None` if it is not a valid MQTT topic."""
-        try:
-            return self._topics[key]
-        except KeyError:
-            if len(self._topics) >= TOPIC_CACHE_SIZE:
-                self._topics.clear()
-            topic = topic_of(key)
-            is_one = bool(topic) and not {"+", "#", "\0"} & {*topic}
-            self._topics[key] = encoded = topic.encode() if is_one else None
-            return encoded
-
-    def _send(  # noqa: PLR0913 -- the fields of PUBLISH
-        self,
-        topic: bytes,
-        message: Message,
-        qos: int,
-        tag: int,
-        expiry: int | None,
-        ids: Sequence[int],
-        *,
-        dup: bool = False,
-        retain: bool = False,
-    ) -> bool:
-        """Send a PUBLISH, or return `False` if it exceeds the client's maximum packet size."""
-        more = b""
-        if self._is_5:
-            values = to_mqtt(message.properties)
-            if expiry is not None:
-                values["message_expiry"] = expiry
-            if ids:
-                values["subscription_id"] = list(ids)
-            more = mqtt.properties(values)
-        identifier = self._next_identifier() if qos else 0
-        packet = mqtt.publish(topic, message.body, identifier, more, dup and qos > 0, retain)
-        if len(packet) > self._max_packet_size:
-            return False
-        if qos:
-            self._unacked[identifier] = tag
-        self.connection.out.append(packet)
-        return True
-
-    def _next_identifier(self) -> int:
-        while True:
-            self._identifier = self._identifier % LAST_IDENTIFIER + 1
-            if self._identifier not in self._unacked:
-                return self._identifier
-
-    def send_retained(self, topic_filter: str, subscription: Subscription) -> None:
-        """Send the retained messages that match a subscription."""
-        for topic, message in self._retained.find(topic_filter):
-            if subscription.qos:
-                self._held.append((topic, message, subscription))
-            else:  # QoS 0 is sent immediately, so that live messages cannot overtake it
-                self._send_retained(topic, message, subscription)
-        self._send_held()
-
-    def _send_retained(self, topic: str, message: Message, subscription: Subscription) -> None:
-        qos, expiry = (
-            subscription.qos and int(message.persistent),
-            expiry_of(message, self._vhost.now()),
-        )
-        ids = [] if subscription.identifier is None else [subscription.identifier]
-        self._send(topic.encode(), message, qos, 0, expiry, ids, retain=True)
-
-    def _send_held(self) -> None:
-        while self._held and len(self._unacked) < self._window:
-            item = self._held.popleft()
-            if isinstance(item, Entry):
-                self._deliver(item)
-            else:
-                self._send_retained(*item)
-
-
-def _needs_ack(entry: Entry) -> bool:
-    """Return whether the broker expects an ack for a delivery."""
-    return entry.consumer is not None and not entry.consumer.no_ack

@@ -100,6 +100,7 @@ class Device:
         will: tuple[str, bytes, int, bool] | None = None,
         will_values: dict[str, Any] | None = None,
         keep_alive: int = 0,
+        user_properties: list[tuple[str, str]] | None = None,
         **values: Any,
     ) -> Said:
         """Log in; the answer. What else there is to say comes with `hear`."""
@@ -115,6 +116,7 @@ class Device:
                 flags |= flag
                 rest += mqtt.text(text)
         head = mqtt.text("MQTT") + bytes((self.version, flags)) + mqtt.number(keep_alive)
+        values["user"] = user_properties or []
         answer, *self.early = self.send(mqtt.CONNECT, head + self.more(**values) + rest)
         return answer
 

@@ -261,8 +261,14 @@ def test_the_longest_expiry_is_taken(make_broker):
     assert [each.body for each in device.publish("a", qos=0, message_expiry=0xFFFFFFFF)] == [b"x"]
 
 
-@pytest.mark.parametrize("qos", [0, 1])
-def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(make_broker, qos):
+@pytest.mark.parametrize(
+    ("qos", "retain", "expected"),
+    [(0, True, [b"old", b"new"]), (1, False, [b"old", b"new"]), (1, True, [b"new"])],
+    ids=["sent at once", "waits for an ack", "replaced while it waits"],
+)
+def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(
+    make_broker, qos, retain, expected
+):
     broker = make_broker()
     reader, sender = Device(broker, MQTT5), Device(broker, MQTT5)
     reader.connect("reader", receive_maximum=1)
@@ -271,10 +277,10 @@ def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(make_brok
     sender.publish("state", b"old", retain=True)
     _, first = reader.subscribe("first")
     _, *heard = reader.subscribe("state", qos=qos)
-    sender.publish("state", b"new", retain=True)
+    sender.publish("state", b"new", retain=retain)
     heard += reader.hear() + reader.ack(first)
     heard += reader.ack(heard[-1])
-    assert [each.body for each in heard] == [b"old", b"new"]
+    assert [each.body for each in heard] == expected
 
 
 def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker):

@@ -415,3 +415,18 @@ def test_a_message_is_retained_despite_the_queue_limit(make_broker):
     device.publish("b", b"kept", retain=True)
     assert not device.server.ending
     assert [each.body for each in device.subscribe("b")[1:]] == [b"kept"]
+
+
+@pytest.mark.parametrize(
+    ("will_qos", "topic"), [(3, "a"), (0, "a\0")], ids=["invalid QoS", "null character"]
+)
+def test_a_malformed_mqtt_5_connect_gets_an_mqtt_5_reason_code(make_broker, will_qos, topic):
+    answer = Device(make_broker(), MQTT5).connect(will=(topic, b"", will_qos, False))
+    assert answer.codes[1] == Reason.MALFORMED_PACKET
+
+
+def test_a_subscription_identifier_of_zero_is_a_protocol_error(make_broker):
+    device = Device(make_broker(), MQTT5)
+    device.connect()
+    (answer,) = device.subscribe("a", subscription_id=[0])
+    assert (answer.kind, answer.codes[0]) == (mqtt.DISCONNECT, Reason.PROTOCOL_ERROR)
