@@ -87,7 +87,7 @@ class MqttChannel:
             raise self._unsupported(name_of(method))
         if not method.passive:
             raise exceptions.NotSupported(f"{self._client.where}: MQTT has no queues to declare")
-        self._client.pump(0)
+        self._client.keep_alive()
         return spec.QueueDeclareOk(method.queue)
 
     def __getattr__(self, name: str) -> Any:
@@ -112,6 +112,8 @@ class MqttChannel:
     def dispatch(self) -> None:
         """Pass all received messages to the consumer callback, if there is one."""
         messages, callback = self._client.messages, self._callback
+        if self._settings.side == "to":
+            messages.clear()  # a target has not subscribed
         while messages and callback is not None:
             callback(self._delivery(messages.popleft()))
 

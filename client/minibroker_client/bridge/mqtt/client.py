@@ -43,12 +43,18 @@ MIN_CONNACK_TIMEOUT = 0.25
 """The minimum time to wait for CONNACK, in seconds, even if the connect timeout is used up."""
 POLL_INTERVAL = 0.5
 """The longest wait in `pump`, in seconds, between keepalive checks."""
+MAX_BACKLOG = 32 << 20
+"""The estimated bytes of undispatched messages above which `keep_alive` stops reading."""
+MESSAGE_OVERHEAD = 400
+"""The estimated memory of a received message besides its packet, in bytes."""
 PORT, PORT_TLS = 1883, 8883
 PING, DISCONNECT = mqtt.packet(mqtt.PINGREQ), mqtt.packet(mqtt.DISCONNECT)
 MQTT3_REASON_CODES = {1: 0x84, 2: 0x85, 3: 0x88, 4: 0x86, 5: 0x87}
 """Maps the CONNACK return codes of MQTT 3.1.1 to MQTT 5 reason codes."""
 FAILURE = Reason.UNSPECIFIED
 """The lowest reason code that indicates a failure."""
+MAX_REASON_LENGTH = 500
+"""The number of characters of a server's reason string that are shown in errors."""
 PAYLOAD_FORMAT_INVALID = 0x99
 PERMANENT_FAILURES = frozenset(
     {Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, PAYLOAD_FORMAT_INVALID}
@@ -124,6 +130,8 @@ class MqttClient:
         self.is_mqtt5 = settings.protocol == MQTT5
         self.messages: deque[mqtt.Publish] = deque()
         """The received messages that have not been dispatched yet."""
+        self._backlog_size = 0
+        """The estimated bytes received since `messages` was last empty."""
         self.answers: dict[int, bool] = {}
         """Whether the server accepted each publish, by sequence number. The reader
         removes entries.
@@ -235,12 +243,27 @@ class MqttClient:
             self.liveness.record_activity(now)
         else:
             self._check_liveness(now)
-        if self._keepalive and now - self._sent_at > self._keepalive / 2:
-            self._send(PING)
+        self._ping_if_due(now)
         self._publish_waiting()
         if self._events == before:
             self._ensure_open()
         return self._events > before
+
+    def keep_alive(self) -> None:
+        """Keep the connection alive while the caller dispatches no messages. Does not block.
+
+        The server sends QoS 0 messages without waiting for acks, so only TCP can slow it down.
+        """
+        if not self.messages or self._backlog_size < MAX_BACKLOG:
+            self.pump(0)
+            return
+        self._write()
+        self._ping_if_due(time.monotonic())
+        self._ensure_open()
+
+    def _ping_if_due(self, now: float) -> None:
+        if self._keepalive and now - self._sent_at > self._keepalive / 2:
+            self._send(PING)
 
     def _check_liveness(self, now: float) -> None:
         unsent = _unacknowledged_bytes(self._socket) or 0
@@ -295,7 +318,8 @@ class MqttClient:
                 begin, end = at + bounds[0], at + bounds[1]
                 if end > len(buffer):
                     break
-                packet = mqtt.Reader(bytes(buffer[begin:end]), 0, end - begin)
+                # With a property limit, the server would resend a rejected message for ever.
+                packet = mqtt.Reader(bytes(buffer[begin:end]), 0, end - begin, MAX_PACKET_SIZE)
                 self._handle_packet(buffer[at] >> 4, buffer[at] & 15, packet)
                 at = end
         except mqtt.MQTTError as error:
@@ -308,6 +332,8 @@ class MqttClient:
         self._events += kind != mqtt.PINGRESP
         match kind:
             case mqtt.PUBLISH:
+                before = self._backlog_size if self.messages else 0
+                self._backlog_size = before + packet.left + MESSAGE_OVERHEAD
                 self.messages.append(mqtt.read_publish(packet, flags, self.is_mqtt5))
             case mqtt.PUBACK:
                 number, topic = self.unanswered.pop(packet.number(), (0, ""))
@@ -410,7 +436,7 @@ class MqttClient:
         retain = retain and bool(self.limits.get("retain_available", True))
         more = self._properties(fields)
         packet = mqtt.publish(topic.encode(), body, identifier, more, retain=retain)
-        max_size = self.limits.get("maximum_packet_size", MAX_PACKET_SIZE)
+        max_size = min(self.limits.get("maximum_packet_size", MAX_PACKET_SIZE), MAX_PACKET_SIZE)
         if len(packet) > max_size:
             raise ValueError(
                 f"a packet of {len(packet)} bytes is too large: the server's limit is "
@@ -466,7 +492,8 @@ def _describe_reason(code: int, properties: mqtt.PropertyValues) -> str:
         name = Reason(code).name.replace("_", " ").capitalize()
     except ValueError:
         name = "reason"
-    more = f": {properties['reason']}" if "reason" in properties else ""
+    text = properties.get("reason", "")[:MAX_REASON_LENGTH]
+    more = f": {text if text.isprintable() else ascii(text)}" if text else ""
     return f"{name} ({code:#x}{more})"
 
 

@@ -17,9 +17,9 @@ import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from decimal import Decimal
-from math import ceil
 from typing import Any
 
+from minibroker.model.arguments import MAX_EXPIRY
 from minibroker.wire.properties import Properties
 
 from ..transforms import HOPS_HEADER
@@ -42,6 +42,8 @@ SAFE_STRING_LENGTH = MAX_STRING_SIZE // 4
 FOREVER = 2**32 - 1
 """The expiry interval that means "never expires" in MQTT 5."""
 _NUMBERS = {"delivery_mode", "priority", "timestamp"}
+MAX_DIGITS = 20
+"""The length of the longest number that a property can hold."""
 TRANSIENT, PERSISTENT = 1, 2
 _SWAPPED = str.maketrans("./", "/.")
 SHARED = "$share/"
@@ -78,16 +80,24 @@ def to_mqtt(values: Properties, prefix: str = "") -> dict[str, Any]:
     if values.correlation_id is not None:
         properties["correlation_data"] = _checked_string(values.correlation_id).encode()
     if values.expiration is not None:
-        properties["message_expiry"] = min(ceil(int(values.expiration) / 1000), FOREVER)
+        properties["message_expiry"] = _expiry_interval(values.expiration)
     users = _as_user_properties(values)
     for name, value in (values.headers or {}).items():
         if name == CORRELATION and isinstance(value, bytes):
-            properties["correlation_data"] = value
+            properties["correlation_data"] = _checked_correlation(value)
         elif name != RETAINED:
             users += [(_escaped(name), _escaped(text)) for text in _header_strings(value)]
     if users:
         properties["user"] = users
     return properties
+
+
+def _expiry_interval(expiration: str) -> int:
+    """Convert an `expiration` to seconds, rounding up. Raises `ValueError` if it is invalid."""
+    milliseconds = int(expiration)
+    if milliseconds < 0:
+        raise ValueError(f"expiration {expiration!r}: an MQTT message expiry cannot be negative")
+    return min(-(-milliseconds // 1000), FOREVER)
 
 
 def _as_user_properties(values: Properties) -> list[tuple[str, str]]:
@@ -126,7 +136,7 @@ def to_amqp(
     topic = properties.get("response_topic")
     values["reply_to"] = None if topic is None else key_of(topic, prefix)
     seconds = properties.get("message_expiry")
-    values["expiration"] = None if seconds is None else str(1000 * seconds)
+    values["expiration"] = None if seconds is None else str(min(1000 * seconds, MAX_EXPIRY))
     correlation = properties.get("correlation_data")
     if correlation is not None:
         try:
@@ -144,7 +154,7 @@ def _property(name: str, text: str) -> Any:
         return None
     if _PROPERTY[name] not in _NUMBERS:
         return text
-    if not (text.isascii() and text.isdecimal()):
+    if not (text.isascii() and text.isdecimal()) or len(text) > MAX_DIGITS:
         return None
     number = int(text)
     if _PROPERTY[name] != "timestamp":
@@ -204,6 +214,7 @@ def _is_json(text: str) -> bool:
         return False
     try:
         decoded = json.loads(text)
+        decoded.encode()  # JSON can express lone surrogates, which no protocol can carry
     except ValueError:
         return False
     return not is_safe(decoded) or _is_json(decoded)
@@ -215,6 +226,12 @@ def _checked_string(text: str) -> str:
     if len(text.encode()) > MAX_STRING_SIZE:
         raise ValueError(f"{text[:40]!r}…: an MQTT string is limited to {MAX_STRING_SIZE} bytes")
     return text
+
+
+def _checked_correlation(data: bytes) -> bytes:
+    if len(data) > MAX_STRING_SIZE:
+        raise ValueError(f"MQTT correlation data is limited to {MAX_STRING_SIZE} bytes")
+    return data
 
 
 def is_safe(text: str) -> bool:

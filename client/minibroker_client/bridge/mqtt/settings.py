@@ -186,6 +186,8 @@ def incompatibility(settings: Settings, limits: PropertyValues) -> str:
     """
     if not limits.get("maximum_qos", 2):
         return "the server supports only QoS 0, but a bridge requires QoS 1"
+    if not limits.get("receive_maximum", 1):
+        return "the server's Receive Maximum is 0, so it accepts no QoS 1 messages"
     topic_filter = settings.topic_filter
     if not limits.get("wildcards_available", True) and ("+" in topic_filter or "#" in topic_filter):
         return (

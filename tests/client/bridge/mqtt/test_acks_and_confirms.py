@@ -37,8 +37,8 @@ class FakeClient:
     def ack(self, number: int) -> None:
         self.done.append(("ack", number))
 
-    def pump(self, seconds: float) -> bool:
-        return False
+    def keep_alive(self) -> None:
+        pass
 
 
 def message(identifier: int) -> Publish:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,7 +14,8 @@ import pytest
 from minibroker.wire.amqp.spec import QueueBind, QueueDeclare
 from minibroker_client import exceptions
 from minibroker_client.bridge import Bridge, BridgeLink
-from minibroker_client.bridge.mqtt import transport
+from minibroker_client.bridge.mqtt import client, transport
+from minibroker_client.bridge.mqtt.adapter import MqttChannel
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport.base import Listener
@@ -140,6 +142,7 @@ def test_a_lost_session_is_logged(far: Side, caplog: pytest.LogCaptureFixture) -
     [
         ({"maximum_qos": 0}, "to", "supports only QoS 0"),
         ({"maximum_qos": 0}, "from", "supports only QoS 0"),
+        ({"receive_maximum": 0}, "to", "Receive Maximum is 0"),
         ({"wildcards": 0}, "from", "does not support wildcard subscriptions such as 's/#'"),
     ],
 )
@@ -315,3 +318,23 @@ def test_free_packet_identifiers_are_reused() -> None:
         wire.pump_until(lambda: len(wire.answers) == 3, SECONDS)
         assert list(wire.answers) == [1, 2, 3]
         wire.close()
+
+
+def test_a_stalled_source_stops_reading_and_a_target_keeps_no_messages(monkeypatch) -> None:
+    monkeypatch.setattr(client, "MAX_BACKLOG", 1)
+    settings = Settings(side="to", client_id="")
+    with MqttServer() as server, closing(MqttClient(address(server.url), settings)) as wire:
+        server.publish("a", b"first")
+        wire.pump_until(lambda: len(wire.messages) == 1, SECONDS)
+        server.publish("a", b"second")
+        until(wire._wire.peek)
+        channel = MqttChannel(wire, settings, None)
+        channel.call(QueueDeclare("a", passive=True))
+        assert [each.body for each in wire.messages] == [b"first"]
+        channel.dispatch()
+        channel.call(QueueDeclare("a", passive=True))
+        assert [each.body for each in wire.messages] == [b"second"]
+
+
+def test_a_reason_string_is_shown_without_terminal_escapes() -> None:
+    assert client._describe_reason(0x87, {"reason": "\x1b[2J"}).isprintable()

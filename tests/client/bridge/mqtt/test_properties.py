@@ -115,6 +115,8 @@ def test_the_qos_determines_the_delivery_mode() -> None:
         ("amqp-priority", "256"),
         ("amqp-timestamp", "9" * 30),
         ("amqp-delivery-mode", "²"),
+        pytest.param("amqp-priority", "9" * 5000, id="more digits than Python converts"),
+        ("surrogate", r'"\ud800\n"'),
     ],
 )
 def test_an_invalid_property_value_stays_a_header(name: str, text: str) -> None:
@@ -131,6 +133,8 @@ def test_an_invalid_property_value_stays_a_header(name: str, text: str) -> None:
         Properties(content_type="x\n"),
         Properties(reply_to="a.#"),
         Properties(expiration="soon"),
+        Properties(expiration="-5000"),
+        Properties(headers={"x-mqtt-correlation-data": bytes(65536)}),
     ],
 )
 def test_values_that_mqtt_cannot_represent_are_rejected(values: Properties) -> None:
@@ -151,3 +155,7 @@ def test_a_string_with_unsafe_characters_is_encoded_as_json() -> None:
 def test_a_header_of_an_unsupported_type_is_rejected() -> None:
     with pytest.raises(TypeError, match="cannot be converted to MQTT"):
         to_mqtt(Properties(headers={"x": object()}))
+
+
+def test_a_message_expiry_is_capped_at_the_longest_that_amqp_accepts() -> None:
+    assert to_amqp({"message_expiry": 2**32 - 1}, True, False).expiration == "315360000000"
