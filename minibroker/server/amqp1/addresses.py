@@ -17,6 +17,8 @@ from .conditions import INVALID_FIELD, ConditionError
 MANAGEMENT = "/management"
 QUEUES = "/queues/"
 EXCHANGES = "/exchanges/"
+MAX_ADDRESS = 4096
+"""Maximum length of an address. Three names of 255 bytes fit, even if fully percent-encoded."""
 _SEGMENT = re.compile(r"(?:[\w!$&'()*+,\-.:;=@~]|%[0-9A-Fa-f]{2})*", re.ASCII)
 """A URI path segment (RFC 3986, 3.3)."""
 
@@ -29,6 +31,8 @@ class PublishTarget(NamedTuple):
 
 
 def _unquoted(encoded: str) -> str:
+    if len(encoded) > MAX_ADDRESS:
+        raise ConditionError(INVALID_FIELD, f"bad address: longer than {MAX_ADDRESS} characters")
     if not _SEGMENT.fullmatch(encoded):
         raise ConditionError(INVALID_FIELD, f"bad address: {encoded!r:.300} is not percent-encoded")
     try:
@@ -61,7 +65,7 @@ def find_queue(vhost: VHost, name: str) -> BaseQueue:
 def parse_target_address(address: str) -> PublishTarget:
     """Return the exchange and routing key of a target address. Raises `ConditionError`."""
     if address.startswith(EXCHANGES):
-        name, *keys = address[len(EXCHANGES) :].split("/")
+        name, *keys = address[len(EXCHANGES) :].split("/", 2)
         exchange = _unquoted(name)
         if exchange not in {"", "amq.default"} and len(keys) < 2:
             return PublishTarget(exchange, _unquoted(keys[0]) if keys else "")

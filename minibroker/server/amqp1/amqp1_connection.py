@@ -8,7 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...errors import AMQPError, CommandInvalid, ConnectionForced, FrameInvalid, UnexpectedFrame
+from ...errors import (
+    AMQPError,
+    CommandInvalid,
+    ConnectionForced,
+    FrameInvalid,
+    ResourceError,
+    UnexpectedFrame,
+)
 from ...events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import Entry
 from ...wire.amqp.constants import PROTOCOL_HEADER
@@ -23,7 +30,7 @@ from ...wire.amqp1.records import (
     decode_record,
     decode_transfer_fast,
 )
-from ...wire.amqp1.values import Array, Symbol
+from ...wire.amqp1.values import Array, Budget, Symbol
 from ..amqp.handshake import server_properties
 from ..protocol import (
     CLOSED,
@@ -39,12 +46,19 @@ from .attaching import attach
 from .conditions import NOT_ALLOWED, ConditionError, error_record
 from .conversion import to_field
 from .management import NODE
+from .publisher import PrefixCache
 from .session import Session
 
 DEFAULT_MAX_FRAME_SIZE = 1 << 20
 """Maximum frame size in bytes if the settings have no limit. Larger messages span
 several frames.
 """
+MAX_SASL_FRAME_SIZE = 8192
+"""Maximum frame size in bytes before authentication (RabbitMQ's `INITIAL_MAX_FRAME_SIZE`)."""
+MAX_SASL_ITEMS = 16
+"""Maximum number of values in a frame before authentication. `sasl-init` has three fields."""
+MIN_BUFFER_LIMIT = 64 << 20
+"""The lowest `buffer_limit` in bytes, however small the maximum message size is."""
 MAX_SESSIONS = 64
 """Maximum number of sessions per connection (RabbitMQ's `session_max_per_connection`)."""
 CAPABILITIES = ("LINK_PAIR_V1_0", "ANONYMOUS-RELAY")
@@ -87,6 +101,11 @@ class AMQP1Connection(ServerConnection):
         """Maximum size of an incoming frame, in bytes. `frame_max` limits outgoing frames."""
         self._open_sent = False
         """Whether the server has sent `open`."""
+        self.prefix_cache: PrefixCache = {}
+        self.backlog = 0
+        """Bytes that are waiting for the client's window, in all sessions."""
+        self.buffer_limit = max(4 * self.broker.profile.max_message_size, MIN_BUFFER_LIMIT)
+        """Maximum bytes of incomplete incoming messages, and maximum size of the backlog."""
 
     # -- Input
 
@@ -104,7 +123,7 @@ class AMQP1Connection(ServerConnection):
             if found is None:
                 break
             try:
-                if self.flow_control.should_wait and self._is_transfer(found.body):
+                if self.flow_control.should_wait and self._is_blockable(found):
                     self.hold(data[at:], blocked=True)
                     return
                 self._handle_frame(found)
@@ -117,13 +136,34 @@ class AMQP1Connection(ServerConnection):
         if self.state is not CLOSED and at < len(data):
             self.keep_partial(data[at:], after - len(data))
 
-    def _is_transfer(self, body: bytes) -> bool:
-        return self.state is OPEN and bool(body) and isinstance(decode_record(body)[0], Transfer)
+    def _is_blockable(self, found: Frame) -> bool:
+        """Return whether a frame is a `transfer` that flow control applies to.
+
+        A message that counts towards the memory limit may finish, because only that releases it.
+        """
+        if self.state is not OPEN or not found.body:
+            return False
+        record, session = decode_record(found.body)[0], self.sessions.get(found.channel)
+        if not isinstance(record, Transfer):
+            return False
+        link = session.links.get(record.handle or 0) if session else None
+        return not (self.incomplete.reserved and link and link.incomplete is not None)
+
+    def reserve_input(self, size: int) -> None:
+        """Count `size` more bytes of an incomplete message. Raises `ResourceError`."""
+        limit, alarm = self.buffer_limit, self.broker.model.alarm
+        if self.incomplete.size + size > limit:
+            raise ResourceError(f"incomplete messages on this connection exceed {limit} bytes")
+        # Transfers announce no size, so the messages that may finish need a common bound.
+        if alarm is not None and alarm.reserved > alarm.limit + limit:
+            raise ResourceError("incomplete messages on all connections exceed the memory limit")
+        self.incomplete.add(size)
 
     def _read_frame(self, data: bytes, at: int) -> tuple[Frame | None, int]:
         """Read the next frame. On a framing error, send the error and close the connection."""
+        max_size = MAX_SASL_FRAME_SIZE if self.state is STARTING else self._max_incoming_frame
         try:
-            return frames.read(data, at, self._max_incoming_frame)
+            return frames.read(data, at, max_size)
         except FrameInvalid as error:
             self.fail(error)
             self.hang_up("")
@@ -135,7 +175,8 @@ class AMQP1Connection(ServerConnection):
             raise FrameInvalid(f"unexpected frame type {found.kind} (expected {expected})")
         if not found.body:
             return  # an empty frame is a heartbeat
-        record, end = decode_transfer_fast(found.body) or decode_record(found.body)
+        budget = Budget(MAX_SASL_ITEMS) if expected == SASL else None
+        record, end = decode_transfer_fast(found.body) or decode_record(found.body, 0, budget)
         if isinstance(record, Close):
             self._close()
         elif self.state is OPEN:
@@ -267,8 +308,18 @@ class AMQP1Connection(ServerConnection):
     def _send_record(self, record: Record, kind: int = AMQP) -> None:
         self.write(frames.frame(0, record.encoded(), kind))
 
+    def delivery_capacity(self) -> int:
+        """Return how many bytes of deliveries to accept: none if the backlog is half full."""
+        return super().delivery_capacity() if self.backlog < self.buffer_limit // 2 else 0
+
     def drain(self) -> None:
         """Encode the deliveries and events in the model's delivery queue as frames."""
+        self.dispatch()
+        for session in self.sessions.values():
+            session.flush()
+
+    def dispatch(self) -> None:
+        """Pass the deliveries and events in the model's delivery queue to their sessions."""
         if self.model is None:
             return
         delivery_queue = self.model.delivery_queue
@@ -285,8 +336,6 @@ class AMQP1Connection(ServerConnection):
                     _SESSION_EVENTS[type(item)](session, item)
             elif isinstance(item, Blocked):
                 self.notify_blocked()
-        for session in self.sessions.values():
-            session.flush()
 
     # -- Closing
 

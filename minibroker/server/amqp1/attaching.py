@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from ...errors import AccessRefused, AMQPError, ConnectionForced, FrameInvalid
+from ...errors import AccessRefused, AMQPError, ConnectionForced, FrameInvalid, InternalError
 from ...model.direct_reply import is_reply_address
 from ...model.queues import BaseQueue
 from ...wire.amqp1.records import Attach, Coordinator, Detach, Released, Source, Target, record_of
@@ -108,7 +108,7 @@ def _terminus(value: object, kind: type[Source | Target]) -> Any:
     if value is None:
         return None
     found = record_of(value)
-    if isinstance(found, kind | Coordinator):
+    if isinstance(found, kind) or (kind is Target and isinstance(found, Coordinator)):
         return found
     raise ConditionError(INVALID_FIELD, f"invalid {kind.__name__.lower()}: {found}")
 
@@ -154,7 +154,10 @@ def _consumer(
     priority = (request.properties or {}).get(PRIORITY)
     if type(priority) is int:  # RabbitMQ ignores integers of any other width
         arguments["x-priority"] = priority
-    model.consume(name, tag=tag, arguments=arguments, credited=True)
+    try:
+        model.consume(name, tag=tag, arguments=arguments, credited=True)
+    except InternalError as error:  # RabbitMQ's 0-9-1 reply code for an invalid stream offset
+        raise ConditionError(INVALID_FIELD, str(error)) from None
     return ConsumerLink(session, request, model.consumers[tag], filters.matches)
 
 

@@ -16,15 +16,20 @@ INVALID_FIELD = "amqp:invalid-field"
 NOT_ALLOWED = "amqp:not-allowed"
 NOT_IMPLEMENTED = "amqp:not-implemented"
 PRECONDITION_FAILED = "amqp:precondition-failed"
+RESOURCE_LIMIT_EXCEEDED = "amqp:resource-limit-exceeded"
+MAX_DESCRIPTION = 1000
+"""Error descriptions are cut off after this many characters, because they may quote a message."""
 
 CONDITIONS: dict[type, str] = {
     errors.AccessRefused: "amqp:unauthorized-access",
     errors.ChannelInvalid: "amqp:illegal-state",
+    errors.CommandInvalid: NOT_ALLOWED,
     errors.FrameInvalid: "amqp:connection:framing-error",
     errors.NotAllowed: NOT_ALLOWED,
     errors.NotFound: "amqp:not-found",
     errors.NotImplementedByBroker: NOT_IMPLEMENTED,
     errors.PreconditionFailed: PRECONDITION_FAILED,
+    errors.ResourceError: RESOURCE_LIMIT_EXCEEDED,
     errors.ResourceLocked: "amqp:resource-locked",
     errors.SyntaxInvalid: "amqp:decode-error",
     errors.UnexpectedFrame: "amqp:illegal-state",
@@ -50,9 +55,10 @@ def too_large(size: int, max_size: int) -> ConditionError:
 
 def error_record(error: errors.AMQPError) -> Error:
     """Convert an exception to the AMQP 1.0 `error` record sent to the client."""
+    text = str(error)[:MAX_DESCRIPTION]
     if isinstance(error, ConditionError):
-        return Error(error.condition, str(error), error.info)
+        return Error(error.condition, text, error.info)
     if isinstance(error, errors.ConnectionForced):
-        return Error(INTERNAL_ERROR, f"Connection forced: {error}")
+        return Error(INTERNAL_ERROR, f"Connection forced: {text}")
     conditions = (CONDITIONS[kind] for kind in type(error).__mro__ if kind in CONDITIONS)
-    return Error(next(conditions, INTERNAL_ERROR), str(error))
+    return Error(next(conditions, INTERNAL_ERROR), text)

@@ -12,13 +12,15 @@ from ...model import credit
 from ...model.queues import Consumer, Entry
 from ...wire.amqp.table import ENCODING_ERRORS
 from ...wire.amqp1.records import Attach, Flow
-from ...wire.amqp1.sections import read
+from ...wire.amqp1.sections import read_filterable
 from .conditions import too_large
-from .conversion import DeliverySections, delivery_sections
+from .conversion import DeliverySections, delivery_sections, depends_on_body
 from .filters import Matches
-from .session import SERIAL_MODULUS, SETTLED, Link, Session
+from .session import SETTLED, Link, Session
+from .unsettled import SERIAL_MODULUS
 
 SERIAL_HALF = SERIAL_MODULUS // 2
+NO_SECTIONS = DeliverySections(b"", b"")
 
 
 class OutgoingLink(Link):
@@ -39,7 +41,7 @@ class OutgoingLink(Link):
         """Send a `flow` frame with the link's credit and the number of available messages."""
         flow = Flow(handle=self.handle, delivery_count=self._count, link_credit=self._credit)
         flow.available, flow.drain = min(available, SERIAL_MODULUS - 1), drain
-        self.session.enqueue_flow(flow)
+        self.session.enqueue_flow(self, flow)
 
 
 class ConsumerLink(OutgoingLink):
@@ -62,7 +64,8 @@ class ConsumerLink(OutgoingLink):
         in the model.
         """
         self._last: Entry | None = None
-        self._sections = DeliverySections(b"", b"")
+        """The delivery that `_sections` belongs to, until the next `flush`."""
+        self._sections = NO_SECTIONS
 
     # -- Credit
 
@@ -72,20 +75,25 @@ class ConsumerLink(OutgoingLink):
         if record.link_credit is not None:
             self.update_credit(record)
             self._draining = drains = bool(record.drain)
-            if not self.consumer.no_ack:
-                credit.grant(self.consumer, self._credit)
-            self.session.connection.drain()
+            self.grant_credit()
+            self.session.drain()
         if record.echo and not drains:  # a drain sends its own `flow` reply
             self.report_flow(credit.available(self.consumer))
 
+    def grant_credit(self) -> None:
+        """Pass the link's credit on to its consumer, or withhold it if the session is congested."""
+        if not self.consumer.no_ack:
+            credit.grant(self.consumer, 0 if self.session.congested else self._credit)
+
     def flush(self) -> None:
         """Ack pre-settled and skipped deliveries, and complete a pending drain if possible."""
+        self._last, self._sections = None, NO_SECTIONS
         if self._pending_acks:
             sent, self._pending_acks = self._pending_acks, []
             credit.settle(self.session.model, sent, "ack")
         if self._skipped:
             self._skipped = False
-            credit.grant(self.consumer, self._credit)
+            self.grant_credit()
         elif not self._draining:
             return
         model = self.session.model
@@ -97,8 +105,7 @@ class ConsumerLink(OutgoingLink):
         elif self._draining and (not self._credit or credit.is_drained(self.consumer)):
             self._draining = False
             self.exhaust_credit()
-            if not self.consumer.no_ack:
-                credit.grant(self.consumer, 0)
+            self.grant_credit()
             self.report_flow(credit.available(self.consumer), drain=True)
 
     # -- Deliveries
@@ -106,18 +113,25 @@ class ConsumerLink(OutgoingLink):
     def deliver(self, entry: Entry) -> None:
         """Send a message to the client, unless a filter excludes it."""
         session = self.session
-        if not self._credit or entry.consumer is not self.consumer:
-            # a direct reply without credit, or a delivery for an earlier link with this handle
+        if entry.consumer is not self.consumer:  # for an earlier link with this handle
+            return
+        if not self.consumer.no_ack:
+            self.unacked[entry.tag] = None
+        elif not session.connection.delivery_capacity():
+            return  # a direct reply has no queue to wait in
+        if not self._credit:
             return
         try:
-            message = self._encoded(entry)
-        except ENCODING_ERRORS as error:  # published in process; see `undeliverable`
+            before, after, holds_body = self._sections_of(entry)
+        # published in process; see `undeliverable`
+        except (*ENCODING_ERRORS, RecursionError, SyntaxInvalid) as error:
             session.connection.owner.log("dropped", queue=entry.queue.name, reason=str(error))
             self._skip(entry)
             return
-        if self._filters and not self._passes_filters(message):
+        if self._filters and not self._passes_filters(before):
             self._skip(entry)
             return
+        message = before + after if holds_body else before + entry.message.body + after
         if self._max_message_size and len(message) > self._max_message_size:
             session.detach(self, too_large(len(message), self._max_message_size))
             return
@@ -127,26 +141,28 @@ class ConsumerLink(OutgoingLink):
 
     def _skip(self, entry: Entry) -> None:
         if not self.consumer.no_ack:  # a direct reply's tag belongs to another delivery
+            del self.unacked[entry.tag]
             self._pending_acks.append(entry.tag)
             self._skipped = True
 
     def on_sent(self, delivery: int, tag: int) -> None:
         """Track a delivery until the client settles it, or schedule its ack if pre-settled."""
         if not self.settled:
-            self.session.unsettled[delivery] = self, tag
+            self.unacked[tag] = delivery
+            self.session.unsettled.add(delivery, (self, tag))
         elif not self.consumer.no_ack:
+            del self.unacked[tag]
             self._pending_acks.append(tag)
 
-    def _passes_filters(self, message: bytes) -> bool:
+    def _passes_filters(self, before_body: bytes) -> bool:
         try:
-            sections = read(message, stored=True)
-        # an AMQP 0-9-1 publisher labelled an invalid body as encoded sections
-        except SyntaxInvalid:
+            sections = read_filterable(before_body)
+        except SyntaxInvalid:  # more headers than can be decoded
             return False
         return all(matches(sections) for matches in self._filters)
 
-    def _encoded(self, entry: Entry) -> bytes:
-        """Encode the message, reusing the previous message's sections if they are the same."""
+    def _sections_of(self, entry: Entry) -> DeliverySections:
+        """Encode a delivery's sections, reusing those of the previous one if they are the same."""
         message, last = entry.message, self._last
         if (
             last is None
@@ -159,19 +175,17 @@ class ConsumerLink(OutgoingLink):
             or last.deliveries
         ):
             self._sections = delivery_sections(entry)
-            self._last = entry
-        before, after, holds_body = self._sections
-        return before + after if holds_body else before + message.body + after
+            self._last = None if depends_on_body(message.properties) else entry
+        return self._sections
 
     def close(self) -> None:
         """Cancel the consumer and requeue its unsettled deliveries."""
-        unsettled = self.session.unsettled
-        for delivery in [each for each, (link, _) in unsettled.items() if link is self]:
-            del unsettled[delivery]
+        self.session.unsettled.pop(each for each in self.unacked.values() if each is not None)
         model, consumer = self.session.model, self.consumer
         credit.settle(model, self._pending_acks, "ack")
-        model.connection.discard_pending(model, consumer)
+        pending = model.connection.take_pending(model, consumer.tag)
         if not model.closed:
             model.cancel(consumer.tag)
-        tags = [tag for tag, entry in model.unacked.items() if entry.consumer is consumer]
-        credit.settle(model, tags, "nack", requeue=True)
+        if not consumer.no_ack:
+            tags = [*self.unacked, *(entry.tag for entry in pending)]
+            credit.settle(model, tags, "nack", requeue=True)

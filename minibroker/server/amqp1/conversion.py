@@ -9,19 +9,21 @@ Source: RabbitMQ documentation, "Message Conversions"; RabbitMQ's `mc_amqpl` and
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 from uuid import UUID
 
+from ...errors import ResourceError
 from ...model.message import Message, copy_message
 from ...model.queues import Entry
 from ...model.queues.quorum import QuorumEntry
 from ...wire.amqp import encode_properties_cached
-from ...wire.amqp.table import EPOCH, timestamp_of
+from ...wire.amqp.table import ENCODING_ERRORS, EPOCH, timestamp_of
 from ...wire.amqp1 import sections
 from ...wire.amqp1.records import Header, MessageProperties, decode_record
 from ...wire.amqp1.sections import AMQP1Properties, Sections, StoredSections
@@ -29,17 +31,18 @@ from ...wire.amqp1.values import (
     Array,
     Char,
     Described,
+    Encoded,
     RawDecimal,
     Symbol,
     Timestamp,
     UnsignedLong,
-    decode,
     encode,
+    split_map,
 )
 from ...wire.fields import MAX_KEY, FarTimestamp
 from ...wire.properties import FIELDS, MAX_TEXT, PERSISTENT, Properties
 from ...wire.typed_values import Long, RawLongString, UnsignedInt
-from .addresses import QUEUES, address_of
+from .addresses import MAX_ADDRESS, QUEUES, address_of
 
 CACHE_SIZE = 1000
 """Number of header sections and route annotations to cache."""
@@ -61,6 +64,10 @@ SKIPPED_ANNOTATIONS = ("x-death", "x-exchange", "x-routing-key")
 NO_PROPERTIES = MessageProperties()
 MAX_STRING_SIZE = 4096
 """Maximum size in bytes of a header value that becomes a string; longer ones become binary."""
+MAX_ANNOTATIONS_SIZE = 1 << 18
+"""The size in bytes beyond which `modified` outcomes cannot grow a message's annotations."""
+MAX_ADDED_ANNOTATIONS, MAX_ADDED_BYTES = 20_000, 16 << 20
+"""Maximum number and size of the annotations that one disposition adds to all its messages."""
 
 
 # -- From AMQP 1.0
@@ -226,7 +233,7 @@ def _id(value: Any, header: str, headers: dict[str, Any]) -> str | None:
 
 def _queue_of(address: str | None) -> str | None:
     """Reduce a `/queues/NAME` reply address to the queue name that AMQP 0-9-1 expects."""
-    if address is not None and address.startswith(QUEUES):
+    if address is not None and address.startswith(QUEUES) and len(address) <= MAX_ADDRESS:
         return unquote(address[len(QUEUES) :])
     return address
 
@@ -294,7 +301,7 @@ def _stored_sections(message: Message) -> tuple[StoredSections, dict[Any, Any]]:
     properties = message.properties
     if properties.sections:
         stored = StoredSections.unpacked(properties.sections)
-        return stored, decode(stored.annotations)[0] if stored.annotations else {}
+        return stored, split_map(stored.annotations) if stored.annotations else {}
     message_headers = properties.headers or {}
     annotations_map = _annotations(
         {
@@ -305,24 +312,44 @@ def _stored_sections(message: Message) -> tuple[StoredSections, dict[Any, Any]]:
     )
     if properties.type is not None:
         annotations_map[Symbol("x-basic-type")] = properties.type
-    return StoredSections(
-        before=_sections_before_body(properties, len(message.body))
-    ), annotations_map
+    return StoredSections(before=_sections_before_body(properties, message.body)), annotations_map
 
 
-def annotated(message: Message, added: dict[Any, Any]) -> Message:
-    """Return a copy of the message with added annotations. Simple values also become headers."""
+def depends_on_body(properties: Properties) -> bool:
+    """Return whether `delivery_sections` depends on the contents of the body, not just its size."""
+    return not properties.sections and properties.type == ENCODED
+
+
+def annotator(added: dict[Any, Any], count: int) -> Callable[[Message], Message]:
+    """Return a function that adds annotations to a copy of each of `count` messages.
+
+    Simple values also become headers. Both functions raise `ResourceError` beyond a size limit.
+    """
+    encoded = {name: Encoded(encode(value)) for name, value in added.items()}
+    if count * len(added) > MAX_ADDED_ANNOTATIONS or count * len(encode(encoded)) > MAX_ADDED_BYTES:
+        raise ResourceError(
+            f"one disposition may add at most {MAX_ADDED_ANNOTATIONS} annotations and "
+            f"{MAX_ADDED_BYTES} bytes to its {count} messages"
+        )
+    headers = {
+        str(name): to_field(value)
+        for name, value in added.items()
+        if not isinstance(value, list | dict | Described)
+    }
+    return partial(_annotated, encoded, _fields(headers))
+
+
+def _annotated(added: dict[Any, Encoded], headers: dict[str, Any], message: Message) -> Message:
     stored, annotations_map = _stored_sections(message)
-    stored.annotations = encode({**annotations_map, **added})
-    headers = dict(message.properties.headers or {})
-    for name, value in added.items():
-        if not isinstance(value, list | dict | Described):
-            headers[str(name)] = to_field(value)
-    properties = message.properties.with_headers(_fields(headers))
-    properties.checked = True
-    made = copy_message(message)
-    made.properties = AMQP1Properties.of(properties, stored.packed())
-    encode_properties_cached(made.properties)
+    stored.annotations = encode(annotations_map | added)
+    size = len(stored.annotations)
+    if size > MAX_ANNOTATIONS_SIZE and size > len(encode(annotations_map)):
+        raise ResourceError(f"message annotations would exceed {MAX_ANNOTATIONS_SIZE} bytes")
+    properties = message.properties.with_headers({**message.headers, **headers})
+    made = copy_message(message, AMQP1Properties.of(properties, stored.packed()))
+    with suppress(*ENCODING_ERRORS):  # an in-memory broker accepts headers that 0-9-1 cannot encode
+        encode_properties_cached(made.properties)
+        made.properties.checked = True
     return made
 
 
@@ -367,8 +394,8 @@ def _death(row: Mapping[str, Any]) -> dict[Symbol, Any]:
     }
 
 
-def _sections_before_body(properties: Properties, size: int) -> bytes:
-    """Encode the sections that precede a body of `size` bytes published over AMQP 0-9-1."""
+def _sections_before_body(properties: Properties, body: bytes) -> bytes:
+    """Encode the sections that precede a body published over AMQP 0-9-1."""
     reply_to = properties.reply_to
     made = MessageProperties(
         message_id=_uuid_or_text(properties.message_id),
@@ -388,8 +415,8 @@ def _sections_before_body(properties: Properties, size: int) -> bytes:
     parts = [] if made == NO_PROPERTIES else [made.encoded()]
     if application:
         parts.append(sections.section(sections.APPLICATION, application))
-    if properties.type != ENCODED:
-        parts.append(sections.data_head(size))
+    if properties.type != ENCODED or not sections.is_encoded_body(body):
+        parts.append(sections.data_head(len(body)))
     return b"".join(parts)
 
 

@@ -21,12 +21,13 @@ from ...wire.amqp1.records import Attach, Flow, MessageProperties
 from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
 from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
 from ...wire.typed_values import UnsignedInt
-from .addresses import find_queue
+from .addresses import MAX_ADDRESS, find_queue
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError
 from .consumer import OutgoingLink
 from .conversion import from_field, to_field
 from .publisher import IncomingLink
-from .session import SERIAL_MODULUS, SETTLED, Session
+from .session import SETTLED, Session
+from .unsettled import SERIAL_MODULUS
 
 NODE = "rabbit@localhost"
 """The node name that this broker reports wherever RabbitMQ names a cluster node."""
@@ -89,6 +90,7 @@ class RequestLink(IncomingLink):
         if pair is None:
             text = "received transfer on half open management link pair"
             raise ConditionError(PRECONDITION_FAILED, text)
+        self.session.check_backlog()
         request = read(data)
         request_properties = request.properties
         body = None if request.is_data else decode(request.body)[0]
@@ -101,7 +103,9 @@ class RequestLink(IncomingLink):
             subject=str(status), correlation_id=request_properties.message_id
         )
         rest = section(APPLICATION, {"http:response": "1.1"}) + section(VALUE, answer)
-        self.session.send(pair, 0, True, response_properties.encoded() + rest)
+        response = response_properties.encoded() + rest
+        self.session.connection.reply_bytes += len(response)
+        self.session.send(pair, 0, True, response)
 
 
 class Request(NamedTuple):
@@ -116,6 +120,8 @@ class Request(NamedTuple):
 
 def _execute(channel: Channel, method: str, target: str, body: Any) -> tuple[int, Any]:
     """Run a request and return the status code and body of its response."""
+    if len(target) > MAX_ADDRESS:
+        return 400, f"the request's address is longer than {MAX_ADDRESS} characters"
     path, _, query = target.partition("?")
     kind, _, rest = path.lstrip("/").partition("/")
     name, *further = rest.split("/")

@@ -6,9 +6,10 @@ Source: AMQP 1.0 part 2, 2.6.7 "Flow Control".
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any
+from typing import Any, TypeAlias
 
 from ...errors import AccessRefused, AMQPError, NotFound
+from ...model.flow_control import ADMITTED
 from ...model.queues import BaseQueue
 from ...model.statistics import count_size
 from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released, Transfer
@@ -18,9 +19,12 @@ from ...wire.properties import Properties
 from .addresses import PublishTarget, parse_target_address
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError, error_record, too_large
 from .conversion import lazy_properties, to_properties
-from .session import SERIAL_MODULUS, SETTLED, UNSETTLED, Link, Session
+from .session import SETTLED, UNSETTLED, Link, Session
+from .unsettled import SERIAL_MODULUS
 
-CACHE_SIZE = 100
+PrefixCache: TypeAlias = dict[tuple[PublishTarget | None, bytes], tuple[PublishTarget, Properties]]
+"""Decoded targets and properties, by a link's target and the bytes before the body."""
+CACHE_SIZE = 1000
 MAX_CACHED_PREFIX = 256
 """Maximum size in bytes of the sections before a body for their decoded form to be cached."""
 
@@ -33,8 +37,6 @@ class IncomingLink(Link, ABC):
     def __init__(self, session: Session, request: Attach) -> None:
         super().__init__(session, request)
         self._count = request.initial_delivery_count or 0
-        self._parts: list[bytes] = []
-        self._size = 0
         self._forbidden_settled = {UNSETTLED: True, SETTLED: False, None: None}.get(
             request.snd_settle_mode
         )
@@ -56,21 +58,22 @@ class IncomingLink(Link, ABC):
 
     def transfer(self, record: Transfer, payload: bytes) -> None:
         """Collect the frames of a message, and call `handle_message` once it is complete."""
-        if not self._parts:
+        incomplete = self.incomplete
+        if incomplete is None:
+            record.state = None  # unused, and possibly large
             self.first_transfer = record
             if self._credit <= 0:
                 text = "message received without link credit"
                 raise ConditionError("amqp:link:transfer-limit-exceeded", text)
-        self._size += len(payload)
-        max_size = self.session.model.max_message_size
-        if self._size > max_size:
-            raise too_large(self._size, max_size)
-        self._parts.append(payload)
+        size = len(payload) if incomplete is None else len(incomplete) + len(payload)
+        if size > self.session.model.max_message_size:
+            raise too_large(size, self.session.model.max_message_size)
         if record.more and not record.aborted:
+            self._buffer(payload)
             return
-        data = b"".join(self._parts) if len(self._parts) > 1 else payload
-        self._parts.clear()
-        self._size = 0
+        if incomplete is not None:
+            payload = b"".join((incomplete, payload))
+            self.discard_input()
         self._credit -= 1
         self._count = (self._count + 1) % SERIAL_MODULUS
         if not record.aborted:
@@ -78,8 +81,14 @@ class IncomingLink(Link, ABC):
             if settled is self._forbidden_settled:
                 text = f"a message with settled={settled} violates the link's snd-settle-mode"
                 raise ConditionError(INVALID_FIELD, text)
-            self.handle_message(data, self.first_transfer.delivery_id or 0, settled)
+            self.handle_message(payload, self.first_transfer.delivery_id or 0, settled)
         self.renew_credit()
+
+    def _buffer(self, payload: bytes) -> None:
+        self.session.connection.reserve_input(len(payload))
+        if self.incomplete is None:
+            self.incomplete = bytearray()
+        self.incomplete += payload
 
     def close(self) -> None:
         """Prevent later confirms from granting credit on the detached link."""
@@ -112,10 +121,6 @@ class PublisherLink(IncomingLink):
         """Whether the target queue was deleted and the client has not been notified yet."""
         if queue is not None:
             session.model.vhost.add_deletion_listener(queue, self)
-        self._prefix_cache: dict[bytes, tuple[PublishTarget, Properties]] = {}
-        """Decoded targets and properties, keyed by the bytes before the body, which
-        often repeat.
-        """
 
     def queue_deleted(self) -> None:
         """Record that the target queue was deleted. The next `flush` detaches the link."""
@@ -132,23 +137,25 @@ class PublisherLink(IncomingLink):
         """Publish a complete message."""
         session = self.session
         start = find_data_body(data)
-        known = self._prefix_cache.get(data[:start]) if start else None
+        cache = session.connection.prefix_cache
+        prefix = (self._target, data[:start]) if 0 < start <= MAX_CACHED_PREFIX else None
+        known = cache.get(prefix) if prefix else None
         if known is None:
             try:
                 known, body = self._read(data, start)
             except ConditionError as refusal:
                 self._undeliverable(refusal, delivery, settled)
                 return
-            if 0 < start <= MAX_CACHED_PREFIX:
-                if len(self._prefix_cache) >= CACHE_SIZE:
-                    self._prefix_cache.clear()
-                self._prefix_cache[data[:start]] = known
+            if prefix:
+                if len(cache) >= CACHE_SIZE:
+                    cache.clear()
+                cache[prefix] = known
         else:
             body = data[start:]
         (exchange, key), properties = known
         count_size(session.model.vhost.broker.size_histogram, len(body))
-        try:
-            tag = session.model.publish(exchange, key, body, properties, mandatory=not settled)
+        try:  # the connection has already applied flow control
+            tag = session.model.publish(exchange, key, body, properties, not settled, ADMITTED)
         except NotFound as error:
             self._undeliverable(error, delivery, settled)
             return

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from ...errors import AMQPError, ConnectionForced
+from ...errors import AMQPError, ConnectionForced, ResourceError
 from ...events import Cancelled, Confirmed, Returned
 from ...model import credit
 from ...model.channel import Channel
@@ -20,17 +20,21 @@ from ...wire.amqp1.frames import frame
 from ...wire.amqp1.records import Begin, Detach, Disposition, End, Flow, Record, Transfer
 from ...wire.amqp1.sections import annotation_key_error
 from ...wire.amqp1.values import Described
-from ..protocol import ServerConnection
+from ..protocol import DELIVERY_WINDOW
 from .conditions import INVALID_FIELD, NOT_ALLOWED, ConditionError, error_record
-from .conversion import annotated
+from .conversion import annotator
+from .unsettled import SERIAL_MODULUS, Unsettled
+
+if TYPE_CHECKING:
+    from .amqp1_connection import AMQP1Connection
 
 ACCEPTED, REJECTED, RELEASED = records.Accepted(), records.Rejected(), records.Released()
 WINDOW = 4000
 """The server's incoming window: transfers that a client may send before the next `flow`."""
 MAX_LINKS = 256
 """Maximum number of links per session (RabbitMQ's `link_max_per_session`)."""
-SERIAL_MODULUS = 1 << 32
-"""Delivery IDs and transfer IDs wrap around at this value."""
+PENDING_BYTES = 300
+"""Bytes that each waiting message or `flow` frame adds to the backlog, besides its contents."""
 UNLIMITED = SERIAL_MODULUS - 1
 UNSETTLED, SETTLED = 0, 1
 """`snd-settle-mode`: every delivery on the link is sent unsettled, or every one is pre-settled."""
@@ -48,6 +52,11 @@ class Link:
         self._credit = 0
         self.pending = 0
         """Number of messages from the client that have no outcome yet."""
+        self.unacked: dict[int, int | None] = {}
+        """The model's tags of unacked deliveries, with their delivery IDs once they are sent."""
+        self.incomplete: bytearray | None = None
+        """The bytes received so far of a message that spans several frames."""
+        self.detached = False
         self.dynamic_queue: BaseQueue | None = None
         """The temporary queue or direct reply-to address created for this link and
         deleted with it.
@@ -55,6 +64,9 @@ class Link:
 
     def renew_credit(self) -> None:
         """Grant the client more credit if it is running low."""
+
+    def grant_credit(self) -> None:
+        """Pass the link's credit on to its consumer, or withhold it if the session is congested."""
 
     def transfer(self, record: Transfer, payload: bytes) -> None:
         """Handle a `transfer` frame. Raises `AMQPError`, which detaches the link."""
@@ -74,6 +86,12 @@ class Link:
     def flush(self) -> None:
         """Finish deferred work. Called after the connection's delivery queue has been processed."""
 
+    def discard_input(self) -> None:
+        """Discard the frames of an incomplete message."""
+        if self.incomplete is not None:
+            self.session.connection.incomplete.remove(len(self.incomplete))
+            self.incomplete = None
+
     def close(self) -> None:
         """Release the link's resources after it is detached."""
 
@@ -92,6 +110,15 @@ class _PendingTransfer:
     """The delivery ID, assigned when the first frame is sent."""
 
 
+@dataclass(slots=True)
+class _PendingFlow:
+    """A link's `flow` frame, which must follow the messages that are waiting."""
+
+    link: Link
+    flow: Flow
+    message = b""
+
+
 class Session:
     """An AMQP 1.0 session backed by a model channel. Call it under the broker's lock.
 
@@ -99,7 +126,7 @@ class Session:
     session.
     """
 
-    def __init__(self, connection: ServerConnection, model: Channel, begin: Begin) -> None:
+    def __init__(self, connection: AMQP1Connection, model: Channel, begin: Begin) -> None:
         self.connection = connection
         self.number = model.number
         self.model = model
@@ -118,10 +145,14 @@ class Session:
         """The ID of the next outgoing transfer."""
         self._remote_window = begin.incoming_window or 0
         """Number of further transfers that the client accepts."""
-        self._waiting: deque[_PendingTransfer | Flow] = deque()
+        self._waiting: deque[_PendingTransfer | _PendingFlow] = deque()
         """Messages waiting for the client's window, and `flow` frames that must follow them."""
+        self._backlog = 0
+        """The size of `_waiting` in bytes."""
+        self.congested = False
+        """Whether the backlog is so large that further messages stay in their queues."""
         self._next_delivery = 0
-        self.unsettled: dict[int, tuple[Link, int]] = {}
+        self.unsettled: Unsettled[tuple[Link, int]] = Unsettled()
         """Unsettled outgoing deliveries: delivery ID to link and model delivery tag."""
         self.unconfirmed: dict[int, tuple[Link, int]] = {}
         """Unconfirmed incoming messages: publish sequence number to link and delivery ID."""
@@ -170,7 +201,8 @@ class Session:
 
     def on_flow(self, record: Flow) -> None:
         """Handle a `flow` frame: update the session window and, if it has a handle, the link."""
-        self.connection.drain()  # count deliveries already dispatched
+        self.drain()
+        self.connection.dispatch()  # the new credit must allow for deliveries that `drain` caused
         ahead = (self._next_outgoing_id - (record.next_incoming_id or 0)) % SERIAL_MODULUS
         self._remote_window = max((record.incoming_window or 0) - ahead, 0)
         if record.next_outgoing_id is not None:
@@ -180,9 +212,17 @@ class Session:
             if record.echo:
                 self.send_flow(Flow())
         elif record.handle in self.links:
+            self.check_backlog()
             self.links[record.handle].flow(record)
         else:
             self._check_detached(record.handle)
+        self._update_congestion()
+
+    def check_backlog(self) -> None:
+        """Raise `ResourceError` if the reply to a request would wait in a full backlog."""
+        limit = self.connection.buffer_limit
+        if self._waiting and self.connection.backlog > limit:
+            raise ResourceError(f"over {limit} bytes are waiting for the client's incoming window")
 
     def on_disposition(self, record: Disposition) -> None:
         """Handle a `disposition` frame: settle a range of deliveries with the client's outcome."""
@@ -190,12 +230,10 @@ class Session:
             return  # the server settles incoming messages as soon as their outcome is known
         first = record.first or 0
         last = first if record.last is None else record.last
-        count = (last - first) % SERIAL_MODULUS + 1
-        if count <= len(self.unsettled):
-            numbers: Iterable[int] = [(first + each) % SERIAL_MODULUS for each in range(count)]
-        else:
-            numbers = [each for each in self.unsettled if (each - first) % SERIAL_MODULUS < count]
-        tags = [self.unsettled.pop(each)[1] for each in numbers if each in self.unsettled]
+        tags = []
+        for link, tag in self.unsettled.pop_range(first, last):
+            del link.unacked[tag]
+            tags.append(tag)
         outcome = records.record_of(record.state) if isinstance(record.state, Described) else None
         cause, requeue = _settlement(outcome)
         if isinstance(outcome, records.Modified) and outcome.message_annotations:
@@ -210,7 +248,7 @@ class Session:
     def _annotate(self, tags: list[int], added: dict[Any, Any]) -> None:
         if reason := annotation_key_error(added):
             raise ConditionError(INVALID_FIELD, reason)
-        credit.annotate(self.model, tags, lambda message: annotated(message, added))
+        credit.annotate(self.model, tags, annotator(added, len(tags)))
 
     def on_detach(self, record: Detach) -> None:
         """Handle `detach`, sent either on the client's initiative or in reply to the server's."""
@@ -223,11 +261,16 @@ class Session:
     def on_end(self) -> None:
         """Handle `end`, sent either on the client's initiative or in reply to the server's."""
         if not self.ended:
-            self.connection.drain()
+            self.drain()
             self.close()
             self.send_record(End())
 
     # -- Events from the model
+
+    def drain(self) -> None:
+        """Handle the connection's pending deliveries and events, but flush only this session."""
+        self.connection.dispatch()
+        self.flush()
 
     def deliver(self, entry: Entry) -> None:
         """Pass a delivery to its link. The consumer tag is the link's handle."""
@@ -274,8 +317,16 @@ class Session:
     def flush(self) -> None:
         """Send the queued dispositions, then flush every link."""
         self._send_outcomes()
+        self._update_congestion()
         for link in tuple(self.links.values()):
             link.flush()
+
+    def _update_congestion(self) -> None:
+        if self.congested is not (self._backlog > DELIVERY_WINDOW):
+            self.congested = not self.congested
+            for link in self.links.values():
+                link.grant_credit()
+            self.connection.owner.wake()
 
     def _send_outcomes(self) -> None:
         outcomes, self._outcomes = self._outcomes, []
@@ -295,9 +346,10 @@ class Session:
         """Write an event to the server log."""
         self.connection.owner.log(event, reason=reason, user=self.connection.user)
 
-    def enqueue_flow(self, flow: Flow) -> None:
+    def enqueue_flow(self, link: Link, flow: Flow) -> None:
         """Send a link's `flow` frame after the deliveries that are already waiting."""
-        self._waiting.append(flow)
+        self._waiting.append(_PendingFlow(link, flow))
+        self._add_backlog(PENDING_BYTES)
         self._send_waiting()
 
     def send_flow(self, flow: Flow) -> None:
@@ -308,20 +360,29 @@ class Session:
 
     def send(self, link: Link, tag: int, settled: bool, message: bytes) -> None:
         """Send a message as the client's window allows. `tag` is the model's delivery tag, or 0."""
-        self._waiting.append(_PendingTransfer(link, tag, settled, message))
-        self._send_waiting()
+        pending = _PendingTransfer(link, tag, settled, message)
+        if self._waiting or not self._remote_window or self._transfer(pending):
+            self._waiting.append(pending)
+            self._add_backlog(PENDING_BYTES + len(message))
+            self._send_waiting()
 
     def _send_waiting(self) -> None:
         waiting = self._waiting
         while waiting:
             first = waiting[0]
-            if isinstance(first, Flow):
-                self.send_flow(first)
+            if first.link.detached:
+                pass  # dropped only here, so that detaching does not scan the backlog
+            elif isinstance(first, _PendingFlow):
+                self.send_flow(first.flow)
             elif not self._remote_window:
                 return
             elif self._transfer(first):
                 continue
-            waiting.popleft()
+            self._add_backlog(-PENDING_BYTES - len(waiting.popleft().message))
+
+    def _add_backlog(self, size: int) -> None:
+        self._backlog += size
+        self.connection.backlog += size
 
     def _transfer(self, pending: _PendingTransfer) -> bool:
         """Send the next frame of a message, and return whether more frames follow."""
@@ -359,13 +420,10 @@ class Session:
     def _remove(self, link: Link) -> None:
         """Remove a link, delete its dynamic queue and drop its unsent frames."""
         del self.links[link.handle]
+        link.detached = True
+        link.discard_input()
         link.close()
         self.delete_dynamic(link.dynamic_queue)
-        self._waiting = deque(
-            each
-            for each in self._waiting
-            if (each if isinstance(each, Flow) else each.link).handle != link.handle
-        )
         self._send_waiting()
 
     def end(self, error: AMQPError) -> None:
@@ -394,11 +452,13 @@ class Session:
         """Close the model channel and release all links, without notifying the client."""
         self.model.close()
         for link in self.links.values():
+            link.discard_input()
             self.delete_dynamic(link.dynamic_queue)
         self.links.clear()
-        self.unsettled.clear()
+        self.unsettled = Unsettled()
         self.unconfirmed.clear()
         self._waiting.clear()
+        self._add_backlog(-self._backlog)
 
 
 def _settlement(outcome: Record | None) -> tuple[str, bool]:

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, TypeAlias, TypeVar, cast, dataclass_transform
 
 from ...errors import SyntaxInvalid
 from ..typed_values import UnsignedByte, UnsignedInt, UnsignedShort
-from .values import Described, Symbol, Timestamp, UnsignedLong, decode, encode
+from .values import Budget, Described, Symbol, Timestamp, UnsignedLong, decode, encode
 
 Ubyte: TypeAlias = int | None
 Ushort: TypeAlias = int | None
@@ -97,12 +97,12 @@ def _record(code: int, symbol: str) -> Callable[[type[RecordType]], type[RecordT
     return enter
 
 
-def decode_record(data: bytes, at: int = 0) -> tuple[Record, int]:
+def decode_record(data: bytes, at: int = 0, budget: Budget | None = None) -> tuple[Record, int]:
     """Decode the record at offset `at`; return it and the offset after it.
 
     Raises `SyntaxInvalid`.
     """
-    value, end = decode(data, at)
+    value, end = decode(data, at, budget)
     return record_of(value), end
 
 
@@ -127,7 +127,9 @@ def _check(kind: type[Record], items: list[Any]) -> bool:
     for item, (field, accepted, sent) in zip(items, kind.layout, strict=False):
         fits = item is None or isinstance(item, accepted)
         if accepted is int and isinstance(item, int) and type(item) is not sent:
-            fits, by_types = int(item) in _RANGES[sent], False
+            fits, by_types = type(item) is not bool and int(item) in _RANGES[sent], False
+        elif sent is Symbol and isinstance(item, str) and type(item) is not Symbol:
+            fits, by_types = item.isascii(), False
         if not fits:
             raise SyntaxInvalid(
                 f"invalid value for {field} of {kind.__name__.lower()}: {item!r:.100}"

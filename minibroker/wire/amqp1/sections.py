@@ -1,7 +1,8 @@
 """The AMQP 1.0 message format, and how the broker stores the sections that it does not interpret.
 
 The contents of a single `data` section become the message body. The rest of the bare message is
-preserved byte for byte, because the sender may have signed it (AMQP 1.0 part 3, 3.2).
+preserved byte for byte, because the sender may have signed it (AMQP 1.0 part 3, 3.2). Body sections
+and the footer are never decoded.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any
 from ...errors import SyntaxInvalid
 from ..properties import FIELDS, Properties
 from .records import Header, MessageProperties, record_of
-from .values import Described, Symbol, decode, encode
+from .values import WIDTHS, Budget, Described, Symbol, decode, encode, skip
 
 HEADER, DELIVERY_ANNOTATIONS, ANNOTATIONS, PROPERTIES, APPLICATION = range(0x70, 0x75)
 DATA, SEQUENCE, VALUE, FOOTER = range(0x75, 0x79)
@@ -35,6 +36,8 @@ WIDE = {0xB0, 0xD0, 0xD1}
 """Constructors of binary, list and map values, with a one-byte and a four-byte length."""
 MAX_SECTION_HEAD = 8
 """Maximum bytes before a section's contents. The fast path skips anything shorter."""
+_BINARY = {0xA0, 0xB0}
+_UP_TO_BODY = range(HEADER, DATA + 1)
 
 
 @dataclass(slots=True)
@@ -78,44 +81,83 @@ class Sections:
     stored: StoredSections = field(default_factory=StoredSections)
 
 
-def read(data: bytes, stored: bool = False) -> Sections:
-    """Decode a message into its sections. Raises `SyntaxInvalid`.
-
-    With `stored`, annotation keys are not validated, because earlier versions stored any keys.
-    """
-    result = Sections(is_data=True)
-    at, bare, body, end = 0, -1, -1, len(data)
-    pieces: list[bytes] = []
-    while at < end:
-        start = at
-        section, at = decode(data, at)
-        code = _code(section, start)
+def read(data: bytes) -> Sections:
+    """Decode the sections of a message that precede its body. Raises `SyntaxInvalid`."""
+    result, budget = Sections(), Budget.of(data)
+    at, bare = 0, -1
+    while at < len(data):
+        code, start = _section_at(data, at, budget)
         if code >= PROPERTIES and bare < 0:
-            bare = start
-        if code == FOOTER:
-            result.stored.after, end = data[start:], start
-        elif code >= DATA:
-            body = start if body < 0 else body
-            if code == DATA and isinstance(section.value, bytes):
-                pieces.append(section.value)
-            else:
-                result.is_data = False
-        else:
-            _store_section(result, code, section.value, stored)
-    if body < 0:
-        raise SyntaxInvalid("message has no body section")
-    if not result.is_data:
-        result.body = data[body:]  # the footer stays part of the encoded body
-        result.stored.before, result.stored.after = data[bare:body], b""
-    elif len(pieces) == 1:
-        result.body = pieces[0]
-        result.stored.before = data[bare : end - len(result.body)]
-    else:
-        result.body = b"".join(pieces)
-        result.stored.before, result.stored.holds_body = data[bare:end], True
-    if result.annotations:
-        result.stored.annotations = encode(result.annotations)
+            bare = at
+        if code >= DATA:
+            break
+        if code < PROPERTIES and bare >= 0:
+            raise SyntaxInvalid(f"the message section at byte {at} is out of order")
+        value, at = decode(data, start, budget, 1)
+        _store_section(result, code, value)
+        if code == ANNOTATIONS:
+            result.stored.annotations = data[start:at] if value else b""
+    contents, footer = _find_body(data, at, budget)
+    stored = result.stored
+    if contents is None:  # the footer stays part of the encoded body
+        stored.before, result.body = data[bare:at], data[at:]
+        return result
+    stored.holds_body = len(contents) > 1
+    stored.before = data[bare : footer if stored.holds_body else contents[0].start]
+    stored.after = data[footer:]
+    result.body, result.is_data = b"".join([data[each] for each in contents]), True
     return result
+
+
+def read_filterable(data: bytes) -> Sections:
+    """Decode only a delivery's header, properties and application properties.
+
+    `data` may end anywhere in the body. Raises `SyntaxInvalid`.
+    """
+    result, budget, at = Sections(), Budget.of(data), 0
+    while at < len(data):
+        code, at = _section_at(data, at, budget)
+        if code >= DATA:
+            break
+        if code in {HEADER, PROPERTIES, APPLICATION}:
+            value, at = decode(data, at, budget, 1)
+            _store_section(result, code, value)
+        else:
+            at = skip(data, at)
+    return result
+
+
+def is_encoded_body(data: bytes) -> bool:
+    """Return whether the bytes consist of body sections and an optional footer."""
+    try:
+        _find_body(data, 0, Budget.of(data))
+    except SyntaxInvalid:
+        return False
+    return True
+
+
+def _find_body(data: bytes, at: int, budget: Budget) -> tuple[list[slice] | None, int]:
+    """Locate the contents of the `data` sections from `at` on, and the footer or else the end.
+
+    The contents are `None` if the body has any other section. Raises `SyntaxInvalid`.
+    """
+    first, footer, is_data = at, len(data), True
+    contents: list[slice] = []
+    while at < len(data):
+        code, start = _section_at(data, at, budget)
+        if code < DATA or at > footer:
+            raise SyntaxInvalid(f"the message section at byte {at} is out of order")
+        end = skip(data, start)
+        if code == FOOTER:
+            footer = at
+        elif code == DATA and data[start] in _BINARY:
+            contents.append(slice(start + 1 + WIDTHS[data[start] >> 4], end))
+        else:
+            is_data = False
+        at = end
+    if footer == first:
+        raise SyntaxInvalid("message has no body section")
+    return contents if is_data else None, footer
 
 
 def find_data_body(data: bytes) -> int:
@@ -124,8 +166,8 @@ def find_data_body(data: bytes) -> int:
     Nothing is decoded, so that the caller can look up the preceding bytes in a cache.
     """
     at, end = 0, len(data)
-    while end - at > MAX_SECTION_HEAD:
-        if data[at] or data[at + 1] != SMALL_ULONG:
+    for _ in _UP_TO_BODY:
+        if end - at <= MAX_SECTION_HEAD or data[at] or data[at + 1] != SMALL_ULONG:
             return 0
         code, kind = data[at + 2], data[at + 3]
         if kind in WIDE:
@@ -137,7 +179,7 @@ def find_data_body(data: bytes) -> int:
         else:
             return 0
         if code >= DATA:
-            return start if code == DATA and after == end else 0
+            return start if code == DATA and after == end and kind in _BINARY else 0
         at = after
     return 0
 
@@ -163,7 +205,7 @@ def find_opaque_properties(data: bytes) -> int:
             code = data[at]
             if code not in kinds:
                 return -1
-            after = at + 1 + (1 + data[at + 1] if code >= TEXT else _WIDTHS[code >> 4])
+            after = at + 1 + (1 + data[at + 1] if code >= TEXT else WIDTHS[code >> 4])
             if code >= TEXT and not data[at + 2 : after].isascii():
                 return -1
             at = after
@@ -174,8 +216,6 @@ def find_opaque_properties(data: bytes) -> int:
 
 LIST = 0xC0
 TEXT = 0xA1
-_WIDTHS = {4: 0, 5: 1, 7: 4, 8: 8, 9: 16}
-"""The width of a fixed-size value in bytes, by the high nibble of its constructor."""
 _ID, _NOTHING, _TEXT, _NAME, _TIME, _NUMBER = (
     frozenset(kinds)
     for kinds in (b"@\x44\x53\x80\x98\xa1", b"@", b"@\xa1", b"@\xa3", b"@\x83", b"@\x43\x52\x70")
@@ -186,16 +226,18 @@ _OPAQUE_CONSTRUCTORS = (
 """The accepted constructors for each property, by position. `@` (0x40) is null."""
 
 
-def _code(section: object, start: int) -> int:
-    if isinstance(section, Described):
-        descriptor = section.descriptor
+def _section_at(data: bytes, at: int, budget: Budget) -> tuple[int, int]:
+    """Return the code of the section at offset `at`, and the offset of its value."""
+    budget.spend(1)
+    if not data[at]:
+        descriptor, start = decode(data, at + 1, budget)
         code = _NAMES.get(descriptor) if isinstance(descriptor, str) else descriptor
         if isinstance(code, int) and HEADER <= code <= FOOTER:
-            return code
-    raise SyntaxInvalid(f"the value at byte {start} of the message is not a section")
+            return code, start
+    raise SyntaxInvalid(f"the value at byte {at} of the message is not a section")
 
 
-def _store_section(result: Sections, code: int, value: Any, stored: bool) -> None:
+def _store_section(result: Sections, code: int, value: Any) -> None:
     if code in {HEADER, PROPERTIES}:
         record = record_of(Described(code, value))
         if isinstance(record, Header):
@@ -207,7 +249,7 @@ def _store_section(result: Sections, code: int, value: Any, stored: bool) -> Non
         raise SyntaxInvalid(f"message section 0x{code:02x} is not a map")
     if code == APPLICATION:
         result.application = value
-    elif not stored and (reason := annotation_key_error(value)):
+    elif reason := annotation_key_error(value):
         raise SyntaxInvalid(reason)
     elif code == ANNOTATIONS:
         result.annotations = value

@@ -17,8 +17,14 @@ from ..fields import MAX_DEPTH
 from ..typed_values import Byte, Float, Long, Short, UnsignedByte, UnsignedInt, UnsignedShort
 
 T = TypeVar("T")
-MAX_EMPTY_ITEMS = 1000
-"""Maximum number of zero-width items, such as `true`, that an array may contain."""
+MAX_ITEMS = 1 << 16
+"""Maximum number of values that are decoded from one frame or message."""
+SPARE_ITEMS = 100
+"""How many more values than bytes an input may have, thanks to arrays of zero-width items."""
+MAX_COMPOSITE_KEYS = 32
+"""Maximum number of UUIDs and described values among a map's keys. A sender can choose them so
+that their hashes collide, which makes building a dict quadratic.
+"""
 
 
 class Symbol(str):
@@ -53,6 +59,16 @@ class RawDecimal(bytes):
 
 class Array(list[Any]):
     """An AMQP `array`: a sequence of values of a single type."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        # Items can share one long descriptor, which the full text would repeat for each of them.
+        return repr(self[:8])[:-1] + (", ...]" if len(self) > 8 else "]")
+
+
+class Encoded(bytes):
+    """A value that is already encoded, which `encode` passes through."""
 
     __slots__ = ()
 
@@ -185,6 +201,7 @@ _ENCODERS: dict[type, Callable[[Any], bytes]] = {
     Symbol: lambda value: _sized(0xA3, value.encode("ascii")),
     Char: lambda value: b"\x73" + value.encode("utf-32-be"),
     RawDecimal: lambda value: bytes(({4: 0x74, 8: 0x84, 16: 0x94}[len(value)],)) + value,
+    Encoded: lambda value: value,
     UUID: lambda value: b"\x98" + value.bytes,
     list: _list,
     tuple: _list,
@@ -212,20 +229,44 @@ _ITEMS: dict[type, tuple[int, Callable[[Any], bytes]]] = {
 # -- Decoding
 
 
-def decode(data: bytes, at: int = 0, depth: int = 0) -> tuple[Value, int]:
+class Budget:
+    """The number of values that may still be decoded from one input."""
+
+    __slots__ = ("_left", "_limit")
+
+    def __init__(self, limit: int) -> None:
+        self._left = self._limit = limit
+
+    @classmethod
+    def of(cls, data: bytes) -> Budget:
+        """Return the default budget, which is proportional to the size of the input."""
+        return cls(min(len(data) + SPARE_ITEMS, MAX_ITEMS))
+
+    def spend(self, count: int, depth: int = 0) -> None:
+        """Account for `count` values inside a value at `depth`. Raises `SyntaxInvalid`."""
+        self._left -= count
+        if self._left < 0:
+            raise SyntaxInvalid(f"too many values to decode: the limit is {self._limit}")
+        if depth >= MAX_DEPTH:
+            raise SyntaxInvalid(f"values are nested more than {MAX_DEPTH} deep")
+
+
+def decode(
+    data: bytes, at: int = 0, budget: Budget | None = None, depth: int = 0
+) -> tuple[Value, int]:
     """Decode the value at offset `at`; return it and the offset after it.
 
-    Raises `SyntaxInvalid`.
+    Raises `SyntaxInvalid`, also if the value contains more values than `budget` allows.
     """
+    budget = budget or Budget.of(data)
     try:
         code = data[at]
         if not code:
-            if depth >= MAX_DEPTH:
-                raise SyntaxInvalid(f"values are nested more than {MAX_DEPTH} deep")
-            descriptor, at = decode(data, at + 1, depth + 1)
-            value, at = decode(data, at, depth + 1)
+            budget.spend(1, depth)
+            descriptor, at = _read_descriptor(data, at + 1, budget)
+            value, at = decode(data, at, budget, depth + 1)
             return Described(descriptor, value), at
-        return _DECODERS[code](data, at + 1, depth)
+        return _DECODERS[code](data, at + 1, budget, depth)
     except (IndexError, struct.error):
         raise SyntaxInvalid(f"the value at byte {at} runs past the end") from None
     except KeyError as error:
@@ -234,16 +275,62 @@ def decode(data: bytes, at: int = 0, depth: int = 0) -> tuple[Value, int]:
         raise SyntaxInvalid(f"the string at byte {at} has an invalid encoding") from None
 
 
-_Reader: TypeAlias = Callable[[bytes, int, int], tuple[Any, int]]
+def skip(data: bytes, at: int) -> int:
+    """Return the offset after the value at `at`, without decoding it. Raises `SyntaxInvalid`.
+
+    The constructor's high nibble determines the value's width, or that of its size field (1.2).
+    """
+    start, remaining = at, 1
+    for _ in range(2 * MAX_DEPTH):
+        if at >= len(data):
+            break
+        code = data[at]
+        if not code:  # a descriptor and a value follow
+            at, remaining = at + 1, remaining + 1
+            continue
+        if code not in _DECODERS:
+            raise SyntaxInvalid(f"0x{code:02x} is not an AMQP 1.0 type code")
+        after = at + 1 + WIDTHS[code >> 4]
+        at = after + (int.from_bytes(data[at + 1 : after], "big") if code >= VARIABLE else 0)
+        remaining -= 1
+        if not remaining and at <= len(data):
+            return at
+    raise SyntaxInvalid(f"the value at byte {start} runs past the end or is nested too deep")
+
+
+def split_map(data: bytes) -> dict[Any, Encoded]:
+    """Decode the keys of a map that has been validated before, and leave its values encoded."""
+    at, items = 1 + 2 * WIDTHS[data[0] >> 4], {}
+    budget = Budget(len(data))
+    while at < len(data):
+        key, start = decode(data, at, budget)
+        at = skip(data, start)
+        items[key] = Encoded(data[start:at])
+    return items
+
+
+WIDTHS = {4: 0, 5: 1, 6: 2, 7: 4, 8: 8, 9: 16, 0xA: 1, 0xB: 4, 0xC: 1, 0xD: 4, 0xE: 1, 0xF: 4}
+"""The width in bytes of a value, or of its size field, by the high nibble of its constructor."""
+VARIABLE, COMPOUND = 0xA0, 0xC0
+"""The lowest constructors of values that have a size field, and of lists, maps and arrays."""
+EMPTY_LIST = 0x45
+_Reader: TypeAlias = Callable[[bytes, int, Budget, int], tuple[Any, int]]
+
+
+def _read_descriptor(data: bytes, at: int, budget: Budget) -> tuple[Any, int]:
+    code = data[at]
+    if not 0 < code < COMPOUND or code == EMPTY_LIST:
+        raise SyntaxInvalid(f"the descriptor at byte {at} is not a simple value")
+    return _DECODERS[code](data, at + 1, budget, 0)
 
 
 def _always(value: Any) -> _Reader:
-    return lambda _data, at, _depth: (value, at)
+    return lambda _data, at, _budget, _depth: (value, at)
 
 
 def _number(layout: str, kind: Callable[[Any], Any]) -> _Reader:
     unpack, size = struct.Struct(f">{layout}").unpack_from, struct.calcsize(f">{layout}")
-    return lambda data, at, _depth: (kind(unpack(data, at)[0]), at + size)
+    return lambda data, at, _budget, _depth: (kind(unpack(data, at)[0]), at + size)
 
 
 def _piece(data: bytes, at: int, size: int) -> bytes:
@@ -253,11 +340,11 @@ def _piece(data: bytes, at: int, size: int) -> bytes:
 
 
 def _fixed(size: int, kind: Callable[[bytes], Any]) -> _Reader:
-    return lambda data, at, _depth: (kind(_piece(data, at, size)), at + size)
+    return lambda data, at, _budget, _depth: (kind(_piece(data, at, size)), at + size)
 
 
 def _variable(wide: bool, kind: Callable[[bytes], Any]) -> _Reader:
-    def read(data: bytes, at: int, _depth: int) -> tuple[Any, int]:
+    def read(data: bytes, at: int, _budget: Budget, _depth: int) -> tuple[Any, int]:
         size, at = _size(data, at, wide)
         return kind(_piece(data, at, size)), at + size
 
@@ -270,21 +357,22 @@ def _size(data: bytes, at: int, wide: bool) -> tuple[int, int]:
     return data[at], at + 1
 
 
-def _read_list(wide: bool, data: bytes, at: int, depth: int) -> tuple[list[Any], int]:
-    if depth >= MAX_DEPTH:
-        raise SyntaxInvalid(f"values are nested more than {MAX_DEPTH} deep")
+def _read_list(
+    wide: bool, data: bytes, at: int, budget: Budget, depth: int
+) -> tuple[list[Any], int]:
     size, at = _size(data, at, wide)
     end = at + size
     if end > len(data):
         raise IndexError
     count, at = _size(data, at, wide)
+    budget.spend(count, depth)
     items = []
     for _ in range(count):
         code = data[at]
         if code:  # `decode`, inlined to save a call per item
-            item, at = _DECODERS[code](data, at + 1, depth + 1)
+            item, at = _DECODERS[code](data, at + 1, budget, depth + 1)
         else:
-            item, at = decode(data, at, depth + 1)
+            item, at = decode(data, at, budget, depth + 1)
         items.append(item)
     if at != end:
         raise SyntaxInvalid(
@@ -293,33 +381,43 @@ def _read_list(wide: bool, data: bytes, at: int, depth: int) -> tuple[list[Any],
     return items, end
 
 
-def _read_map(wide: bool, data: bytes, at: int, depth: int) -> tuple[dict[Any, Any], int]:
-    items, end = _read_list(wide, data, at, depth)
+def _read_map(
+    wide: bool, data: bytes, at: int, budget: Budget, depth: int
+) -> tuple[dict[Any, Any], int]:
+    items, end = _read_list(wide, data, at, budget, depth)
     if len(items) % 2:
         raise SyntaxInvalid(f"the map at byte {at} has a key without a value")
+    keys = items[::2]
+    if len(keys) > MAX_COMPOSITE_KEYS and _count_composite(keys) > MAX_COMPOSITE_KEYS:
+        raise SyntaxInvalid(
+            f"the map at byte {at} has more than {MAX_COMPOSITE_KEYS} UUID or described keys"
+        )
     try:
-        return dict(zip(items[::2], items[1::2], strict=True)), end
+        return dict(zip(keys, items[1::2], strict=True)), end
     except TypeError:
         raise SyntaxInvalid(f"the map at byte {at} has a key that is not a simple value") from None
 
 
-def _read_array(wide: bool, data: bytes, at: int, depth: int) -> tuple[Array, int]:
+def _count_composite(keys: list[Any]) -> int:
+    return sum(type(key) in {UUID, Described} for key in keys)
+
+
+def _read_array(wide: bool, data: bytes, at: int, budget: Budget, depth: int) -> tuple[Array, int]:
     size, at = _size(data, at, wide)
     end = at + size
-    if end > len(data) or depth >= MAX_DEPTH:
+    if end > len(data):
         raise IndexError
     count, at = _size(data, at, wide)
+    budget.spend(count, depth)
     descriptor = None
     is_described = not data[at]
     if is_described:
-        descriptor, at = decode(data, at + 1, depth + 1)
+        descriptor, at = _read_descriptor(data, at + 1, budget)
     item = _DECODERS[data[at]]
     at += 1
-    if count > max(end - at, MAX_EMPTY_ITEMS):
-        raise SyntaxInvalid(f"an array of {count} items does not fit in {end - at} bytes")
     items = Array()
     for _ in range(count):
-        value, at = item(data, at, depth + 1)
+        value, at = item(data, at, budget, depth + 1)
         items.append(Described(descriptor, value) if is_described else value)
     if at != end:
         raise SyntaxInvalid(
@@ -335,7 +433,7 @@ _DECODERS: dict[int, _Reader] = {
     0x42: _always(False),
     0x43: _always(UnsignedInt(0)),
     0x44: _always(UnsignedLong(0)),
-    0x45: lambda _data, at, _depth: ([], at),
+    0x45: lambda _data, at, _budget, _depth: ([], at),
     0x52: _number("B", UnsignedInt),
     0x53: _number("B", UnsignedLong),
     0x54: _number("b", int),

@@ -14,10 +14,13 @@ from minibroker.wire.amqp1.sections import (
     SEQUENCE,
     VALUE,
     StoredSections,
+    find_data_body,
     read,
     section,
 )
-from minibroker.wire.amqp1.values import Symbol
+from minibroker.wire.amqp1.values import MAX_ITEMS, Symbol
+
+from ...fuzz.cost import cost_of
 
 HEAD = Header(durable=True, ttl=5).encoded() + section(ANNOTATIONS, {Symbol("x-opt-a"): 1})
 BARE = MessageProperties(message_id="m", subject="s").encoded() + section(APPLICATION, {"k": "v"})
@@ -53,8 +56,35 @@ def test_a_body_is_enough() -> None:
     assert bare(read(section(DATA, b"b")).stored, b"b") == section(DATA, b"b")
 
 
+@pytest.mark.parametrize("code", [SEQUENCE, VALUE, FOOTER])
+def test_the_body_and_the_footer_are_not_decoded(code):
+    data = BARE + section(SEQUENCE, []) + section(code, [[]] * (MAX_ITEMS + 1))
+    assert cost_of(read, data).steps < 500
+    assert data.endswith(read(data).body)
+
+
+@pytest.mark.parametrize("part", [section(APPLICATION, {}), section(DATA, b"")])
+def test_the_number_of_sections_is_limited(part):
+    data = part * (MAX_ITEMS + 1) + section(DATA, b"body")
+    assert not find_data_body(data)
+    with pytest.raises(SyntaxInvalid, match="too many values"):
+        read(data)
+
+
 @pytest.mark.parametrize(
-    "data", [b"", HEAD, b"\x40", section(0x20, []), section(APPLICATION, [1]) + section(DATA, b"")]
+    "data",
+    [
+        b"",
+        HEAD,
+        END,
+        b"\x40",
+        section(0x20, []),
+        section(APPLICATION, [1]) + section(DATA, b""),
+        section(VALUE, "text")[:-1],
+        section(DATA, b"") + BARE,
+        section(DATA, b"") + END + END,
+        BARE + HEAD + section(DATA, b""),
+    ],
 )
 def test_a_malformed_message_is_rejected(data: bytes) -> None:
     with pytest.raises(SyntaxInvalid):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import struct
+import sys
 from uuid import UUID
 
 import pytest
@@ -10,6 +12,7 @@ from hypothesis import strategies as st
 
 from minibroker.errors import SyntaxInvalid
 from minibroker.wire.amqp1.values import (
+    MAX_ITEMS,
     Array,
     Char,
     Described,
@@ -19,6 +22,8 @@ from minibroker.wire.amqp1.values import (
     UnsignedLong,
     decode,
     encode,
+    skip,
+    split_map,
 )
 from minibroker.wire.typed_values import (
     Byte,
@@ -117,8 +122,53 @@ def test_the_shortest_constructor_is_used() -> None:
 
 def test_a_huge_array_of_zero_width_items_is_rejected() -> None:
     many = b"\xf0\x00\x00\x00\x05\x7f\xff\xff\xff\x41"  # 2**31 - 1 times true
-    with pytest.raises(SyntaxInvalid, match="an array of 2147483647 items does not fit in 0 bytes"):
+    with pytest.raises(SyntaxInvalid, match="too many values"):
         decode(many)
+
+
+def wide(code, count, items):
+    return struct.pack(">BII", code, len(items) + 4, count) + items
+
+
+def test_nested_arrays_of_zero_width_items_share_one_budget():
+    arrays = wide(0xF0, 100, b"\xf0" + struct.pack(">IIB", 5, 100, 0x45) * 100)
+    with pytest.raises(SyntaxInvalid, match="too many values"):
+        decode(arrays)
+
+
+def test_the_number_of_values_is_limited_however_long_the_input_is():
+    assert len(decode(wide(0xD0, MAX_ITEMS, b"@" * MAX_ITEMS))[0]) == MAX_ITEMS
+    with pytest.raises(SyntaxInvalid, match=f"the limit is {MAX_ITEMS}"):
+        decode(wide(0xD0, MAX_ITEMS + 1, b"@" * (MAX_ITEMS + 1)))
+
+
+@pytest.mark.parametrize("descriptor", [[], [1], {}, Array([1]), Described("a", 1)])
+def test_a_descriptor_must_be_a_simple_value(descriptor):
+    for value in (Described(descriptor, 1), Array([Described(descriptor, 1)])):
+        with pytest.raises(SyntaxInvalid, match="not a simple value"):
+            decode(encode(value))
+
+
+def test_the_text_of_an_array_does_not_repeat_its_descriptor_for_every_item():
+    data = encode(Array([Described("a" * 1000, None)] * 1000))
+    assert len(repr(decode(data)[0])) < 10 * len(data)
+
+
+def test_map_keys_with_colliding_hashes_are_rejected():
+    keys = [UUID(int=number * sys.hash_info.modulus) for number in range(100)]
+    with pytest.raises(SyntaxInvalid, match="UUID or described keys"):
+        decode(encode(dict.fromkeys(keys)))
+
+
+@given(VALUES)
+@settings(deadline=None)
+def test_a_value_can_be_skipped_and_passed_through_undecoded(value):
+    data = encode(value)
+    assert skip(b"@" + data + b"@", 1) == len(data) + 1
+    with pytest.raises(SyntaxInvalid):
+        skip(data[:-1], 0)
+    whole = encode({"a": value, 1: None})
+    assert encode(split_map(whole)) == whole
 
 
 def test_nesting_depth_is_limited() -> None:
