@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Self, cast, get_args
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.failures import FailureLog
 from ..common.forks import on_fork, reset_lock_after_fork
+from ..common.json_values import check_json
 from ..common.time_slices import run_in_slices, yield_and_acquire
 from ..common.userfiles import absolute_path
 from ..errors import ConnectionForced, PreconditionFailed
@@ -32,7 +33,7 @@ from ..model.connection import Connection
 from ..model.declare import check_name, encode_utf8
 from ..model.limits import check_limit
 from ..model.locks import InheritedLock
-from ..model.parameters import METADATA, PROTECTED, QUEUE_EXPIRY, USER_LIMITS
+from ..model.parameters import INTERNAL_COMPONENTS, METADATA, PROTECTED, USER_LIMITS, vhost_of
 from ..model.passwords import SALT_SIZE, hash_password, is_hash
 from ..model.policy import ApplyTo, Policy
 from ..model.profile import DEFAULT, Profile, get_profile
@@ -44,7 +45,7 @@ from ..storage.journal import journal_records, kinds
 from ..storage.journal.journal_records import JournalRecord
 from ..storage.segments.filesystem import FileSystem
 from ..storage.segments.log import SEGMENT_SIZE
-from ..wire.fields import FieldValue, copy_table
+from ..wire.fields import MAX_DEPTH, FieldValue, copy_table
 from .contents import Contents
 from .dry_run import copy_definitions
 from .local import LocalConnection
@@ -66,8 +67,6 @@ WORK_BATCH_SIZE = 256
 get the lock.
 """
 CLOSE_CALLBACK = "an on_close callback"
-HIDDEN_COMPONENTS = {METADATA[0], QUEUE_EXPIRY, USER_LIMITS}
-"""Parameter components that `Broker.parameters` omits, because they are shown with their object."""
 
 
 class Broker:
@@ -81,8 +80,9 @@ class Broker:
             message expiry run in a daemon thread that starts when the first timer is set. Pass a
             `ManualClock` to control time in a test.
         profile: The RabbitMQ version to emulate, as a name from `PROFILES` or a `Profile`.
-        memory_limit: Maximum number of bytes that queues may hold in memory. Publishers are blocked
-            above this limit. `None` means no limit.
+        memory_limit: Maximum number of bytes that messages may use in memory, including their
+            properties, delayed messages and open transactions. Publishers are blocked above this
+            limit. `None` means no limit.
         blocked_timeout: Seconds that a publisher waits, during a memory or disk alarm, before
             `publish` raises `PublisherBlocked`. `None` waits indefinitely.
         data: The data directory, which is created if necessary. Durable queues and persistent
@@ -332,7 +332,7 @@ class Broker:
             from ..management import serve  # noqa: PLC0415 -- an optional extra
 
             try:
-                server.management = serve(self, host, management)
+                server.management = serve(self, host, management, settings=settings)
             except BaseException:
                 server.close()
                 raise
@@ -623,7 +623,7 @@ class Broker:
             `guest` user, which has full permissions.
         """
         with self._lock:
-            if self.users.by_name:
+            if self.users.by_name or not self.users.implicit_guest:
                 return [self.users.by_name[name] for name in sorted(self.users.by_name)]
             return [_default_guest(self.vhosts)]
 
@@ -631,10 +631,10 @@ class Broker:
         """Turn the default `guest` into a regular user, so that it remains when other users are
         added.
 
-        Does nothing if the broker already has a user.
+        Does nothing if the broker already has a user, or if its configuration disables `guest`.
         """
         with self._lock:
-            if self.users.by_name:
+            if self.users.by_name or not self.users.implicit_guest:
                 return
             self.add_user(GUEST, _default_guest(()).tags, password_hash=DUMMY_HASH)
             for vhost in self.vhosts:
@@ -843,6 +843,29 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: The pattern, the definition or `apply_to` is invalid.
         """
+        changed = self.store_policy(
+            name, pattern, definition, vhost=vhost, priority=priority, apply_to=apply_to,
+            operator=operator,
+        )  # fmt: skip
+        if (host := self.vhosts.get(vhost)) is not None:  # Another thread may have deleted it.
+            run_in_slices(self._lock, partial(next, host.apply_policies(*changed), False))
+
+    def store_policy(  # noqa: PLR0913 -- one parameter per policy field
+        self,
+        name: str,
+        pattern: str,
+        definition: Mapping[str, FieldValue],
+        *,
+        vhost: str,
+        priority: int,
+        apply_to: ApplyTo,
+        operator: bool,
+    ) -> list[Policy]:
+        """Store a policy as `set_policy` does, but leave existing queues and exchanges unchanged.
+
+        Returns the new policy and any replaced one, which the caller must pass to
+        `VHost.apply_policies`.
+        """
         encode_utf8("the policy name", name)
         encode_utf8(f"policy {name!r}: the pattern", pattern)
         if not isinstance(priority, int):
@@ -860,10 +883,8 @@ class Broker:
             policy.check(host.profile, operator)
             replaced = host.policies.delete(name, operator)
             host.policies.set(policy, operator)
-            self._persist(record)  # Record it first: the policy is set even if applying it fails.
-        run_in_slices(
-            self._lock, partial(next, host.apply_policies(policy, replaced or policy), False)
-        )
+            self._persist(record)
+        return [policy] if replaced is None else [policy, replaced]
 
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
         """Delete a policy.
@@ -907,10 +928,11 @@ class Broker:
         Raises:
             KeyError: The virtual host does not exist.
             TypeError: The value has a type that cannot be stored.
-            ValueError: The value cannot be stored, such as an integer of more than 64 bits.
+            ValueError: The value cannot be stored, such as NaN or an integer of more than 64 bits.
         """
         encode_utf8("the parameter component", component)
         encode_utf8("the parameter name", name)
+        check_json({"value": value}, MAX_DEPTH)
         with self._lock:
             self._ensure_open()
             if vhost is not None:
@@ -930,10 +952,11 @@ class Broker:
             The parameter values, keyed by (component, name).
         """
         with self._lock:
+            stored = self.model.parameters
             return {
-                (kind, name): value
-                for (owner, kind, name), value in self.model.parameters.items()
-                if owner == vhost and component in {None, kind} and kind not in HIDDEN_COMPONENTS
+                (kind, name): stored[vhost, kind, name]
+                for _, kind, name in stored.select(vhost_of, vhost)
+                if component in {None, kind} and kind not in INTERNAL_COMPONENTS
             }
 
     def _set_parameter(self, vhost: str | None, component: str, name: str, value: object) -> None:
@@ -961,9 +984,7 @@ class Broker:
 
     @property
     def memory_used(self) -> int | None:
-        """The number of bytes that queues hold in memory, or `None` if there is no
-        `memory_limit`.
-        """
+        """The number of bytes that count towards `memory_limit`, or `None` without a limit."""
         return None if self.model.alarm is None else self.model.alarm.used
 
     # -- Timers

@@ -14,17 +14,21 @@ def copy_definitions(source: BrokerModel, to: BrokerModel) -> None:
     """Copy all definitions from one broker model into another that is not in use yet.
 
     Limits and declaration rules are not checked, because the objects already exist in `source`. The
-    lock of `source` is held only while its objects are listed.
+    lock of `source` is held only while one user or one virtual host's objects are listed.
     """
     with source.lock:
         to.limits = replace(source.limits)
         to.default_queue_type = source.default_queue_type
+        to.users.implicit_guest = source.users.implicit_guest
         to.parameters.update(source.parameters)
-        for user in source.users.by_name.values():
+        users, vhosts = list(source.users.by_name.values()), list(source.vhosts.values())
+    for user in users:
+        with source.lock:
             to.users.by_name[user.name] = user.copy()
-        listed = {name: _Declarations(vhost) for name, vhost in source.vhosts.items()}
-    for name, declarations in listed.items():
-        declarations.copy_to(to.add_vhost(name))
+    for vhost in vhosts:
+        with source.lock:
+            declarations = _Declarations(vhost)
+        declarations.copy_to(to.add_vhost(vhost.name))
 
 
 class _Declarations:

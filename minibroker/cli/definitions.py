@@ -11,12 +11,13 @@ import json
 import logging
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from ..broker.broker import Broker
-from ..common.userfiles import expand_home
+from ..common.userfiles import expand_home, read_limited
 from ..errors import MiniBrokerError
 from ..management.definitions import (
     Changes,
@@ -25,6 +26,7 @@ from ..management.definitions import (
     import_definitions,
     read_definitions,
 )
+from ..management.definitions.reading import MAX_FILE_SIZE
 from ..server.settings import OptionError
 from .remote.api import DEFAULT_URL, URL_VARIABLE, Api, NotFound, RequestRejected, Unreachable
 from .remote.text import print_json
@@ -52,11 +54,12 @@ def import_files(broker: Broker, path: str) -> set[str]:
             changes = import_definitions(broker, definitions)
         except DefinitionsError as error:
             raise OptionError(f"{file}: {error}") from None
-        users |= {user["name"] for user in definitions.get("users") or ()}
+        if definitions.get("original_vhost_name") is None:  # otherwise users are not imported
+            users |= {user["name"] for user in definitions.get("users") or ()}
         logger.info("imported definitions from %s: %s", file, changes)
         for text in changes.left_out:
             logger.warning("%s: %s", file, text)
-    if not broker.users.by_name:
+    if not broker.users.by_name and broker.users.implicit_guest:
         logger.info("the definitions contain no users, so guest can log in with the password guest")
     return users
 
@@ -64,11 +67,15 @@ def import_files(broker: Broker, path: str) -> set[str]:
 def _read(path: str) -> dict[str, Any]:
     """Read a definitions file; `-` is standard input. Raises `OptionError`."""
     try:
-        data = sys.stdin.buffer.read() if path == "-" else Path(expand_home(path)).read_bytes()
-        return read_definitions(data)
+        with (
+            nullcontext(sys.stdin.buffer)
+            if path == "-"
+            else Path(expand_home(path)).open("rb") as file
+        ):
+            return read_definitions(read_limited(file, MAX_FILE_SIZE))
     except OSError as error:
         raise OptionError(f"{path} cannot be read: {error.strerror or error}") from None
-    except DefinitionsError as error:
+    except ValueError as error:
         raise OptionError(f"{path}: {error}") from None
 
 

@@ -71,7 +71,7 @@ class VHost:
         """The number of entries processed at a time before other clients are served."""
         self.flow_control = broker.flow_control
         self.observer = broker.observer
-        self.listener = combine_listeners(broker.alarm, broker.observer)
+        self.listener = combine_listeners(broker.message_counter, broker.observer)
         """The listener that tracks the entries of all queues."""
         self.journal: Journal | None = None  # set last: predeclared exchanges are not journaled
         self.limits = Limits()

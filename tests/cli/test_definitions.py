@@ -13,7 +13,7 @@ from minibroker.cli import main
 from minibroker.cli.definitions import import_files
 from minibroker.cli.options import collect
 from minibroker.cli.remote.api import Api
-from minibroker.cli.serve import _prepare
+from minibroker.cli.startup import prepare
 from minibroker.management import serve
 from minibroker.server.settings import OptionError
 from minibroker.wire.amqp import spec
@@ -114,7 +114,7 @@ def test_the_default_queue_type_applies_to_virtual_hosts_without_their_own(
     vhosts = [{"name": "early"}, {"name": "own", "default_queue_type": "classic"}]
     queues = [{"name": "q", "vhost": name} for name in ("/", "early", "own")]
     file.write_text(json.dumps({"vhosts": vhosts, "queues": queues}))
-    _prepare(broker, collect({"default_queue_type": "quorum", "definitions": str(file)}, {}))
+    prepare(broker, collect({"default_queue_type": "quorum", "definitions": str(file)}, {}))
     api = Api(url)
     api.request("PUT", "vhosts", "late", body={})
     api.request("PUT", "queues", "late", "q", body={"durable": True})
@@ -124,3 +124,10 @@ def test_the_default_queue_type_applies_to_virtual_hosts_without_their_own(
     assert api.get("overview")["default_queue_type"] == "quorum"
     preview = api.request("POST", "definitions-preview", body={"queues": queues})
     assert not any(preview.values())
+
+
+def test_an_oversized_file_is_rejected(broker, tmp_path, monkeypatch):
+    monkeypatch.setattr("minibroker.cli.definitions.MAX_FILE_SIZE", 1 << 20)
+    (tmp_path / "large.json").write_text(QUEUES + " " * (1 << 20))
+    with pytest.raises(OptionError, match="large.json: the file is larger than the limit of 1 MiB"):
+        import_files(broker, str(tmp_path / "large.json"))

@@ -262,9 +262,7 @@ def test_extra_fields_of_newer_rabbitmq_versions_are_accepted(broker: Broker) ->
 
 
 def test_definitions_that_are_not_an_object_are_rejected(broker: Broker) -> None:
-    with pytest.raises(
-        DefinitionsError, match=r"definitions must be a JSON object, not \['jobs'\]"
-    ):
+    with pytest.raises(DefinitionsError, match=r"definitions must be a JSON object, not a list"):
         import_definitions(broker, ["jobs"])
 
 
@@ -301,7 +299,7 @@ def test_an_exclusive_queue_is_neither_exported_nor_modified(broker: Broker) -> 
         ("queues", queue("q", durable="maybe"), r"durable: expected true or false, not 'maybe'"),
         ("queues", queue("q", arguments={"x-max-length": -1}), r"invalid arg 'x-max-length'"),
         ("queues", queue("q", vhost="no"), r"no vhost 'no'"),
-        ("queues", 5, r"queues\[0\]: expected an object, not 5"),
+        ("queues", 5, r"queues\[0\]: expected an object, not a number"),
         ("exchanges", {"name": "e", "vhost": "/", "type": "x-odd"}, "exchange type 'x-odd'"),
         ("users", {"name": "u", "password_hash": "AAAA"}, "password hash"),
         ("permissions", {"user": "u", "vhost": "/", "read": ""}, "no user 'u'"),

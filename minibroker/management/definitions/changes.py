@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from ...common.safe_text import printable
+
 SECTIONS = {
     "vhosts": "vhost {name!r}",
     "users": "user {name!r}",
@@ -45,7 +47,7 @@ class Changes:
         """Yield one human-readable line for each change and each skipped item."""
         for what in ("created", "changed", "removed", "left_out"):
             for thing in getattr(self, what):
-                yield f"{what.replace('_', ' ')}: {thing}"
+                yield printable(f"{what.replace('_', ' ')}: {thing}")
 
 
 def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:

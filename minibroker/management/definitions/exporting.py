@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+from ...model.exchanges import Binding, Exchange
+from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ..to_json import (
     Row,
@@ -20,6 +23,8 @@ from ..to_json import (
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
+
+VHOST_SECTIONS = ("parameters", "policies", "queues", "exchanges", "bindings")
 
 
 def export_definitions(
@@ -48,32 +53,55 @@ def export_definitions(
         "product_name": broker.profile.product,
         "product_version": version,
     }
+    # The lock is held only while one user or one virtual host's objects are listed.
     with broker.model.lock:
-        if vhost is not None and vhost not in broker.vhosts:
-            raise KeyError(f"no vhost {vhost!r}")
-        vhosts = list(broker.vhosts.values()) if vhost is None else [broker.vhosts[vhost]]
-        if vhost is None:
-            users = list(broker.users.by_name.values()) or broker.accounts()  # the implicit `guest`
-            found["users"] = [user_row(broker, user) for user in users]
-            found["vhosts"] = [_vhost(each) for each in vhosts]
-            found["permissions"] = permission_rows(users)
-            found["topic_permissions"] = topic_permission_rows(users)
-            found["global_parameters"] = [
-                {"name": name, "value": value}
-                for (_, name), value in broker.parameters(vhost=None).items()
-            ]
-        in_vhosts = {
-            "parameters": [row for each in vhosts for row in parameter_rows(broker, each)],
-            "policies": policy_rows(vhosts),
-            "queues": [row for each in vhosts for row in _queues(each, transient)],
-            "exchanges": [row for each in vhosts for row in _exchanges(each, transient)],
-            "bindings": [row for each in vhosts for row in _bindings(each, transient)],
-        }
+        vhosts = list(broker.vhosts.values()) if vhost is None else [broker.model.vhost(vhost)]
+    if vhost is None:
+        found |= _broker_wide(broker, vhosts)
+    sections: dict[str, list[Row]] = {name: [] for name in VHOST_SECTIONS}
+    for each in vhosts:
+        for name, rows in zip(VHOST_SECTIONS, _contents(broker, each, transient), strict=True):
+            sections[name] += rows
     if vhost is not None:
-        for rows in in_vhosts.values():
-            for row in rows:
-                del row["vhost"]
-    return found | in_vhosts
+        for row in chain(*sections.values()):
+            del row["vhost"]
+    return found | sections
+
+
+def _broker_wide(broker: Broker, vhosts: list[VHost]) -> dict[str, list[Row]]:
+    with broker.model.lock:
+        accounts = list(broker.users.by_name.values()) or broker.accounts()  # the implicit `guest`
+    users = []
+    for account in accounts:
+        with broker.model.lock:
+            users.append(account.copy())
+    names = {each.name for each in vhosts}  # an import would reject a newer one's permissions
+    return {
+        "users": [user_row(broker, user) for user in users],
+        "vhosts": [_vhost(each) for each in vhosts],
+        "permissions": [row for row in permission_rows(users) if row["vhost"] in names],
+        "topic_permissions": [row for row in topic_permission_rows(users) if row["vhost"] in names],
+        "global_parameters": [
+            {"name": name, "value": as_json(value)}
+            for (_, name), value in broker.parameters(vhost=None).items()
+        ],
+    }
+
+
+def _contents(broker: Broker, vhost: VHost, transient: bool) -> list[Iterable[Row]]:
+    """Return the rows of each of `VHOST_SECTIONS` for one virtual host."""
+    with broker.model.lock:
+        parameters, policies = parameter_rows(broker, vhost), policy_rows([vhost])
+        queues, exchanges = list(vhost.queues.values()), list(vhost.exchanges.values())
+        # Bindings to the default exchange are implicit.
+        bindings = list(chain.from_iterable(each.bindings for each in exchanges if each.name))
+    return [
+        (row | {"value": as_json(row["value"])} for row in parameters),
+        policies,
+        _queues(vhost, queues, transient),
+        _exchanges(vhost, exchanges, transient),
+        _bindings(vhost, bindings, transient),
+    ]
 
 
 def _vhost(vhost: VHost) -> Row:
@@ -84,10 +112,10 @@ def _vhost(vhost: VHost) -> Row:
     return {"name": vhost.name, **metadata, "metadata": metadata, "limits": limits}
 
 
-def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
+def _queues(vhost: VHost, queues: list[BaseQueue], transient: bool) -> Iterator[Row]:
     # A queue without an explicit type would be imported with the default type.
     typed = vhost.profile.untyped_is_classic or vhost.default_queue_type not in {None, "classic"}
-    for queue in vhost.queues.values():
+    for queue in queues:
         kind = {"x-queue-type": queue.kind} if typed else {}
         declared = queue.declaration
         if queue.owner is None and (declared.durable or transient):
@@ -100,8 +128,8 @@ def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
             }
 
 
-def _exchanges(vhost: VHost, transient: bool) -> Iterator[Row]:
-    for exchange in vhost.exchanges.values():
+def _exchanges(vhost: VHost, exchanges: list[Exchange], transient: bool) -> Iterator[Row]:
+    for exchange in exchanges:
         is_predeclared = not exchange.name or exchange.name.startswith("amq.")
         if not is_predeclared and (exchange.durable or transient):
             yield {
@@ -115,11 +143,8 @@ def _exchanges(vhost: VHost, transient: bool) -> Iterator[Row]:
             }
 
 
-def _bindings(vhost: VHost, transient: bool) -> Iterator[Row]:
-    for exchange in vhost.exchanges.values():
-        if not exchange.name:
-            continue  # bindings to the default exchange are implicit
-        for binding in exchange.bindings:
-            to = binding.destination
-            if binding.survives_restart or (transient and getattr(to, "owner", None) is None):
-                yield binding_row(vhost, binding)
+def _bindings(vhost: VHost, bindings: list[Binding], transient: bool) -> Iterator[Row]:
+    for binding in bindings:
+        to = binding.destination
+        if binding.survives_restart or (transient and getattr(to, "owner", None) is None):
+            yield binding_row(vhost, binding)

@@ -2,23 +2,28 @@
 
 The definitions are first applied to a copy of the broker's topology, so that every error is found
 before anything changes. They are then applied to the broker in small steps, releasing the lock in
-between so that clients are still served. Each exchange gets all its bindings in one step, and the
-whole import is stored in one commit.
+between so that clients are still served. An exchange gets its bindings in one step, up to
+`BINDINGS_PER_STEP`, and the whole import is stored in one commit.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ...common.json_values import kind_of
+from ...common.safe_text import safe_message
 from ...common.time_slices import run_in_slices
 from ...errors import AMQPError, PreconditionFailed
+from ...model.access import TopicPermissions
 from ...model.arguments import QueueDeclaration, check_equivalent_exchange, check_equivalent_queue
 from ...model.commits import AtomicJob
 from ...model.connection import Connection
 from ...model.exchanges import Binding, Destination, Exchange, ExchangeDeclaration
-from ...model.parameters import PROTECTED
+from ...model.parameters import INTERNAL_COMPONENTS, PROTECTED
+from ...model.policy import Policy
 from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
@@ -34,6 +39,8 @@ PLUGIN_KEYS = frozenset({"federation-upstream", "federation-upstream-set", "shar
 """Policy keys that only RabbitMQ plugins use."""
 OBSOLETE_ARGUMENTS = frozenset({"x-queue-mode", "x-queue-version"})
 """Queue arguments that older RabbitMQ versions accept and newer ones reject."""
+BINDINGS_PER_STEP = 5000
+"""The number of bindings that an exchange gets at once, before clients are served again."""
 
 
 def import_definitions(
@@ -68,8 +75,10 @@ def import_definitions(
     definitions = checked(definitions)
     if vhost is None:
         vhost = definitions.get("original_vhost_name")  # set in an export of a single virtual host
+        if not isinstance(vhost, str | None):
+            raise DefinitionsError(f"original_vhost_name: expected a string, not {kind_of(vhost)}")
     if vhost is not None and vhost not in broker.vhosts:
-        raise DefinitionsError(f"no vhost {vhost!r}")
+        raise DefinitionsError(safe_message(f"no vhost {vhost!r}"))
     guest_stays = guest_stays and vhost is None and bool(definitions.get("users"))
     with broker.dry_run_copy() as copy:
         before = export_definitions(copy, transient=True)
@@ -113,22 +122,49 @@ class _Importer:
         self.vhost = vhost
         self.left_out: list[str] = []
         self._connections: dict[str, Connection] = {}
+        # These changes are collected and applied together, which one by one would be quadratic or
+        # visible to clients in a half-finished state.
+        self._topics: dict[tuple[str, str], tuple[JsonObject, list[TopicPermissions]]] = {}
+        """The first item and the topic permissions of each user and virtual host."""
+        self._changed_policies: dict[VHost, list[Policy]] = {}
         self._bindings: dict[tuple[VHost, Exchange], list[Binding]] = {}
 
     def steps(self, definitions: Mapping[str, Any]) -> Iterator[None]:
-        """Import one item per step. Bindings come last, in one step per source exchange."""
-        self.left_out += misspelled(definitions, SECTIONS)
+        """Import one item per step, and apply the collected changes after their section."""
+        self.left_out += map(safe_message, misspelled(definitions, SECTIONS))
+        afterwards = {
+            "topic_permissions": self._set_topics,
+            "parameters": self._apply_policies,  # operator policies are parameters
+            "bindings": self._bind,
+        }
         for section, handler in self._sections().items():
             for item in items(definitions, section):
                 self._import_item(item, handler)
                 yield
-        for (vhost, exchange), bindings in self._bindings.items():
-            for each in bindings if _still_exists(vhost, exchange) else ():
-                if _still_exists(vhost, each.destination):
-                    vhost.bind(exchange, each.destination, each.routing_key, each.arguments)
-            yield
+            if section in afterwards:
+                yield from afterwards[section]()
         for connection in self._connections.values():
             connection.close()
+            yield
+
+    def _set_topics(self) -> Iterator[None]:
+        for (name, vhost), (item, topics) in self._topics.items():
+            only_location = JsonObject({}, item.location)
+            self._import_item(only_location, partial(self._merge_topics, name, vhost, topics))
+            yield
+
+    def _apply_policies(self) -> Iterator[None]:
+        for vhost, changed in self._changed_policies.items():
+            for _ in vhost.apply_policies(*changed):
+                yield
+
+    def _bind(self) -> Iterator[None]:
+        for (vhost, exchange), bindings in self._bindings.items():
+            for start in range(0, len(bindings), BINDINGS_PER_STEP):
+                for each in bindings[start : start + BINDINGS_PER_STEP]:
+                    if _still_exists(vhost, exchange) and _still_exists(vhost, each.destination):
+                        vhost.bind(exchange, each.destination, each.routing_key, each.arguments)
+                yield
 
     def _import_item(self, item: JsonObject, handler: Callable[[JsonObject], None]) -> None:
         try:
@@ -136,7 +172,7 @@ class _Importer:
         except (AMQPError, KeyError, TypeError, ValueError) as error:
             why = error.args[0] if isinstance(error, KeyError) else error
             if not self._validated:
-                raise DefinitionsError(f"{item.location}: {why}") from None
+                raise DefinitionsError(safe_message(f"{item.location}: {why}")) from None
             self._skip(item, f"the broker was modified during the import: {why}")
             return
         for words in misspelled(item.fields, item.names_read):
@@ -161,7 +197,7 @@ class _Importer:
         return {**broker_wide, **per_vhost} if self.vhost is None else per_vhost
 
     def _skip(self, item: JsonObject, reason: str) -> None:
-        self.left_out.append(f"{item.location}: {reason}")
+        self.left_out.append(safe_message(f"{item.location}: {reason}"))
 
     # -- Broker-wide objects
 
@@ -173,7 +209,7 @@ class _Importer:
         self.broker.describe_vhost(
             name,
             description=metadata.text("description", None),
-            tags=metadata.fields.get("tags"),
+            tags=_tags(metadata),
             default_queue_type=None if kind in {"", "undefined"} else kind,
             protected=metadata.flag(PROTECTED) if PROTECTED in metadata.fields else None,
         )
@@ -195,7 +231,7 @@ class _Importer:
         limits = item.inner("limits")
         self.broker.add_user(
             name,
-            item.fields.get("tags") or (),
+            _tags(item) or (),
             limits.number("max-connections", None),
             channels=limits.number("max-channels", None),
             password=password,
@@ -218,8 +254,16 @@ class _Importer:
         if vhost not in self.broker.users.get(name).permissions:
             self._skip(item, f"{name!r} has no permissions in vhost {vhost!r}")
             return
-        exchange, write, read = item.text("exchange"), item.text("write"), item.text("read")
-        self.broker.set_topic_permissions(name, vhost, exchange, write=write, read=read)
+        topic = TopicPermissions(item.text("exchange"), item.text("write"), item.text("read"))
+        self._topics.setdefault((name, vhost), (item, []))[1].append(topic)
+
+    def _merge_topics(
+        self, name: str, vhost: str, topics: list[TopicPermissions], _: JsonObject
+    ) -> None:
+        user = self.broker.users.get(name)
+        merged = {each.exchange: each for each in (*user.topics.get(vhost, ()), *topics)}
+        verbs = {verb: getattr(user.permissions[vhost], verb) for verb in VERBS}
+        self.broker.set_permissions(name, vhost, **verbs, topics=merged.values())
 
     def _global_parameter(self, item: JsonObject) -> None:
         self.broker.set_parameter("", item.text("name"), item.fields.get("value"), vhost=None)
@@ -247,15 +291,17 @@ class _Importer:
         definition = item.table("definition")
         for key in sorted(PLUGIN_KEYS & definition.keys()):
             self._skip(item, f"{key} requires a RabbitMQ plugin")
-        self.broker.set_policy(
+        vhost = self._vhost_of(item)
+        changed = self.broker.store_policy(
             item.text("name") if name is None else name,
             item.text("pattern"),
             {key: value for key, value in definition.items() if key not in PLUGIN_KEYS},
-            vhost=self._vhost_of(item).name,
+            vhost=vhost.name,
             priority=item.number("priority", 0),
             apply_to=item.text("apply-to", "all"),
             operator=operator,
         )
+        self._changed_policies.setdefault(vhost, []).extend(changed)
 
     def _parameter(self, item: JsonObject) -> None:
         component, name = item.text("component"), item.text("name")
@@ -265,6 +311,8 @@ class _Importer:
         elif component == "operator_policy":
             fields = {**item.table("value"), "vhost": vhost}
             self._policy(JsonObject(fields, item.location), name, operator=True)
+        elif component in INTERNAL_COMPONENTS:
+            raise ValueError(f"component {component!r} is reserved for the broker's own use")
         else:
             self.broker.set_parameter(component, name, item.fields.get("value"), vhost=vhost)
 
@@ -339,6 +387,17 @@ class _Importer:
         )
         if binding.source.find(binding.destination, binding.routing_key, binding.arguments) is None:
             self._bindings.setdefault((vhost, binding.source), []).append(binding)
+
+
+def _tags(item: JsonObject) -> str | list[str] | None:
+    """Return an item's tags: a list, or one comma-separated string as in older versions."""
+    tags = item.fields.get("tags")
+    if tags and not isinstance(tags, str | list | tuple | set | frozenset):
+        raise ValueError(f"tags: expected a list or a string, not {kind_of(tags)}")
+    for tag in tags or ():
+        if not isinstance(tag, str):
+            raise ValueError(f"tags: expected only strings, not {kind_of(tag)}")
+    return tags if tags is None or isinstance(tags, str) else list(tags or ())
 
 
 def _still_exists(vhost: VHost, end: Destination) -> bool:

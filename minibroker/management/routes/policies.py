@@ -26,7 +26,8 @@ def _policy(operator: bool, request: ApiRequest) -> object:
 
 
 def _put(operator: bool, request: ApiRequest) -> object:
-    existed, body = _find(operator, request) is not None, request.body
+    existed = request.vhost().policies.get(request.names["policy"], operator) is not None
+    body = request.body
     body.ensure_keys("pattern", "definition")
     if not body.table("definition"):
         raise bad_request("Validation failed\n\nno policy provided\n")
