@@ -18,17 +18,21 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
 
     from ..broker.broker import Broker
+    from ..server.settings import ServerSettings
     from .application import Control
 
 __all__ = ["HostedApp", "app", "serve", "serve_metrics"]
 
 
-def app(broker: Broker, *, origins: Collection[str] = ()) -> Starlette:
+def app(
+    broker: Broker, *, origins: Collection[str] = (), settings: ServerSettings | None = None
+) -> Starlette:
     """Create an ASGI application with a broker's web UI at `/` and RabbitMQ's HTTP API at `/api`.
 
     Args:
         broker: A broker in this process.
         origins: Additional web origins that may call the API, such as `https://example.com`.
+        settings: Timeouts and login restrictions for MQTT over WebSocket.
 
     Returns:
         A Starlette application, which can be mounted in another ASGI application.
@@ -39,10 +43,10 @@ def app(broker: Broker, *, origins: Collection[str] = ()) -> Starlette:
     ensure_installed()
     from .application import make  # noqa: PLC0415 -- an optional dependency
 
-    return make(Node(broker), origins, None, lambda: False)
+    return make(Node(broker, settings), origins, None, lambda: False)
 
 
-def serve(
+def serve(  # noqa: PLR0913 -- an address and keyword options
     broker: Broker,
     host: str = "localhost",
     port: int = 15672,
@@ -50,6 +54,7 @@ def serve(
     origins: Collection[str] = (),
     control: Control | None = None,
     prefix: str = "",
+    settings: ServerSettings | None = None,
 ) -> HostedApp:
     """Serve the web UI and the HTTP API on a port, in a background thread.
 
@@ -64,6 +69,8 @@ def serve(
         control: For a test broker, the function that handles the requests under `/api/test`, which
             advance the clock and inject faults.
         prefix: A path prefix for all URLs, such as `/rabbitmq`.
+        settings: Timeouts and login restrictions for MQTT over WebSocket. Its `handshake_timeout`
+            is also the time that a client has to send a request head.
 
     Returns:
         The running server.
@@ -72,7 +79,7 @@ def serve(
         OSError: The address cannot be bound.
         ImportError: The `management` extra is not installed.
     """
-    node, prefix = Node(broker), f"/{prefix.strip('/')}".rstrip("/")
+    node, prefix = Node(broker, settings), f"/{prefix.strip('/')}".rstrip("/")
 
     def application() -> Starlette:
         from .application import make, mount_under  # noqa: PLC0415 -- an optional dependency
@@ -81,12 +88,20 @@ def serve(
         return mount_under(prefix, found) if prefix else found
 
     failed, sample = broker.model.on_error, node.history.sample
-    hosted = HostedApp(application, failed, host, port, beat=sample, broker=broker)
+    hosted = HostedApp(
+        application, failed, host, port, beat=sample, broker=broker, settings=settings
+    )
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
     return hosted
 
 
-def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) -> HostedApp:
+def serve_metrics(
+    broker: Broker,
+    host: str = "localhost",
+    port: int = 15692,
+    *,
+    settings: ServerSettings | None = None,
+) -> HostedApp:
     """Serve Prometheus metrics on a port, without authentication, in a background thread.
 
     The server runs until it or the broker is closed.
@@ -96,6 +111,7 @@ def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) ->
         host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
             interfaces.
         port: The port to listen on. 0 picks a free port; read it from the result's `url`.
+        settings: Its `handshake_timeout` is the time that a client has to send a request head.
 
     Returns:
         The running server.
@@ -110,4 +126,5 @@ def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) ->
 
         return app(broker)
 
-    return HostedApp(make, broker.model.on_error, host, port, "http/prometheus", broker=broker)
+    failed = broker.model.on_error
+    return HostedApp(make, failed, host, port, "http/prometheus", broker=broker, settings=settings)

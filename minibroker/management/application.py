@@ -6,6 +6,7 @@ Handlers run in a worker thread, because they may block on the broker.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias, cast
@@ -20,13 +21,15 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Match, Mount, Route, WebSocketRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
-from starlette.websockets import WebSocket
+from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ..errors import AMQPError, MiniBrokerError
 from .errors import ApiError, api_error_of, bad_request, not_found
+from .http_connections import mark_logged_in
 from .login import Login, credentials, ensure_allowed_origin, is_local_request, log_in
 from .node import Node
 from .request import ApiRequest, Handler, Resource, json_response
+from .request_body import MAX_ANONYMOUS_BODY, BodyReader, has_body, read_body
 from .routes import (
     cluster,
     connections,
@@ -52,8 +55,10 @@ MODULES = (
     parameters, nodes, cluster, definitions,
 )  # fmt: skip
 """The modules whose `RESOURCES` are served under `/api`. The first matching path wins."""
-MAX_BODY = 20_000_000
-"""The maximum size of a request body in bytes, as in RabbitMQ (since 3.12.7)."""
+COMPRESSION_LEVEL = 1
+"""The fastest gzip level, because responses are compressed in the event loop."""
+MAX_REASON = 2000
+"""The length at which an error's reason is cut. It may quote a value from the request."""
 READ_METHODS = {"GET", "HEAD"}
 
 Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
@@ -72,7 +77,8 @@ def make(
     resources: list[Resource] = [each for module in MODULES for each in module.RESOURCES]
     if control is not None:
         resources += _test_control_resources(control)
-    api = [Route(f"/api{each.path}", Endpoint(node, each, origins)) for each in resources]
+    endpoint = partial(Endpoint, node, origins, BodyReader())
+    api = [Route(f"/api{each.path}", endpoint(each)) for each in resources]
     # Flower omits `/api` from its list requests if `--broker_api` has no trailing slash.
     root_resources = [*queues.LISTS, *metrics.resources(node)]
 
@@ -82,13 +88,16 @@ def make(
 
     async def mqtt(socket: WebSocket) -> None:
         try:
+            if not node.settings.web_mqtt:
+                raise ApiError(404, "not_found", "MQTT over WebSocket is disabled")
             ensure_allowed_origin(socket.headers, origins)
             subprotocol = subprotocol_of(socket)
         except ApiError as refused:
             await socket.send_denial_response(_error_response(refused))
             return
-        await socket.accept(subprotocol)
-        await MQTTWebSocket(node.broker, socket).serve()
+        with suppress(WebSocketDisconnect, OSError):  # the client left during the handshake
+            await socket.accept(subprotocol)
+            await MQTTWebSocket(node.broker, node.settings, socket).serve()
 
     routes: list[BaseRoute] = [
         *ui_routes(lambda: allows_auto_login(node.broker), control is not None),
@@ -96,11 +105,14 @@ def make(
         Route("/api/live", live),
         WebSocketRoute("/ws", mqtt),
         *api,
-        *(Route(each.path, Endpoint(node, each, origins)) for each in root_resources),
+        *(Route(each.path, endpoint(each)) for each in root_resources),
     ]
     app = Starlette(
         routes=routes,
-        middleware=[Middleware(_with_raw_path), Middleware(GZipMiddleware)],
+        middleware=[
+            Middleware(_with_raw_path),
+            Middleware(GZipMiddleware, compresslevel=COMPRESSION_LEVEL),
+        ],
         exception_handlers={
             404: lambda *_: _error_response(not_found()),
             ApiError: lambda _, refused: _error_response(cast("ApiError", refused)),
@@ -143,8 +155,8 @@ def _get(api: Sequence[Route], request: Request) -> Response:
                 break
             try:
                 return endpoint.call(handler, Request({**request.scope, **found}), b"")
-            except ApiError as refused:
-                return _error_response(refused)
+            except Exception as error:  # noqa: BLE001 -- converted or reported
+                return endpoint.response_to(error, "GET")
     return _error_response(not_found())
 
 
@@ -168,25 +180,28 @@ class Endpoint:
     """The ASGI application for one resource of one broker."""
 
     node: Node
-    resource: Resource
     origins: Collection[str]
+    bodies: BodyReader
+    resource: Resource
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request, converting any exception to an error response."""
         request = Request(scope, receive)
         try:
             response = await self._answer(request)
-        except ApiError as refused:
-            response = _error_response(refused)
-        except Exception as error:  # noqa: BLE001 -- reported below
-            self.node.broker.model.on_error(
-                f"handling {request.method} {self.resource.path}", error
-            )
-            reason = "internal error; see the broker's log"
-            response = _error_response(ApiError(500, "internal_error", reason))
+        except Exception as error:  # noqa: BLE001 -- converted or reported
+            response = self.response_to(error, request.method)
         if request.method == "HEAD":
             response.body = b""  # Content-Length keeps the size of the GET response
         await response(scope, receive, send)
+
+    def response_to(self, error: Exception, method: str) -> Response:
+        """Return the response for an exception. Any other than `ApiError` is reported as a bug."""
+        if isinstance(error, ApiError):
+            return _error_response(error)
+        self.node.broker.model.on_error(f"handling {method} {self.resource.path}", error)
+        reason = "internal error; see the broker's log"
+        return _error_response(ApiError(500, "internal_error", reason))
 
     async def _answer(self, request: Request) -> Response:
         handlers = {"OPTIONS": None, **self.resource.methods}
@@ -202,14 +217,41 @@ class Endpoint:
         handler = handlers[request.method]
         if handler is None:
             return Response(headers=allow)
-        return await run_in_threadpool(self.call, handler, request, await _content(request))
+        return await self._run(handler, request)
 
-    def call(self, handler: Handler, request: Request, content: bytes) -> Response:
-        """Authenticate the user and run a handler in the calling thread. Raises `ApiError`."""
-        headers, from_here, login = request.headers, is_local_request(request), Login()
-        if self.resource.required_tag is not None:
-            login = log_in(self.node.broker, *credentials(headers.get("authorization")), from_here)
-            login.ensure(self.resource.required_tag)
+    async def _run(self, handler: Handler, request: Request) -> Response:
+        """Run a handler. A body is read only after the login, except for the login form."""
+        is_read = request.method in READ_METHODS
+        if self.resource.required_tag is None:
+            timeout = self.node.settings.handshake_timeout
+            content = b"" if is_read else await read_body(request, MAX_ANONYMOUS_BODY, timeout)
+            return await run_in_threadpool(self.call, handler, request, content)
+        if is_read and not has_body(request.headers):  # saves a second switch of threads
+            response = await run_in_threadpool(self.call, handler, request, b"")
+            mark_logged_in(request.scope)
+            return response
+        login = await run_in_threadpool(self._log_in, request)
+        mark_logged_in(request.scope)
+        async with self.bodies.reading(request) as content:
+            return await run_in_threadpool(self.call, handler, request, content, login)
+
+    def _log_in(self, request: Request) -> Login:
+        if self.resource.required_tag is None:
+            return Login()
+        name, password = credentials(request.headers.get("authorization"))
+        login = log_in(self.node.broker, name, password, is_local_request(request))
+        login.ensure(self.resource.required_tag)
+        return login
+
+    def call(
+        self, handler: Handler, request: Request, content: bytes, login: Login | None = None
+    ) -> Response:
+        """Run a handler in the calling thread, after authenticating unless `login` is given.
+
+        Raises `ApiError`.
+        """
+        headers, from_here = request.headers, is_local_request(request)
+        login = login or self._log_in(request)
         names = {name: unquote(value) for name, value in request.path_params.items()}
         if names.get("node", self.node.name) != self.node.name:
             raise not_found()
@@ -230,19 +272,10 @@ class Endpoint:
             ) from None
 
 
-async def _content(request: Request) -> bytes:
-    """Read the request body. Raises `ApiError` as soon as it exceeds `MAX_BODY`."""
-    content = bytearray()
-    async for part in request.stream():
-        content += part
-        if len(content) > MAX_BODY:
-            raise bad_request(f"the request body exceeds the limit of {MAX_BODY} bytes")
-    return bytes(content)
-
-
 def _error_response(refused: ApiError) -> Response:
     if refused.error:
-        response = json_response(refused.status, {"error": refused.error, "reason": refused.reason})
+        content = {"error": refused.error, "reason": refused.reason[:MAX_REASON]}
+        response = json_response(refused.status, content)
     else:
         response = Response(status_code=refused.status)
     if refused.status == 401:

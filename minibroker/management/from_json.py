@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..common.json_size import MAX_DIGITS
+from ..common.json_values import kind_of
+
 REQUIRED: Any = object()
 
 
@@ -47,7 +50,7 @@ class JsonObject:
     def number(self, name: str, default: int | None = REQUIRED) -> Any:
         """Return an integer field. Also accepts a decimal string."""
         found = self._value(name, default)
-        if isinstance(found, str) and found.strip().removeprefix("-").isdecimal():
+        if isinstance(found, str) and is_number(found.strip().removeprefix("-")):
             found = int(found)
         if found is not default and (not isinstance(found, int) or isinstance(found, bool)):
             raise wrong_type(name, "an integer", found)
@@ -87,6 +90,11 @@ class JsonObject:
         return default
 
 
+def is_number(text: str) -> bool:
+    """Return whether a text is an unsigned integer that is short enough to convert."""
+    return len(text) <= MAX_DIGITS and text.isdecimal()
+
+
 def _has_null(value: object) -> bool:
     if isinstance(value, dict):
         value = list(value.values())
@@ -94,8 +102,10 @@ def _has_null(value: object) -> bool:
 
 
 def wrong_type(name: str, expected: str, found: object) -> ValueError:
-    """Return the error for a field that has the wrong type."""
-    return ValueError(f"{name}: expected {expected}, not {found!r:.100}")
+    """Return the error for a field that has the wrong type. It omits a possible password."""
+    may_be_secret = "password" in name or isinstance(found, dict | list) or "@" in str(found)
+    shown = kind_of(found) if may_be_secret else f"{found!r:.100}"
+    return ValueError(f"{name}: expected {expected}, not {shown}")
 
 
 def _keys_missing(*names: str) -> ValueError:

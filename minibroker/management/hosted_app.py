@@ -7,17 +7,16 @@ unused API costs neither memory nor startup time.
 from __future__ import annotations
 
 import asyncio
-import logging
 import selectors
 import socket
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Self
 
 from ..common.forks import on_fork
 from ..common.real_time import new_event_loop
+from ..server.settings import ServerSettings
 from ..server.sockets import Listener, listen_on_host, release_in_child, url_of
 
 if TYPE_CHECKING:
@@ -28,10 +27,6 @@ if TYPE_CHECKING:
 
 BEAT_INTERVAL = 5.0
 """Seconds between calls of `beat`."""
-CLOSE_TIMEOUT = 1
-"""Seconds that requests in progress get to finish at shutdown."""
-MAX_WEBSOCKET_MESSAGE = (16 << 20) + (64 << 10)
-"""The maximum WebSocket message size in bytes: RabbitMQ 4's maximum message size, plus headers."""
 NOT_INSTALLED = "the HTTP API requires the `management` extra: pip install 'minibroker[management]'"
 
 
@@ -57,6 +52,7 @@ class HostedApp:
         beat: Called every five seconds.
         broker: A broker that lists this server among its listeners, and closes it when the broker
             closes.
+        settings: Its `handshake_timeout` is the time that a client has to send a request head.
 
     Raises:
         OSError: The address cannot be bound.
@@ -72,10 +68,12 @@ class HostedApp:
         protocol: str = "http",
         beat: Callable[[], None] | None = None,
         broker: Broker | None = None,
+        settings: ServerSettings | None = None,
     ) -> None:
         ensure_installed()
         self._make = make
         self._failed = failed
+        self._settings = settings or ServerSettings()
         self._beat = beat or (lambda: None)
         self._sockets = listen_on_host(host, port)
         self.urls = [url_of(each, tls=False, protocol="http") for each in self._sockets]
@@ -119,32 +117,9 @@ class HostedApp:
                 self._broker.remove_close_callback(self.close)
 
     def _serve(self) -> None:
-        import uvicorn  # noqa: PLC0415 -- an optional dependency
+        from .http_server import HttpServer  # noqa: PLC0415 -- an optional dependency
 
-        config = uvicorn.Config(
-            self._make(),
-            lifespan="off",
-            ws="none" if find_spec("wsproto") is None else "wsproto",
-            ws_max_size=MAX_WEBSOCKET_MESSAGE,
-            ws_per_message_deflate=False,
-            log_config=None,
-            log_level=logging.WARNING,
-            access_log=False,
-            proxy_headers=False,  # otherwise a client behind a proxy could claim to be local
-            server_header=False,
-            timeout_graceful_shutdown=CLOSE_TIMEOUT,
-        )
-
-        class Server(uvicorn.Server):
-            async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-                await _stop_accepting(sockets or [])
-                await super().shutdown(sockets)
-                # These connections outlasted the shutdown timeout.
-                for each in list(self.server_state.connections):
-                    each.transport.abort()
-                await asyncio.sleep(0)
-
-        self._server = Server(config)
+        self._server = HttpServer(self._make(), self._settings.handshake_timeout)
         self._server.should_exit = self.closing
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(self._serve_until_closed(self._server))
@@ -183,16 +158,3 @@ class HostedApp:
 
     def __repr__(self) -> str:
         return f"<HostedApp {' '.join(self.urls)}>"
-
-
-async def _stop_accepting(sockets: list[socket.socket]) -> None:
-    """Stop accepting clients, and wait until every accepted socket has a connection object.
-
-    uvicorn closes only established connections; asyncio would leave any other socket open forever.
-    """
-    for each in sockets:
-        with suppress(NotImplementedError):  # Windows
-            asyncio.get_running_loop().remove_reader(each)
-    # One loop iteration each for a new client's task, its transport and its protocol.
-    for _ in range(3):
-        await asyncio.sleep(0)

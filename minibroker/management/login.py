@@ -11,12 +11,12 @@ Source: RabbitMQ documentation, "Management Plugin", section "Access and Permiss
 from __future__ import annotations
 
 import base64
-import binascii
 import ipaddress
 import socket
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Literal, TypeAlias
 from urllib.parse import urlsplit
 
@@ -65,7 +65,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
     scheme, _, encoded = header.partition(" ")
     if scheme.lower() != "basic":
         raise _login_failed()
-    with suppress(binascii.Error, UnicodeDecodeError):
+    with suppress(ValueError):
         name, colon, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
         if colon:
             return name.decode(), password
@@ -102,8 +102,15 @@ def ensure_allowed_origin(headers: Mapping[str, str], origins: Collection[str]) 
         elsewhere = headers.get("sec-fetch-site") in {"cross-site", "same-site"}
         if elsewhere and headers.get("sec-fetch-mode") != "navigate":
             raise _forbidden("another origin")
-    elif origin not in origins and urlsplit(origin).netloc != headers.get("host"):
+    elif origin not in origins and _host_of(origin) != headers.get("host", ""):
         raise _forbidden(f"origin {origin}")
+
+
+def _host_of(origin: str) -> str | None:
+    try:
+        return urlsplit(origin).netloc or None
+    except ValueError:
+        return None
 
 
 def _forbidden(origin: str) -> ApiError:
@@ -132,5 +139,11 @@ def _is_local_hostname(host: str) -> bool:
         ipaddress.ip_address(name)
     except ValueError:
         own = socket.gethostname().lower()
-        return name.endswith(LOCAL_SUFFIXES) or name in {own, socket.getfqdn(own).lower()}
+        return name.endswith(LOCAL_SUFFIXES) or name in {own, _qualified(own)}
     return True
+
+
+@cache
+def _qualified(name: str) -> str:
+    """Return a host's full name. Cached, because the lookup blocks and precedes the login."""
+    return socket.getfqdn(name).lower()

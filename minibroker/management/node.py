@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 from uuid import NAMESPACE_DNS, uuid5
 
 from ..model.statistics import Counts
+from ..server.settings import ServerSettings
 from .rates import History, Rates
 from .to_json import OMITTED, Fields, Row
 
@@ -22,8 +23,9 @@ T = TypeVar("T")
 class Node:
     """The state shared by all HTTP requests to one broker."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, settings: ServerSettings | None = None) -> None:
         self.broker = broker
+        self.settings = settings or ServerSettings()
         self.history = History(broker)
         self.rates = Rates()
         self.name = f"rabbit@{socket.gethostname().partition('.')[0]}"

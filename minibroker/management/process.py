@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-import os
+from contextlib import closing
 from pathlib import Path
+
+from ..common.process_memory import MemoryMeter
 
 try:
     import resource
@@ -13,21 +15,11 @@ except ImportError:  # pragma: no cover -- not a POSIX system
 
 def memory_used() -> int:
     """Return the process's resident memory in bytes, or its peak where only that is available."""
-    try:
-        pages = Path("/proc/self/statm").read_text(encoding="ascii").split()[1]
-    except OSError:
-        if resource is None:  # pragma: no cover -- not a POSIX system
-            return 0
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return int(pages) * os.sysconf("SC_PAGE_SIZE")
-
-
-def machine_memory() -> int:
-    """Return the machine's physical memory in bytes, or 0 if it is unknown."""
-    try:
-        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    except (AttributeError, ValueError, OSError):  # not a POSIX system
-        return 0
+    with closing(MemoryMeter()) as meter:
+        used = meter.read()
+    if used or resource is None:
+        return used
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
 def open_files() -> int:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ..model.queues import BaseQueue
 from ..model.statistics import sum_counts, vhost_counts
 from ..model.vhost import VHost
+from .from_json import is_number
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
@@ -135,7 +136,7 @@ class History:
         self.sample()
         for group, name in GROUPS.items():
             age, step = query.get(f"{name}_age", ""), query.get(f"{name}_incr", "")
-            if not (age.isdecimal() and step.isdecimal() and int(step)):
+            if not (is_number(age) and is_number(step) and int(step)):
                 continue
             snapshots = self._spaced(int(age) * 1000, int(step) * 1000)
             for number, details in overview.get(group, {}).items():

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
+from ..common.json_size import parse_json
 from ..errors import NotAllowed
 from ..model.channel import Channel
 from ..model.exchanges import Exchange
@@ -21,12 +22,17 @@ from .errors import ApiError, bad_request, not_authorised, or_not_found
 from .from_json import JsonObject
 from .login import Login, Tag
 from .node import Node
+from .to_json import encode_json
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
 
 DEFAULT_EXCHANGE = "amq.default"
 """The name of the default exchange in URL paths."""
+MAX_JSON_BODY = 2_000_000
+"""The maximum size in bytes of a JSON body that contains neither a message nor definitions."""
+MAX_VALUES = 100_000
+"""The maximum number of JSON values in a request body."""
 NO_ACCESS = "User not authorised to access virtual host"
 
 
@@ -52,10 +58,18 @@ class ApiRequest:
     @cached_property
     def body(self) -> JsonObject:
         """The JSON object in the body; empty if the request has no body."""
+        if len(self.content) > MAX_JSON_BODY:
+            raise bad_request(f"the request body exceeds the limit of {MAX_JSON_BODY} bytes")
+        return self.parse_large_body()
+
+    def parse_large_body(self) -> JsonObject:
+        """Parse the JSON object in the body, which may be larger than `MAX_JSON_BODY`."""
         try:
-            found = json.loads(self.content) if self.content.strip() else None
-        except (ValueError, RecursionError):
+            found = parse_json(self.content, MAX_VALUES) if self.content.strip() else None
+        except (json.JSONDecodeError, UnicodeDecodeError):
             raise bad_request("not_json") from None
+        except ValueError as error:
+            raise bad_request(str(error)) from None
         if found is not None and not isinstance(found, dict):
             raise bad_request("not_json")
         return JsonObject(found or {})
@@ -139,10 +153,8 @@ class Resource:
 
 def json_response(status: int, found: object) -> Response:
     """Return a JSON response with the given status."""
-    # No spaces, because some clients compare the response as a string.
-    text = json.dumps(found, ensure_ascii=False, separators=(",", ":"))
     headers = {"cache-control": "no-cache", "vary": "accept, accept-encoding, origin"}
-    return Response(text.encode(errors="replace"), status, headers, "application/json")
+    return Response(encode_json(found), status, headers, "application/json")
 
 
 def put_response(existed: bool) -> Response:

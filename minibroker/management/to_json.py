@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
@@ -23,6 +24,11 @@ Fields: TypeAlias = Mapping[str, Callable[[T], object]]
 OMITTED: Any = object()
 """The value that a getter returns for a field that does not apply to the object."""
 
+ENCODING_BATCH = 200
+"""The number of list items that are encoded at a time. The encoder holds the GIL meanwhile."""
+# No spaces, because some clients compare a response as a string.
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+
 VERBS = ("configure", "write", "read")
 VHOST_LIMITS = {"max-connections": "connections", "max-queues": "queues"}
 """RabbitMQ's names for the virtual host limits, mapped to MiniBroker's."""
@@ -43,6 +49,31 @@ def _text_or_base64(value: bytes) -> str:
         return value.decode()
     except UnicodeDecodeError:
         return bytes_to_json(value)
+
+
+def encode_json(value: object) -> bytes:
+    """Encode a response as strictly valid JSON. `as_json` converts values that JSON lacks."""
+    if isinstance(value, list):
+        starts = range(0, len(value), ENCODING_BATCH)
+        return b"[%s]" % b",".join(
+            [_encode(value[at : at + ENCODING_BATCH])[1:-1] for at in starts]
+        )
+    if isinstance(value, dict) and any(map(_is_long_list, value.values())):
+        members = [_encode(str(name)) + b":" + encode_json(each) for name, each in value.items()]
+        return b"{%s}" % b",".join(members)
+    return _encode(value)
+
+
+def _is_long_list(value: object) -> bool:
+    return isinstance(value, list) and len(value) > ENCODING_BATCH
+
+
+def _encode(value: object) -> bytes:
+    try:
+        text = _ENCODER.encode(value)
+    except (TypeError, ValueError):
+        text = _ENCODER.encode(as_json(value))
+    return text.encode(errors="replace")
 
 
 def binding_row(vhost: VHost, binding: Binding) -> Row:

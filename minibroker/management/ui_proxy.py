@@ -12,7 +12,9 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from .errors import ApiError
+from .http_connections import mark_logged_in
 from .login import ensure_allowed_origin, is_local_request
+from .request_body import BodyReader
 from .routes.ui_files import ui_routes
 
 Send: TypeAlias = Callable[[str, str, bytes, Mapping[str, str]], tuple[int, str, bytes]]
@@ -25,6 +27,7 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
     `send` forwards and authenticates each API request, and raises `unreachable` if it gets no
     response.
     """
+    bodies = BodyReader()
 
     async def pass_on(request: Request) -> Response:
         path = request.scope["raw_path"].decode("latin-1").partition("?")[0]
@@ -37,10 +40,11 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
                 return _failed(
                     403, "this web UI is accessible only from the machine that it runs on"
                 )
-            content = await request.body()
-            status, kind, body = await run_in_threadpool(
-                send, request.method, path, content, headers
-            )
+            mark_logged_in(request.scope)  # every local client acts with the proxy's login
+            async with bodies.reading(request) as content:
+                status, kind, body = await run_in_threadpool(
+                    send, request.method, path, content, headers
+                )
         except ApiError as refused:
             return _failed(refused.status, refused.reason)
         except unreachable as error:

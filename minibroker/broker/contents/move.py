@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 
+from ...model.flow_control import MEMORY
 from ...model.queues import BaseQueue, Stream
 from ...model.queues.browsing import BEGINNING, BrowsedEntry, Cursor, browse, find
 from ...model.vhost import VHost
@@ -120,6 +121,9 @@ class Move:
         if isinstance(planned, str):
             if planned != NOT_SELECTED:
                 self._record_skip(planned)
+            return
+        if self.keep_source and MEMORY in (self.vhost.flow_control.blocked_reason or ""):
+            self._record_skip("the broker's memory limit is reached")
             return
         entry = seen.entry if self.keep_source else queue.remove_entry(seen.entry)
         if entry is None:

@@ -7,6 +7,7 @@ within a second. Polling uses at most a tenth of the time, however large the bro
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 from collections.abc import AsyncIterator, Callable
 
@@ -15,6 +16,8 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from ..errors import bad_request
+from ..http_connections import mark_logged_in
+from ..to_json import encode_json
 
 MIN_POLL_INTERVAL = 0.5
 """The minimum time between polls, in seconds."""
@@ -44,8 +47,14 @@ async def event_stream(
     whoami = await run_in_threadpool(get, _for_path(request, "whoami"))
     if whoami.status_code != 200:
         return whoami
+    mark_logged_in(request.scope)
     events = _events({path: _for_path(request, path) for path in paths}, get, is_closing)
-    headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
+    # Without an encoding, old versions of Starlette compress the stream, which delays the events.
+    headers = {
+        "cache-control": "no-store",
+        "x-accel-buffering": "no",
+        "content-encoding": "identity",
+    }
     return StreamingResponse(events, headers=headers, media_type="text/event-stream")
 
 
@@ -53,17 +62,15 @@ async def _events(
     wanted: dict[str, Request], get: Callable[[Request], Response], is_closing: Callable[[], bool]
 ) -> AsyncIterator[bytes]:
     loop = asyncio.get_running_loop()
-    sent: dict[str, tuple[int, bytes]] = {}
+    sent: dict[str, bytes] = {}
     sent_at = loop.time()
     while not is_closing():
         begun = loop.time()
         for path, request in wanted.items():
-            found = await run_in_threadpool(get, request)
-            answer = found.status_code, bytes(found.body) or b"null"
-            if sent.get(path) != answer:
-                sent[path], sent_at = answer, loop.time()
-                name = json.dumps(path).encode()
-                yield b'data: {"path":%s,"status":%d,"body":%s}\n\n' % (name, *answer)
+            event, digest = await run_in_threadpool(_poll, get, path, request)
+            if sent.get(path) != digest:
+                sent[path], sent_at = digest, loop.time()
+                yield event
         now = loop.time()
         if now - sent_at > KEEP_ALIVE_INTERVAL:
             sent_at = now
@@ -74,6 +81,17 @@ async def _events(
             if is_closing():
                 return
             await asyncio.sleep(SHUTDOWN_CHECK_INTERVAL)
+
+
+def _poll(get: Callable[[Request], Response], path: str, request: Request) -> tuple[bytes, bytes]:
+    """Return the event for a path's current response, and a digest to detect changes."""
+    found = get(request)
+    body = bytes(found.body) or b"null"
+    if found.body and found.media_type != "application/json":
+        body = encode_json(body.decode())
+    name = json.dumps(path).encode()
+    event = b'data: {"path":%s,"status":%d,"body":%s}\n\n' % (name, found.status_code, body)
+    return event, hashlib.sha256(event).digest()
 
 
 def _for_path(request: Request, path: str) -> Request:

@@ -157,9 +157,10 @@ def _between(request: ApiRequest) -> object:
 def _find_binding(request: ApiRequest) -> Binding:
     vhost = request.vhost()
     with vhost.lock:
-        for each in _with_ends(request, vhost):
-            if _properties_key(each.routing_key, each.arguments) == request.names["key"]:
-                return each
+        candidates = list(_with_ends(request, vhost))
+    for each in candidates:
+        if _properties_key(each.routing_key, each.arguments) == request.names["key"]:
+            return each
     raise not_found()
 
 

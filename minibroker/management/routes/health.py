@@ -6,6 +6,7 @@ import time
 
 from ...server.tls import ServerContext
 from ..errors import bad_request
+from ..from_json import is_number
 from ..request import ApiRequest, Handler, Resource, json_response
 
 OK = {"status": "ok"}
@@ -50,7 +51,7 @@ def _connections(request: ApiRequest) -> object:
 
 def _port(request: ApiRequest) -> object:
     text = request.names["port"]
-    if not text.isdecimal():
+    if not is_number(text):
         raise bad_request("Invalid port")
     port = int(text)
     ports = sorted({listener.port for listener in request.broker.listeners})
@@ -72,9 +73,9 @@ def _protocol(request: ApiRequest) -> object:
 def _certificates(request: ApiRequest) -> object:
     """Check that no server certificate expires within the given period."""
     within, unit = request.names["within"], request.names["unit"]
-    if not within.isdecimal() or unit not in SECONDS:
+    if not is_number(within) or unit not in SECONDS:
         raise bad_request(
-            f"expected a number and a unit ({', '.join(SECONDS)}), not {within} {unit}"
+            f"expected a number and a unit ({', '.join(SECONDS)}), not {within:.100} {unit:.100}"
         )
     latest = time.time() + int(within) * SECONDS[unit]
     expired = [

@@ -16,6 +16,7 @@ from ...errors import ChannelException, PublisherBlocked
 from ...events import Blocked, Confirmed, Returned, Unblocked
 from ...model.channel import Channel
 from ...model.explaining import explain
+from ...model.explaining.budget import MAX_WORK
 from ...model.queues import Entry
 from ...wire.amqp import encode_properties
 from ...wire.as_json import bytes_from_json, bytes_to_json
@@ -33,22 +34,26 @@ CONFIRM_TIMEOUT = 30.0
 """Seconds to wait for the confirm of a published message."""
 MAX_PEEK = 10_000
 """The maximum number of messages on one page."""
+MAX_GET, MAX_GET_BYTES = 100_000, 256 << 20
+"""The number of messages, and the size of their bodies, at which `get` stops fetching more."""
+SETTLE_BATCH = 1000
+"""The number of messages that `get` settles at a time, under the broker's lock."""
 INTEGER_PROPERTIES = ("delivery_mode", "priority", "timestamp")
 DURATION_FIELDS = ("expires_in", "due_in", "age")
 """Durations in milliseconds, which only some messages have."""
-ACK_MODES: dict[str, Callable[[Channel], None]] = {
-    "ack_requeue_true": lambda channel: channel.nack(0, multiple=True, requeue=True),
-    "ack_requeue_false": lambda channel: channel.ack(0, multiple=True),
-    "reject_requeue_true": lambda channel: channel.nack(0, multiple=True, requeue=True),
-    "reject_requeue_false": lambda channel: channel.nack(0, multiple=True, requeue=False),
+ACK_MODES: dict[str, Callable[[Channel, int], None]] = {
+    "ack_requeue_true": lambda channel, tag: channel.nack(tag, multiple=True, requeue=True),
+    "ack_requeue_false": lambda channel, tag: channel.ack(tag, multiple=True),
+    "reject_requeue_true": lambda channel, tag: channel.nack(tag, multiple=True, requeue=True),
+    "reject_requeue_false": lambda channel, tag: channel.nack(tag, multiple=True, requeue=False),
 }
-"""How `get` settles the fetched messages, for each `ackmode`."""
+"""How `get` settles the fetched messages up to a delivery tag, for each `ackmode`."""
 
 # -- Publishing
 
 
 def _publish(request: ApiRequest) -> object:
-    body = request.body
+    body = request.parse_large_body()
     body.ensure_keys("routing_key", "properties", "payload", "payload_encoding")
     exchange = request.exchange().name
     payload, key, properties = _payload(body), body.text("routing_key"), _properties(body)
@@ -69,15 +74,17 @@ def _explain(request: ApiRequest) -> object:
     vhost, key = request.vhost(), request.body.text("routing_key", "")
     properties = _properties(request.body)
     with vhost.lock:
-        found = explain(vhost, request.exchange_name(), key, properties=properties)
-        return as_json(found.as_dict())
+        found = explain(
+            vhost, request.exchange_name(), key, properties=properties, max_work=MAX_WORK
+        )
+    return as_json(found.as_dict())
 
 
 def _payload(body: JsonObject) -> bytes:
     payload: str = body.text("payload")
     encoding = body.text("payload_encoding")
     if encoding == "string":
-        return payload.encode(errors="surrogatepass")
+        return payload.encode()
     if encoding != "base64":
         raise bad_request(f"payload_encoding must be string or base64, not {encoding!r:.100}")
     try:
@@ -136,17 +143,20 @@ def _is_routed(channel: Channel) -> bool:
 def _get(request: ApiRequest) -> object:
     body = request.body
     body.ensure_keys("ackmode", "count", "encoding")
-    queue, count = request.queue(), body.number("count")
+    queue, count = request.queue(), min(body.number("count"), MAX_GET)
     settle = ACK_MODES.get(body.text("ackmode"))
     if settle is None:
         raise bad_request(f"ackmode must be one of {', '.join(ACK_MODES)}")
     encoding, truncate = _checked_encoding(body.text("encoding")), _truncate(body)
     found: list[Row] = []
+    size = 0
     with request.channel() as channel:
-        while len(found) < count and (got := channel.get(queue.name)) is not None:
+        while len(found) < count and size < MAX_GET_BYTES and (got := channel.get(queue.name)):
             found.append(_taken_row(got.entry, got.message_count, encoding, truncate))
-        if found:
-            settle(channel)
+            size += len(got.entry.message.body)
+        # The channel is new, so its delivery tags count from 1.
+        for settled in range(0, len(found), SETTLE_BATCH):
+            settle(channel, min(settled + SETTLE_BATCH, len(found)))
     return found
 
 

@@ -13,7 +13,9 @@ from functools import partial
 from itertools import accumulate, product
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
+import anyio
 from starlette.applications import Starlette
+from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
 from starlette.responses import Response
@@ -224,10 +226,8 @@ class Metrics:
         with self._lock:
             vhosts = list(self._broker.vhosts.values())
             counts, queues = sum_counts(map(vhost_counts, vhosts)), _queues(vhosts)
-            found += [
-                *self._broker_wide(vhosts, counts),
-                *_published(vhosts, "channel_", "exchange_"),
-            ]
+            found += self._broker_wide(vhosts, counts)
+        found += _published(vhosts, "channel_", "exchange_")
         found += [*self._deliveries(queues, "channel_", "queue_"), *map(_queue_info, queues)]
         found += self._of_objects(self._groups(vhosts, queues))
         return _as_text(found, "rabbitmq_")
@@ -247,13 +247,12 @@ class Metrics:
             found += map(_queue_info, queues)
         if "queue_delivery_metrics" in families:
             found += self._deliveries(queues, "queue_")
-        with self._lock:
-            found += _published(vhosts, "exchange_") if "exchange_metrics" in families else ()
-            cluster = list(_cluster(vhosts, families))
+        if "exchange_metrics" in families:
+            found += _published(vhosts, "exchange_")
         return (
             _as_text(_identity(self._node, "detailed"), "rabbitmq_")
             + _as_text(found, "rabbitmq_detailed_")
-            + _as_text(cluster, "rabbitmq_cluster_")
+            + _as_text(_cluster(vhosts, families), "rabbitmq_cluster_")
         )
 
     def _monotonic(self, sample: Sample) -> Sample:
@@ -399,7 +398,7 @@ def _totals(vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
 def _published(vhosts: list[VHost], *prefixes: str) -> Iterator[Sample]:
     """Yield the publish counter of each exchange. RabbitMQ also breaks it down by channel."""
     for vhost in vhosts:
-        for prefix, exchange in product(prefixes, vhost.exchanges.values()):
+        for prefix, exchange in product(prefixes, list(vhost.exchanges.values())):
             labels = {"vhost": vhost.name, "exchange": exchange.name}
             yield Sample(f"{prefix}messages_published_total", exchange.published, labels)
 
@@ -429,7 +428,7 @@ def _cluster(vhosts: Iterable[VHost], families: Collection[str]) -> Iterator[Sam
     for vhost in vhosts:
         if "vhost_status" in families:
             yield Sample("vhost_status", 1, {"vhost": vhost.name})
-        for exchange in vhost.exchanges.values():
+        for exchange in list(vhost.exchanges.values()):
             labels = {"vhost": vhost.name, "exchange": exchange.name, "type": exchange.type}
             if "exchange_bindings" in families:
                 yield Sample("exchange_bindings", len(exchange.bindings), labels)
@@ -467,18 +466,25 @@ PATHS: dict[str, Callable[[Metrics, QueryParams], str]] = {
     "/metrics": lambda metrics, _: metrics.aggregated(),
     "/metrics/per-object": lambda metrics, _: metrics.per_object(),
     "/metrics/detailed": lambda metrics, query: metrics.detailed(
-        query.getlist("family"), query.getlist("vhost"), query.getlist("queue")
+        *(set(query.getlist(name)) for name in ("family", "vhost", "queue"))
     ),
 }
 
 
+def _response(metrics: Metrics, path: str, query: QueryParams) -> Response:
+    return Response(PATHS[path](metrics, query).encode(errors="replace"), media_type=CONTENT_TYPE)
+
+
 def app(broker: Broker) -> Starlette:
     """Build the application for the dedicated metrics port, which requires no login."""
-    metrics = Metrics(Node(broker))
+    metrics, rendering = Metrics(Node(broker)), anyio.Lock()
 
-    # Not a coroutine, so that Starlette runs it in a thread: it may block on the broker.
-    def answer(path: str, request: Request) -> Response:
-        return Response(PATHS[path](metrics, request.query_params), media_type=CONTENT_TYPE)
+    async def answer(path: str, request: Request) -> Response:
+        # One at a time, so that anonymous clients cannot occupy many threads.
+        async with rendering:
+            if await request.is_disconnected():
+                return Response(status_code=400)
+            return await run_in_threadpool(_response, metrics, path, request.query_params)
 
     return Starlette(routes=[Route(path, partial(answer, path)) for path in PATHS])
 
@@ -488,6 +494,6 @@ def resources(node: Node) -> list[Resource]:
     metrics = Metrics(node)
 
     def answer(path: str, request: ApiRequest) -> Response:
-        return Response(PATHS[path](metrics, request.query), media_type=CONTENT_TYPE)
+        return _response(metrics, path, request.query)
 
     return [Resource(path, {"GET": partial(answer, path)}, "monitoring") for path in PATHS]

@@ -17,12 +17,15 @@ from ...server.protocol import log_event
 from ...server.sasl import Peer
 from ...server.settings import ServerSettings
 from ..errors import bad_request
+from ..http_connections import mark_logged_in
 from ..login import is_local_request
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
 
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
+SLICE_SIZE = 64 << 10
+"""The bytes of a WebSocket message that are handled at a time, under the broker's lock."""
 
 
 def subprotocol_of(socket: WebSocket) -> str:
@@ -38,7 +41,7 @@ def subprotocol_of(socket: WebSocket) -> str:
 class MQTTWebSocket:
     """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `SocketOwner`."""
 
-    def __init__(self, broker: Broker, socket: WebSocket) -> None:
+    def __init__(self, broker: Broker, settings: ServerSettings, socket: WebSocket) -> None:
         self._model = broker.model
         self._socket = socket
         self._loop = asyncio.get_running_loop()
@@ -55,7 +58,7 @@ class MQTTWebSocket:
         """Set when the connection is ready for more input."""
         self._aborted = asyncio.Event()
         """Set when the broker stops waiting for the client."""
-        self._settings = ServerSettings()
+        self._settings = settings
         self._connection = MQTTConnection(broker, self._settings, self._peer, self)
 
     async def serve(self) -> None:
@@ -79,16 +82,25 @@ class MQTTWebSocket:
             message = await self._socket.receive()
             if message["type"] == "websocket.disconnect":
                 return
-            self._receive(message.get("bytes"))
-            self._readable.clear()
-            self._write_pending.set()
-            await self._readable.wait()
+            data = message.get("bytes")
+            if data is None:
+                error = FrameInvalid("MQTT requires binary WebSocket messages, not text")
+                self._connection.fail(error)
+                await self._flush()
+                continue
+            for at in range(0, len(data) or 1, SLICE_SIZE):
+                self._receive(data[at : at + SLICE_SIZE])
+                if self._connection.model is not None:
+                    mark_logged_in(self._socket.scope)
+                await self._flush()
 
-    def _receive(self, data: bytes | None) -> None:
-        """Process a WebSocket message. `None` stands for a text message, which is an error."""
-        if data is None:
-            self._connection.fail(FrameInvalid("MQTT requires binary WebSocket messages, not text"))
-            return
+    async def _flush(self) -> None:
+        """Wait until the output is written and the connection is ready for more input."""
+        self._readable.clear()
+        self._write_pending.set()
+        await self._readable.wait()
+
+    def _receive(self, data: bytes) -> None:
         self._peer.received += len(data)
         self._peer.reads += 1
         try:

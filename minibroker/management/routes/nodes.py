@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...common.descriptors import max_open_files
+from ...common.process_memory import machine_memory
 from ...model.exchanges import TYPES
 from ...model.flow_control import DISK, MEMORY
 from ...version import __version__
 from ..lists import detailed, listed
 from ..node import Node
-from ..process import machine_memory, memory_used, open_files
+from ..process import memory_used, open_files
 from ..request import ApiRequest, Handler, Resource
 from ..to_json import Row
 
@@ -44,6 +45,7 @@ def node_row(node: Node) -> Row:
     """Return the JSON representation of the node."""
     broker, max_files = node.broker, max_open_files() or 0
     alarm, alarms = broker.model.alarm, broker.model.flow_control.blocked_reason or ""
+    mechanisms = node.settings.auth_mechanisms
     numbers = {
         "mem_used": memory_used(),
         "disk_free": shutil.disk_usage(broker.directory or Path.cwd()).free,
@@ -80,7 +82,7 @@ def node_row(node: Node) -> Row:
             {"name": "minibroker", "description": "MiniBroker", "version": __version__}
         ],
         "auth_mechanisms": [
-            {"name": name, "description": f"SASL {name}", "enabled": True}
+            {"name": name, "description": f"SASL {name}", "enabled": name in mechanisms}
             for name in ("PLAIN", "AMQPLAIN")
         ],
         "exchange_types": exchange_types(),

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache, partial
 from operator import attrgetter
 
-from ...model.alarm import ENTRY_BYTES
+from ...model.message_size import ENTRY_BYTES
 from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
 from ...model.statistics import queue_counts

@@ -1,0 +1,140 @@
+"""Calls any registered resource in the calling thread, on a broker with some of everything."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from decimal import Decimal
+from urllib.parse import quote
+
+from starlette.requests import Request
+
+from minibroker import Broker, ManualClock, Properties
+from minibroker.management.application import MODULES, Endpoint
+from minibroker.management.login import ensure_allowed_origin
+from minibroker.management.node import Node
+from minibroker.management.request_body import BodyReader
+from minibroker.management.routes import metrics
+
+RESOURCES = {each.path: each for module in MODULES for each in module.RESOURCES}
+OPERATIONS = [
+    *((method, path) for path, each in RESOURCES.items() for method in each.methods),
+    *(("GET", path) for path in metrics.PATHS),
+]
+NAMES = {
+    "vhost": "/", "queue": "q", "exchange": "amq.topic", "destination": "amq.direct", "key": "k",
+    "user": "ann", "policy": "p", "limit": "max-connections", "component": "vhost-limits",
+    "port": "1", "within": "1", "unit": "days", "name": "n",
+}  # fmt: skip
+"""Path parameters that name existing objects."""
+HEADERS = {"authorization": "Basic Z3Vlc3Q6Z3Vlc3Q=", "host": "localhost"}
+PERMISSIONS = {"configure": ".*", "write": ".*", "read": ".*"}
+SELECTION = {"numbers": [1, 2], "limit": 5}
+PROPERTIES = {"headers": {"a": [1]}, "priority": 1, "timestamp": 1, "expiration": "9", "type": "t"}
+BODIES = {
+    "/publish": {
+        "routing_key": "k", "properties": PROPERTIES, "payload": "x", "payload_encoding": "string"
+    },
+    "/explain": {"routing_key": "k", "properties": PROPERTIES},
+    "/get": {"ackmode": "ack_requeue_true", "count": 5, "encoding": "auto"},
+    "/peek": {"after": 0},
+    "/move": {"exchange": "amq.direct", **SELECTION},
+    "/copy": {"to": "other", **SELECTION},
+    "/requeue": SELECTION,
+    "{queue}/delete": SELECTION,
+    "/bulk-delete": {"users": ["ann"]},
+    "/users/{user}": {
+        "tags": "management", "password": "pw", "limits": {"max-channels": 1},
+        "permissions": {"/": PERMISSIONS},
+    },
+    "/permissions/{vhost}/{user}": PERMISSIONS,
+    "/topic-permissions/{vhost}/{user}": {"exchange": "amq.topic", "write": ".*", "read": ".*"},
+    "/vhosts/{vhost}": {"tags": ["a"]},
+    "{limit}": {"value": 5},
+    "{policy}": {"pattern": "^q", "definition": {"max-length": 5}},
+    "{vhost}/{name}": {"value": {"max-queues": 5}},
+    "/global-parameters/{name}": {"value": {"a": 1}},
+    "/cluster-name": {"name": "c"},
+    "/actions": {"action": "sync"},
+    "{queue}": {"durable": True, "arguments": {"x-max-length": 5}},
+    "{exchange}": {"arguments": {"alternate-exchange": "a"}},
+    "{destination}": {"arguments": {"a": 1}},
+}  # fmt: skip
+"""Valid request bodies, by the end of the path."""
+NOT_JSON = {
+    "nan": float("nan"), "inf": float("inf"), "bytes": b"\xff", "decimal": Decimal("1.5"),
+    "time": datetime(9999, 12, 31, tzinfo=UTC), "nested": [{"a": float("-inf")}],
+}  # fmt: skip
+"""AMQP values that JSON lacks."""
+
+
+def body_for(method, path):
+    """Return a valid body for an operation, or an empty one if none is known."""
+    known = (body for end, body in BODIES.items() if path.endswith(end))
+    return next(known, {}) if method in {"PUT", "POST"} else {}
+
+
+def parameters_of(path):
+    return re.findall(r"{(\w+)}", path)
+
+
+def strict_json(content):
+    def reject(name):
+        raise AssertionError(f"{name} is not JSON")
+
+    return json.loads(content.decode(), parse_constant=reject)
+
+
+@contextmanager
+def populated_node():
+    with Broker(clock=ManualClock()) as broker:
+        broker.materialize_guest()
+        broker.add_user("ann", "management", password="pw")
+        broker.set_permissions("ann", "/")
+        broker.set_policy("p", "^q$", {"max-length": 9})
+        broker.set_parameter("", "n", 1, vhost=None)
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True, arguments=NOT_JSON)
+        channel.declare_queue("other", durable=True)
+        channel.bind_queue("q", "amq.topic", "k")
+        channel.bind_exchange("amq.direct", "amq.topic", "k", NOT_JSON)
+        for _ in range(2):
+            channel.publish("", "q", b"\xff", Properties(headers=NOT_JSON))
+        yield Node(broker)
+
+
+def call(node, method, path, *, names=(), query=b"", headers=(), body=None):
+    """Call an operation, and check that it is no internal error and that any JSON is valid."""
+    resource = RESOURCES.get(path) or next(it for it in metrics.resources(node) if it.path == path)
+    known = {**NAMES, "node": node.name}
+    parameters = {name: quote(known.get(name, "x"), "") for name in parameters_of(path)}
+    sent = {**HEADERS, **dict(headers)}
+    request = Request(
+        {
+            "type": "http",
+            "method": method,
+            "client": ("127.0.0.1", 1),
+            "path_params": {name: dict(names).get(name, it) for name, it in parameters.items()},
+            "query_string": query,
+            "headers": [(name.encode(), value.encode("latin-1")) for name, value in sent.items()],
+        }
+    )
+    content = json.dumps(body_for(method, path)).encode() if body is None else body
+    endpoint = Endpoint(node, (), BodyReader(), resource)
+    try:
+        ensure_allowed_origin(request.headers, ())
+        response = endpoint.call(resource.methods[method], request, content)
+    except Exception as error:  # noqa: BLE001 -- the status is checked below
+        response = endpoint.response_to(error, method)
+        assert response.status_code != 500, f"{method} {path}: {error!r:.300}"
+    if response.media_type == "application/json":
+        strict_json(response.body)
+    return response
+
+
+def assert_readable(node):
+    """Check that everything that a request may have stored can be listed."""
+    for path in ("/definitions", "/queues", "/bindings", "/vhosts", "/users", "/global-parameters"):
+        assert call(node, "GET", path).status_code in {200, 401}
