@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ..waiting.settling import NotSettled
 from .broker_routes import BROKER_ROUTES, CLOCK_ROUTES, SNAPSHOT_ROUTES
 from .endpoint import Endpoint, HttpError
@@ -38,6 +40,11 @@ def serve_control(target: Target, host: str = "127.0.0.1", port: int = 0) -> End
     Raises:
         OSError: The address cannot be bound.
     """
+    return Endpoint(control_handler(target), host, port)
+
+
+def control_handler(target: Target) -> Callable[[str, str, dict[str, object]], object]:
+    """Return the function that handles a request, given its method, path and fields."""
     table = routes()
 
     def handle(method: str, path: str, fields: dict[str, object]) -> object:
@@ -58,4 +65,4 @@ def serve_control(target: Target, host: str = "127.0.0.1", port: int = 0) -> End
             raise HttpError(404, str(error)) from None
         return found
 
-    return Endpoint(handle, host, port)
+    return handle

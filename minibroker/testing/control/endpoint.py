@@ -15,17 +15,30 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import cast
-from urllib.parse import parse_qsl, urlsplit
+from io import BufferedReader
+from typing import Any, cast
+from urllib.parse import SplitResult, parse_qsl, urlsplit
 
+from ...common.descriptors import max_open_files
 from ...common.failures import FailureLog
+from ...common.json_size import parse_json
+from ...wire.as_json import to_readable_json
 
 POLL_INTERVAL = 0.05
 """Seconds between checks for shutdown, and the delay before a failed operation is retried."""
 MAX_BODY_SIZE = 64 << 20
 """The maximum size of a request body, in bytes."""
+MAX_VALUES = 2_000_000
+"""The maximum number of JSON values in a request body, which may contain a message."""
+IO_TIMEOUT = 60.0
+"""Seconds that a client may pause before its first request, within a request, or in reading a
+response. There is no timeout between requests, because a test may be stopped in a debugger.
+"""
+MAX_CONNECTIONS = 500
+"""The maximum number of connections, up to a quarter of the open file limit."""
 LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 """The host names accepted in the `Host` header. A web page that reaches this port through DNS
 rebinding sends its own host name and is rejected.
@@ -66,6 +79,9 @@ class Endpoint(ThreadingHTTPServer):
     ) -> None:
         self.handler = handler
         self._failures = FailureLog()
+        self._connections: set[socket.socket] = set()
+        self.waiting: dict[socket.socket, None] = {}
+        """The connections without a complete request, in the order in which they began to wait."""
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _Handler)
         url_host = f"[{host}]" if ":" in host else host
@@ -107,6 +123,29 @@ class Endpoint(ThreadingHTTPServer):
             time.sleep(POLL_INTERVAL)
             raise
 
+    def verify_request(self, request: Any, client_address: object) -> bool:
+        """Admit a connection. At the limit, it replaces the one that has waited longest."""
+        limit = min(MAX_CONNECTIONS, (max_open_files() or 4 * MAX_CONNECTIONS) // 4)
+        if len(self._connections) >= limit:
+            oldest = next(iter(self.waiting.copy()), None)
+            if oldest is None:
+                return False
+            self._forget(oldest)
+            with suppress(OSError):  # it has just been closed
+                oldest.shutdown(socket.SHUT_RDWR)
+        self._connections.add(request)
+        self.waiting[request] = None
+        return True
+
+    def shutdown_request(self, request: Any) -> None:
+        """Close a connection."""
+        self._forget(request)
+        super().shutdown_request(request)
+
+    def _forget(self, connection: socket.socket) -> None:
+        self._connections.discard(connection)
+        self.waiting.pop(connection, None)
+
     def handle_error(self, request: object, client_address: object) -> None:
         """Log a request's error; an early client disconnect is logged at debug level only."""
         error = sys.exception()
@@ -122,16 +161,30 @@ class _Handler(BaseHTTPRequestHandler):
     sys_version = ""
     disable_nagle_algorithm = True  # avoids a 40 ms wait for the client's delayed ACK
     wbufsize = -1
+    timeout = IO_TIMEOUT
+
+    def handle(self) -> None:
+        """Handle requests until the connection ends. The wait between them has no timeout."""
+        self.close_connection = True
+        self.handle_one_request()
+        while not self.close_connection:
+            cast("Endpoint", self.server).waiting[self.connection] = None
+            self.connection.settimeout(None)
+            cast("BufferedReader", self.rfile).peek(1)
+            self.connection.settimeout(self.timeout)
+            self.handle_one_request()
 
     def _handle(self) -> None:
         endpoint = cast("Endpoint", self.server)
         try:
             self._check_host_and_origin(endpoint.server_port)
-            result = endpoint.handler(self.command, urlsplit(self.path).path, self._fields())
+            body, target = self._read_body(), self._target()
+            endpoint.waiting.pop(self.connection, None)
+            result = endpoint.handler(self.command, target.path, self._fields(target.query, body))
         except HttpError as error:
             self._send(error.status, {"error": str(error), **error.extra})
         except Exception as error:
-            logger.exception("%s %s: internal error", self.command, self.path)
+            logger.exception("%s %r: internal error", self.command, self.path)
             self._send(
                 500, {"error": f"internal error, see the broker's log for details: {error!r}"}
             )
@@ -150,9 +203,15 @@ class _Handler(BaseHTTPRequestHandler):
             self.close_connection = True
             raise HttpError(403, "requests from browsers (with an Origin header) are not allowed")
 
-    def _fields(self) -> dict[str, object]:
-        content = self._json_body()
-        query = parse_qsl(urlsplit(self.path).query, keep_blank_values=True)
+    def _target(self) -> SplitResult:
+        try:
+            return urlsplit(self.path)
+        except ValueError as error:
+            raise HttpError(400, f"invalid URL: {error}") from None
+
+    def _fields(self, query_string: str, body: bytes) -> dict[str, object]:
+        content = self._parse_body(body)
+        query = parse_qsl(query_string, keep_blank_values=True)
         if content and self.command != "POST":
             raise HttpError(
                 400, f"a {self.command} request cannot have a body; pass the fields in the query"
@@ -164,14 +223,12 @@ class _Handler(BaseHTTPRequestHandler):
                 raise HttpError(400, f"field {name!r} appears in both the query and the body")
         return {**dict(query), **content}
 
-    def _json_body(self) -> dict[str, object]:
-        """Parse the JSON body. It is read even if invalid, so the connection stays usable."""
-        body = self._read_body()
+    def _parse_body(self, body: bytes) -> dict[str, object]:
         if self.command == "POST" and self.headers.get_content_type() != "application/json":
             raise HttpError(415, "Content-Type must be application/json")
         try:
-            content = json.loads(body or b"{}")
-        except (ValueError, RecursionError) as error:
+            content = parse_json(body or b"{}", MAX_VALUES)
+        except ValueError as error:
             raise HttpError(400, f"the request body is not valid JSON: {error}") from None
         if content is None:  # Go encodes a nil map as null
             return {}
@@ -193,10 +250,14 @@ class _Handler(BaseHTTPRequestHandler):
             raise HttpError(
                 413, f"the request body has {length} bytes; the limit is {MAX_BODY_SIZE}"
             )
-        return self.rfile.read(int(length))
+        try:
+            return self.rfile.read(int(length))
+        except (ConnectionError, TimeoutError):
+            self.close_connection = True
+            raise HttpError(408, "the request body did not arrive") from None
 
     def _send(self, status: int, content: object) -> None:
-        body = json.dumps(content, allow_nan=False).encode() + b"\n"
+        body = _encode(content).encode() + b"\n"
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
@@ -217,6 +278,13 @@ class _Handler(BaseHTTPRequestHandler):
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- inherited name
         """Log requests at debug level only, because tests send many."""
         logger.debug(format, *args)
+
+
+def _encode(content: object) -> str:
+    try:
+        return json.dumps(content, allow_nan=False)
+    except (TypeError, ValueError):  # a client stored a value that JSON lacks
+        return json.dumps(to_readable_json(content))
 
 
 def _is_number(text: str) -> bool:
