@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any, TypeVar
 
+from ...common.indexed_dict import IndexedDict
 from ...common.real_time import monotonic
 from ...model.message import Message
 from ...recording.events import (
@@ -84,7 +85,7 @@ class Traffic:
         self.touched: Counter[str] = Counter()
         """A counter per queue, incremented for each delivery, purge and deletion."""
         self._last = monotonic()
-        self._channels: dict[tuple[int, int], _Channel] = {}
+        self._channels: IndexedDict[tuple[int, int], _Channel] = IndexedDict()
         self._changed = threading.Condition()
 
     def on_event(self, event: Event) -> None:
@@ -151,9 +152,9 @@ class Traffic:
                 self.consuming.add(event.connection)
 
     def _close(self, event: Event) -> None:
-        for key in list(self._channels):
-            if key[0] == event.connection and event.channel in (0, key[1]):
-                del self._channels[key]
+        self._channels.pop((event.connection, event.channel), None)
+        if event.channel == 0:
+            self._channels.remove_group(_connection_of, event.connection)
 
     def arguments(self, queue: str) -> Table:
         """Return the arguments that a client declared a queue with, or `{}` if none did."""
@@ -205,6 +206,10 @@ class Traffic:
         """Describe the unacked, unconfirmed and uncommitted work, one sentence each."""
         with self._changed:
             return [text for each in self._channels.values() for text in _describe_in_flight(each)]
+
+
+def _connection_of(key: tuple[int, int], _: _Channel) -> int:
+    return key[0]
 
 
 def _name_of_channel(event: Event) -> str:
