@@ -21,7 +21,7 @@ def policies(count):
 
 
 def topic_permissions(count):
-    topics = [{**ANN, "exchange": f"e{number}"} for number in range(count)]
+    topics = [{**ANN, "exchange": CountedName(f"e{number}")} for number in range(count)]
     return {"users": [{"name": "ann"}], "permissions": [ANN], "topic_permissions": topics}
 
 
@@ -39,6 +39,9 @@ class CountedName(str):
 
     def __eq__(self, other):
         return str.__eq__(self, other)
+
+    def __ne__(self, other):
+        return str.__ne__(self, other)
 
 
 @pytest.mark.parametrize("make", [policies, topic_permissions, bindings])

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import asdict
-from email import message_from_bytes
 from functools import partial
 from urllib.parse import quote
 
-from starlette.responses import JSONResponse
-
+from ...common.json_size import ensure_few_values
 from ..definitions import export_definitions, import_definitions, read_definitions
 from ..errors import bad_request
-from ..request import ApiRequest, Resource
+from ..request import ApiRequest, Resource, json_response
+
+MAX_VALUES = 3_000_000
+"""The maximum number of JSON values in an upload. A real 20 MB file has about half as many."""
+MAX_FORM_FIELDS = 100
+"""The number of form fields that are searched for the file."""
+_BOUNDARY = re.compile(r'boundary="?([^";]+)', re.IGNORECASE)
+_HEADERS_END = re.compile(rb"\n\r?\n")
+_FILE_FIELD = re.compile(rb'[;\s](?i:name)=(?:"file"|file[;\s])')
 
 
 def _vhost(request: ApiRequest) -> str | None:
@@ -25,12 +32,16 @@ def _export(request: ApiRequest) -> object:
         return found
     plain = "".join(each for each in name if each.isalnum() or each in " ._-")
     named = f'filename="{plain}"' if plain.isascii() else f"filename*=utf-8''{quote(plain)}"
-    return JSONResponse(found, headers={"content-disposition": f"attachment; {named}"})
+    response = json_response(200, found)
+    response.headers["content-disposition"] = f"attachment; {named}"
+    return response
 
 
 def _import(request: ApiRequest, dry_run: bool = False) -> object:
     """Import definitions. As in RabbitMQ, the response is empty, unless `changes=true` is set."""
-    definitions = read_definitions(_file(request))
+    content = _file(request)
+    ensure_few_values(content.decode("latin-1"), MAX_VALUES)  # counts only ASCII punctuation
+    definitions = read_definitions(content)
     # Keep `guest`, so that a client that imports as `guest` can still log in afterwards.
     changes = import_definitions(
         request.broker, definitions, _vhost(request), dry_run=dry_run, guest_stays=True
@@ -43,12 +54,20 @@ def _file(request: ApiRequest) -> bytes:
     kind = request.headers.get("content-type", "")
     if not kind.startswith("multipart/form-data"):
         return request.content or b"{}"
-    form = message_from_bytes(f"content-type: {kind}\r\n\r\n".encode() + request.content)
-    for part in form.walk():
-        content = part.get_payload(decode=True)
-        name = part.get_param("name", header="content-disposition")
-        if name == "file" and isinstance(content, bytes):
-            return content
+    return form_file(kind, request.content)
+
+
+def form_file(content_type: str, form: bytes) -> bytes:
+    """Return the `file` field of a multipart form (RFC 7578).
+
+    The `email` package is not used, because it is recursive and, for some headers, quadratic.
+    """
+    if boundary := _BOUNDARY.search(content_type):
+        delimiter = b"\n--" + boundary[1].strip().encode("latin-1")
+        for part in (b"\n" + form).split(delimiter, MAX_FORM_FIELDS + 1)[1 : MAX_FORM_FIELDS + 1]:
+            end = _HEADERS_END.search(part)
+            if end and _FILE_FIELD.search(part, 0, end.end()):
+                return part[end.end() :].removesuffix(b"\r")
     raise bad_request("the form has no `file` field")
 
 
