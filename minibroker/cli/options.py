@@ -105,7 +105,7 @@ def _is_rabbitmq_config(path: str) -> bool:
 
     A directory always is. A `.conf` file is, unless it is TOML with a key that only MiniBroker has.
     """
-    if not path.endswith(".conf") or Path(path).is_dir():
+    if not path.lower().endswith(".conf") or Path(path).is_dir():
         return Path(path).is_dir()
     try:
         keys = [key for key, value in _toml(path).items() if not isinstance(value, dict)]
@@ -135,7 +135,7 @@ def _parsed(option: Option, value: object, where: str) -> Any:
         return value
     if isinstance(value, bool) or not isinstance(value, str | int | float):
         # A list or table is not quoted, because it may contain a password.
-        found = {list: "a list", dict: "a table"}.get(type(value), "") or repr(value)
+        found = "a list or table" if isinstance(value, list | dict) else repr(value)
         raise OptionError(f"{where}: expected a string or a number, not {found}")
     if isinstance(value, int) and value.bit_length() > 64:
         raise OptionError(f"{where}: the number is too large")

@@ -272,3 +272,8 @@ def test_a_long_line_is_parsed_in_linear_time(tmp_path, start, repeated):
 def test_the_number_of_unknown_keys_is_limited(tmp_path):
     with pytest.raises(OptionError, match="line 101: a100: more than 100 keys are unknown"):
         read(tmp_path, "\n".join(f"a{n} = 1" for n in range(101)))
+
+
+def test_the_file_extension_is_case_insensitive(tmp_path):
+    (tmp_path / "RABBITMQ.CONF").write_text("default_vhost = shop")
+    assert collect({"config": str(tmp_path / "RABBITMQ.CONF")}, {})["vhost"] == ["shop"]
