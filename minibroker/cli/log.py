@@ -83,6 +83,8 @@ def _run(command: Command, options: argparse.Namespace) -> int:
         raise
     except (NotALog, LogLocked, LogVersionUnknown) as error:
         return _fail(f"{error}", EXIT_UNREADABLE)
+    except LogError as error:
+        return _fail(f"{options.directory} is corrupt: {error}", EXIT_CORRUPT)
     except OSError as error:
         return _fail(f"{options.directory} cannot be read: {error}", EXIT_UNREADABLE)
 

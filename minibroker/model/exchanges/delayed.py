@@ -199,6 +199,6 @@ def with_delay_negated(message: Message, properties: Properties | None = None) -
     again. Pass `properties` to reuse already negated properties.
     """
     if properties is None:
-        delay = parse_delay(message.headers[X_DELAY])
+        delay = parse_delay(message.headers.get(X_DELAY))
         properties = message.properties.replace(headers={**message.headers, X_DELAY: -delay})
     return copy_message(message, properties)

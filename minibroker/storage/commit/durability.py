@@ -24,7 +24,7 @@ from ..journal import checkpoint as checkpoints
 from ..journal.journal_records import JournalRecord
 from ..journal.log_clock import LogClock
 from ..journal.opening import open_storage
-from ..journal.restore import restore
+from ..journal.restore import inconsistency_as_corruption, restore
 from ..segments.filesystem import File, FileSystem, copy_file, sync_directory
 from ..segments.lock import DirectoryLock
 from ..segments.space import DiskReserve, Sizes, capacity_of
@@ -65,7 +65,8 @@ class Durability:
             sizes = Sizes.for_capacity(capacity_of(files), options.segment_size)
             storage = open_storage(files, secrets.token_bytes(16), sizes.segment)
             on_failure.callback(storage.log.close)
-            self.clock = LogClock(storage, model)
+            with inconsistency_as_corruption():
+                self.clock = LogClock(storage, model)
             reserve = DiskReserve(files, sizes.reserve)
             self.committer = Committer(storage, self.clock, lock, reserve, options)
             restore(storage.state, self.committer.journal)

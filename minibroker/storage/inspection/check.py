@@ -17,7 +17,7 @@ from ..commit.options import DurabilityOptions
 from ..journal import checkpoint
 from ..journal.log_clock import LogClock
 from ..journal.opening import open_storage
-from ..journal.restore import restore
+from ..journal.restore import inconsistency_as_corruption, restore
 from ..segments.filesystem import FileSystem
 from ..segments.space import DiskReserve
 from .consistency import make_consistent
@@ -61,10 +61,12 @@ class CheckReport:
             yield f"obsolete files: {', '.join(sorted(self.obsolete_files))}"
 
 
+@inconsistency_as_corruption()
 def check(files: FileSystem) -> CheckReport:
     """Check the integrity of a data directory that no broker has open.
 
     Raises:
+        LogCorrupt: The records are too inconsistent to be checked.
         LogVersionUnknown: The log has a newer format.
         OSError: A file cannot be read.
     """

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 
 from ...errors import LogError
 from ..journal import checkpoint
+from ..journal.restore import inconsistency_as_corruption
 from ..journal.state import State
 from ..segments.filesystem import FileSystem, is_temporary
 from ..segments.segment import is_segment, position_of
@@ -56,6 +57,7 @@ class RepairReport:
         ]
 
 
+@inconsistency_as_corruption()
 def repair(
     files: FileSystem, archive: DiskArchive, identity: bytes, *, dry_run: bool = False
 ) -> RepairReport:

@@ -65,7 +65,9 @@ def decode_values(kind: int, payload: bytes) -> list[Any]:
             _STORE_AND_PRIORITY.unpack_from(payload),
             from_bytes(payload, _STORE_AND_PRIORITY.size),
         )
-        third = len(values) // 3
+        third, rest = divmod(len(values), 3)
+        if rest:
+            raise ValueError("the columns differ in length")
         return [*level, values[:third], values[third : 2 * third], values[2 * third :]]
     found: list[Any] = msgpack.unpackb(payload, strict_map_key=False)
     return found
@@ -73,7 +75,10 @@ def decode_values(kind: int, payload: bytes) -> list[Any]:
 
 def _page(first: int, count: int, weight: int, seqs: bytes | None, positions: bytes) -> Page:
     found = range(first, first + count) if seqs is None else from_bytes(seqs)
-    return Page(found, from_bytes(positions), weight)
+    page = Page(found, from_bytes(positions), weight)
+    if not 0 < len(found) == len(page.positions):
+        raise ValueError("a page needs one position for each of its entries")
+    return page
 
 
 # -- Queue store entries

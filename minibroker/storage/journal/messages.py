@@ -46,6 +46,7 @@ MARKS_LENGTH = struct.Struct("<I")
 MARKED = 1
 COMPRESSED = 2
 SPILLED = 4
+MAX_LZ4_RATIO = 255
 PRIORITIES = range(256)
 NO_PRIORITY = -1
 PENDING = -1
@@ -321,6 +322,8 @@ def decode(
     seq, time = find(payload, at, ref_count, store_id)
     body = payload[at + STORE_REF.size * ref_count :]
     if flags & COMPRESSED:
+        if STORE_ID.unpack_from(body)[0] > MAX_LZ4_RATIO * len(body):  # checked before allocating
+            raise ValueError("the body's uncompressed size is impossible")
         body = lz4.block.decompress(body)
     message = Message(*prefix, body) if marks is None else _marked(prefix, body, marks)
     if flags & SPILLED:

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from ...errors import LogCorrupt
+from ...errors import CommandInvalid, LogCorrupt, PreconditionFailed
 from ...model.access import restore_permissions, restore_topic_permissions
 from ...model.arguments import QueueDeclaration, settings_from_declaration
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, ExchangeDeclaration
+from ...model.limits import MAX_INT64
 from ...model.message import Message
 from ...model.policy import Policy
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
@@ -28,7 +30,7 @@ from ...wire.amqp import decode_table
 from ..segments import record
 from ..segments.log import Log
 from .journal import Journal
-from .messages import FIXED_HEADER, NO_PRIORITY
+from .messages import DECODE_ERRORS, FIXED_HEADER, NO_PRIORITY
 from .state import Level, QueueState, RequeuedEntry, State, StoreState
 from .stores import DelayedExchangeStore, QueueStore
 
@@ -168,14 +170,23 @@ def restore(state: State, journal: Journal) -> None:
         LogCorrupt: The log is corrupt, or its records are inconsistent.
         OSError: A segment cannot be read.
     """
-    try:
+    with inconsistency_as_corruption():
         _restore(state, journal)
-    except (LookupError, TypeError, ValueError) as error:
-        reason = f"the records are inconsistent: {error!r}"
+
+
+@contextmanager
+def inconsistency_as_corruption() -> Iterator[None]:
+    """Raise `LogCorrupt` for records that have valid checksums but impossible contents."""
+    try:
+        yield
+    except (*DECODE_ERRORS, AttributeError, CommandInvalid, PreconditionFailed) as error:
+        reason = f"the records are inconsistent: {error!r:.300}"
         raise LogCorrupt(reason, "log", 0) from error
 
 
 def _restore(state: State, journal: Journal) -> None:
+    if any(not 0 <= store.last_seq <= MAX_INT64 for store in state.stores.values()):
+        raise ValueError("a sequence number is out of range")
     model = journal.clock.model
     for name in state.vhosts:
         model.add_vhost(name)
@@ -261,14 +272,17 @@ def _install_queue(vhost: VHost, declared: QueueState, store: QueueStore[Any]) -
     settings = settings_from_declaration(declaration, vhost.profile)
     queue = vhost.install_queue(declaration, settings, None, store)
     assert isinstance(queue, Queue | Stream)
+    if isinstance(queue, Stream) != (declared.kind == "stream"):
+        raise ValueError(f"the arguments of queue {declared.name!r} do not match its type")
     return queue
 
 
 def _fill_stream(stream: Stream, state: StoreState, log: Log) -> None:
     pages = []
     for level in state.levels.values():
-        first = min([page.seqs[0] for page in level.pages] + list(level.seqs[:1]), default=0)
-        left = remaining_level(level, set(range(first, state.first)), set(), [], log)
+        pieces = [*(page.seqs for page in level.pages), level.seqs]
+        trimmed = {seq for seqs in pieces for seq in seqs[: bisect_left(seqs, state.first)]}
+        left = remaining_level(level, trimmed, set(), [], log)
         left.account(log)
         pages += left.pages
     next_offset = max(state.last_seq + 1, state.first) if pages or state.first else 0
@@ -335,7 +349,8 @@ class _QueueFiller:
     def _put_requeued(self, seq: int, row: RequeuedEntry) -> None:
         """Restore an entry that had been requeued in a quorum queue."""
         queue = self.queue
-        assert isinstance(queue, QuorumQueue)
+        if not isinstance(queue, QuorumQueue):
+            raise ValueError(f"classic queue {queue.name!r} has a quorum queue's entries")
         self.store.journal.log.add_usage(row.position, 1, row.share)
         message, expires = self._load(row.position)
         entry = queue.restore_entry(message, seq, expires, row.deliveries, row.acquired)

@@ -20,7 +20,7 @@ from ...model.queues.quorum import QuorumEntry
 from ...wire.properties import PERSISTENT
 from . import journal_records, kinds
 from .journal_records import JournalRecord
-from .messages import PENDING
+from .messages import DECODE_ERRORS, PENDING
 
 if TYPE_CHECKING:
     from .journal import Journal
@@ -238,7 +238,7 @@ class QueueStore(BaseStore, Generic[QueueT]):
             # The page's sequence numbers override the records': see `restore._out_of_order`.
             for (message, _, time), seq in zip(read, page.seqs, strict=True):
                 entries.append(revive(message, seq, when(message.position, time)))
-        except (LogCorrupt, OSError, ValueError) as error:
+        except (LogCorrupt, OSError, *DECODE_ERRORS) as error:
             reason = (
                 f"{self.queue!r} cannot be read from the data directory: {explain_error(error)}"
             )

@@ -84,7 +84,7 @@ def read_records(file: File, segment: Segment, positions: Sequence[int]) -> list
     spread = (positions[-1] - positions[0]) // max(len(positions) - 1, 1)
     # If the records are far apart, reading ahead would mostly fetch unneeded data.
     ahead = (
-        min(MAX_READ_SIZE, 2 * spread * len(positions) + MIN_READ_SIZE)
+        min(MAX_READ_SIZE, 2 * abs(spread) * len(positions) + MIN_READ_SIZE)
         if spread < MAX_READ_SIZE // 8
         else MIN_READ_SIZE
     )
