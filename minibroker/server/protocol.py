@@ -346,21 +346,25 @@ class ServerConnection(ABC):
         self.held = data
         self._blocked = blocked
         self.heartbeats.paused = True
-        if not blocked:
-            return
+        if blocked:
+            self._wait_until_unblocked()
+            self.notify_blocked()
+
+    def _wait_until_unblocked(self) -> None:
         if self.incomplete.reserved and self._could_deadlock():
             text = "low on memory, with too much of it held by incomplete messages"
             self.fail(ResourceError(f"{text}; finish each message before starting the next"))
-            return
-        self.flow_control.call_when_unblocked(self.owner.wake)
-        self.notify_blocked()
+        else:
+            self.flow_control.call_when_unblocked(self.owner.wake)
 
     def _could_deadlock(self) -> bool:
         """Return whether memory that only blocked clients can release could sustain the alarm."""
         alarm = self.broker.model.alarm
+        if alarm is None or not alarm.active:
+            return False
         clients = (each.server_connection for each in self.broker.model.connections())
         held = sum(each.incomplete.reserved for each in clients if each and each._blocked)
-        return alarm is not None and held + alarm.uncommitted > alarm.limit * MAX_BLOCKED_SHARE
+        return held + alarm.uncommitted > alarm.limit * MAX_BLOCKED_SHARE
 
     def notify_blocked(self) -> None:
         """Notify a blocked publisher of the reason (16).
@@ -428,9 +432,7 @@ class ServerConnection(ABC):
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model.close_reason())
             if self._blocked and self.flow_control.should_wait:
-                self.flow_control.call_when_unblocked(
-                    self.owner.wake
-                )  # it may have been lifted briefly
+                self._wait_until_unblocked()  # it may have been lifted briefly, or changed cause
             elif self._blocked:
                 self.resume()
 

@@ -6,6 +6,7 @@ import pytest
 
 from minibroker import Properties
 from minibroker.model import routing
+from minibroker.model.flow_control import LOG_BEHIND
 from minibroker.server import ServerSettings
 from minibroker.server.protocol import CLOSING, MAX_REPLY_BACKLOG
 from minibroker.wire import native
@@ -121,6 +122,18 @@ def test_interleaved_messages_wait_for_consumers_if_those_can_clear_the_alarm(li
     channel.purge_queue("q")
     client.replies()
     assert ready(limited) == 2
+
+
+def test_interleaved_messages_wait_for_the_disk_unless_memory_runs_out_too(limited, publisher):
+    client, flow_control = publisher(limited, 1, 2), limited.model.flow_control
+    client.begin(1, 6 * MIB)
+    with limited.model.lock:
+        flow_control.block(LOG_BEHIND, str)
+    client.begin(2, 0)
+    assert client.replies() == []
+    with limited.model.lock:
+        limited.model.alarm.reserve(6 * MIB)
+    assert client.replies()[-1].reply_code == 506
 
 
 def test_small_incomplete_messages_do_not_affect_the_alarm(limited, publisher):
