@@ -111,11 +111,14 @@ class _ValueCounter:
     """Hooks for msgpack that count the decoded values, and stop at a limit."""
 
     def __init__(self, limit: int) -> None:
-        self._limit = self._left = limit
+        self._limit = limit
+        self._calls = self._elements = 0
 
-    def _count(self, values: int) -> None:
-        self._left -= values
-        if self._left < 0:
+    def _count(self, elements: int) -> None:
+        # An array is reported only after its last element, so the calls stop a long one earlier.
+        self._calls += 1
+        self._elements += elements
+        if self._calls > self._limit or self._elements > self._limit:
             raise SyntaxInvalid(f"a frame or its properties have more than {self._limit} values")
 
     def container(self, value: Sized) -> Sized:
@@ -123,16 +126,11 @@ class _ValueCounter:
         return value
 
     def extension(self, code: int, data: bytes) -> object:
-        self._count(len(data) if data[:1] in {b"A", b"F"} else 1)
+        self._count(len(data) if data[:1] in {b"A", b"F"} else 0)
         return _from_extension(code, data)
 
 
-def _unpack(data: bytes | memoryview, max_values: int) -> Any:
-    if len(data) <= max_values:
-        try:
-            return msgpack.unpackb(data, ext_hook=_from_extension, max_array_len=SHORT_ARRAY)
-        except ValueError:
-            pass  # a longer array, or an error that recurs below
+def _unpack_carefully(data: bytes | memoryview, max_values: int) -> Any:
     # msgpack allocates each array with its declared length, at up to 1,024 levels of nesting.
     # Skipping allocates nothing, and fails unless the elements exist.
     unpacker = msgpack.Unpacker(max_buffer_size=len(data))
@@ -151,8 +149,13 @@ def unpack(data: bytes | memoryview, max_values: int = sys.maxsize) -> Any:
 
     Raises `SyntaxInvalid` for malformed data, or for more than `max_values` nested values.
     """
+    if len(data) <= max_values:
+        try:
+            return msgpack.unpackb(data, ext_hook=_from_extension, max_array_len=SHORT_ARRAY)
+        except ValueError:
+            pass  # a longer array, or an error that recurs below
     try:
-        return _unpack(data, max_values)
+        return _unpack_carefully(data, max_values)
     except UnicodeDecodeError as error:
         raise SyntaxInvalid(f"text is not UTF-8: {error.object[:20]!r}") from None
     except (ValueError, msgpack.UnpackException) as error:

@@ -78,6 +78,14 @@ def test_a_native_frame_with_too_many_values_is_rejected(broker, name, place):
     assert "more than 65536 values" in close.reply_text
 
 
+def test_decoding_stops_at_the_value_limit():
+    def decode():
+        with pytest.raises(SyntaxInvalid):
+            native.unpack(array(b"\x90", 100_000), max_values=1000)
+
+    assert cost_of(decode).steps < 10_000
+
+
 @pytest.mark.parametrize("size", [8000, 200_000])
 def test_nested_arrays_are_not_allocated_from_their_declared_lengths(broker, size):
     client = NativeClient(broker).open()

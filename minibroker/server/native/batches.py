@@ -72,7 +72,7 @@ class NativeChannel(ServerChannel):
         route: Route | None = None
         exchange = routing_key = properties = mandatory = None
         first = last = -1  # the indexes of the route's first body, and of the last one in this step
-        work = index = 0
+        work, left, index = 0, connection.work_left, 0
         for index, item in enumerate(items):
             if item.__class__ is bytes:
                 if index > last or flow_control.should_wait:
@@ -84,15 +84,15 @@ class NativeChannel(ServerChannel):
                     raise SyntaxInvalid(str(error)) from error
             elif item.__class__ is list:
                 route = exchange, routing_key, properties, mandatory = self._route(item)
-                connection.work_left -= (index - first) * work
+                left -= (index - first) * work
                 first, work = index + 1, MESSAGE_WORK + len(item[2])
-                last = first + connection.work_left // work
+                last = first + left // work
                 if len(items) == 2:
                     connection.publishes += 1
                     connection.repeated.published(self, item, route)
             else:
                 self._begin_large_body(items, index, route)
-        connection.work_left -= (index + 1 - first) * work
+        connection.work_left = left - (index + 1 - first) * work
 
     def _route(self, item: list[Any]) -> Route:
         if len(item) != 4:

@@ -76,26 +76,24 @@ class NativeDeliveryEncoder:
             self.finish(out)
             self._consumer = consumer
             self._first = tag
-        last, large = self._last, self.large_body_size
-        if not (
+        last = self._last
+        fits = (
             last
             and message.properties is last[2]
             and message.routing_key == last[1]
             and message.exchange == last[0]
             and entry.redelivered == last[3]
-        ):
-            self._route(entry, out)
-            if len(self._items[-1][2]) + size > self.max_content_per_frame:
-                large = 1  # the properties leave no room for a body
+        ) or self._route(entry, out)
         self.credit -= size
-        if size >= large:
+        if size >= self.large_body_size or not fits:
             self._large(body, out)
             return
         self._items.append(body)
         self._size += size + BODY_OVERHEAD
         self._next = tag + 1
 
-    def _route(self, entry: Entry, out: list[Piece]) -> None:
+    def _route(self, entry: Entry, out: list[Piece]) -> bool:
+        """Add a delivery's route to a frame, and return whether its body fits in, too."""
         message = entry.message
         packed = message.properties.packed
         if packed is None:
@@ -105,19 +103,20 @@ class NativeDeliveryEncoder:
                 if not self._items:
                     self._consumer = None  # the frame is still empty
                 raise
-        if len(packed) > self.max_content_per_frame:
-            packed = self._shorten(message.properties, pack_properties, self.max_content_per_frame)
+        exchange, key, fits = message.exchange, message.routing_key, True
         # A character takes up to four bytes.
-        size = ROUTE_OVERHEAD + len(packed) + 4 * (len(message.exchange) + len(message.routing_key))
-        if self._items and self._size + size + len(message.body) > self.max_content_per_frame:
-            consumer = self._consumer
+        size = ROUTE_OVERHEAD + len(packed) + 4 * (len(exchange) + len(key))
+        if self._size + size + len(message.body) > self.max_content_per_frame:
+            consumer, limit = self._consumer, self.max_content_per_frame
             self.finish(out)
             self._consumer, self._first = consumer, entry.tag
-        self._last = (
-            message.exchange, message.routing_key, message.properties, entry.redelivered
-        )  # fmt: skip
-        self._items.append([message.exchange, message.routing_key, packed, entry.redelivered])
+            if len(packed) > limit:
+                packed = self._shorten(message.properties, pack_properties, limit)
+            fits = len(packed) + len(message.body) <= limit
+        self._last = exchange, key, message.properties, entry.redelivered
+        self._items.append([exchange, key, packed, entry.redelivered])
         self._size += size
+        return fits
 
     def _large(self, body: bytes, out: list[Piece]) -> None:
         """Send a body in PART frames. Its route must be the last item of the current frame."""
