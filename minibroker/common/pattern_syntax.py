@@ -17,6 +17,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from dataclasses import dataclass
+from string import punctuation
 
 MAX_DEPTH = 50
 """Maximum nesting of groups. The engine's parser is recursive."""
@@ -55,6 +56,7 @@ _NAMED_REFERENCE = re.compile(
 )
 _NUMBERED_REFERENCE = re.compile(r"\\(?![0-7]{3})([1-9][0-9]?)")
 _NOT_NEWLINE = re.compile(r"\\N(?!\{[A-Za-z])")
+_OUTSIDE_SETS_ESCAPE = re.compile(rf"\\([{''.join(_OUTSIDE_SETS)}])")
 _CLASS = re.compile(r"\\([dhswDHSVW])")
 _PROPERTY = re.compile(r"\\[pP](?:[A-Z]|\{\^?[A-Za-z_&]{1,40}\})")
 _POSIX_CLASS = re.compile(r"\[:(\^?)([a-z]++):\]")
@@ -124,7 +126,10 @@ class _Translator:
         return found
 
     def _take_text(self, *choices: str) -> str:
-        found = next((each for each in choices if self._pattern.startswith(each, self._at)), "")
+        """Consume and return one of some texts of equal length, or return ""."""
+        found = self._pattern[self._at : self._at + len(choices[0])]
+        if found not in choices:
+            return ""
         self._at += len(found)
         return found
 
@@ -170,15 +175,15 @@ class _Translator:
         if sign := self._take_text(".", "^", "$"):
             self._item(sign)
         elif members := self._class():
-            self._item(f"[{members}]", SET_SIZE)
+            self._item(f"[{members}]", SET_SIZE + len(members) // 2)
         elif self._take(_NOT_NEWLINE):
-            self._item(r"[^\n]", SET_SIZE)
+            self._item("(?-s:.)", SET_SIZE)
         elif boundary := self._take_text(r"\b", r"\B"):
             word = f"[{self._classes()['w']}]"
             after_word, elsewhere = "!=" if boundary == r"\b" else "=!"
             text = f"(?:(?<={word})(?{after_word}{word})|(?<!{word})(?{elsewhere}{word}))"
-            self._item(text, 2 * GROUP_SIZE)
-        elif escape := self._take_text(*(f"\\{letter}" for letter in _OUTSIDE_SETS)):
+            self._item(text, 4 * GROUP_SIZE)
+        elif escape := self._take(_OUTSIDE_SETS_ESCAPE):
             self._item(_OUTSIDE_SETS[escape[1]], GROUP_SIZE)
         else:
             self._item(_literal(self._character()))
@@ -242,7 +247,10 @@ class _Translator:
                 members += map(_literal, found[1] or "")
             else:
                 members.append(self._posix_class() or self._class() or self._range())
-        self._item(f"[{negation}{''.join(members)}]", SET_SIZE + len(members))
+        if negation and len(members) == 1:
+            members *= 2  # Before November 2026, the engine merged `[^a]|[^b]` into `[^ab]`.
+        text = "".join(members)
+        self._item(f"[{negation}{text}]", SET_SIZE + len(text) // 2)
 
     def _range(self) -> str:
         first, dash = self._character(), self._at
@@ -281,7 +289,7 @@ class _Translator:
             raise self._unsupported()
         try:
             return _decode(found.lastgroup or "", found[found.lastgroup or 0])
-        except (KeyError, OverflowError, ValueError):
+        except (KeyError, OverflowError, TypeError, ValueError):
             raise self._error(f"unknown character {found[0]!r}") from None
 
 
@@ -292,8 +300,7 @@ def _decode(kind: str, text: str) -> str:
         case "octal":
             return chr(int(text, 8))
         case "name":
-            (character,) = unicodedata.lookup(text)  # A named sequence has several.
-            return character
+            return chr(ord(unicodedata.lookup(text)))  # `ord` rejects a named sequence.
         case "control":
             return chr(ord(text.upper()) ^ 0x40)
         case "letter":
@@ -303,4 +310,4 @@ def _decode(kind: str, text: str) -> str:
 
 
 def _literal(character: str) -> str:
-    return character if character.isalnum() else f"\\U{ord(character):08x}"
+    return f"\\{character}" if character in punctuation else character

@@ -85,7 +85,8 @@ def _compile_with_engine(translated: str, ignore_case: bool) -> regex.Pattern[st
     try:
         return regex.compile(translated, flags, cache_pattern=False)
     except regex.error as error:
-        raise ValueError(error.msg[:100]) from None  # Its position refers to the translation.
+        reason, _, _ = str(error).partition(" at position")  # a position in the translation
+        raise ValueError(reason[:100]) from None
 
 
 class _Reserve:
