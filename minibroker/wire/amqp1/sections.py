@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...errors import SyntaxInvalid
 from ..properties import FIELDS, Properties
@@ -37,6 +37,7 @@ WIDE = {0xB0, 0xD0, 0xD1}
 MAX_SECTION_HEAD = 8
 """Maximum bytes before a section's contents. The fast path skips anything shorter."""
 _BINARY = {0xA0, 0xB0}
+_USUAL_DESCRIPTORS = {bytes((0, SMALL_ULONG, code)): code for code in _NAMES.values()}
 _UP_TO_BODY = range(HEADER, DATA + 1)
 
 
@@ -81,31 +82,42 @@ class Sections:
     stored: StoredSections = field(default_factory=StoredSections)
 
 
+class _Span(NamedTuple):
+    """A section's code, and the offsets of its descriptor, its value and its end."""
+
+    code: int
+    start: int
+    value: int
+    end: int
+
+
 def read(data: bytes) -> Sections:
-    """Decode the sections of a message that precede its body. Raises `SyntaxInvalid`."""
+    """Decode the sections of a message, except for its body and footer. Raises `SyntaxInvalid`."""
     result, budget = Sections(), Budget.of(data)
-    at, bare = 0, -1
-    while at < len(data):
-        code, start = _section_at(data, at, budget)
-        if code >= PROPERTIES and bare < 0:
-            bare = at
-        if code >= DATA:
-            break
-        if code < PROPERTIES and bare >= 0:
-            raise SyntaxInvalid(f"the message section at byte {at} is out of order")
-        value, at = decode(data, start, budget, 1)
-        _store_section(result, code, value)
-        if code == ANNOTATIONS:
-            result.stored.annotations = data[start:at] if value else b""
-    contents, footer = _find_body(data, at, budget)
-    stored = result.stored
-    if contents is None:  # the footer stays part of the encoded body
-        stored.before, result.body = data[bare:at], data[at:]
+    spans = _spans(data, budget)
+    ordered = sorted(spans, key=_rank)
+    if spans != ordered:  # RabbitMQ's Python client sends an empty body before the properties
+        return read(b"".join([data[each.start : each.end] for each in ordered]))
+    stored, body = result.stored, []
+    for each in spans:
+        if each.code < DATA:
+            _store_section(result, each.code, decode(data, each.value, budget, 1)[0])
+        elif each.code != FOOTER:
+            body.append(each)
+        if each.code == ANNOTATIONS:
+            stored.annotations = data[each.value : each.end] if result.annotations else b""
+    if not body:
+        raise SyntaxInvalid("message has no body section")
+    bare = next(each.start for each in spans if each.code >= PROPERTIES)
+    first, end = body[0].start, body[-1].end
+    if any(each.code != DATA or data[each.value] not in _BINARY for each in body):
+        stored.before, result.body = data[bare:first], data[first:]  # including the footer
         return result
-    stored.holds_body = len(contents) > 1
-    stored.before = data[bare : footer if stored.holds_body else contents[0].start]
-    stored.after = data[footer:]
-    result.body, result.is_data = b"".join([data[each] for each in contents]), True
+    pieces = [data[each.value + 1 + WIDTHS[data[each.value] >> 4] : each.end] for each in body]
+    result.body, result.is_data = b"".join(pieces), True
+    stored.holds_body = len(pieces) > 1
+    stored.before = data[bare : end if stored.holds_body else end - len(result.body)]
+    stored.after = data[end:]
     return result
 
 
@@ -130,34 +142,23 @@ def read_filterable(data: bytes) -> Sections:
 def is_encoded_body(data: bytes) -> bool:
     """Return whether the bytes consist of body sections and an optional footer."""
     try:
-        _find_body(data, 0, Budget.of(data))
+        ranks = [_rank(each) for each in _spans(data, Budget.of(data))]
     except SyntaxInvalid:
         return False
-    return True
+    return ranks[:1] == [DATA] and ranks == sorted(ranks)
 
 
-def _find_body(data: bytes, at: int, budget: Budget) -> tuple[list[slice] | None, int]:
-    """Locate the contents of the `data` sections from `at` on, and the footer or else the end.
-
-    The contents are `None` if the body has any other section. Raises `SyntaxInvalid`.
-    """
-    first, footer, is_data = at, len(data), True
-    contents: list[slice] = []
+def _spans(data: bytes, budget: Budget) -> list[_Span]:
+    spans, at = [], 0
     while at < len(data):
-        code, start = _section_at(data, at, budget)
-        if code < DATA or at > footer:
-            raise SyntaxInvalid(f"the message section at byte {at} is out of order")
-        end = skip(data, start)
-        if code == FOOTER:
-            footer = at
-        elif code == DATA and data[start] in _BINARY:
-            contents.append(slice(start + 1 + WIDTHS[data[start] >> 4], end))
-        else:
-            is_data = False
-        at = end
-    if footer == first:
-        raise SyntaxInvalid("message has no body section")
-    return contents if is_data else None, footer
+        code, value = _section_at(data, at, budget)
+        spans.append(_Span(code, at, value, at := skip(data, value)))
+    return spans
+
+
+def _rank(span: _Span) -> int:
+    """Return a section's position in a message. All kinds of body section share one."""
+    return DATA if DATA <= span.code < FOOTER else span.code
 
 
 def find_data_body(data: bytes) -> int:
@@ -229,6 +230,9 @@ _OPAQUE_CONSTRUCTORS = (
 def _section_at(data: bytes, at: int, budget: Budget) -> tuple[int, int]:
     """Return the code of the section at offset `at`, and the offset of its value."""
     budget.spend(1)
+    code = _USUAL_DESCRIPTORS.get(data[at : at + 3])
+    if code is not None:
+        return code, at + 3
     if not data[at]:
         descriptor, start = decode(data, at + 1, budget)
         code = _NAMES.get(descriptor) if isinstance(descriptor, str) else descriptor

@@ -52,6 +52,11 @@ def test_the_bare_message_and_its_footer_are_preserved(name: str) -> None:
     assert bare(kept, message.body) == BARE + encoded + END
 
 
+@pytest.mark.parametrize("body", [section(DATA, b"body"), section(VALUE, None)])
+def test_sections_in_the_wrong_order_are_sorted(body):
+    assert read(END + body + BARE + HEAD) == read(HEAD + BARE + body + END)
+
+
 def test_a_body_is_enough() -> None:
     assert bare(read(section(DATA, b"b")).stored, b"b") == section(DATA, b"b")
 
@@ -81,9 +86,6 @@ def test_the_number_of_sections_is_limited(part):
         section(0x20, []),
         section(APPLICATION, [1]) + section(DATA, b""),
         section(VALUE, "text")[:-1],
-        section(DATA, b"") + BARE,
-        section(DATA, b"") + END + END,
-        BARE + HEAD + section(DATA, b""),
     ],
 )
 def test_a_malformed_message_is_rejected(data: bytes) -> None:
