@@ -3,6 +3,9 @@
 Properties cannot be split across frames, but another protocol, a larger `frame_max` or
 dead-lettering can produce any size. RabbitMQ sends the oversized frame. A client that enforces its
 limit then closes the connection, and receives the same message again after each reconnect.
+
+Many AMQP 0-9-1 clients accept the frame, so the first delivery is sent intact, as on RabbitMQ. Only
+redeliveries and stream deliveries are shortened. The native client always enforces its limit.
 """
 
 from __future__ import annotations

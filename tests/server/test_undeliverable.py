@@ -1,4 +1,4 @@
-"""No message ends the connection of an AMQP 0-9-1 or native consumer."""
+"""No message keeps ending the connections of AMQP 0-9-1 or native consumers."""
 
 import pytest
 
@@ -24,6 +24,8 @@ def local(broker):
 
 def fetch_amqp(broker, method):
     """Return the properties and body of one message, and the log. The client checks frame sizes."""
+    with broker.connect() as disconnecting:
+        disconnecting.channel().get("q")  # makes the next delivery a redelivery
     client = Client(broker).open(1, frame_max=FRAME_MAX)
     (said,) = client.send(1, method)
     client.server.lost()
@@ -63,6 +65,24 @@ class TestHeadersLargerThanAFrame:
             local.publish("", "q", body, Properties(headers={"a": "x" * size}))
             assert fetch(broker, method)[1] == body
             local.purge_queue("q")
+
+
+@pytest.mark.parametrize("method", FETCHES, ids=["consume", "get"])
+def test_the_first_amqp_delivery_keeps_oversized_headers_as_on_rabbitmq(broker, local, method):
+    local.publish("", "q", b"", Properties(headers={"trace": "x" * 9000}))
+    client = Client(broker).open(1, frame_max=FRAME_MAX)
+    client.server.receive(method_frame(1, method))
+    assert b"x" * 9000 in b"".join(client.server.take())
+
+
+def test_a_stream_delivery_is_always_shortened(broker, local):
+    local.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
+    local.publish("", "s", b"", Properties(headers={"trace": "x" * 9000}))
+    client = Client(broker).open(1, frame_max=FRAME_MAX)
+    client.ask(1, spec.BasicQos(0, 1), spec.BasicQosOk)
+    consume = spec.BasicConsume("s", "t", nowait=True, arguments={"x-stream-offset": "first"})
+    (said,) = client.send(1, consume)
+    assert decode_properties(said.header)[0].headers[OMITTED_HEADERS] == 1
 
 
 def test_native_frames_with_many_routes_stay_within_frame_max(broker, local):

@@ -15,7 +15,7 @@ from ...wire.amqp import encode_properties_cached
 from ...wire.amqp.constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
 from ...wire.amqp.frames import BASIC, Piece, body_frames, content_frames
 from ...wire.amqp.layout import encode_short_string
-from ...wire.amqp.spec import MethodRecord
+from ...wire.amqp.spec import BasicGetOk, MethodRecord
 from ..channels import CACHE_SIZE
 from ..large_headers import Shorten
 
@@ -58,7 +58,7 @@ class DeliveryEncoder:
         header = message.properties.encoded
         if header is None:
             header = encode_properties_cached(message.properties)
-        if len(header) > self._max_header:
+        if len(header) > self._max_header and (entry.redelivered or entry.queue.kind == "stream"):
             header = self._shorten(message.properties, encode_properties_cached, self._max_header)
         body = message.body
         size = len(body)
@@ -93,6 +93,6 @@ class DeliveryEncoder:
     ) -> None:
         """Append the frames of a `basic.return` or `basic.get-ok` and its message to `out`."""
         header = encode_properties_cached(message.properties)
-        if len(header) > self._max_header:
+        if len(header) > self._max_header and isinstance(method, BasicGetOk) and method.redelivered:
             header = self._shorten(message.properties, encode_properties_cached, self._max_header)
         out += content_frames(number, method, header, message.body, self.frame_max)
