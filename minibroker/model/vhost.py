@@ -278,6 +278,7 @@ class VHost:
 
         This generator handles one object per step, and yields True to signal that more may follow.
         """
+        changed = tuple({each.pattern: each for each in changed}.values())
         for queue in list(self.queues.values()):
             if not queue.deleted and any(each.matches(queue.name) for each in changed):
                 queue.reconfigure(self.policies.queue_settings(queue.name, queue.declared_settings))
