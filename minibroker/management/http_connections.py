@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, cast
 from starlette.datastructures import Headers
 
 from ..common.descriptors import ensure_spare_descriptors, max_open_files
-from ..common.failures import Outage
+from ..common.failures import FailureLog, Outage
 from .request_body import has_body
 
 if TYPE_CHECKING:
@@ -92,6 +92,7 @@ class HttpConnections:
         """The connections that count towards `MAX_SLOW_READERS`, oldest first."""
         self._accepting: dict[socket.socket, asyncio.Task[None]] = {}
         self._stopping = False
+        self._failures = FailureLog()
         self._outage = Outage(
             logger,
             "cannot accept more HTTP connections: %s. Idle ones are closed, and new clients wait",
@@ -128,6 +129,9 @@ class HttpConnections:
                 self._outage.begin(error)
                 self._evict()
                 await asyncio.sleep(RETRY_DELAY)
+            except Exception as error:  # noqa: BLE001 -- reported; other clients are still accepted
+                self._failures.report("accepting an HTTP connection", error)
+                await asyncio.sleep(RETRY_DELAY)
 
     async def _set_up(self, client: socket.socket) -> None:
         try:
@@ -163,13 +167,14 @@ class HttpConnections:
         return True
 
 
-class HttpConnection(asyncio.BufferedProtocol):
+class HttpConnection(asyncio.BufferedProtocol, asyncio.Transport):
     """One client of an HTTP port. Its input reaches uvicorn only while it is within the limits."""
 
     _socket: asyncio.Transport
     _timer: asyncio.TimerHandle
 
     def __init__(self, port: HttpConnections) -> None:
+        super().__init__()
         self._port = port
         self._protocol = port.new_protocol({STATE_KEY: self})
         self._detached = asyncio.Event()
@@ -185,6 +190,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         """The number of requests in the application. A request may outlast its response."""
         self._paused = False
         """Whether uvicorn has paused reading."""
+        self._writing_paused = False
         self._answering = False
         """Whether a whole request has arrived and its response is incomplete."""
         self._logged_in = False
@@ -195,9 +201,8 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether the connection waits for a client that is not logged in, or has gone."""
-        is_served = self._logged_in or self._answering or self._socket.get_write_buffer_size()
-        return not (is_served or self._aborted)
+        """Whether the connection only waits for input from a client that is not logged in."""
+        return not (self._logged_in or self._answering or self._writing_paused or self._aborted)
 
     # -- The socket's protocol
 
@@ -207,7 +212,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._port.all.add(self)
         self._port.counted.add(self)
         self._timer = self._port.loop.call_later(self._port.timeout, self._on_timeout)
-        self._protocol.connection_made(cast("asyncio.Transport", self))
+        self._protocol.connection_made(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
@@ -221,6 +226,7 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         """Handle a full write buffer. Only a few anonymous clients may have one."""
+        self._writing_paused = True
         self._protocol.pause_writing()
         slow = self._port.slow_readers
         if not self._logged_in:
@@ -232,6 +238,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         """Handle a write buffer that has room again."""
         with suppress(ValueError):
             self._port.slow_readers.remove(self)
+        self._writing_paused = False
         self._protocol.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -306,12 +313,13 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     # -- The transport of uvicorn's protocol
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._socket, name)
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """Return information about the socket."""
+        return self._socket.get_extra_info(name, default)
 
-    def set_protocol(self, protocol: asyncio.Protocol) -> None:
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         """Switch to uvicorn's WebSocket protocol."""
-        self._protocol = protocol
+        self._protocol = cast("asyncio.Protocol", protocol)
         self._is_websocket, self._received = True, 0
         self._set_timeout(self._port.timeout)
 
@@ -324,7 +332,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._paused = False
         self._pass_on_soon()
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send data, unless the connection is closing."""
         if not self._closing:
             self._written += len(data)
