@@ -172,11 +172,14 @@ def _table(found: Json) -> dict[str, FieldValue]:
 def _timestamp(seconds: Json) -> datetime | FarTimestamp:
     """Convert seconds to a timestamp, as the wire codec does.
 
-    Raises `TypeError` for a non-integer.
+    Raises `TypeError` for a non-integer, and `ValueError` for a time before the year 1.
     """
     if not isinstance(seconds, int):
         raise TypeError(f"{seconds!r} is not a number of seconds")
-    return timestamp_of(seconds)
+    try:
+        return timestamp_of(seconds)
+    except OverflowError:
+        raise ValueError(f"the timestamp {seconds} is out of range") from None
 
 
 READERS: dict[str, Callable[[Any], FieldValue]] = {

@@ -150,3 +150,8 @@ def test_invalid_properties_are_an_error(found: Any) -> None:
 def test_invalid_base64_is_named_in_the_error() -> None:
     with pytest.raises(ValueError, match=r"'a\?' is not base64"):
         bytes_from_json("a?")
+
+
+def test_a_timestamp_before_the_year_1_is_a_value_error():
+    with pytest.raises(ValueError, match="out of range"):
+        properties_from_json({"timestamp": -(10**14)})
