@@ -76,7 +76,7 @@ def decode_values(kind: int, payload: bytes) -> list[Any]:
 def _page(first: int, count: int, weight: int, seqs: bytes | None, positions: bytes) -> Page:
     found = range(first, first + count) if seqs is None else from_bytes(seqs)
     page = Page(found, from_bytes(positions), weight)
-    if not 0 < len(found) == len(page.positions):
+    if len(found) != len(page.positions):
         raise ValueError("a page needs one position for each of its entries")
     return page
 

@@ -185,7 +185,7 @@ def inconsistency_as_corruption() -> Iterator[None]:
 
 
 def _restore(state: State, journal: Journal) -> None:
-    if any(not 0 <= store.last_seq <= MAX_INT64 for store in state.stores.values()):
+    if any(abs(store.last_seq) > MAX_INT64 for store in state.stores.values()):
         raise ValueError("a sequence number is out of range")
     model = journal.clock.model
     for name in state.vhosts:
