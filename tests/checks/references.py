@@ -159,7 +159,7 @@ def settings() -> str:
 
 def _option(option: Option) -> tuple[str, str, str]:
     value = option.default
-    default = ", ".join(value) if isinstance(value, frozenset) else _shown(value)
+    default = ", ".join(value) if isinstance(value, frozenset | tuple) else _shown(value)
     if option.test_default == NO_TIMEOUT:
         default += "; unlimited with `--test`"
     elif isinstance(option.test_default, int | str):
@@ -224,8 +224,8 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 
 INTERNAL = {
     "minibroker.broker.broker.Broker": "attach directory dry_run_copy forked listeners location "
-    "materialize_guest store_policy model new_socket next_deadline refresh_access remove_close_callback run_due "
-    "started_at",
+    "materialize_guest model new_socket next_deadline refresh_access remove_close_callback run_due "
+    "started_at store_policy",
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "add_wake_callback address broker_ref channel_type "
     "channels_opened close_reason congested count_unsent_reply delivery_index disable_after_fork "

@@ -128,7 +128,7 @@ def test_a_restriction_is_honoured(read, text, expected):
         "default_limits.vhosts.1.max_connections = 5",
         "default_user =",
         "default_permissions.read = (",
-        "definitions.https.url = https://ann:hunter2@example.test",
+        "definitions.https.url = https://ann:hunter2@localhost",
         "proxy_protocol = true",
         "trust_store.directory = /certificates",
         "channel_max_per_node = 5",

@@ -29,6 +29,8 @@ class Target:
     """Keywords and special values of the format, which mutations insert."""
     inputs: int = 300
     """The number of mutated inputs in `make test`. Choose it so that they take about a second."""
+    grown_inputs: int = 6
+    """The number of large, repetitive inputs whose cost is measured."""
     steps_per_byte: int = 100
     """The function calls that each input byte may add to the cost of the most expensive seed."""
     memory_per_byte: int = 500

@@ -55,7 +55,7 @@ def test_work_and_memory_are_proportional_to_the_input(name):
     costs = [cost_of(target.run, seed) for seed in seeds]
     steps = 2 * max(cost.steps for cost in costs) + SPARE_STEPS
     memory = 2 * max(cost.memory for cost in costs) + SPARE_MEMORY
-    for change in [grow] * 6 + [mutate] * (target.inputs // 10):
+    for change in [grow] * target.grown_inputs + [mutate] * (target.inputs // 10):
         data = change(random.choice(seeds), target.tokens, random)
         with reporting(data):
             target.run(data)  # an error path may import modules, too

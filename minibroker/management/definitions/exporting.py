@@ -96,7 +96,7 @@ def _contents(broker: Broker, vhost: VHost, transient: bool) -> list[Iterable[Ro
         # Bindings to the default exchange are implicit.
         bindings = list(chain.from_iterable(each.bindings for each in exchanges if each.name))
     return [
-        (row | {"value": as_json(row["value"])} for row in parameters),
+        ({**row, "value": as_json(row["value"])} for row in parameters),
         policies,
         _queues(vhost, queues, transient),
         _exchanges(vhost, exchanges, transient),

@@ -113,7 +113,7 @@ def checkpoint_seeds():
 
 
 TARGETS = [
-    Target(name, feed, seeds, (LogError,), TOKENS, inputs=30)
+    Target(name, feed, seeds, (LogError,), TOKENS, inputs=30, grown_inputs=1)
     for name, feed, seeds in (
         ("files", feed_files, file_seeds),
         ("journal", feed_journal, journal_seeds),
