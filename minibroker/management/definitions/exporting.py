@@ -95,8 +95,9 @@ def _contents(broker: Broker, vhost: VHost, transient: bool) -> list[Iterable[Ro
         queues, exchanges = list(vhost.queues.values()), list(vhost.exchanges.values())
         # Bindings to the default exchange are implicit.
         bindings = list(chain.from_iterable(each.bindings for each in exchanges if each.name))
+    json_parameters: Iterable[Row] = (row | {"value": as_json(row["value"])} for row in parameters)
     return [
-        ({**row, "value": as_json(row["value"])} for row in parameters),
+        json_parameters,
         policies,
         _queues(vhost, queues, transient),
         _exchanges(vhost, exchanges, transient),
