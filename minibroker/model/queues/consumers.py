@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from ...wire.fields import Table
 from ..arguments import ConsumerSettings
 from .entry import Entry
+from .passed_turns import PassedTurns
 
 if TYPE_CHECKING:
     from ..channel import Channel
@@ -121,8 +122,7 @@ class Consumers:
     A classic queue in RabbitMQ notices that a consumer has no credit only when its turn comes
     (`rabbit_queue_consumers`). A consumer that regains credit before then keeps its position, and a
     consumer that was skipped moves to the back. Here, consumers without credit are never visited,
-    so with `preserves_turns` the same order is computed instead: `_passed_turn` stores the last
-    turn that has passed for each priority.
+    so with `preserves_turns` the same order is computed instead, from `_passed_turns`.
     """
 
     single_active: bool = False
@@ -145,7 +145,7 @@ class Consumers:
     _ranked: list[Consumer] = field(default_factory=list)
     """The consumers by descending priority, and in subscription order within a priority."""
     _turn: int = 0
-    _passed_turn: dict[int, int] = field(default_factory=dict)
+    _passed_turns: PassedTurns = field(default_factory=PassedTurns)
 
     def __len__(self) -> int:
         return len(self.all)
@@ -168,7 +168,6 @@ class Consumers:
         self.all.append(consumer)
         insort(self._ranked, consumer, key=_rank)
         self.has_priorities = self.has_priorities or consumer.priority != 0
-        self._passed_turn.setdefault(consumer.priority, 0)
         if not self.single_active:
             self.has_rotation = len(self.all) > 1
         if not self.single_active or len(self.all) == 1:
@@ -213,7 +212,7 @@ class Consumers:
                 self.stopped.appendleft(consumer)
             self.waiting.clear()
             self._swap_waiting_and_stopped()
-            self._passed_turn = dict.fromkeys(self._passed_turn, first - 1)
+            self._passed_turns.reset(first - 1)
 
     def _swap_waiting_and_stopped(self) -> None:
         self.waiting, self.stopped = self.stopped, self.waiting
@@ -235,11 +234,9 @@ class Consumers:
         if at == len(self.all) or self.all[at] is not consumer:
             return
         del self.all[at]
-        at = bisect_left(self._ranked, _rank(consumer), key=_rank)
-        del self._ranked[at]
-        neighbours = self._ranked[max(at - 1, 0) : at + 1]
-        if all(each.priority != consumer.priority for each in neighbours):
-            del self._passed_turn[consumer.priority]
+        del self._ranked[bisect_left(self._ranked, _rank(consumer), key=_rank)]
+        if len(self._passed_turns) > 2 * len(self.all):
+            self._passed_turns.keep_only(each.priority for each in self.all)
         if not self.single_active or consumer is self.yielding:
             self.yielding, self.has_rotation = None, not self.single_active and len(self.all) > 1
         self._stop_waiting(consumer)
@@ -293,7 +290,7 @@ class Consumers:
             consumer.paused = False
             if consumer in self.stopped:
                 self._remove_stopped(consumer)
-            if not self.preserves_turns or consumer.turn <= self._passed_turn[consumer.priority]:
+            if not self._keeps_turn(consumer):
                 self._turn += 1
                 consumer.turn = self._turn
             self._insert(consumer)
@@ -303,24 +300,26 @@ class Consumers:
         its position.
         """
         self._update_passed_turns()
-        return self.preserves_turns and consumer.turn > self._passed_turn[consumer.priority]
+        return self._keeps_turn(consumer)
+
+    def _keeps_turn(self, consumer: Consumer) -> bool:
+        passed = self._passed_turns
+        last = passed.last(consumer.priority) if self.has_priorities else passed.default
+        return self.preserves_turns and consumer.turn > last
 
     def _update_passed_turns(self) -> None:
         """Mark all turns as passed if an entry was ready while no consumer could receive it."""
         if self.all and not self.waiting:
             queue = self.all[0].queue
             if queue.message_count or queue.saturated_at_seq != queue.seq:
-                self._passed_turn = dict.fromkeys(self._passed_turn, self._turn)
+                self._passed_turns.reset(self._turn)
 
     def _insert(self, consumer: Consumer) -> None:
-        waiting, turn, priority = self.waiting, consumer.turn, consumer.priority
-        index = len(waiting)
-        while index:
-            other = waiting[index - 1]
-            if other.priority > priority or (other.priority == priority and other.turn < turn):
-                break
-            index -= 1
-        waiting.insert(index, consumer)
+        waiting = self.waiting
+        if not waiting or (not self.has_priorities and waiting[-1].turn < consumer.turn):
+            waiting.append(consumer)
+        else:
+            insort(waiting, consumer, key=_round_robin_rank)
 
     def pause(self, consumer: Consumer) -> None:
         """Pause a consumer that cannot receive further deliveries."""
@@ -339,13 +338,11 @@ class Consumers:
 
     def rotate(self, consumer: Consumer) -> None:
         """Move the first consumer to the back after a delivery, or pause it if it has no credit."""
-        passed_turn = self._passed_turn
-        passed_turn[consumer.priority] = consumer.turn
         self._turn = turn = self._turn + 1
         if self.has_priorities:
-            for priority in passed_turn:
-                if priority > consumer.priority:
-                    passed_turn[priority] = turn
+            self._passed_turns.record_delivery(consumer.priority, consumer.turn, turn)
+        else:
+            self._passed_turns.default = consumer.turn
         consumer.turn = turn
         self.waiting.popleft()
         if not consumer.credit:

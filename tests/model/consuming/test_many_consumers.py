@@ -1,4 +1,4 @@
-"""Removing a consumer costs about the same, however many consumers its queue has."""
+"""Removing or serving a consumer costs about the same, however many consumers its queue has."""
 
 from random import Random
 
@@ -34,3 +34,29 @@ def test_cancelling_all_consumers_of_a_queue_is_not_quadratic(kind, monkeypatch)
     # Makes the comparisons in a linear search count as calls.
     monkeypatch.setattr(Consumer, "__eq__", lambda one, other: one is other)
     assert cost_of_cancelling(400, QUEUES[kind]) < 6 * cost_of_cancelling(100, QUEUES[kind])
+
+
+def cost_of_acking_with_distinct_priorities(count):
+    with Broker(clock=ManualClock()) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q")
+        channel.qos(1)
+        for _ in range(2 * count):
+            channel.publish("", "q", b"")
+        for priority in range(count):
+            channel.consume("q", arguments={"x-priority": priority})
+        cost = cost_of(channel.ack, 0, True)
+        broker._check()
+        return cost.steps
+
+
+def test_delivering_to_consumers_of_distinct_priorities_is_not_quadratic(monkeypatch):
+    # Makes each read of a priority count as a call.
+    slot = Consumer.priority
+
+    def read(consumer):
+        return slot.__get__(consumer)
+
+    monkeypatch.setattr(Consumer, "priority", property(read, slot.__set__))
+    few, many = map(cost_of_acking_with_distinct_priorities, (100, 400))
+    assert many < 6 * few
