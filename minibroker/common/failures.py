@@ -39,7 +39,7 @@ class FailureLog:
             self._logged_at.clear()
         self._logged_at[cause] = now
         with suppress(Exception):  # An application's logging handler may raise.
-            trace = None if isinstance(error, OSError) else error
+            trace = None if isinstance(error, OSError) or not error.__traceback__ else error
             logger.error("%s failed: %s", operation, describe_error(error), exc_info=trace)
 
 

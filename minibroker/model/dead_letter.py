@@ -11,10 +11,11 @@ from collections.abc import Hashable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+from ..errors import ResourceError
 from ..wire.fields import FieldValue, Table, sorted_table
 from ..wire.properties import Properties
 from ..wire.typed_values import Long
-from .message import Death, ExtendedMessage, Message, increment_int64
+from .message import CopyCount, Death, ExtendedMessage, Message, increment_int64
 from .queues import BaseQueue
 
 if TYPE_CHECKING:
@@ -22,6 +23,16 @@ if TYPE_CHECKING:
 
 DEATH_HEADER_PREFIXES = ("x-death", "x-first-death-", "x-last-death-")
 """Name prefixes of the headers that dead-lettering adds."""
+
+COPY_LIMIT = 20_000
+"""How many copies dead-lettering may make of one message between two rejections by a consumer.
+
+Queues that dead-letter to each other through a fanout exchange multiply a message without ever
+forming a cycle: 12 such queues would make 100 million copies.
+"""
+COPIES_PER_QUEUE = 10
+"""Added to `COPY_LIMIT` for each queue of the virtual host, to allow for wide fanouts."""
+_TOO_MANY_COPIES = "queues that dead-letter to each other made too many copies of the message"
 
 
 class DeadLetters:
@@ -85,19 +96,35 @@ class DeadLetters:
         exchange = None if name is None else self.vhost.exchanges.get(name)
         if name is None or exchange is None:
             if self.vhost.observer is not None:
-                self.vhost.observer.on_missing_dlx(queue, message, name or "")
+                cause = f"dead-letter exchange {name or ''!r} does not exist"
+                self.vhost.observer.on_dead_letter_dropped(queue, message, cause)
             return  # the message is dropped, even if the exchange is declared later
+        copies = None if reason in {"rejected", "delivery_limit"} else message.copies
+        if copies is not None and copies.remaining <= 0:
+            self._drop_excess_copy(queue, message)
+            return
         letter = self._get_letter(
             queue, message, reason, (name, queue.settings.dead_letter_routing_key)
         )
         deaths = letter.deaths
         keys = (letter.routing_key, *letter.extra_keys)
         targets = self.vhost.router.walk(exchange, letter, keys)
+        if copies is None and len(targets) > 1:
+            copies = CopyCount(COPY_LIMIT + COPIES_PER_QUEUE * len(self.vhost.queues))
+        if copies is not None:
+            copies.remaining -= len(targets)
+            letter.copies = copies
         if self.vhost.observer is not None:
             self.vhost.observer.on_dead_letter(queue, message, letter, targets)
         for target in targets:
             if target.name not in self._death_queues(deaths) or not is_cycle(target.name, deaths):
                 target.push(letter)
+
+    def _drop_excess_copy(self, queue: BaseQueue, message: Message) -> None:
+        if self.vhost.observer is not None:
+            self.vhost.observer.on_dead_letter_dropped(queue, message, _TOO_MANY_COPIES)
+        error = ResourceError(f"a dead letter was dropped: {_TOO_MANY_COPIES}")
+        self.vhost.broker.on_error(f"dead-lettering in vhost {self.vhost.name!r}", error)
 
     def _get_letter(
         self, queue: BaseQueue, message: Message, reason: str, destination: tuple[str, str | None]

@@ -47,6 +47,8 @@ class Message:
     """Whether the message is on disk only to save memory, and will not survive a restart."""
     extra_keys: tuple[str, ...] = ()
     """Additional routing keys from the CC and BCC headers. Only CC stays in the headers."""
+    copies: CopyCount | None = None
+    """Shared by all copies of a message that was dead-lettered to several queues. Not stored."""
 
     def __init__(
         self, exchange: str, routing_key: str, properties: Properties, body: bytes
@@ -94,11 +96,11 @@ class Message:
 class ExtendedMessage(Message):
     """A message with a TTL, additional routing keys or a dead-letter history.
 
-    Plain messages use the class-level defaults of `Message` instead, which saves 72 bytes and 100
+    Plain messages use the class-level defaults of `Message` instead, which saves 80 bytes and 100
     ns each.
     """
 
-    __slots__ = ("deaths", "extra_keys", "ttl")
+    __slots__ = ("copies", "deaths", "extra_keys", "ttl")
 
     def __init__(  # noqa: PLR0913 -- the message fields and three extensions
         self,
@@ -114,6 +116,7 @@ class ExtendedMessage(Message):
         self.ttl = ttl
         self.extra_keys = extra_keys
         self.deaths = deaths
+        self.copies = None
 
 
 class SpilledMessage(Message):
@@ -136,7 +139,9 @@ def spilled_copy(message: Message) -> SpilledMessage | SpilledExtendedMessage:
     """Return a copy of a message that the log stores only until the process exits."""
     fields = message.exchange, message.routing_key, message.properties, message.body
     if isinstance(message, ExtendedMessage):
-        return SpilledExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
+        copy = SpilledExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
+        copy.copies = message.copies
+        return copy
     return SpilledMessage(*fields)
 
 
@@ -147,8 +152,17 @@ def copy_message(message: Message, properties: Properties | None = None) -> Mess
     """
     fields = message.exchange, message.routing_key, properties or message.properties, message.body
     if isinstance(message, ExtendedMessage):
-        return ExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
+        copy = ExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
+        copy.copies = message.copies
+        return copy
     return Message(*fields)
+
+
+@dataclass(slots=True, eq=False)
+class CopyCount:
+    """How many more copies dead-lettering may make of one message."""
+
+    remaining: int
 
 
 @dataclass(slots=True, eq=False)

@@ -44,8 +44,8 @@ class Observer(QueueListener, Protocol):
         `to` includes queues that will be skipped to break a cycle (`dead_letter.is_cycle`).
         """
 
-    def on_missing_dlx(self, queue: BaseQueue, message: Message, exchange: str) -> None:
-        """Handle a message that is dropped because its dead-letter exchange does not exist."""
+    def on_dead_letter_dropped(self, queue: BaseQueue, message: Message, cause: str) -> None:
+        """Handle a message that is dropped instead of being dead-lettered."""
 
     def on_move(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
         """Handle an entry that an administrator moves or copies to the queues `to` as `message`.

@@ -346,12 +346,11 @@ class RecordingObserver:
             )
         self.recorder.add(made, "dead-lettered", text, queue.name)
 
-    def on_missing_dlx(self, queue: BaseQueue, message: Message, exchange: str) -> None:
-        """Record that a message was dropped because its dead-letter exchange does not exist."""
+    def on_dead_letter_dropped(self, queue: BaseQueue, message: Message, cause: str) -> None:
+        """Record that a message was dropped instead of being dead-lettered."""
         vhost = queue.vhost.name
         self._death_of(self.recorder.trail(message, vhost), queue, message)
-        text = f"dropped: dead-letter exchange {exchange!r} does not exist"
-        self.recorder.note(message, vhost, "gone", text, queue.name)
+        self.recorder.note(message, vhost, "gone", f"dropped: {cause}", queue.name)
 
 
 def _without(name: str, names: tuple[str, ...]) -> tuple[str, ...]:

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker.model import dead_letter
+
 from ..helpers import ready, rejected
 
 if TYPE_CHECKING:
@@ -140,3 +142,43 @@ def test_a_ring_of_hundreds_of_queues_needs_no_recursion(channel: Channel) -> No
         declare(channel, f"q{number}", f"q{(number + 1) % size}", max_length=0)
     channel.publish("", "q0", b"m")
     assert all(not ready(channel, f"q{number}") for number in range(size))
+
+
+def declare_multiplying_queues(channel: Channel, count: int, **more: int) -> None:
+    """Declare queues that each dead-letter to all the others, and to the queue "audit"."""
+    arguments = {f"x-{key.replace('_', '-')}": value for key, value in more.items()}
+    for number in range(count):
+        name = f"q{number}"
+        channel.declare_queue(name, arguments={"x-dead-letter-exchange": "amq.fanout", **arguments})
+        channel.bind_queue(name, "amq.fanout")
+    channel.declare_queue("audit")
+    channel.bind_queue("audit", "amq.fanout")
+
+
+@pytest.mark.parametrize("cause", [{"max_length": 0}, {"message_ttl": 0}, {"message_ttl": 1}])
+def test_dead_letters_stop_multiplying_at_the_copy_limit(
+    clock, channel, monkeypatch, caplog, cause
+):
+    monkeypatch.setattr(dead_letter, "COPY_LIMIT", 200)
+    declare_multiplying_queues(channel, 8, **cause)  # 13,700 dead letters without the limit
+    for body in (b"first", b"second"):
+        channel.publish("", "q0", body)
+        clock.advance("1s")
+        assert 20 < channel.purge_queue("audit") < 50
+    assert "too many copies" in caplog.text
+
+
+def test_a_rejection_starts_a_new_count_of_copies(clock, channel, monkeypatch):
+    monkeypatch.setattr(dead_letter, "COPY_LIMIT", 0)
+    declare_multiplying_queues(channel, 1)
+    channel.declare_queue("retry", arguments={"x-dead-letter-exchange": "back", "x-message-ttl": 1})
+    channel.unbind_queue("q0", "amq.fanout")
+    channel.bind_queue("retry", "amq.fanout")
+    channel.declare_exchange("back", "fanout")
+    channel.bind_queue("q0", "back")
+    channel.bind_queue("audit", "back")
+    channel.publish("", "q0", b"m")
+    for _ in range(50):
+        channel.nack(channel.get("q0").entry.tag, requeue=False)
+        clock.advance("1s")
+    assert (ready(channel, "q0"), ready(channel, "audit")) == (1, 100)
