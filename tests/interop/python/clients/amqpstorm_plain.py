@@ -57,6 +57,23 @@ class _Connection(Connection):
             virtual_host=unquote(parts.path[1:]) or "/",
             timeout=TIMEOUT,
         )
+        self._closed_channels: set[int] = set()
+        self._write_lock = threading.RLock()
+        self._write_frame, self.inner.write_frame = self.inner.write_frame, self._write_if_open
+
+    def _write_if_open(self, number: int, frame: Any) -> None:
+        """Drop requests on a channel that the server has closed.
+
+        AMQPStorm sends them even after its reader thread has answered `channel.close`, and any
+        broker then closes the whole connection. The request still raises the channel's error.
+        """
+        with self._write_lock:
+            if frame.name == "Channel.Open":
+                self._closed_channels.discard(number)
+            if number not in self._closed_channels:
+                self._write_frame(number, frame)
+            if frame.name == "Channel.CloseOk":
+                self._closed_channels.add(number)
 
     def open_channel(self) -> Channel:
         self.channels.append(_Channel(self, _do(self.inner.channel, rpc_timeout=TIMEOUT)))
@@ -98,12 +115,6 @@ class _Channel(Channel):
         self.cancelled.extend(gone)
         self.consuming -= gone
 
-    def _look(self) -> None:
-        """Raise what closed the channel: the library asks on a closed one, which ends it all."""
-        while self.inner.is_closing:
-            threading.Event().wait(0.001)
-        _do(self.inner.check_for_errors)
-
     def declare_exchange(self, name: str, kind: str, arguments: dict[str, Any] | None) -> None:
         _do(self.inner.exchange.declare, name, kind, arguments=arguments)
 
@@ -121,7 +132,6 @@ class _Channel(Channel):
         exclusive: bool = False,
         arguments: dict[str, Any] | None = None,
     ) -> Declared:
-        self._look()
         done = _do(
             self.inner.queue.declare,
             name,
@@ -132,7 +142,6 @@ class _Channel(Channel):
         return Declared(done["queue"], done["message_count"], done["consumer_count"])
 
     def look_at_queue(self, name: str) -> Declared:
-        self._look()
         done = _do(self.inner.queue.declare, name, passive=True)
         return Declared(done["queue"], done["message_count"], done["consumer_count"])
 
