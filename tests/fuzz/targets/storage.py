@@ -2,9 +2,11 @@
 
 from contextlib import suppress
 from functools import cache
+from unittest.mock import patch
 
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
+from minibroker.common import failures
 from minibroker.errors import LogError
 from minibroker.storage.inspection import check, dump, repair
 from minibroker.storage.journal import checkpoint
@@ -49,8 +51,11 @@ def sample_files(with_checkpoint):
 
 def use_directory(contents):
     """Open, inspect and repair a directory. After the repair, it must open."""
-    with suppress(LogError):
+    with suppress(LogError), patch.object(failures, "logger") as logger:
         open_broker(FaultyFiles(contents)).close()
+    # Messages are decoded when their queue needs them, so a bad one is logged instead of raised.
+    for call in logger.error.call_args_list:
+        assert "cannot be read from the data directory" in str(call), call
     files = FaultyFiles(contents)
     problems = check(files).problems
     list(dump(files, everything=True))
