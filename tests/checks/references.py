@@ -243,7 +243,7 @@ INTERNAL = {
     "is_in_memory last_queue last_tag on_written prefetch publish_all published reply_queue "
     "requeue_unseen resolve_queue_name resume returned settle track_delivery tracks_deliveries "
     "transaction unacked unacked_entries update_fast_path wait_for_settlements",
-    "minibroker.model.message.Message": "deaths extra_keys position spilled stored_size ttl",
+    "minibroker.model.message.Message": "copies deaths extra_keys position spilled stored_size ttl",
     "minibroker.model.queues.entry.Entry": "deliveries expires seq",
     "minibroker.server.hosting.HostedServer": "call_in_loop call_soon management tell",
     "minibroker.server.listener.Server": "abort_all buffer close_soon forked listen_again "
