@@ -10,7 +10,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
 
-__all__ = ["calls"]
+    from minibroker import Broker
+
+__all__ = ["calls", "stop_periodic_compaction"]
 
 
 def calls(function: Callable[[], None]) -> list[str]:
@@ -30,3 +32,12 @@ def calls(function: Callable[[], None]) -> list[str]:
         sys.setprofile(before)
         gc.enable()
     return names[1:]
+
+
+def stop_periodic_compaction(broker: Broker) -> None:
+    """Freeze the compactor's clock, so that at most the next commit compacts the log.
+
+    Compaction runs on the committing thread at intervals of real time, even with a `ManualClock`,
+    so it would add its calls to whichever commit it happens to follow.
+    """
+    broker._durability.committer.compactor.now = lambda: 0.0

@@ -11,7 +11,7 @@ import pytest
 from minibroker import Properties
 from minibroker.model.queues import Entry
 
-from ..counting import calls
+from ..counting import calls, stop_periodic_compaction
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -165,9 +165,7 @@ def test_commit_makes_no_call_per_message(
     make_broker: Callable[..., Broker], tmp_path: Path
 ) -> None:
     broker = make_broker(data=tmp_path)
-    broker._durability.committer.compactor.now = lambda: (
-        0.0
-    )  # the first commit alone looks at the segments
+    stop_periodic_compaction(broker)
     channel = broker.connect().channel()
     channel.declare_queue("jobs", durable=True)
     properties = Properties(delivery_mode=2)

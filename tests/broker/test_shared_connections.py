@@ -14,7 +14,7 @@ from minibroker import Broker, ManualClock
 from minibroker.errors import PreconditionFailed
 from minibroker.kombu import reset, use
 
-from ..counting import calls
+from ..counting import calls, stop_periodic_compaction
 
 CONFIRMS = {"confirm_publish": True}
 PATIENCE = 20
@@ -42,6 +42,7 @@ def publish(producer, key="q"):
 
 
 def test_a_confirm_costs_the_same_however_many_deliveries_wait(library, connection):
+    stop_periodic_compaction(connection.broker_of_test)
     connection.Consumer([library.Queue("q")], on_message=lambda _: None).consume()
     producer = connection.Producer()
 
