@@ -559,8 +559,8 @@ class Broker:
 
     def _persist(self, record: JournalRecord) -> None:
         """Append a record to the journal, if the broker has a data directory."""
-        if self.model.journal is not None:
-            self.model.journal.append(record)
+        if self._durability is not None:
+            self._durability.committer.journal.append(record)
 
     # -- Users
 

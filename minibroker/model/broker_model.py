@@ -21,6 +21,7 @@ from .alarm import MemoryAlarm, ProcessAlarm
 from .commits import AtomicJobs
 from .connection import Connection
 from .flow_control import MEMORY, QUIET_PERIOD, FlowControl
+from .journal import AbstractJournal
 from .limits import Limits, check_connection_limits
 from .locks import BrokerLock, InheritedLock, NullLock
 from .parameters import ParameterKey, vhost_of
@@ -34,8 +35,6 @@ from .vhost import VHost
 
 if TYPE_CHECKING:
     from threading import Condition
-
-    from ..storage.journal.journal import Journal
 
 
 class BrokerModel:
@@ -94,7 +93,7 @@ class BrokerModel:
         self.default_queue_type: str | None = None
         """The default queue type for virtual hosts that do not set one."""
         self.parameters: IndexedDict[ParameterKey, Any] = IndexedDict()
-        self.journal: Journal | None = None
+        self.journal: AbstractJournal | None = None
         """The journal that persists durable state, once a data directory is open."""
         self.observer: Observer | None = None
         """The observer that is notified of every step of every message, if any."""

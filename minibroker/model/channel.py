@@ -31,6 +31,7 @@ from .declare import check_name, normalize_name
 from .direct_reply import ReplyQueue, counts_as_routed
 from .exchanges import ExchangeDeclaration
 from .global_prefetch import GlobalPrefetch
+from .journal import ChannelJournal
 from .limits import check_size
 from .message import Message, build_message
 from .profile import with_profile_hint
@@ -141,7 +142,7 @@ class Channel:
         self.release = vhost.lock.release
         self.exchanges = vhost.exchanges
         self.flow_control = vhost.flow_control
-        self.journal = vhost.journal
+        self.journal: ChannelJournal | None = vhost.journal
         self.max_message_size = vhost.profile.max_message_size
         self.closed = False
         self.confirm_mode = False

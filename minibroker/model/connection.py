@@ -6,6 +6,7 @@ be woken when an item is added.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ClassVar, TypeAlias, cast
@@ -20,7 +21,6 @@ from .locks import BrokerLock
 from .queues import BaseQueue, Consumer, Entry
 
 if TYPE_CHECKING:
-    from ..server.protocol import ServerConnection
     from .vhost import VHost
 
 Event: TypeAlias = Blocked | Cancelled | ChannelClosed | Confirmed | Returned | Unblocked
@@ -36,6 +36,14 @@ def _index_key(item: Entry | Event) -> tuple[Channel | None, str, bool] | None:
     return (None, "", False) if isinstance(item, Entry | Cancelled) else None
 
 
+class AbstractServerConnection(ABC):
+    """The peer that drains the delivery queue of a network client's connection."""
+
+    @abstractmethod
+    def wake(self) -> None:
+        """Schedule draining the delivery queue. Called from any thread, under the broker lock."""
+
+
 class Connection:
     """A connection to one virtual host. Thread-safe: client calls acquire the broker lock."""
 
@@ -49,7 +57,7 @@ class Connection:
         vhost: VHost,
         user: str = "guest",
         access: Access = UNRESTRICTED,
-        server_connection: ServerConnection | None = None,
+        server_connection: AbstractServerConnection | None = None,
     ) -> None:
         self.vhost = vhost
         self.user = user
@@ -172,7 +180,7 @@ class Connection:
         """Wake the server once. It sets `needs_wakeup` again after draining the delivery queue."""
         self.needs_wakeup = False
         if self.server_connection is not None:
-            self.server_connection.owner.wake()
+            self.server_connection.wake()
 
     def discard_pending(self, channel: Channel, only: Consumer | None = None) -> None:
         """Remove a channel's pending manual-ack deliveries from the delivery queue.

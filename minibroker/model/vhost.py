@@ -21,20 +21,20 @@ from .direct_reply import ReplyQueue
 from .exchanges import Binding, DefaultExchange, Destination, Exchange, ExchangeDeclaration, create
 from .exchanges.exchange import parse_alternate_exchange
 from .exchanges.sources import SourceIndex
+from .journal import AbstractJournal
 from .limits import Limits
 from .message import Message
 from .parameters import METADATA, QUEUE_EXPIRY
 from .policy import Policy, PolicySet
 from .queues import KINDS, BaseQueue, Entry
 from .queues.listeners import combine_listeners
+from .queues.store import AbstractQueueStore
 from .routing import Router
 from .settlement import SettlementBacklog
 from .statistics import queue_counts
 
 if TYPE_CHECKING:
     from ..server.mqtt.clients import VHostClients
-    from ..storage.journal.journal import Journal
-    from ..storage.journal.stores import QueueStore
     from .broker_model import BrokerModel
 
 PREDECLARED = {
@@ -73,7 +73,8 @@ class VHost:
         self.observer = broker.observer
         self.listener = combine_listeners(broker.message_counter, broker.observer)
         """The listener that tracks the entries of all queues."""
-        self.journal: Journal | None = None  # set last: predeclared exchanges are not journaled
+        # Set last, because predeclared exchanges are not journaled.
+        self.journal: AbstractJournal | None = None
         self.limits = Limits()
         self.policies = PolicySet(broker.profile)
         self.queues: dict[str, BaseQueue] = {}
@@ -211,7 +212,7 @@ class VHost:
         declaration: QueueDeclaration,
         settings: QueueSettings,
         owner: Connection | None,
-        store: QueueStore[Any] | None,
+        store: AbstractQueueStore | None,
     ) -> BaseQueue:
         """Create and register a queue without journaling it, applying the matching policies."""
         expires = self.broker.parameters.get((self.name, QUEUE_EXPIRY, declaration.name))

@@ -11,12 +11,12 @@ Connections", for blocked publishers.
 from __future__ import annotations
 
 import logging
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from enum import Enum
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
 from ..errors import AMQPError, ResourceError
-from ..model.connection import Connection
+from ..model.connection import AbstractServerConnection, Connection
 from ..model.flow_control import QUIET_PERIOD
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
@@ -92,7 +92,7 @@ def log_event(peer: str, event: str, fields: dict[str, object]) -> None:
         logger.log(level, "%s %s %s", peer, event, details, extra=extra)
 
 
-class ServerConnection(ABC):
+class ServerConnection(AbstractServerConnection):
     """The base class of a client connection in any protocol. Guarded by the broker's lock."""
 
     protocol: str = "AMQP 0-9-1"
@@ -183,7 +183,7 @@ class ServerConnection(ABC):
         """Notify the client that it is blocked, and return whether it supports the notification."""
         return False
 
-    def send_unblocked(self) -> None:  # noqa: B027 -- optional hook
+    def send_unblocked(self) -> None:
         """Notify a client that received a blocked notification that it may publish again."""
 
     def log_text(self, error: AMQPError, class_id: int, method_id: int) -> str:
@@ -194,7 +194,7 @@ class ServerConnection(ABC):
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         return None
 
-    def direct_buffer_updated(self, size: int) -> None:  # noqa: B027 -- optional hook
+    def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
 
     def delivery_capacity(self) -> int:
@@ -297,6 +297,10 @@ class ServerConnection(ABC):
 
     # -- Output
 
+    def wake(self) -> None:
+        """Have the socket's owner schedule a call to `take`."""
+        self.owner.wake()
+
     def write(self, data: bytes) -> None:
         """Queue an encoded reply for sending."""
         self.reply_bytes += len(data)
@@ -362,7 +366,7 @@ class ServerConnection(ABC):
         alarm = self.broker.model.alarm
         if alarm is None or not alarm.active:
             return False
-        clients = (each.server_connection for each in self.broker.model.connections())
+        clients = map(server_connection_of, self.broker.model.connections())
         held = sum(each.incomplete.reserved for each in clients if each and each._blocked)
         return held + alarm.uncommitted > alarm.limit * MAX_BLOCKED_SHARE
 
@@ -509,3 +513,8 @@ class ServerConnection(ABC):
         self._blocked_timer.clear()
         self._partial = []
         self.incomplete.clear()
+
+
+def server_connection_of(connection: Connection) -> ServerConnection | None:
+    """Return the server's side of a model connection, or `None` for an in-process connection."""
+    return cast("ServerConnection | None", connection.server_connection)

@@ -13,6 +13,7 @@ from typing import Any
 
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
+from minibroker.model.journal import AbstractCommitter, ChannelJournal
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.wire.amqp import spec
@@ -43,12 +44,26 @@ UNSUPPORTED_ARGUMENTS = {
 """Queue arguments that need a central broker that sees every operation on the queue."""
 
 
-class NoJournal:
-    """A stand-in for a channel's journal and committer, which keeps the model from confirming."""
+class RemoteJournal(ChannelJournal, AbstractCommitter):
+    """A channel journal that records nothing, and keeps the model from confirming publishes."""
 
     def __init__(self) -> None:
-        self.confirms: dict[Any, int] = {}
         self.committer = self
+        self.confirms = {}
+        self.bytes_left = 0
+
+    @property
+    def has_work(self) -> bool:
+        """Always false: the connection tracks the pending publishes."""
+        return False
+
+    @property
+    def failed(self) -> bool:
+        """Always false: the connection reports backend errors."""
+        return False
+
+    def wait(self) -> None:
+        """Do nothing: only transactions wait for a commit, and backends do not support them."""
 
     def notify_work(self) -> None:
         """Do nothing: the connection sends confirms once the backend has the messages."""
@@ -68,8 +83,7 @@ class RemoteChannel(MemoryChannel):
         inner.max_message_size = min(inner.max_message_size, features.max_message_size)
         self._batch = features.batch
         self._polls_topology = features.refresh > 0
-        journal: Any = NoJournal()
-        inner.journal = self._journal = journal
+        inner.journal = self._journal = RemoteJournal()
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue the delivery tags of a lost channel, and requeue its connection's leases."""

@@ -27,6 +27,7 @@ from minibroker.model.exchanges.delayed import X_DELAY, parse_delay, with_delay_
 from minibroker.model.message import Message
 from minibroker.model.profile import PROFILES
 from minibroker.model.queues import BaseQueue
+from minibroker.model.queues.store import AbstractQueueStore
 from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 
@@ -298,7 +299,7 @@ class RemoteVHost(VHost):
         declaration: QueueDeclaration,
         settings: QueueSettings,
         owner: Connection | None,
-        store: Any,
+        store: AbstractQueueStore | None,
     ) -> BaseQueue:
         """Create the local object that represents a backend queue."""
         queue = RemoteQueue(declaration, settings, owner, self.connection)

@@ -12,7 +12,7 @@ from ...model.connection import Connection
 from ...model.queues import Consumer
 from ...model.statistics import channel_counts
 from ...model.vhost import VHost
-from ...server.protocol import ServerConnection
+from ...server.protocol import ServerConnection, server_connection_of
 from ...server.sasl import Peer
 from ..errors import not_authorised, not_found, or_not_found
 from ..lists import detailed, listed, paged
@@ -40,7 +40,7 @@ def connection_fields(node: Node) -> Fields[Connection]:
         get: Callable[[ServerConnection], object], without: object = OMITTED
     ) -> Callable[[Connection], Any]:
         return lambda found: (
-            without if found.server_connection is None else get(found.server_connection)
+            without if (client := server_connection_of(found)) is None else get(client)
         )
 
     def octets(name: str, get: Callable[[ServerConnection], int]) -> Fields[Connection]:
@@ -88,11 +88,8 @@ def connection_fields(node: Node) -> Fields[Connection]:
 def _state(connection: Connection) -> str:
     if not connection.vhost.flow_control.blocked:
         return "running"
-    return (
-        "blocked"
-        if connection.server_connection is None or not connection.server_connection.reading
-        else "blocking"
-    )
+    client = server_connection_of(connection)
+    return "blocked" if client is None or not client.reading else "blocking"
 
 
 def _distinguished_name(peer: Peer, field: str) -> str | None:
@@ -112,9 +109,8 @@ def _validity(peer: Peer) -> str | None:
 
 def connection_details(connection: Connection) -> Row:
     """Return the summary of a connection that is embedded in channel and queue rows."""
-    address = (
-        None if connection.server_connection is None else connection.server_connection.peer.address
-    )
+    client = server_connection_of(connection)
+    address = None if client is None else client.peer.address
     host, port = address or ("", 0)
     return {"name": connection.address, "peer_host": host, "peer_port": port}
 

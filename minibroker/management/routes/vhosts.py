@@ -10,6 +10,7 @@ from ...errors import PreconditionFailed
 from ...model.parameters import PROTECTED
 from ...model.statistics import vhost_counts
 from ...model.vhost import VHost
+from ...server.protocol import server_connection_of
 from ...server.sasl import Peer
 from ..errors import ApiError, bad_request
 from ..lists import detailed, paged
@@ -48,7 +49,7 @@ def _fields(node: Node) -> Fields[VHost]:
 
 
 def _peers(vhost: VHost) -> list[Peer]:
-    return [each.server_connection.peer for each in vhost.connections if each.server_connection]
+    return [each.peer for each in map(server_connection_of, vhost.connections) if each]
 
 
 def _vhosts(request: ApiRequest) -> object:

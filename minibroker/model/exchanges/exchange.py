@@ -18,9 +18,9 @@ from ...wire.fields import FieldValue, Table, type_name
 from ..arguments.formatting import resource_label
 from ..message import Message
 from ..queues import BaseQueue
+from .store import AbstractExchangeStore
 
 if TYPE_CHECKING:
-    from ...storage.journal.stores import DelayedExchangeStore
     from ..vhost import VHost
 
 Destination: TypeAlias = "BaseQueue | Exchange"
@@ -109,7 +109,7 @@ class Exchange(ABC):
         self.routes_by_key = True
         self.is_round_robin = False
         """Whether `advance_round_robin` must be called for each routed message."""
-        self.store: DelayedExchangeStore | None = None
+        self.store: AbstractExchangeStore | None = None
         """The store that persists held messages, if they must survive a restart."""
         self._bindings: dict[BindingIdentity, Binding] = {}
         self._by_destination: dict[Destination, dict[BindingIdentity, Binding]] = {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
@@ -13,9 +13,9 @@ from ..timers import Timer
 from .consumers import NO_CONSUMERS, Consumer, Consumers
 from .entry import Entry
 from .listeners import QueueListener, combine_listeners
+from .store import AbstractQueueStore
 
 if TYPE_CHECKING:
-    from ...storage.journal.stores import QueueStore
     from ..connection import Connection
     from ..vhost import VHost
 
@@ -43,7 +43,7 @@ class BaseQueue(ABC):
     vhost: VHost
     owner: Connection | None = None
     """The connection that owns the queue, if it is exclusive."""
-    store: QueueStore[Any] | None = None
+    store: AbstractQueueStore | None = None
     """The store that persists the queue's entries, if the queue is on disk."""
 
     name: str = field(init=False)
@@ -91,7 +91,7 @@ class BaseQueue(ABC):
         self.waiting = self.consumers.waiting
         self.listener = self.vhost.listener
         if self.store is not None:
-            self.store.queue = self
+            self.store.attach(self)
             self.listener = combine_listeners(self.listener, self.store)
         if self.settings.expires is not None:
             self.touch()

@@ -9,7 +9,7 @@ Support".
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import InternalError
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
@@ -21,9 +21,9 @@ from .deferred import DeferredWork
 from .entry import Entry, ExtendedEntry, new
 from .paged import Page, PagedFifo, PageOrEntry
 from .ready import Fifo, PriorityLevels, ReadyEntries
+from .store import AbstractQueueStore
 
 if TYPE_CHECKING:
-    from ...storage.journal.stores import QueueStore
     from ..connection import Connection
     from ..vhost import VHost
 
@@ -60,7 +60,7 @@ class Queue(BaseQueue):
         settings: QueueSettings,
         vhost: VHost,
         owner: Connection | None = None,
-        store: QueueStore[Any] | None = None,
+        store: AbstractQueueStore | None = None,
         ready: ReadyEntries | None = None,
     ) -> None:
         """Create a queue, empty unless `ready` supplies existing entries."""

@@ -1,6 +1,6 @@
 """A stream's entries, indexed by offset. Only the newest need to be in memory.
 
-Older entries are represented by pages, which the `QueueStore` loads when a consumer reads them.
+Older entries are represented by pages, which the queue's store loads when a consumer reads them.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import cast
 
 from ..message import Message
 from ..message_size import encoded_size
@@ -23,9 +23,7 @@ from .paged import (
     Page,
     first_seq,
 )
-
-if TYPE_CHECKING:
-    from ...storage.journal.stores import QueueStore
+from .store import AbstractQueueStore
 
 
 class StreamEntry(Entry):
@@ -66,7 +64,7 @@ class Offsets:
         "next",
     )
 
-    def __init__(self, store: QueueStore[Any] | None, readers: Iterable[int] = ()) -> None:
+    def __init__(self, store: AbstractQueueStore | None, readers: Iterable[int] = ()) -> None:
         """Create an empty sequence. `readers` is a live view of the consumers' next offsets."""
         self._store = store
         self._readers = readers

@@ -1,7 +1,7 @@
 """A FIFO of ready entries that keeps only its head and tail in memory.
 
 The entries in between are represented by pages, which hold their sequence numbers and the log
-positions of their messages. The `QueueStore` loads a page when it reaches the head.
+positions of their messages. The queue's store loads a page when it reaches the head.
 """
 
 from __future__ import annotations
@@ -13,16 +13,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heappop
 from itertools import chain
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TypeAlias
 
 from ..message import ExtendedMessage, Message
 from ..message_size import encoded_size
 from .entry import Entry
 from .ready import Fifo, entries_from, remove_from
-
-if TYPE_CHECKING:
-    from ...storage.journal.stores import QueueStore
-
+from .store import AbstractQueueStore
 
 PAGE_ENTRIES = 128
 """Maximum entries per page. A paged entry takes 16 bytes, and an entry object 350."""
@@ -105,7 +102,7 @@ class PagedFifo(Fifo):
 
     __slots__ = ("middle", "middle_count", "store", "tail")
 
-    def __init__(self, store: QueueStore[Any]) -> None:
+    def __init__(self, store: AbstractQueueStore) -> None:
         super().__init__()
         self.store = store
         self.middle: deque[PageOrEntry] = deque()

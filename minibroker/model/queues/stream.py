@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import InternalError
 from ...wire.properties import STREAM_OFFSET
@@ -27,9 +27,9 @@ from .entry import Entry
 from .listeners import QueueListener
 from .offsets import Offsets, StreamEntry
 from .paged import Page
+from .store import AbstractQueueStore
 
 if TYPE_CHECKING:
-    from ...storage.journal.stores import QueueStore
     from ..connection import Connection
     from ..vhost import VHost
 
@@ -98,7 +98,7 @@ class Stream(BaseQueue):
         settings: QueueSettings,
         vhost: VHost,
         owner: Connection | None = None,
-        store: QueueStore[Any] | None = None,
+        store: AbstractQueueStore | None = None,
     ) -> None:
         self.size = 0
         """The total size of the retained bodies, in bytes."""

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from ...errors import InternalError
 from ...model.flow_control import LOG_BEHIND
+from ...model.journal import AbstractCommitter
 from ..journal.journal import MAX_BATCH_BYTES, Journal
 from ..journal.log_clock import LogClock
 from ..journal.opening import OpenedLog
@@ -30,7 +31,7 @@ FORK_REASON = "fork"
 """The flow control reason that blocks publishers while a fork waits for a commit."""
 
 
-class Committer:
+class Committer(AbstractCommitter):
     """The commit coordinator of one broker's log.
 
     Thread-safe. Methods are called without the broker lock unless their docstring says otherwise.

@@ -15,6 +15,7 @@ from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel
 from ...model.commits import Commit
 from ...model.exchanges import Binding, DelayedExchange, Exchange
+from ...model.journal import AbstractJournal
 from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Entry
 from ...model.queues.paged import Page
@@ -81,7 +82,7 @@ class Batch:
     """The segment usage updates that remain to be applied after the batch is synced."""
 
 
-class Journal:
+class Journal(AbstractJournal):
     """The in-memory buffer to which virtual hosts report changes to durable state.
 
     No method waits for the disk. Not thread-safe: callers must hold the broker lock.
@@ -105,7 +106,7 @@ class Journal:
         """
         self.log = log
         self.reader = MessageReader(log)
-        self.committer = committer
+        self.committer: Committer = committer  # pyright: ignore[reportIncompatibleVariableOverride]  # never reassigned
         self.clock = clock
         self.alarm = clock.model.message_counter
         """The memory alarm, if it counts the messages in memory."""

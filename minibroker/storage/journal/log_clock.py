@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import astuple, dataclass, field
 from operator import attrgetter
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange
@@ -19,6 +19,9 @@ from ...model.queues.entry import ExtendedEntry
 from . import journal_records, kinds
 from .journal_records import JournalRecord
 from .opening import OpenedLog
+
+if TYPE_CHECKING:
+    from .journal import Journal
 
 EARLIEST_VALID_TIME = 1_767_225_600_000
 """2026-01-01 UTC. An earlier wall clock reading must be wrong, because it predates this library."""
@@ -272,8 +275,7 @@ class LogClock:
         step = self.times.check_wall_clock(now, self._wall())
         if step is not None:
             _bring_forward(self.model, step)
-            assert self.model.journal is not None
-            self.model.journal.append(self.time_record())
+            cast("Journal", self.model.journal).append(self.time_record())
         self._schedule_check()
 
 

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar, cast
 
 from ...common.descriptors import explain_error
 from ...errors import InternalError, LogCorrupt
+from ...model.exchanges.store import AbstractExchangeStore
 from ...model.message import Message, copy_message, spilled_copy
-from ...model.queues import Entry, Queue, QuorumQueue, Stream
+from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import IN_MEMORY_ENTRIES, Page
 from ...model.queues.quorum import QuorumEntry
+from ...model.queues.store import AbstractQueueStore
 from ...wire.properties import PERSISTENT
 from . import journal_records, kinds
 from .journal_records import JournalRecord
@@ -124,12 +126,16 @@ class BaseStore:
         self.dirty = False
 
 
-class QueueStore(BaseStore, Generic[QueueT]):
+class QueueStore(BaseStore, AbstractQueueStore, Generic[QueueT]):
     """The store of a durable queue: records changes to its entries and loads paged-out ones."""
 
     __slots__ = ("queue",)
 
     queue: QueueT
+
+    def attach(self, queue: BaseQueue) -> None:
+        """Set the queue that owns this store."""
+        self.queue = cast("QueueT", queue)  # `Journal.make_store` chose the class by queue type
 
     @property
     def timed(self) -> bool:
@@ -339,7 +345,7 @@ class DelayedEntry:
     expires: int
 
 
-class DelayedExchangeStore(BaseStore):
+class DelayedExchangeStore(BaseStore, AbstractExchangeStore):
     """The store of a delayed exchange, which holds messages until they are due."""
 
     __slots__ = ()

@@ -15,6 +15,7 @@ from ...errors import ConnectionForced
 from ...model.connection import Connection
 from ...model.naming import describe_connection
 from ...server.listener import Server, _Socket
+from ...server.protocol import server_connection_of
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
 
@@ -218,7 +219,8 @@ class FaultySocket(_Socket):
 
 def socket_of(connection: Connection) -> FaultySocket | None:
     """Return a connection's socket, or `None` for an in-process connection."""
-    outlet = None if connection.server_connection is None else connection.server_connection.owner
+    client = server_connection_of(connection)
+    outlet = None if client is None else client.owner
     return outlet if isinstance(outlet, FaultySocket) else None
 
 

@@ -19,6 +19,7 @@ from ...model.queues.quorum import QuorumEntry
 from ...model.queues.ready import TwoPriorityLevels
 from ...model.timers import Timer
 from ...model.vhost import PREDECLARED, VHost
+from ...server.protocol import server_connection_of
 from .images import Deadline, ExchangeImage, HeldMessages, QueueImage, Row, Snapshot, VHostImage
 
 
@@ -235,5 +236,5 @@ def close_all(model: BrokerModel, error: ConnectionForced) -> None:
     """Close all connections and process the effects immediately, such as MQTT will messages."""
     for connection in model.stop_deliveries(model.connections()):
         connection.close(error)
-        if connection.server_connection is not None:
-            connection.server_connection.poll_broker()
+        if (client := server_connection_of(connection)) is not None:
+            client.poll_broker()
