@@ -6,14 +6,18 @@ AMQP reply code. Where py-amqp uses a different name, that name is an alias.
 The class for a reply code has the same name as its counterpart in `minibroker.errors`, so that code
 reads the same with either API. They are separate classes because the client also connects to other
 brokers. The codes come from AMQP 0-9-1 section 1.2 (constants) and RabbitMQ's extensions.
+
+If the application imports py-amqp, its exception classes also catch the equivalent errors of this
+module, so `except amqp.ConnectionError` works as it does with Kombu.
 """
 
 from __future__ import annotations
 
 import builtins
 import sys
+from contextlib import suppress
 from functools import cache
-from types import TracebackType
+from types import ModuleType, TracebackType
 from typing import Any, NoReturn
 
 from minibroker.common import advice
@@ -165,10 +169,21 @@ class LeaseLost(MessageStateError):
 
     The connection was lost, an error closed the channel, or the backend lease expired before the
     message was settled. The old delivery cannot be settled and does not need to be. The reply code
-    is 406, as for an unknown delivery tag.
+    is 406, as for an unknown delivery tag. py-amqp's `RecoverableConnectionError` catches this
+    error, because Kombu raises that class for an ack after a lost connection.
     """
 
     reply_code = 406
+    method_name = ""
+    method_sig = None
+
+    def __init__(self, *args: object) -> None:
+        _inherit_from_py_amqp()
+        Exception.__init__(self, *args)  # `super()` may be py-amqp's class, which changes `args`.
+        self.message = self.reply_text = str(self)
+
+    def __str__(self) -> str:
+        return Exception.__str__(self)
 
     @classmethod
     def of(cls, tag: int) -> LeaseLost:
@@ -258,6 +273,7 @@ class MessageNacked(MiniBrokerClientError):
     def __init__(
         self, text: str = "the broker rejected the message", delivery_tag: int = 0
     ) -> None:
+        _inherit_from_py_amqp()
         super().__init__(text)
         self.delivery_tag = delivery_tag
 
@@ -296,6 +312,7 @@ class AMQPError(MiniBrokerClientError):
     """
 
     message: object
+    method: str = ""  # The class attribute hides py-amqp's read-only property.
 
     def __init__(
         self,
@@ -306,7 +323,8 @@ class AMQPError(MiniBrokerClientError):
     ) -> None:
         if isinstance(method, tuple):
             method = method_name or (spec.method_name(*method) if method in spec.BY_ID else "")
-        super().__init__(reply_text, method)
+        _inherit_from_py_amqp()
+        Exception.__init__(self, reply_text, method)  # `super()` may be py-amqp's class.
         self.message = self.reply_text = reply_text
         self.method = method or method_name
         if reply_code:
@@ -564,9 +582,7 @@ def error_for_code(
     """Create the exception for an AMQP reply code.
 
     The exception class reflects the code, not whether a channel or the connection was closed. For
-    example, RabbitMQ sends the channel error 403 in `connection.close` when a login fails. If the
-    application has imported py-amqp, the exception is also an instance of py-amqp's class for the
-    code.
+    example, RabbitMQ sends the channel error 403 in `connection.close` when a login fails.
 
     Args:
         code: The reply code.
@@ -580,35 +596,40 @@ def error_for_code(
     """
     error = _BY_CODE.get(code, default)(text, method)
     error.reply_code = code
-    error.__class__ = _with_py_amqp_base(type(error), code)
     return error
 
 
-def _with_py_amqp_base(ours: Any, code: int) -> Any:
-    """Return a subclass of `ours` and py-amqp's class for `code`, or `ours` without py-amqp.
+def _inherit_from_py_amqp() -> None:
+    """Make py-amqp's exception classes catch ours, if the application has imported py-amqp.
 
-    Kombu raises py-amqp's errors, so Kombu programs use `except amqp.NotFound`. py-amqp is used
-    only if the application has already imported it.
+    Kombu raises py-amqp's errors, so Kombu programs use `except amqp.ConnectionError`. An `except`
+    clause ignores virtual subclasses, so real base classes are required. They are added when an
+    error is created, because py-amqp may be imported after this module.
     """
-    theirs: Any = getattr(sys.modules.get("amqp.exceptions"), "ERROR_MAP", {})
-    return _subclass_of_both(ours, theirs[code], code) if code in theirs else ours
+    module = sys.modules.get("amqp.exceptions")
+    # `ERROR_MAP` follows the classes, so it is missing while another thread is still defining them.
+    if isinstance(module, ModuleType) and hasattr(module, "ERROR_MAP"):
+        _add_base_classes(module)
 
 
 @cache
-def _subclass_of_both(ours: Any, theirs: Any, code: int) -> Any:
-    # The unpickling process may not have imported py-amqp.
-    def reduce(error: Any) -> tuple[Any, ...]:
-        return _unpickled, (ours, code, error.args, error.__dict__)
+def _add_base_classes(py_amqp: ModuleType) -> None:
+    pairs = [
+        (globals()[name], getattr(py_amqp, name)) for name in py_amqp.__all__ if name in __all__
+    ]
+    for ours, theirs in (*pairs, (LeaseLost, py_amqp.RecoverableConnectionError)):
+        # Another thread may have added the base, or an application's class may inherit from both
+        # classes in the opposite order. Neither must replace the error that is being created.
+        with suppress(TypeError):
+            ours.__bases__ += (theirs,)
 
-    # Shadow py-amqp's `method` property, because our errors set `method` as an attribute.
-    members = {"__module__": ours.__module__, "__reduce__": reduce, "method": ""}
-    return type(ours.__name__, (ours, theirs), members)
 
-
-def _unpickled(ours: Any, code: int, args: tuple[Any, ...], attributes: dict[str, Any]) -> Any:
-    error = ours(*args)
+def _unpickled(
+    cls: type[AMQPError], _code: int, args: tuple[Any, ...], attributes: dict[str, Any]
+) -> AMQPError:
+    """Restore a pickled error. Pickles written by earlier versions refer to this function."""
+    error = cls(*args)
     error.__dict__.update(attributes)
-    error.__class__ = _with_py_amqp_base(ours, code)
     return error
 
 
