@@ -8,8 +8,8 @@ pools are thread-safe.
 from __future__ import annotations
 
 import threading
-from abc import abstractmethod
-from typing import Any, Generic, TypeVar
+from collections.abc import ItemsView, Iterator, MutableMapping
+from typing import Any, TypeAlias, TypeVar
 
 from .connection import Connection
 from .connection_pool import ConnectionPool
@@ -31,6 +31,7 @@ __all__ = [
 ]
 
 PoolT = TypeVar("PoolT", bound=Resource[Any])
+PoolKey: TypeAlias = Connection | tuple[object, ...]
 
 use_global_limit = -1
 """A `PoolGroup` limit that means "use the value from `set_limit`"."""
@@ -104,8 +105,12 @@ class ProducerPool(Resource[PooledProducer]):
         self.release_resource(resource)
 
 
-class PoolGroup(Generic[PoolT]):
-    """A mapping from connection settings to pools. Each pool is created on first access.
+class PoolGroup(MutableMapping[PoolKey, PoolT]):
+    """A mapping from connection settings to pools. `group[connection]` creates a missing pool.
+
+    Iteration yields the `Connection.identity()` of each pool's settings, and every method accepts
+    either such a key or a connection. The group may be changed during iteration. Removing a pool
+    does not close it.
 
     Args:
         limit: The size limit of each pool. `use_global_limit` follows `set_limit`, and `None` means
@@ -114,10 +119,9 @@ class PoolGroup(Generic[PoolT]):
 
     def __init__(self, limit: int | None = None) -> None:
         self.limit = limit
-        self._pools: dict[tuple[object, ...], PoolT] = {}
+        self._pools: dict[PoolKey, PoolT] = {}
         self._lock = threading.RLock()
 
-    @abstractmethod  # Not an ABC: as in Kombu, a subclass may omit this method.
     def create(self, connection: Connection, limit: int | None) -> PoolT:
         """Create the pool for a connection's settings. Subclasses must implement this method.
 
@@ -130,7 +134,9 @@ class PoolGroup(Generic[PoolT]):
         """
         raise NotImplementedError(f"{type(self).__name__} must implement create(connection, limit)")
 
-    def __getitem__(self, connection: Connection) -> PoolT:
+    def __getitem__(self, connection: PoolKey) -> PoolT:
+        if isinstance(connection, tuple):
+            return self._pools[connection]
         key = connection.identity()
         with self._lock:
             pool = self._pools.get(key)
@@ -139,21 +145,62 @@ class PoolGroup(Generic[PoolT]):
                 pool = self._pools[key] = self.create(connection, limit)
             return pool
 
-    def __contains__(self, connection: Connection) -> bool:
-        return connection.identity() in self._pools
+    def __setitem__(self, connection: PoolKey, pool: PoolT) -> None:
+        with self._lock:
+            self._pools[_key(connection)] = pool
+
+    def __delitem__(self, connection: PoolKey) -> None:
+        self.pop(connection)
+
+    def __contains__(self, connection: object) -> bool:
+        return _key(connection) in self._pools
+
+    def __iter__(self) -> Iterator[PoolKey]:
+        return iter(self.copy())
 
     def __len__(self) -> int:
         return len(self._pools)
 
-    def values(self) -> list[PoolT]:
-        """Return the pools that have been created so far."""
+    # `Mapping` would make two empty groups equal, and all groups unhashable.
+    __eq__ = object.__eq__
+    __hash__ = object.__hash__
+
+    def get(self, key: PoolKey, default: Any = None) -> Any:
+        """Return the pool for a connection or key, or `default`. No pool is created."""
+        return self._pools.get(_key(key), default)
+
+    def setdefault(self, key: PoolKey, default: Any = None) -> Any:
+        """Return the pool for a connection or key, after storing `default` if there is none."""
         with self._lock:
-            return list(self._pools.values())
+            return self._pools.setdefault(_key(key), default)
+
+    def pop(self, key: PoolKey, *default: Any) -> Any:
+        """Remove and return the pool for a connection or key, like `dict.pop`."""
+        with self._lock:
+            return self._pools.pop(_key(key), *default)
+
+    def copy(self) -> dict[PoolKey, PoolT]:
+        """Return a dict of the pools that have been created so far."""
+        with self._lock:
+            return self._pools.copy()
+
+    def items(self) -> ItemsView[PoolKey, PoolT]:
+        """Return the `(key, pool)` pairs of the pools that have been created so far."""
+        return self.copy().items()
+
+    def values(self) -> list[PoolT]:  # type: ignore[override]  # callers may index the result
+        """Return the pools that have been created so far."""
+        return list(self.copy().values())
 
     def clear(self) -> None:
         """Remove all pools from the group without closing them. Existing references stay usable."""
         with self._lock:
             self._pools.clear()
+
+
+def _key(connection: Any) -> Any:
+    """Return the identity of a connection. Any other value is already a key."""
+    return connection.identity() if hasattr(connection, "identity") else connection
 
 
 _groups: list[PoolGroup[Any]] = []

@@ -36,6 +36,46 @@ def test_connections_to_the_same_broker_share_a_pool(broker: Broker) -> None:
     assert (one in connections, len(connections)) == (True, 2)
 
 
+def test_a_group_lists_its_pools_like_a_dict(broker: Broker) -> None:
+    pool = connections[Connection(broker)]
+    [key] = connections
+    assert list(connections.items()) == [(key, pool)]
+    assert (list(connections.keys()), connections.values()) == ([key], [pool])
+    assert dict(connections) == connections.copy() == {key: pool}
+    assert connections[key] is connections.get(key) is connections.get(Connection(broker)) is pool
+    assert key in connections
+
+
+def test_pools_can_be_stored_and_removed_while_iterating(broker: Broker) -> None:
+    one, other = Connection(broker), Connection("memory://other")
+    connections[one] = pool = one.Pool(1)
+    assert connections[one] is connections.setdefault(one, one.Pool(2)) is pool
+    assert connections.pop(one) is pool
+    assert connections.setdefault(one, pool) is pool
+    connections.update({other: other.Pool(1)})
+    for key, each in connections.items():
+        assert connections[key] is each
+        del connections[key]
+    assert not connections
+
+
+def test_only_indexing_with_a_connection_creates_a_pool(broker: Broker) -> None:
+    connection = Connection(broker)
+    assert connections.get(connection) is connections.pop(connection, None) is None
+    assert "text" not in connections
+    for remove in (connections.pop, connections.__delitem__):
+        with pytest.raises(KeyError):
+            remove(connection)
+    with pytest.raises(KeyError):
+        _ = connections[connection.identity()]
+    assert not connections
+
+
+def test_groups_are_compared_by_identity() -> None:
+    assert len({pools.Connections(), pools.Connections()}) == 2
+    assert pools.Connections() != pools.Connections()
+
+
 def test_releasing_a_producer_releases_its_connection(broker: Broker) -> None:
     with Connection(broker) as connection:
         queue = Queue("q", Exchange("e"), "k")
