@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 PROPERTIES: tuple[str, ...] = (
     "headers", "delivery_mode", "priority", "correlation_id", "reply_to", "expiration",
-    "message_id", "type", "timestamp", "user_id", "app_id",
+    "message_id", "type", "timestamp", "user_id", "app_id", "cluster_id",
 )  # fmt: skip
 """The AMQP properties that `publish` accepts, apart from content type and encoding."""
 _DEFAULTS: dict[str, Any] = {
@@ -44,7 +44,7 @@ MAX_DECLARE_RECONNECTS = 10
 """The maximum number of reconnects while declaring the entities for one publish."""
 SHARED_PROPERTIES = (
     "content_type", "content_encoding", "delivery_mode", "priority", "reply_to", "type", "user_id",
-    "app_id",
+    "app_id", "cluster_id",
 )  # fmt: skip
 """Properties that rarely vary between messages. Each combination is validated once and cached."""
 PER_MESSAGE_PROPERTIES = "headers", "correlation_id", "message_id", "timestamp", "expiration"
@@ -164,7 +164,7 @@ class Producer:
         correlation_id: str | None = None, reply_to: str | Queue | None = None,
         message_id: str | None = None, type: str | None = None,  # noqa: A002 -- AMQP's name
         timestamp: datetime | int | None = None, user_id: str | None = None,
-        app_id: str | None = None,
+        app_id: str | None = None, cluster_id: str | None = None,
     ) -> None:  # fmt: skip
         """Serialize and publish a message.
 
@@ -200,6 +200,7 @@ class Producer:
             timestamp: The creation time, as a `datetime` or Unix time.
             user_id: The publishing user, which the broker verifies.
             app_id: The name of the publishing application.
+            cluster_id: A string that AMQP 0-9-1 deprecates, but that is delivered unchanged.
 
         Raises:
             EncodeError: The body cannot be serialized or compressed.
@@ -227,7 +228,8 @@ class Producer:
             delivery_mode = delivery_mode or name.delivery_mode or PERSISTENT_DELIVERY_MODE
             name = name.name
         kind = (
-            content_type, content_encoding, delivery_mode, priority, reply_to, type, user_id, app_id
+            content_type, content_encoding, delivery_mode, priority, reply_to, type, user_id,
+            app_id, cluster_id,
         )  # fmt: skip
         own = None
         if headers or not (

@@ -40,6 +40,7 @@ _texts = attrgetter(
     "type",
     "user_id",
     "app_id",
+    "cluster_id",
 )
 
 

@@ -11,7 +11,7 @@ followed by the field's type letter:
 - `{"$F": {"$l": 1}}` is a table that itself has a key starting with `$`.
 
 The conversion does not preserve the first of two fields with the same name, the bits of a NaN, the
-letter `L` (equivalent to `l`), a true octet other than 1, or the obsolete cluster ID.
+letter `L` (equivalent to `l`), or a true octet other than 1.
 """
 
 from __future__ import annotations

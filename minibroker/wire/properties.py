@@ -23,6 +23,7 @@ FIELDS = (
     "type",
     "user_id",
     "app_id",
+    "cluster_id",
 )
 PERSISTENT = 2
 MAX_TEXT = 255
@@ -59,6 +60,7 @@ class Properties:
         type: An application-defined message type.
         user_id: The publishing user. The broker checks it against the connection's user.
         app_id: The name of the publishing application.
+        cluster_id: A string that AMQP 0-9-1 deprecates. It is delivered unchanged, as in RabbitMQ.
     """
 
     __slots__ = (*FIELDS, "checked", "encoded", "inspect", "packed", "reused")
@@ -95,6 +97,7 @@ class Properties:
         type: str | None = None,  # noqa: A002 -- the name of the property in AMQP
         user_id: str | None = None,
         app_id: str | None = None,
+        cluster_id: str | None = None,
     ) -> None:
         self.content_type = content_type
         self.content_encoding = content_encoding
@@ -109,6 +112,7 @@ class Properties:
         self.type = type
         self.user_id = user_id
         self.app_id = app_id
+        self.cluster_id = cluster_id
         self.encoded = None
         self.packed = None
         self.checked = self.reused = False
@@ -143,6 +147,7 @@ class Properties:
             self.type,
             self.user_id,
             self.app_id,
+            self.cluster_id,
         ):
             if text is not None and (
                 type(text) is not str or len(text) > MAX_TEXT or not text.isascii()
@@ -179,6 +184,7 @@ class Properties:
             self.type,
             self.user_id,
             self.app_id,
+            self.cluster_id,
         )
 
     def replace(self, **changes: object) -> Properties:

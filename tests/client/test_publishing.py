@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import pickle
 import warnings
 from array import array
@@ -12,7 +13,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.common.advice import UsageWarning
-from minibroker_client import Channel, Connection, Exchange, Message, Producer, Queue, producer
+from minibroker_client import Channel, Connection, Exchange, Message, Producer, Queue, aio, producer
 from minibroker_client.exceptions import (
     MessageNacked,
     MessageReturned,
@@ -85,14 +86,14 @@ def test_all_properties_of_amqp_can_be_given(channel: Channel, queue: Queue) -> 
     Producer(channel, "e", "k").publish(
         b"x", delivery_mode="transient", priority=3, headers={"h": 1}, expiration=1.5,
         correlation_id="c", reply_to=Queue("r"), message_id="m", timestamp=int(when.timestamp()),
-        type="t", user_id="guest", app_id="a",
+        type="t", user_id="guest", app_id="a", cluster_id="cl",
     )  # fmt: skip
     message = only(queue)
     assert message.headers == {"h": 1}
     assert message.properties == {
         "delivery_mode": 1, "priority": 3, "expiration": "1500", "correlation_id": "c",
         "reply_to": "r", "message_id": "m", "timestamp": when, "type": "t", "user_id": "guest",
-        "app_id": "a",
+        "app_id": "a", "cluster_id": "cl",
     }  # fmt: skip
 
 
@@ -423,3 +424,12 @@ def test_repeated_publishes_reuse_declarations_policy_and_properties(
     publish()
     again = {"Entity.bind", "RetryPolicy.__post_init__", "Properties.__init__"}
     assert not again & {*calls(publish)}
+
+
+def test_the_asyncio_producer_publishes_a_cluster_id(broker: Broker, queue: Queue) -> None:
+    async def publish() -> None:
+        async with await aio.connect(broker) as other:
+            await aio.Producer(await other.channel(), "e", "k").publish(1, cluster_id="east")
+
+    asyncio.run(publish())
+    assert only(queue).properties["cluster_id"] == "east"

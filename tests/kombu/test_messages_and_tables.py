@@ -42,12 +42,13 @@ def test_all_properties_round_trip() -> None:
         "type": "t",
         "user_id": "guest",
         "app_id": "app",
+        "cluster_id": "east",
     }
     assert back(to_broker_properties(given)).properties == given
 
 
 def test_unknown_and_none_properties_are_omitted() -> None:
-    record = to_broker_properties({"cluster_id": "c", "own": 1, "priority": None})
+    record = to_broker_properties({"own": 1, "priority": None})
     assert record.as_dict() == {}
     assert back(record).properties == {}
 

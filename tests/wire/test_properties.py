@@ -24,9 +24,9 @@ def test_a_property_is_absent_unless_it_is_given() -> None:
     assert Properties() == PLAIN
 
 
-def test_the_fourteen_properties_of_amqp_without_cluster_id_are_in_its_order() -> None:
+def test_the_fourteen_properties_of_amqp_are_in_its_order() -> None:
     assert list(inspect.signature(Properties).parameters) == list(FIELDS)
-    assert len(FIELDS) == 13
+    assert len(FIELDS) == 14
 
 
 def test_properties_are_the_same_when_their_values_are() -> None:
@@ -92,5 +92,6 @@ def test_other_properties_are_not_inspected() -> None:
         timestamp=datetime(2026, 11, 23, tzinfo=UTC),
         type="t",
         app_id="a",
+        cluster_id="c",
     )
     assert not carried.inspect

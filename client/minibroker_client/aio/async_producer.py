@@ -62,6 +62,7 @@ class Producer:
         timestamp: datetime | int | None = None,
         user_id: str | None = None,
         app_id: str | None = None,
+        cluster_id: str | None = None,
     ) -> None:
         """Serialize and publish a message. In confirm mode, wait for the broker's confirm.
 
@@ -87,6 +88,7 @@ class Producer:
             timestamp: The creation time, as a `datetime` or Unix time.
             user_id: The publishing user, which the broker verifies.
             app_id: The name of the publishing application.
+            cluster_id: A string that AMQP 0-9-1 deprecates, but that is delivered unchanged.
 
         Raises:
             EncodeError: The body cannot be serialized or compressed.
@@ -101,7 +103,7 @@ class Producer:
             content_encoding=content_encoding, headers=headers, delivery_mode=delivery_mode,
             priority=priority, expiration=expiration, correlation_id=correlation_id,
             reply_to=reply_to, message_id=message_id, type=type, timestamp=timestamp,
-            user_id=user_id, app_id=app_id,
+            user_id=user_id, app_id=app_id, cluster_id=cluster_id,
         )  # fmt: skip
         target: Any = outgoing.exchange
         properties = outgoing.properties

@@ -464,6 +464,7 @@ class NativeConnection(ProtocolConnection):
             "frame_max": FRAME_MAX,
             "heartbeat": ceil(beat),
             "credit": self._credit,
+            "cluster_id": True,
             "properties": client_properties(self.address),
         }
         self.put(frame([LOGIN, 0, fields]))

@@ -33,7 +33,7 @@ __all__ = [
 logger = logging.getLogger(__name__)
 TEXTS = (
     "content_type", "content_encoding", "correlation_id", "reply_to", "expiration", "message_id",
-    "type", "user_id", "app_id",
+    "type", "user_id", "app_id", "cluster_id",
 )  # fmt: skip
 """The names of the string properties."""
 NUMBERS = ("delivery_mode", "priority")

@@ -93,7 +93,7 @@ def with_message_properties(record: Any, per_message: PerMessageProperties) -> P
     made = Properties(
         record.content_type, record.content_encoding, headers or None, record.delivery_mode,
         record.priority, correlation_id, record.reply_to, expiration, message_id, timestamp,
-        record.type, record.user_id, record.app_id,
+        record.type, record.user_id, record.app_id, record.cluster_id,
     )  # fmt: skip
     made.checked = True
     return made

@@ -38,8 +38,12 @@ ROUTE_OVERHEAD = 16
 class NativeDeliveryEncoder:
     """Encodes the deliveries of one native protocol connection. Not thread-safe."""
 
-    def __init__(self, frame_max: int, shorten: Shorten, credit: int = 0) -> None:
+    def __init__(
+        self, frame_max: int, shorten: Shorten, credit: int = 0, omit_cluster_id: bool = False
+    ) -> None:
         self._shorten = shorten
+        self._omit_cluster_id = omit_cluster_id
+        """Whether the client predates the `cluster_id` property and would reject it."""
         self.max_content_per_frame = frame_max - FRAME_RESERVE
         """Maximum total size in bytes of the bodies and properties in one frame."""
         self.large_body_size = min(self.max_content_per_frame + 1, LARGE_BODY_SIZE)
@@ -95,10 +99,13 @@ class NativeDeliveryEncoder:
     def _route(self, entry: Entry, out: list[Piece]) -> bool:
         """Add a delivery's route to a frame, and return whether its body fits in, too."""
         message = entry.message
-        packed = message.properties.packed
+        properties = message.properties
+        if self._omit_cluster_id and properties.cluster_id is not None:
+            properties = properties.replace(cluster_id=None)
+        packed = properties.packed
         if packed is None:
             try:
-                packed = pack_properties(message.properties)
+                packed = pack_properties(properties)
             except (TypeError, ValueError):
                 if not self._items:
                     self._consumer = None  # the frame is still empty
@@ -111,7 +118,7 @@ class NativeDeliveryEncoder:
             self.finish(out)
             self._consumer, self._first = consumer, entry.tag
             if len(packed) > limit:
-                packed = self._shorten(message.properties, pack_properties, limit)
+                packed = self._shorten(properties, pack_properties, limit)
             fits = len(packed) + len(message.body) <= limit
         self._last = exchange, key, message.properties, entry.redelivered
         self._items.append([exchange, key, packed, entry.redelivered])
@@ -166,9 +173,12 @@ class NativeDeliveryEncoder:
     ) -> None:
         """Append the RETURN or GOT frames for a message to `out`."""
         self.finish(out)
-        packed = pack_properties(message.properties)
+        properties = message.properties
+        if self._omit_cluster_id and properties.cluster_id is not None:
+            properties = properties.replace(cluster_id=None)
+        packed = pack_properties(properties)
         if len(packed) > self.max_content_per_frame:
-            packed = self._shorten(message.properties, pack_properties, self.max_content_per_frame)
+            packed = self._shorten(properties, pack_properties, self.max_content_per_frame)
         body = message.body
         redelivered = isinstance(method, BasicGetOk) and method.redelivered
         route = [message.exchange, message.routing_key, packed, redelivered]

@@ -26,6 +26,7 @@ FIELDS: dict[str, tuple[type, Any]] = {
     "frame_max": (int, 0),
     "heartbeat": (int, 0),
     "credit": (int, 0),
+    "cluster_id": (bool, False),
     "properties": (dict, None),
 }
 """The type and default of each LOGIN field."""
@@ -68,7 +69,7 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     connection.frame_max = connection.reader.limit = frame_max
     connection.channel_max = connection.settings.channel_max or 0xFFFF
     connection.deliveries = NativeDeliveryEncoder(
-        frame_max, connection.shorten_headers, fields["credit"]
+        frame_max, connection.shorten_headers, fields["credit"], not fields["cluster_id"]
     )
     connection.heartbeats.start(connection.now(), fields["heartbeat"])
     connection.attach(fields["vhost"])

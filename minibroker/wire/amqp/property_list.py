@@ -104,6 +104,9 @@ def _encode_list(properties: Properties, parts: list[bytes]) -> int:  # noqa: C9
     if properties.app_id is not None:
         flags |= 0x0008
         parts.append(_encode_text(properties.app_id))
+    if properties.cluster_id is not None:
+        flags |= 0x0004
+        parts.append(_encode_text(properties.cluster_id))
     return flags
 
 
@@ -162,7 +165,7 @@ def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:
     """Decode the properties whose flags start at `offset`; return them and the offset after them.
 
     Do not modify the result: instances with no properties, or with only delivery mode 1 or 2, are
-    shared. A cluster ID is read and discarded.
+    shared.
 
     Raises `SyntaxInvalid`, naming the property or header and its offset, for a truncated list, a
     string that is not UTF-8, an unknown flag, or headers that `decode_table` rejects.
@@ -187,7 +190,6 @@ def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:
     except UnicodeDecodeError:
         problem = "is not UTF-8"
     else:
-        values.pop()  # discard the cluster ID
         properties = Properties(*values)
         properties.checked = True
         return properties, at
@@ -241,10 +243,8 @@ _NON_STRING_READERS: dict[str, Reader] = {
     "priority": _decode_octet,
     "timestamp": decode_timestamp,
 }
-_READERS = [
-    (name, _NON_STRING_READERS.get(name, decode_short_string)) for name in (*FIELDS, "cluster_id")
-]
-"""Readers in flag order, from the highest bit. The cluster ID is obsolete."""
+_READERS = [(name, _NON_STRING_READERS.get(name, decode_short_string)) for name in FIELDS]
+"""Readers in flag order, from the highest bit."""
 
 _KNOWN = 0xFFFC
 _MORE = 0x0001

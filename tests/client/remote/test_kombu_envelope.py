@@ -48,6 +48,7 @@ properties = st.builds(
     type=names,
     user_id=names,
     app_id=names,
+    cluster_id=names,
 )
 messages = st.builds(Message, texts, texts, properties, st.binary(max_size=50))
 

@@ -253,7 +253,7 @@ def test_all_properties_and_any_body_round_trip(opened: Opened) -> None:
         "content_type": "text/plain", "content_encoding": "utf-8", "delivery_mode": 2,
         "priority": 7, "correlation_id": "c", "reply_to": "r", "expiration": "60000",
         "message_id": "m", "timestamp": 1_700_000_000, "type": "t", "user_id": "guest",
-        "app_id": "a",
+        "app_id": "a", "cluster_id": "cl",
         "headers": {
             "text": "gr\u00fc\u00df\n", "list": [1, {"a": None}], "bytes": b"\x00\xff", "x": 1.5
         },

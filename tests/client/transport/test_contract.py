@@ -88,6 +88,14 @@ def test_a_message_arrives_as_it_was_published_and_is_gone_once_acked(side: Side
     assert side.connection.channel(Listener(print, print)).get("q") is None
 
 
+def test_the_deprecated_cluster_id_is_delivered(side: Side) -> None:
+    side.channel.call(QueueDeclare("q"))
+    side.publish("q", b"body", cluster_id="east")
+    side.channel.consume("q", side.deliveries.append, no_ack=True)
+    assert side.gets(b"body")
+    assert side.deliveries[0].message.properties.cluster_id == "east"
+
+
 def test_an_unknown_property_is_rejected(side: Side) -> None:
     with pytest.raises(TypeError, match="colour"):
         side.channel.properties({"colour": "red"})

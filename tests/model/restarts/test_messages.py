@@ -223,6 +223,7 @@ def test_every_property_and_every_type_of_header_is_delivered_as_it_was_publishe
         type="t",
         user_id="guest",
         app_id="a",
+        cluster_id="east",
     )
     channel.publish("", "q", b"\x00body", properties)
     restart()

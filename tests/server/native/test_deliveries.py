@@ -45,6 +45,19 @@ def test_a_changed_route_or_redelivered_flag_adds_a_route_item(native: NativeCli
     ]  # fmt: skip
 
 
+@pytest.mark.parametrize("login", [{}, {"cluster_id": True}])
+def test_a_cluster_id_is_sent_only_to_clients_that_accept_it(
+    broker: Broker, login: dict[str, bool]
+) -> None:
+    client = NativeClient(broker).open(1, **login)
+    client.declare()
+    published = pack_properties(Properties(type="x", cluster_id="east"))
+    expected = published if login else pack_properties(Properties(type="x"))
+    client.publish(1, b"1", b"2", properties=published)
+    assert client.tell(1, spec.BasicGet("q"))[-1][4] == ["", "q", expected, False]
+    assert client.tell(1, spec.BasicConsume("q", "t"))[-1][4][0] == ["", "q", expected, False]
+
+
 def test_consumers_have_frames_of_their_own(native: NativeClient) -> None:
     native.tell(1, spec.BasicConsume("q", "a"))
     native.tell(1, spec.BasicConsume("q", "b"))

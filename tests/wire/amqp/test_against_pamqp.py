@@ -61,9 +61,13 @@ def test_pamqp_gives_the_letters_the_same_meaning(value: bytes) -> None:
 
 
 # pamqp calls the type `message_type` and leaves out empty texts; it takes timestamps after 2106 for
-# milliseconds and writes floats in 32 bits.
-NAMES = {name: "message_type" if name == "type" else name for name in FIELDS}
-PEERS = properties(tables(SIMPLE), NEAR_MOMENTS, st.text(min_size=1, max_size=12))
+# milliseconds and writes floats in 32 bits. It rejects a cluster ID.
+NAMES = {
+    name: "message_type" if name == "type" else name for name in FIELDS if name != "cluster_id"
+}
+PEERS = properties(tables(SIMPLE), NEAR_MOMENTS, st.text(min_size=1, max_size=12)).map(
+    lambda each: each.replace(cluster_id=None)
+)
 
 
 @given(PEERS)

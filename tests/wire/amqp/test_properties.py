@@ -35,10 +35,11 @@ EVERY = Properties(
     type="t",
     user_id="guest",
     app_id="é",
+    cluster_id="id",
 )
 EVERY_ENCODED = (
-    b"\xff\xf8\x0atext/plain\x05utf-8\x00\x00\x00\x07\x01nI\x00\x00\x00\x01\x02\x09\x01c\x01r"
-    b"\x0560000\x01m" + NOON_SECONDS + b"\x01t\x05guest\x02\xc3\xa9"
+    b"\xff\xfc\x0atext/plain\x05utf-8\x00\x00\x00\x07\x01nI\x00\x00\x00\x01\x02\x09\x01c\x01r"
+    b"\x0560000\x01m" + NOON_SECONDS + b"\x01t\x05guest\x02\xc3\xa9\x02id"
 )
 
 # One property and its encoding: the bits of AMQP 0-9-1 section 4.2.6.1, from the highest.
@@ -59,6 +60,7 @@ SINGLE: list[tuple[str, Any, bytes]] = [
     ("type", "a", b"\x00\x20\x01a"),
     ("user_id", "a", b"\x00\x10\x01a"),
     ("app_id", "é" * 127, b"\x00\x08\xfe" + b"\xc3\xa9" * 127),
+    ("cluster_id", "id", b"\x00\x04\x02id"),
 ]
 
 
@@ -95,11 +97,6 @@ def test_the_inspect_flag_is_set_after_decoding() -> None:
     assert decode_properties(EVERY_ENCODED)[0].inspect
     assert not decode_properties(b"\x10\x00\x02")[0].inspect
     assert decode_properties(b"\x10\x00\x03")[0].inspect
-
-
-def test_a_cluster_id_is_read_and_dropped() -> None:
-    assert decode_properties(b"\x00\x0c\x01a\x02id") == (Properties(app_id="a"), 7)
-    assert decode_properties(b"\x00\x04\x02id") == (PLAIN, 5)
 
 
 def test_additional_flag_words_are_skipped_if_they_are_empty() -> None:
