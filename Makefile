@@ -47,6 +47,7 @@ types: $(VENV)/dev.stamp
 
 imports: $(VENV)/dev.stamp
 	$(VENV)/bin/lint-imports
+	$(VENV)/bin/lint-imports .ci/runtime-imports.toml
 
 rules: $(VENV)/dev.stamp
 	$(PY) tests/checks/run_all.py

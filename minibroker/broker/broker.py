@@ -29,7 +29,7 @@ from ..errors import ConnectionForced, PreconditionFailed
 from ..model.access import Access, Permissions, TopicPermissions
 from ..model.arguments import QueueKind
 from ..model.broker_model import BrokerModel
-from ..model.connection import Connection
+from ..model.connection import AbstractServerConnection, Connection
 from ..model.declare import check_name, encode_utf8
 from ..model.limits import check_limit
 from ..model.locks import InheritedLock
@@ -56,7 +56,7 @@ if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not
 
     from ..server import HostedServer, Server, ServerSettings, Serving
     from ..server.listener import _Socket
-    from ..server.protocol import ServerConnection
+    from ..server.mqtt.clients import VHostClients
     from ..server.sockets import Listener
 
 
@@ -143,6 +143,8 @@ class Broker:
         """The time at which the broker was created, in milliseconds since the epoch."""
         self.listeners: list[Listener] = []
         """The network listeners of all protocols."""
+        self.mqtt_clients: dict[str, VHostClients] = {}
+        """The MQTT state that all servers share, by virtual host name. The servers create it."""
         self._on_close: list[Callable[[], None]] = []
         self._lock = threading.RLock()
         self._durability: Durability | None = None
@@ -409,7 +411,7 @@ class Broker:
         vhost: str,
         user: str,
         client_id: str | None = None,
-        served: ServerConnection | None = None,
+        served: AbstractServerConnection | None = None,
     ) -> Connection:
         """Open the broker-side connection for a network client.
 
@@ -522,6 +524,7 @@ class Broker:
                 self.model.remove_vhost(
                     host, error
                 )  # Also removes objects created in the meantime.
+                self.mqtt_clients.pop(name, None)
                 self._persist(journal_records.make_record(kinds.VHOST_REMOVED, name))
 
     def set_limits(

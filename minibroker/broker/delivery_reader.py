@@ -16,9 +16,9 @@ from typing import cast
 from ..common.delivery_index import DeliveryIndex
 from ..common.real_time import monotonic
 from ..errors import MiniBrokerError
-from ..events import Cancelled, Confirmed, Returned
 from ..model.channel import Channel
 from ..model.connection import Event
+from ..model.events import Cancelled, Confirmed, Returned
 from ..model.queues import Consumer, Entry
 from .local import LocalConnection
 

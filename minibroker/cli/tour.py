@@ -18,8 +18,8 @@ from .. import __version__
 from ..broker.broker import Broker
 from ..broker.local import LocalConnection
 from ..clock import ManualClock
-from ..events import Confirmed, Returned
 from ..model.channel import Channel
+from ..model.events import Confirmed, Returned
 from ..model.queues import Entry
 from ..wire.fields import Table
 from ..wire.properties import Properties

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from contextlib import AbstractContextManager
+from typing import Protocol
 
 from .real_time import monotonic
-
-if TYPE_CHECKING:
-    from ..model.locks import BrokerLock
 
 SLICE_SECONDS = 0.002
 """The approximate time, in seconds, for which one slice holds the lock."""
@@ -22,7 +20,15 @@ YIELD_ATTEMPTS = 4
 """The number of times `yield_and_acquire` yields to other threads before it blocks on the lock."""
 
 
-def yield_and_acquire(lock: BrokerLock) -> None:
+class Acquirable(Protocol):
+    """A lock that can be acquired with or without blocking."""
+
+    def acquire(self, blocking: bool = True) -> bool:
+        """Acquire the lock, and return whether that succeeded."""
+        ...
+
+
+def yield_and_acquire(lock: Acquirable) -> None:
     """Acquire a contended lock, first yielding a few times so that its holder can finish.
 
     A thread that blocks on the lock acquires it without holding the GIL, and so stalls the thread
@@ -37,7 +43,9 @@ def yield_and_acquire(lock: BrokerLock) -> None:
 
 
 def run_in_slices(
-    lock: BrokerLock, step: Callable[[], bool], between: Callable[[], None] = lambda: None
+    lock: AbstractContextManager[object],
+    step: Callable[[], bool],
+    between: Callable[[], None] = lambda: None,
 ) -> None:
     """Call `step` with the lock held until it returns False, releasing the lock periodically.
 

@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..errors import AMQPError, ChannelException, MiniBrokerError
-from ..events import Cancelled, ChannelClosed, Confirmed, Returned
 from ..model.channel import Channel as Inner
+from ..model.events import Cancelled, ChannelClosed, Confirmed, Returned
 from ..model.method_table import call
 from ..model.queues import Entry
 from ..wire.amqp import spec

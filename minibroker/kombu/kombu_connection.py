@@ -15,9 +15,9 @@ from ..broker.broker import Broker
 from ..broker.delivery_reader import DeliveryReader
 from ..broker.local import LocalConnection
 from ..errors import AMQPError, ConnectionForced, MiniBrokerError
-from ..events import Blocked, ChannelClosed, Unblocked
 from ..model.channel import Channel as Inner
 from ..model.connection import Event
+from ..model.events import Blocked, ChannelClosed, Unblocked
 from ..model.queues import Entry
 from ..wire.amqp.spec import ChannelOpen
 from .conversions import already_closed, as_amqp_error, exceptions

@@ -12,12 +12,12 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from .hosted_app import HostedApp, ensure_installed
+from .managed_broker import ManagedBroker
 from .node import Node
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette
 
-    from ..broker.broker import Broker
     from ..server.settings import ServerSettings
     from .application import Control
 
@@ -25,12 +25,12 @@ __all__ = ["HostedApp", "app", "serve", "serve_metrics"]
 
 
 def app(
-    broker: Broker, *, origins: Collection[str] = (), settings: ServerSettings | None = None
+    broker: ManagedBroker, *, origins: Collection[str] = (), settings: ServerSettings | None = None
 ) -> Starlette:
     """Create an ASGI application with a broker's web UI at `/` and RabbitMQ's HTTP API at `/api`.
 
     Args:
-        broker: A broker in this process.
+        broker: A `Broker` in this process.
         origins: Additional web origins that may call the API, such as `https://example.com`.
         settings: Timeouts and login restrictions for MQTT over WebSocket.
 
@@ -47,7 +47,7 @@ def app(
 
 
 def serve(  # noqa: PLR0913 -- an address and keyword options
-    broker: Broker,
+    broker: ManagedBroker,
     host: str = "localhost",
     port: int = 15672,
     *,
@@ -61,7 +61,7 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
     The server runs until it or the broker is closed.
 
     Args:
-        broker: A broker in this process.
+        broker: A `Broker` in this process.
         host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
             interfaces.
         port: The port to listen on. 0 picks a free port; read it from the result's `url`.
@@ -96,7 +96,7 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
 
 
 def serve_metrics(
-    broker: Broker,
+    broker: ManagedBroker,
     host: str = "localhost",
     port: int = 15692,
     *,
@@ -107,7 +107,7 @@ def serve_metrics(
     The server runs until it or the broker is closed.
 
     Args:
-        broker: A broker in this process.
+        broker: A `Broker` in this process.
         host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
             interfaces.
         port: The port to listen on. 0 picks a free port; read it from the result's `url`.

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Self
 
 from ..common.forks import on_fork
 from ..common.real_time import new_event_loop
+from ..server.served_broker import ServedBroker
 from ..server.settings import ServerSettings
 from ..server.sockets import Listener, listen_on_host, release_in_child, url_of
 
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     import uvicorn
     from starlette.types import ASGIApp
 
-    from ..broker.broker import Broker
 
 BEAT_INTERVAL = 5.0
 """Seconds between calls of `beat`."""
@@ -50,8 +50,8 @@ class HostedApp:
         port: The port to listen on. 0 picks a free port.
         protocol: The protocol name that the HTTP API reports for this listener.
         beat: Called every five seconds.
-        broker: A broker that lists this server among its listeners, and closes it when the broker
-            closes.
+        broker: A `Broker` that lists this server among its listeners, and closes it when the
+            broker closes.
         settings: Its `handshake_timeout` is the time that a client has to send a request head.
 
     Raises:
@@ -67,7 +67,7 @@ class HostedApp:
         port: int = 0,
         protocol: str = "http",
         beat: Callable[[], None] | None = None,
-        broker: Broker | None = None,
+        broker: ServedBroker | None = None,
         settings: ServerSettings | None = None,
     ) -> None:
         ensure_installed()

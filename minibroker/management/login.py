@@ -17,16 +17,14 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import Literal, TypeAlias
 from urllib.parse import urlsplit
 
 from starlette.requests import HTTPConnection
 
+from ..server.served_broker import ServedBroker
 from ..server.sockets import is_loopback
 from .errors import ApiError, bad_request, not_authorised
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 Tag: TypeAlias = Literal["management", "policymaker", "monitoring", "administrator"]
 
@@ -72,7 +70,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
     raise bad_request("malformed Authorization header")
 
 
-def log_in(broker: Broker, name: str, password: bytes, is_local: bool) -> Login:
+def log_in(broker: ServedBroker, name: str, password: bytes, is_local: bool) -> Login:
     """Authenticate a user. Loopback-only users need a local request. Raises `ApiError`."""
     users = broker.users
     with broker.model.lock:

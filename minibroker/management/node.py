@@ -6,16 +6,14 @@ import platform
 import socket
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 from uuid import NAMESPACE_DNS, uuid5
 
 from ..model.statistics import Counts
 from ..server.settings import ServerSettings
+from .managed_broker import ManagedBroker
 from .rates import History, Rates
 from .to_json import OMITTED, Fields, Row
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 T = TypeVar("T")
 
@@ -23,7 +21,7 @@ T = TypeVar("T")
 class Node:
     """The state shared by all HTTP requests to one broker."""
 
-    def __init__(self, broker: Broker, settings: ServerSettings | None = None) -> None:
+    def __init__(self, broker: ManagedBroker, settings: ServerSettings | None = None) -> None:
         self.broker = broker
         self.settings = settings or ServerSettings()
         self.history = History(broker)

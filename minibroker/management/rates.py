@@ -5,15 +5,13 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Hashable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..model.queues import BaseQueue
 from ..model.statistics import sum_counts, vhost_counts
 from ..model.vhost import VHost
+from ..server.served_broker import ServedBroker
 from .from_json import is_number
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 INTERVAL = 5_000
 """Milliseconds between samples, as in RabbitMQ.
@@ -111,7 +109,7 @@ their samples.
 class History:
     """Periodic samples of a broker's message counters, for charts."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: ServedBroker) -> None:
         self._broker = broker
         self._samples: deque[tuple[int, dict[str, int]]] = deque(maxlen=RETENTION // INTERVAL + 1)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
@@ -21,11 +21,9 @@ from ..model.vhost import VHost
 from .errors import ApiError, bad_request, not_authorised, or_not_found
 from .from_json import JsonObject
 from .login import Login, Tag
+from .managed_broker import ManagedBroker
 from .node import Node
 from .to_json import encode_json
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 DEFAULT_EXCHANGE = "amq.default"
 """The name of the default exchange in URL paths."""
@@ -51,7 +49,7 @@ class ApiRequest:
     """Whether the request comes from this machine and addresses it by a local name."""
 
     @property
-    def broker(self) -> Broker:
+    def broker(self) -> ManagedBroker:
         """The broker that the request is for."""
         return self.node.broker
 

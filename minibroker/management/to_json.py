@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from ..model.exchanges import Binding, Exchange
 from ..model.passwords import algorithm_of
@@ -12,9 +12,7 @@ from ..model.policy import Policy
 from ..model.users import User
 from ..model.vhost import VHost
 from ..wire.as_json import bytes_to_json, to_readable_json
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
+from .managed_broker import ManagedBroker
 
 T = TypeVar("T")
 Row: TypeAlias = dict[str, Any]
@@ -88,7 +86,7 @@ def binding_row(vhost: VHost, binding: Binding) -> Row:
     }
 
 
-def user_row(broker: Broker, user: User) -> Row:
+def user_row(broker: ManagedBroker, user: User) -> Row:
     """Return the row for a user, including the password hash."""
     algorithm = "sha256" if user.password is None else algorithm_of(user.password)
     return {
@@ -159,7 +157,7 @@ def vhost_limits(vhost: VHost) -> dict[str, int]:
     return {name: limit for name, limit in found.items() if limit is not None}
 
 
-def parameter_rows(broker: Broker, vhost: VHost) -> list[Row]:
+def parameter_rows(broker: ManagedBroker, vhost: VHost) -> list[Row]:
     """Return a virtual host's parameters, which in RabbitMQ include limits and
     operator policies.
     """

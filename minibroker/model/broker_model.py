@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any
 
 from ..common.indexed_dict import IndexedDict
 from ..errors import AMQPError, ConnectionForced, NotAllowed
-from ..events import Blocked, Unblocked
 from .access import Access
 from .alarm import MemoryAlarm, ProcessAlarm
 from .commits import AtomicJobs
 from .connection import Connection
+from .events import Blocked, Unblocked
 from .flow_control import MEMORY, QUIET_PERIOD, FlowControl
 from .journal import AbstractJournal
 from .limits import Limits, check_connection_limits

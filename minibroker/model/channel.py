@@ -18,7 +18,6 @@ from ..errors import (
     NotImplementedByBroker,
     PreconditionFailed,
 )
-from ..events import Cancelled, ChannelClosed, Confirmed, Returned
 from ..wire.amqp import encode_properties, encode_properties_cached, encode_table
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
@@ -29,6 +28,7 @@ from .arguments import QueueDeclaration, parse_consumer, parse_name_prefix
 from .commits import Commit
 from .declare import check_name, normalize_name
 from .direct_reply import ReplyQueue, counts_as_routed
+from .events import Cancelled, ChannelClosed, Confirmed, Returned
 from .exchanges import ExchangeDeclaration
 from .global_prefetch import GlobalPrefetch
 from .journal import ChannelJournal

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, ClassVar, TypeAlias, cast
 
 from ..common.delivery_index import DeliveryIndex
 from ..errors import AMQPError, ConnectionForced
-from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from .access import UNRESTRICTED, Access
 from .channel import Channel
+from .events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from .limits import check_channel_limits
 from .locks import BrokerLock
 from .queues import BaseQueue, Consumer, Entry

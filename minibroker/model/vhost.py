@@ -11,13 +11,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet
 
-from ..events import Cancelled
 from ..wire.fields import Table
 from .arguments import QueueDeclaration, QueueSettings
 from .connection import Connection
 from .dead_letter import DeadLetters
 from .declare import Declarations
 from .direct_reply import ReplyQueue
+from .events import Cancelled
 from .exchanges import Binding, DefaultExchange, Destination, Exchange, ExchangeDeclaration, create
 from .exchanges.exchange import parse_alternate_exchange
 from .exchanges.sources import SourceIndex
@@ -34,7 +34,6 @@ from .settlement import SettlementBacklog
 from .statistics import queue_counts
 
 if TYPE_CHECKING:
-    from ..server.mqtt.clients import VHostClients
     from .broker_model import BrokerModel
 
 PREDECLARED = {
@@ -84,8 +83,6 @@ class VHost:
         self.connections: set[Connection] = set()
         self._deletion_listeners: dict[str, WeakSet[QueueDeletionListener]] = {}
         """Deletion listeners by queue name."""
-        self.mqtt: VHostClients | None = None
-        """State shared by the virtual host's MQTT clients, created for the first one."""
         self.deleted_counts: Counter[str] = Counter()
         """The accumulated statistics of deleted queues and exchanges and of closed channels."""
         self.deaths = broker.deaths

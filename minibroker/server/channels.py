@@ -21,9 +21,9 @@ from ..errors import (
     NotAllowed,
     SyntaxInvalid,
 )
-from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ..model.channel import Channel
 from ..model.commits import Committed
+from ..model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ..model.message import Message
 from ..model.message_size import properties_size
 from ..model.method_table import METHODS, call

@@ -12,15 +12,12 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Protocol, Self, TypeVar
 
 from ..common import real_time
 from .listener import Server
+from .served_broker import ServedBroker
 from .settings import ServerSettings
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
-    from ..management import HostedApp
 
 RESTART_DELAY = 0.05
 """Seconds to wait before resuming an event loop that an exception has stopped."""
@@ -123,6 +120,20 @@ class Address:
             )
 
 
+class ManagementServer(Protocol):
+    """The HTTP server that a `HostedServer` owns: a `minibroker.management.HostedApp`."""
+
+    urls: list[str]
+
+    @property
+    def url(self) -> str:
+        """The server's first URL."""
+        ...
+
+    def close(self) -> None:
+        """Stop the server."""
+
+
 class HostedServer:
     """A server that runs in its own thread and event loop, as returned by `Broker.listen`.
 
@@ -130,7 +141,7 @@ class HostedServer:
     context manager, or call `close`.
 
     Args:
-        broker: The broker to serve.
+        broker: The `Broker` to serve.
         address: The host and port, or Unix socket, to listen on.
         settings: Protocol limits and timeouts. `None` uses the defaults.
         uvloop: `True` requires uvloop, `False` uses asyncio's loop, and `None` uses uvloop if it is
@@ -143,7 +154,7 @@ class HostedServer:
 
     def __init__(
         self,
-        broker: Broker,
+        broker: ServedBroker,
         address: Address,
         settings: ServerSettings | None = None,
         uvloop: bool | None = None,
@@ -153,7 +164,7 @@ class HostedServer:
         self._stop = asyncio.Event()
         self._started: Future[Server] = Future()
         self._close_timeout = CLOSE_TIMEOUT
-        self.management: HostedApp | None = None
+        self.management: ManagementServer | None = None
         """The HTTP API started together with this server, if any. It is closed with the server."""
         self._thread = threading.Thread(
             target=self._run,
@@ -243,7 +254,7 @@ class HostedServer:
                 self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
 
-    def _run(self, broker: Broker, address: Address, settings: ServerSettings | None) -> None:
+    def _run(self, broker: ServedBroker, address: Address, settings: ServerSettings | None) -> None:
         try:
             run_to_end(self._loop, self._main(broker, address, settings), broker.model.on_error)
         finally:
@@ -252,7 +263,7 @@ class HostedServer:
                 self._started.set_exception(RuntimeError("the server's event loop failed to start"))
 
     async def _main(
-        self, broker: Broker, address: Address, settings: ServerSettings | None
+        self, broker: ServedBroker, address: Address, settings: ServerSettings | None
     ) -> None:
         try:
             server = Server(broker, settings)
@@ -281,13 +292,13 @@ class Serving:
     the server on exit. Either raises `OSError` if the address cannot be bound.
 
     Args:
-        broker: The broker to serve.
+        broker: The `Broker` to serve.
         address: The host and port, or Unix socket, to listen on.
         settings: Protocol limits and timeouts. `None` uses the defaults.
     """
 
     def __init__(
-        self, broker: Broker, address: Address, settings: ServerSettings | None = None
+        self, broker: ServedBroker, address: Address, settings: ServerSettings | None = None
     ) -> None:
         self._broker = broker
         self._address = address

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from ..common.forks import on_fork
 from ..common.unix_sockets import AF_UNIX
@@ -31,6 +31,7 @@ from .native import NativeConnection
 from .pacing import Pacer
 from .protocol import GREETING, ServerConnection, log_event
 from .sasl import Peer
+from .served_broker import ServedBroker
 from .settings import ServerSettings
 from .sockets import (
     Listener,
@@ -41,9 +42,6 @@ from .sockets import (
     release_in_child,
     url_of,
 )
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 READ_SIZE = 128 << 10
 """Maximum bytes per read. Publishing this much takes a few milliseconds."""
@@ -70,7 +68,7 @@ class Server:
     Create it in a coroutine or callback of that loop. It is not thread-safe.
 
     Args:
-        broker: The broker to serve.
+        broker: The `Broker` to serve.
         settings: Protocol limits and timeouts. `None` uses the defaults.
         own_loop: Set this only if the loop runs nothing else. The server then blocks the loop for
             0.4 ms at a time while a client is streaming publishes and no client is waiting for a
@@ -78,7 +76,11 @@ class Server:
     """
 
     def __init__(
-        self, broker: Broker, settings: ServerSettings | None = None, *, own_loop: bool = False
+        self,
+        broker: ServedBroker,
+        settings: ServerSettings | None = None,
+        *,
+        own_loop: bool = False,
     ) -> None:
         self.broker = broker
         self._pacer = Pacer() if own_loop else None

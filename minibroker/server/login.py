@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from ..errors import CommandInvalid
 from ..model.declare import MAX_NAME_BYTES
 from ..model.users import GUEST, Users
 from .certificates import user_name
 from .sasl import PASSWORD_READERS, LoginRefused, Peer
+from .served_broker import ServedBroker
 from .settings import MECHANISMS, ServerSettings
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 
 @dataclass(slots=True, eq=False)
@@ -25,7 +22,7 @@ class Authenticator:
     failure and raises `LoginRefused`.
     """
 
-    broker: Broker
+    broker: ServedBroker
     settings: ServerSettings
     peer: Peer
     log: Callable[..., None]

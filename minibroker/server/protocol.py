@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 from abc import abstractmethod
 from enum import Enum
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import Protocol, cast
 
 from ..errors import AMQPError, ResourceError
 from ..model.connection import AbstractServerConnection, Connection
@@ -24,10 +24,8 @@ from .heartbeats import Heartbeats
 from .incomplete import MAX_BLOCKED_SHARE, IncompleteMessages
 from .login import Authenticator
 from .sasl import Peer
+from .served_broker import ServedBroker
 from .settings import ServerSettings
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 PROTOCOL_HEADER_SIZE = 8
 """Size in bytes of the protocol header of AMQP and of the native protocol."""
@@ -103,7 +101,7 @@ class ServerConnection(AbstractServerConnection):
     """Maximum bytes that are read before the client has logged in."""
 
     def __init__(
-        self, broker: Broker, settings: ServerSettings, peer: Peer, owner: SocketOwner
+        self, broker: ServedBroker, settings: ServerSettings, peer: Peer, owner: SocketOwner
     ) -> None:
         self.broker = broker
         self.settings = settings

@@ -225,7 +225,7 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 INTERNAL = {
     "minibroker.broker.broker.Broker": "attach directory dry_run_copy forked listeners location "
     "materialize_guest model new_socket next_deadline refresh_access remove_close_callback run_due "
-    "started_at store_policy",
+    "mqtt_clients started_at store_policy",
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "add_wake_callback address broker_ref channel_type "
     "channels_opened close_reason congested count_unsent_reply delivery_index disable_after_fork "

@@ -12,13 +12,14 @@ from functools import partial
 from ...common.time_slices import run_in_slices
 from ...errors import NotImplementedByBroker
 from ...model.broker_model import BrokerModel
+from ...model.contents import Moved, Peek, PeekedMessage
 from ...model.declare import check_name
 from ...model.exchanges import DelayedExchange
 from ...model.flow_control import DISK
 from ...model.queues import Stream
 from ...model.vhost import VHost
-from .move import Move, Moved
-from .peek import PageReader, Peek, PeekedMessage, delayed_messages, parse_mark, queue_messages
+from .move import Move
+from .peek import PageReader, delayed_messages, parse_mark, queue_messages
 from .targets import MoveTarget, to_exchange, to_origin, to_queue
 
 __all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
 from itertools import islice
 
+from ...model.contents import Moved
 from ...model.flow_control import MEMORY
 from ...model.queues import BaseQueue, Stream
 from ...model.queues.browsing import BEGINNING, BrowsedEntry, Cursor, browse, find
@@ -22,16 +22,6 @@ BATCH_SIZE = 16
 """The number of messages moved per step. Between steps, the lock may be released."""
 MAX_REASONS = 20
 """Maximum number of distinct reasons for skipped messages that a result lists."""
-
-
-@dataclass(slots=True)
-class Moved:
-    """The result of a move, copy, requeue or delete operation."""
-
-    count: int = 0
-    """The number of messages that were processed successfully."""
-    left: dict[str, int] = field(default_factory=dict)
-    """The number of skipped messages, by reason."""
 
 
 class Move:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...model.exchanges import Binding, Exchange
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
+from ..managed_broker import ManagedBroker
 from ..to_json import (
     Row,
     as_json,
@@ -21,14 +22,11 @@ from ..to_json import (
     vhost_metadata,
 )
 
-if TYPE_CHECKING:
-    from ...broker.broker import Broker
-
 VHOST_SECTIONS = ("parameters", "policies", "queues", "exchanges", "bindings")
 
 
 def export_definitions(
-    broker: Broker, vhost: str | None = None, *, transient: bool = False
+    broker: ManagedBroker, vhost: str | None = None, *, transient: bool = False
 ) -> dict[str, Any]:
     """Export the definitions of a broker or of one virtual host.
 
@@ -68,7 +66,7 @@ def export_definitions(
     return found | sections
 
 
-def _broker_wide(broker: Broker, vhosts: list[VHost]) -> dict[str, list[Row]]:
+def _broker_wide(broker: ManagedBroker, vhosts: list[VHost]) -> dict[str, list[Row]]:
     with broker.model.lock:
         accounts = list(broker.users.by_name.values()) or broker.accounts()  # the implicit `guest`
     users = []
@@ -88,7 +86,7 @@ def _broker_wide(broker: Broker, vhosts: list[VHost]) -> dict[str, list[Row]]:
     }
 
 
-def _contents(broker: Broker, vhost: VHost, transient: bool) -> list[Iterable[Row]]:
+def _contents(broker: ManagedBroker, vhost: VHost, transient: bool) -> list[Iterable[Row]]:
     """Return the rows of each of `VHOST_SECTIONS` for one virtual host."""
     with broker.model.lock:
         parameters, policies = parameter_rows(broker, vhost), policy_rows([vhost])

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...common.json_values import kind_of
 from ...common.safe_text import safe_message
@@ -27,13 +27,11 @@ from ...model.policy import Policy
 from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
+from ..managed_broker import ManagedBroker
 from ..to_json import VERBS
 from .changes import SECTIONS, Changes, difference
 from .exporting import export_definitions
 from .reading import DefinitionsError, checked, items, misspelled
-
-if TYPE_CHECKING:
-    from ...broker.broker import Broker
 
 PLUGIN_KEYS = frozenset({"federation-upstream", "federation-upstream-set", "shards-per-node"})
 """Policy keys that only RabbitMQ plugins use."""
@@ -44,7 +42,7 @@ BINDINGS_PER_STEP = 5000
 
 
 def import_definitions(
-    broker: Broker,
+    broker: ManagedBroker,
     definitions: Mapping[str, Any],
     vhost: str | None = None,
     *,
@@ -94,7 +92,7 @@ def import_definitions(
 
 
 def _apply(
-    broker: Broker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
+    broker: ManagedBroker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
     """Apply validated definitions in steps, sharing the broker's lock. Return the skipped items."""
     importing, commits = _Importer(broker, vhost, validated=True), broker.model.atomic_jobs
@@ -116,7 +114,7 @@ class _Importer:
     case it is skipped.
     """
 
-    def __init__(self, broker: Broker, vhost: str | None, validated: bool = False) -> None:
+    def __init__(self, broker: ManagedBroker, vhost: str | None, validated: bool = False) -> None:
         self._validated = validated
         self.broker = broker
         self.vhost = vhost

@@ -10,11 +10,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from ...errors import ChannelException, PublisherBlocked
-from ...events import Blocked, Confirmed, Returned, Unblocked
 from ...model.channel import Channel
+from ...model.contents import Moved, Peek, PeekedMessage
+from ...model.events import Blocked, Confirmed, Returned, Unblocked
 from ...model.explaining import explain
 from ...model.explaining.budget import MAX_WORK
 from ...model.queues import Entry
@@ -26,9 +27,6 @@ from ..errors import ApiError, bad_request
 from ..from_json import JsonObject, wrong_type
 from ..request import DEFAULT_EXCHANGE, ApiRequest, Resource
 from ..to_json import Row, as_json
-
-if TYPE_CHECKING:
-    from ...broker.contents import Moved, Peek, PeekedMessage
 
 CONFIRM_TIMEOUT = 30.0
 """Seconds to wait for the confirm of a published message."""

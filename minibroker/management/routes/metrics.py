@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate, product
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import anyio
 from starlette.applications import Starlette
@@ -26,6 +26,7 @@ from ...model.queues import KINDS, BaseQueue
 from ...model.statistics import SIZE_BUCKETS, Counts, queue_counts, sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ..lists import map_under_lock
+from ..managed_broker import ManagedBroker
 from ..node import Node
 from ..request import ApiRequest, Resource
 from ..to_json import Fields, row_of
@@ -39,9 +40,6 @@ from .connections import (
 from .nodes import login_attempts, node_row
 from .overview import object_totals
 from .queues import queue_fields
-
-if TYPE_CHECKING:
-    from ...broker.broker import Broker
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 SIZE = "message_size_bytes"
@@ -348,7 +346,7 @@ def _identity(node: Node, endpoint: str) -> Iterator[Sample]:
     yield Sample("identity_info", 1, names)
 
 
-def _deaths(broker: Broker) -> Iterator[Sample]:
+def _deaths(broker: ManagedBroker) -> Iterator[Sample]:
     """Yield the dead-letter counters."""
     for kind, (reasons, strategies) in DEATHS.items():
         for reason in reasons:
@@ -475,7 +473,7 @@ def _response(metrics: Metrics, path: str, query: QueryParams) -> Response:
     return Response(PATHS[path](metrics, query).encode(errors="replace"), media_type=CONTENT_TYPE)
 
 
-def app(broker: Broker) -> Starlette:
+def app(broker: ManagedBroker) -> Starlette:
     """Build the application for the dedicated metrics port, which requires no login."""
     metrics, rendering = Metrics(Node(broker)), anyio.Lock()
 

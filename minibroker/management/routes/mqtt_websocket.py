@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
@@ -15,13 +14,11 @@ from ...errors import FrameInvalid, InternalError
 from ...server.mqtt import MQTTConnection
 from ...server.protocol import log_event
 from ...server.sasl import Peer
+from ...server.served_broker import ServedBroker
 from ...server.settings import ServerSettings
 from ..errors import bad_request
 from ..http_connections import mark_logged_in
 from ..login import is_local_request
-
-if TYPE_CHECKING:
-    from ...broker.broker import Broker
 
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 SLICE_SIZE = 64 << 10
@@ -41,7 +38,7 @@ def subprotocol_of(socket: WebSocket) -> str:
 class MQTTWebSocket:
     """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `SocketOwner`."""
 
-    def __init__(self, broker: Broker, settings: ServerSettings, socket: WebSocket) -> None:
+    def __init__(self, broker: ServedBroker, settings: ServerSettings, socket: WebSocket) -> None:
         self._model = broker.model
         self._socket = socket
         self._loop = asyncio.get_running_loop()

@@ -9,21 +9,18 @@ import ssl
 import threading
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ...common.descriptors import max_open_files
 from ...common.process_memory import machine_memory
 from ...model.exchanges import TYPES
 from ...model.flow_control import DISK, MEMORY
+from ...server.served_broker import ServedBroker
 from ...version import __version__
 from ..lists import detailed, listed
 from ..node import Node
 from ..process import memory_used, open_files
 from ..request import ApiRequest, Handler, Resource
 from ..to_json import Row
-
-if TYPE_CHECKING:
-    from ...broker.broker import Broker
 
 DISK_FREE_LIMIT = 50_000_000
 """RabbitMQ's default free disk space limit, in bytes.
@@ -126,7 +123,7 @@ def _relative_memory(_: ApiRequest) -> object:
     return {"memory": {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": 100, "total": 100}}
 
 
-def login_attempts(broker: Broker) -> list[Row]:
+def login_attempts(broker: ServedBroker) -> list[Row]:
     """Return the numbers of failed and successful logins, by protocol."""
     counts = broker.users.attempts
     return [

@@ -6,18 +6,15 @@ import hashlib
 from collections.abc import Callable, Iterable
 from html import escape
 from importlib.resources import files
-from typing import TYPE_CHECKING
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from ...server.served_broker import ServedBroker
 from ...version import __version__
 from ..login import is_local_request
 from ..request import Resource
-
-if TYPE_CHECKING:
-    from ...broker.broker import Broker
 
 TYPES = {
     "css": "text/css; charset=utf-8",
@@ -68,7 +65,7 @@ def _file(path: str, content: bytes, kind: str) -> Route:
     return Route(path, answer)
 
 
-def allows_auto_login(broker: Broker) -> bool:
+def allows_auto_login(broker: ServedBroker) -> bool:
     """Return whether `guest` has the default password and all listeners are local-only."""
     with broker.model.lock:
         return broker.users.verify("guest", b"guest") and all(

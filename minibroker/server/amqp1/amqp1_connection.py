@@ -16,7 +16,7 @@ from ...errors import (
     ResourceError,
     UnexpectedFrame,
 )
-from ...events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
+from ...model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import Entry
 from ...wire.amqp.constants import PROTOCOL_HEADER
 from ...wire.amqp1 import frames, records

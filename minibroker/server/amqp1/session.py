@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ...errors import AMQPError, ConnectionForced, ResourceError
-from ...events import Cancelled, Confirmed, Returned
 from ...model import credit
 from ...model.channel import Channel
+from ...model.events import Cancelled, Confirmed, Returned
 from ...model.queues import BaseQueue, Entry
 from ...wire.amqp1 import records
 from ...wire.amqp1.frames import frame

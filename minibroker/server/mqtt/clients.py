@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from ...model.vhost import VHost
+from ..served_broker import ServedBroker
 from .memory import QueueMemory
 from .retained import RetainedMessages
 from .session import Session
@@ -14,14 +15,17 @@ from .session import Session
 class VHostClients:
     """The connected MQTT clients and retained messages of one virtual host. Guarded by the lock."""
 
+    vhost: VHost
     retained: RetainedMessages
     memory: QueueMemory = field(default_factory=QueueMemory)
     sessions: dict[str, Session] = field(default_factory=dict)
     """The sessions of the connected clients, by client ID."""
 
 
-def clients_of(vhost: VHost) -> VHostClients:
+def clients_of(broker: ServedBroker, vhost: VHost) -> VHostClients:
     """Return the shared MQTT state of a virtual host, creating it on first use."""
-    if vhost.mqtt is None:
-        vhost.mqtt = VHostClients(RetainedMessages(vhost))
-    return vhost.mqtt
+    clients = broker.mqtt_clients.get(vhost.name)
+    # The test kit replaces virtual hosts when it restarts a broker or restores a snapshot.
+    if clients is None or clients.vhost is not vhost:
+        clients = broker.mqtt_clients[vhost.name] = VHostClients(vhost, RetainedMessages(vhost))
+    return clients

@@ -68,6 +68,8 @@ class MQTTConnection(ServerConnection):
         """Initialize the state that is specific to MQTT."""
         self.version = 0
         self.session: Session | None = None
+        self._vhost_sessions: dict[str, Session] = {}
+        """The sessions in the client's virtual host, which may be deleted before this closes."""
         self._max_packet_size = MAX_CONNECT_SIZE
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
@@ -170,7 +172,8 @@ class MQTTConnection(ServerConnection):
         self._check_will_and_limits(packet)
         self.client_properties = {"client_id": client_id, "connection_name": client_id}
         self.attach(vhost, client_id)
-        shared = clients_of(self.broker.vhosts[vhost])
+        shared = clients_of(self.broker, self.broker.vhosts[vhost])
+        self._vhost_sessions = shared.sessions
         before = shared.sessions.get(client_id)
         if before is not None:
             if packet.clean:
@@ -435,7 +438,7 @@ class MQTTConnection(ServerConnection):
             will, self._will = self._will, None
             vhost = self.model.vhost
             vhost_exists = not self.broker.closed and self.broker.vhosts.get(vhost.name) is vhost
-            sessions = clients_of(vhost).sessions
+            sessions = self._vhost_sessions
             if sessions.get(session.client_id) is session:
                 del sessions[session.client_id]
             with suppress(AMQPError):  # the client may no longer have the permissions

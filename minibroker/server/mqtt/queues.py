@@ -6,9 +6,9 @@ lock an MQTT client out, so the names are treated as reserved for MQTT.
 
 from __future__ import annotations
 
-from ...events import Cancelled
 from ...model.arguments.consumer import ConsumerSettings
 from ...model.channel import Channel
+from ...model.events import Cancelled
 from ...model.message import Message
 from ...model.queues import BaseQueue
 from ...wire.amqp import encode_properties_cached

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from ...events import Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel, validate_publish
+from ...model.events import Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import BaseQueue, Entry
 from ...model.statistics import count_size
 from ...wire import mqtt

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Container
 
 from ...clock import Duration, parse_duration
-from ...events import Confirmed
 from ...model.broker_model import BrokerModel
+from ...model.events import Confirmed
 from ...model.flow_control import DISK, MEMORY
 from ...model.naming import describe_channel
 from ...model.timers import Timer

@@ -10,10 +10,10 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from copy import copy
 from typing import Any, Literal, cast
 
-from ...events import ChannelClosed, Confirmed, Returned
 from ...model import credit
 from ...model.channel import Channel, DeclareOk, GetOk
 from ...model.connection import Connection, Event
+from ...model.events import ChannelClosed, Confirmed, Returned
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...events import Returned
 from ...model.channel import Channel
 from ...model.dead_letter import is_cycle
+from ...model.events import Returned
 from ...model.exchanges import Exchange
 from ...model.exchanges.delayed import X_DELAY, parse_delay
 from ...model.message import Message

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from typing import TYPE_CHECKING
 
 import pytest
@@ -363,6 +365,34 @@ def test_a_will_leaves_no_queues_in_a_closed_broker_or_deleted_vhost(
     broker.close()
     make_broker(data=tmp_path)
     assert not left
+
+
+def test_a_client_of_a_deleted_vhost_does_not_affect_its_successor(make_broker):
+    broker, login = make_broker(), {"user": "v:guest", "password": "guest"}
+    broker.add_vhost("v")
+    old, new, newest = Device(broker), Device(broker), Device(broker)
+    old.connect(**login)
+    old.publish("a", b"old", retain=True)
+    broker.delete_vhost("v")
+    broker.add_vhost("v")
+    new.connect(**login)
+    assert [each.kind for each in new.subscribe("a")] == [mqtt.SUBACK]
+    old.vanish()
+    newest.connect(**login)  # takes over the client ID
+    assert new.server.ending
+
+
+def test_mqtt_state_does_not_keep_a_deleted_vhost_in_memory(make_broker):
+    broker = make_broker()
+    broker.add_vhost("v")
+    device, vhost = Device(broker), weakref.ref(broker.vhosts["v"])
+    device.connect(user="v:guest", password="guest")
+    device.publish("a", retain=True)
+    broker.delete_vhost("v")
+    device.vanish()
+    del device
+    gc.collect()
+    assert vhost() is None
 
 
 def test_the_will_delay_also_applies_when_an_administrator_closes_the_client(make_broker, clock):

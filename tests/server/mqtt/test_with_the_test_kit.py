@@ -9,6 +9,8 @@ import pytest
 from minibroker.testing import TestBroker
 from minibroker.wire import mqtt
 
+from .mqtt_pair import Device
+
 
 def greeting(url: str | None) -> bytes:
     """What a client hears who connects by MQTT."""
@@ -30,6 +32,18 @@ def test_a_killed_test_broker_serves_mqtt_again() -> None:
             greeting(server.mqtt_url)
         broker.restart()
         assert greeting(server.mqtt_url) == b"\x20\2\0\0"
+
+
+def test_retained_messages_come_from_the_restarted_vhost() -> None:
+    with TestBroker() as broker:
+        before = Device(broker)
+        before.connect()
+        before.publish("a", b"kept", retain=True)
+        broker.restart()
+        after = Device(broker)
+        after.connect()
+        assert [each.body for each in after.subscribe("a")[1:]] == [b"kept"]
+        assert "mqtt-retained" in broker.vhosts["/"].queues
 
 
 def test_the_test_kit_treats_mqtt_clients_like_any_other() -> None:

@@ -1,0 +1,67 @@
+"""The results of peeking at and moving queued messages.
+
+`minibroker.broker.contents` produces and exports them, and the HTTP API converts them to JSON.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+from ..wire.properties import Properties
+from .dead_letter import Origin
+
+
+@dataclass(frozen=True, slots=True)
+class PeekedMessage:
+    """A read-only view of a queued message. Times are in milliseconds, relative to now."""
+
+    number: int
+    """The number that identifies the message within its queue. In a stream, this is the offset."""
+    state: Literal["ready", "unacked", "delayed", "held"]
+    """The message's state. `delayed` means that it awaits a retry, `held` that an exchange holds
+    it.
+    """
+    exchange: str
+    routing_key: str
+    properties: Properties
+    body: bytes
+    """The body, which may be truncated."""
+    size: int
+    """The size of the whole body, in bytes."""
+    redelivered: bool = False
+    deliveries: int = 0
+    """The delivery count of a quorum queue: how often the message has been requeued."""
+    expires_in: int | None = None
+    """The time until the message expires. Negative if it has expired but not yet
+    reached the head.
+    """
+    due_in: int | None = None
+    """The time until a delayed or held message becomes available to consumers."""
+    age: int | None = None
+    """The time since the message was appended to a stream."""
+    consumer: str | None = None
+    """The tag of the consumer that has the message. `None` if there is none, or if `get` fetched
+    it.
+    """
+    origin: Origin | None = None
+    """The queue and route from which the message was first dead-lettered."""
+
+
+@dataclass(slots=True)
+class Peek:
+    """One page of messages."""
+
+    messages: list[PeekedMessage] = field(default_factory=list)
+    next: str | None = None
+    """The value to pass as `after` for the next page, or `None` if this is the last page."""
+
+
+@dataclass(slots=True)
+class Moved:
+    """The result of a move, copy, requeue or delete operation."""
+
+    count: int = 0
+    """The number of messages that were processed successfully."""
+    left: dict[str, int] = field(default_factory=dict)
+    """The number of skipped messages, by reason."""

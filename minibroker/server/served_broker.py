@@ -1,0 +1,49 @@
+"""The interface that a server requires from a broker. `minibroker.Broker` implements it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol
+
+from ..model.broker_model import BrokerModel
+from ..model.connection import AbstractServerConnection, Connection
+from ..model.profile import Profile
+from ..model.users import Users
+from ..model.vhost import VHost
+
+if TYPE_CHECKING:
+    from .listener import Server, _Socket
+    from .mqtt.clients import VHostClients
+    from .sockets import Listener
+
+
+class ServedBroker(Protocol):
+    """The part of `Broker` that servers use. `Broker` documents the members in full."""
+
+    model: BrokerModel
+    profile: Profile
+    users: Users
+    vhosts: dict[str, VHost]
+    closed: bool
+    listeners: list[Listener]
+    """The listeners of all servers. Each server adds and removes its own."""
+    mqtt_clients: dict[str, VHostClients]
+    """The MQTT state that all servers share, by virtual host name. See `mqtt.clients`."""
+
+    def attach(
+        self, vhost: str, user: str, client_id: str | None, served: AbstractServerConnection
+    ) -> Connection:
+        """Open the model connection for a network client."""
+        ...
+
+    def refresh_access(self, connection: Connection) -> None:
+        """Reload a connection's permissions."""
+
+    def new_socket(self, server: Server) -> _Socket | None:
+        """Return a custom socket handler for a new client, or `None` to use the default."""
+
+    def on_close(self, callback: Callable[[], None]) -> None:
+        """Register a callback to run once when the broker closes."""
+
+    def remove_close_callback(self, callback: Callable[[], None]) -> None:
+        """Unregister a callback that was passed to `on_close`."""
