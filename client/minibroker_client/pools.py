@@ -163,7 +163,7 @@ class PoolGroup(MutableMapping[PoolKey, PoolT]):
 
     # `Mapping` would make two empty groups equal, and all groups unhashable.
     __eq__ = object.__eq__
-    __hash__ = object.__hash__
+    __hash__ = object.__hash__  # pyright: ignore[reportAssignmentType]  # see above
 
     def get(self, key: PoolKey, default: Any = None) -> Any:
         """Return the pool for a connection or key, or `default`. No pool is created."""
