@@ -23,6 +23,7 @@ from ..clock import Clock, ManualClock, SystemClock
 from ..common.failures import FailureLog
 from ..common.forks import on_fork, reset_lock_after_fork
 from ..common.json_values import check_json
+from ..common.text_values import split_commas
 from ..common.time_slices import run_in_slices, yield_and_acquire
 from ..common.userfiles import absolute_path
 from ..errors import ConnectionForced, PreconditionFailed
@@ -1195,7 +1196,7 @@ def _parse_tags(tags: Iterable[str]) -> tuple[str, ...]:
     Raises `TypeError` or `ValueError` for a tag that is not a valid string.
     """
     if isinstance(tags, str):
-        tags = filter(None, map(str.strip, tags.split(",")))
+        tags = split_commas(tags)
     found = tuple(tags)
     for tag in found:
         encode_utf8("a tag", tag)

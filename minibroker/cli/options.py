@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any
 
 from ..common.advice import closest_match, did_you_mean
+from ..common.text_values import split_commas
 from ..common.userfiles import expand_home, parse_toml, read_text
 from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
-from .rabbitmq_conf import EQUIVALENT_SETTINGS, Configuration, read_configuration
+from .rabbitmq_conf import SHARED_KEYS, Configuration, read_configuration
 
 PREFIX = "MINIBROKER_"
 TABLES = {"listen": LISTEN, "users": USER}
 """The arrays of tables that the configuration file may contain, with their valid keys."""
 KNOWN = {option.name: option for option in OPTIONS}
-SHARED_KEYS = (*EQUIVALENT_SETTINGS, "handshake_timeout", "loopback_users", "max_connections")
 MINIBROKER_ONLY_KEYS = {*KNOWN, *TABLES} - {key.replace("_", "-") for key in SHARED_KEYS}
 """Keys that never appear in a `rabbitmq.conf`, and so identify a file as MiniBroker's TOML."""
 _IGNORED_VARIABLES = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
@@ -91,27 +91,32 @@ def _read(
 ) -> tuple[Configuration, dict[str, Any]]:
     """Return the RabbitMQ-style settings (from files and the environment) and the TOML content."""
     try:
-        if config and _is_rabbitmq_config(expand_home(config)):
+        content = _own_content(config) if config else {}
+        if config and content is None:
             return read_configuration(expand_home(config), environment), {}
-        return read_configuration(None, environment), _toml(config) if config else {}
+        return read_configuration(None, environment), content or {}
     except OSError as error:
         raise OptionError(
             f"{error.filename or config} cannot be read: {error.strerror or error}"
         ) from None
 
 
-def _is_rabbitmq_config(path: str) -> bool:
-    """Return whether `path` is a RabbitMQ configuration.
+def _own_content(config: str) -> dict[str, Any] | None:
+    """Return the content of MiniBroker's TOML file, or `None` for a RabbitMQ configuration.
 
-    A directory always is. A `.conf` file is, unless it is TOML with a key that only MiniBroker has.
+    A directory is always RabbitMQ's. So is a `.conf` file, unless it is TOML with a key that only
+    MiniBroker has.
     """
-    if not path.lower().endswith(".conf") or Path(path).is_dir():
-        return Path(path).is_dir()
+    if Path(expand_home(config)).is_dir():
+        return None
+    if not config.lower().endswith(".conf"):
+        return _toml(config)
     try:
-        keys = [key for key, value in _toml(path).items() if not isinstance(value, dict)]
+        content = _toml(config)
     except OptionError:
-        return True
-    return MINIBROKER_ONLY_KEYS.isdisjoint(keys)
+        return None
+    keys = [key for key, value in content.items() if not isinstance(value, dict)]
+    return None if MINIBROKER_ONLY_KEYS.isdisjoint(keys) else content
 
 
 def _split(option: Option, text: str) -> str | list[str]:
@@ -121,7 +126,7 @@ def _split(option: Option, text: str) -> str | list[str]:
     # A part without a colon is the rest of a password that contains a comma.
     if option.name == "user":
         return re.split(r",\s*(?=[^,]*:)", text)
-    return [each.strip() for each in text.split(",") if each.strip()]
+    return split_commas(text)
 
 
 def _value(option: Option, raw: object, where: str) -> Any:

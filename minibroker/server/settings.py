@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Literal
 
+from ..common.text_values import BOOLEANS
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
 from ..model.declare import MAX_NAME_BYTES
@@ -25,8 +26,6 @@ RANGES = {
 }
 """The minimum and maximum of each value that is negotiated with clients."""
 UNITS = {"": 1, "k": 1000, "m": 1000**2, "g": 1000**3, "ki": 1024, "mi": 1024**2, "gi": 1024**3}
-BOOLEANS = {"yes": True, "true": True, "on": True, "1": True,
-         "no": False, "false": False, "off": False, "0": False}  # fmt: skip
 LOOPBACK_HOSTS = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::1"}
 """Loopback host names, and the address that each maps to."""
 MECHANISMS = ("PLAIN", "AMQPLAIN", "EXTERNAL", "ANONYMOUS")

@@ -11,12 +11,13 @@ import pytest
 
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import warn_at
+from ..common.text_values import split_commas
 from ..model.profile import DEFAULT, get_profile
 from .faults.trigger import describe_unused
 from .kit_broker import TestBroker
 from .kit_vhost import TestVHost, VHostInspector
 from .lint import describe
-from .matching import require_list, split_commas
+from .matching import require_list
 from .patches.program_time import share_clock
 from .snapshots import Snapshot
 

@@ -79,11 +79,6 @@ def require_list(name: str, given: Many) -> Many:
     return given
 
 
-def split_commas(text: str) -> list[str]:
-    """Split a comma-separated list, removing whitespace and empty items."""
-    return [each.strip() for each in text.split(",") if each.strip()]
-
-
 def difference(expected: object, actual: object, indent: str = "     ") -> list[str]:
     """Return a diff of two values: `-` marks expected lines, `+` actual lines and `?`
     the changes.

@@ -13,7 +13,7 @@ import pytest
 from minibroker_client import Connection, aio
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.exceptions import UsageWarning
-from minibroker_client.settings.options import NUMBERS, checked_options, with_lease_aliases
+from minibroker_client.settings.options import OPTIONS, checked_options, with_lease_aliases
 from minibroker_client.transport import register
 
 
@@ -68,7 +68,7 @@ def test_kombu_options_work_or_warn_with_a_reason() -> None:
     assert told("sqs://", {**prefix, "envelope": "kombu"}) == []
 
 
-@pytest.mark.parametrize("name", sorted(NUMBERS))
+@pytest.mark.parametrize("name", [each.name for each in OPTIONS if each.kind == "number"])
 def test_numbers_may_be_strings_and_invalid_ones_are_rejected_early(name: str) -> None:
     assert Connection("memory://", transport_options={name: " 3\n"}).transport_options[name] == 3
     for wrong in ("3s", "-1", "nan"):

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 from minibroker.common.advice import did_you_mean, warn_user
+from minibroker.common.text_values import BOOLEANS
 
 ALL = "all"
 REMOTE = "redis sqs mongodb azureservicebus nats"
@@ -24,13 +25,6 @@ _FAMILIES = {
     "rediss": "redis", "sentinel": "redis", "valkey": "redis", "valkeys": "redis",
 }  # fmt: skip
 _KNOWN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt".split())
-NUMBERS = frozenset({
-    "confirm_window", "connect_retries_timeout", "credit", "interval_max", "interval_start",
-    "interval_step", "jitter", "max_retries",
-})  # fmt: skip
-"""Numeric options. They are validated early, because most are first used during an outage."""
-FLAGS = frozenset({"confirm_publish", "create", "deduplicate", "recover"})
-"""Boolean options. They are parsed so that the string "false" does not count as true."""
 
 
 def family_of(scheme: str) -> str:
@@ -49,6 +43,10 @@ class Option:
     """The option's meaning or, for an ignored option, the reason why it is ignored."""
     envelope: bool = False
     """Whether the option applies only with `envelope="kombu"`."""
+    kind: Literal["number", "flag"] | None = None
+    """How a string value is parsed. This happens early, because most numbers are first used during
+    an outage, and because the string "false" would count as true.
+    """
 
     def is_for_any(self, families: set[str]) -> bool:
         """Return whether the option applies to any of the given scheme families."""
@@ -57,19 +55,24 @@ class Option:
 
 OPTIONS = (
     Option("confirm_publish", ALL,
-           "enable publisher confirms: `publish` waits for the broker's confirm"),
-    Option("confirm_window", ALL, "the number of unconfirmed messages at which `publish` waits"),
-    Option("recover", ALL, "`drain_events` reconnects automatically after a connection loss"),
+           "enable publisher confirms: `publish` waits for the broker's confirm", kind="flag"),
+    Option("confirm_window", ALL, "the number of unconfirmed messages at which `publish` waits",
+           kind="number"),
+    Option("recover", ALL, "`drain_events` reconnects automatically after a connection loss",
+           kind="flag"),
     Option("buffer", ALL,
            "store published messages until they are confirmed: `True`, or a dict with "
            "`max_messages`, `max_bytes`, `directory` and `fsync`"),
-    Option("max_retries", ALL, "the maximum number of connection retries"),
-    Option("interval_start", ALL, "the first delay between connection attempts, in seconds"),
-    Option("interval_step", ALL, "the amount added to each further delay, in seconds"),
-    Option("interval_max", ALL, "the maximum delay, in seconds"),
-    Option("jitter", ALL, "the fraction of each delay that is randomized, from 0 to 1"),
+    Option("max_retries", ALL, "the maximum number of connection retries", kind="number"),
+    Option("interval_start", ALL, "the first delay between connection attempts, in seconds",
+           kind="number"),
+    Option("interval_step", ALL, "the amount added to each further delay, in seconds",
+           kind="number"),
+    Option("interval_max", ALL, "the maximum delay, in seconds", kind="number"),
+    Option("jitter", ALL, "the fraction of each delay that is randomized, from 0 to 1",
+           kind="number"),
     Option("connect_retries_timeout", ALL,
-           "the time limit for all connection attempts together, in seconds"),
+           "the time limit for all connection attempts together, in seconds", kind="number"),
     Option("errback", ALL, "called with the error and the next delay after each failed attempt"),
     Option("callback", ALL, "called about once per second while waiting to retry"),
     Option("connect_timeout", ALL,
@@ -90,7 +93,7 @@ OPTIONS = (
     Option("manager_userid", "amqp", "the user name for the management API"),
     Option("manager_password", "amqp", "the password for the management API"),
     Option("credit", "minibroker",
-           "the maximum size of prefetched deliveries, in bytes (default 16 MiB)"),
+           "the maximum size of prefetched deliveries, in bytes (default 16 MiB)", kind="number"),
     Option("fsync", "file", "`always`, `interval:100ms` or `never`"),
     Option("compress", "file", "`lz4`, or None"),
     Option("lease", REMOTE,
@@ -99,7 +102,7 @@ OPTIONS = (
            "the number of acks that may be delayed briefly to be sent as one batch"),
     Option("prefix", f"{REMOTE} mqtt", "a prefix for the names of keys, queues or topics"),
     Option("create", "sqs azureservicebus",
-           "`False`: never create or delete queues in the service"),
+           "`False`: never create or delete queues in the service", kind="flag"),
     Option("envelope", "redis sqs mongodb azureservicebus",
            "`\"kombu\"`: read and write Kombu's message format"),
     Option("master_name", "redis", "the master to request from Sentinel, if it monitors several"),
@@ -119,7 +122,7 @@ OPTIONS = (
            "the maximum size of each queue in bytes, for accounts that require a limit"),
     Option("deduplicate", "sqs nats",
            "drop a message that is published again with the same `message_id` (SQS: on by "
-           "default for `.fifo` queues)"),
+           "default for `.fifo` queues)", kind="flag"),
     Option("client_id", "mqtt", "the MQTT client ID"),
     Option("protocol", "mqtt",
            '`"5"` or `"3.1.1"`; defaults to 5 if the server supports it. Two-way links require 5'),
@@ -223,6 +226,7 @@ class CheckedOptions(dict[str, Any]):
 
 
 _COMMON_OPTIONS = frozenset(each.name for each in OPTIONS if each.schemes == ALL)
+_KINDS = {each.name: each.kind for each in OPTIONS}
 
 
 def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -> dict[str, Any]:
@@ -241,9 +245,10 @@ def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -
                 warn_user(text)
         elif name not in _COMMON_OPTIONS:
             continue
-        if name in FLAGS and isinstance(value, str):
+        kind = _KINDS.get(name)
+        if kind == "flag" and isinstance(value, str):
             checked[name] = parse_flag(name, value)
-        elif name in NUMBERS and value and (isinstance(value, str) or name == "confirm_window"):
+        elif kind == "number" and value and (isinstance(value, str) or name == "confirm_window"):
             checked[name] = parse_number(name, value)
     return checked
 
@@ -252,10 +257,10 @@ def parse_flag(name: str, value: object) -> bool:
     """Parse a boolean, which may be a string such as "yes". Raises `ValueError` if it
     is invalid.
     """
-    word = str(value).strip().lower()
-    if word not in {"true", "yes", "on", "1", "false", "no", "off", "0", ""}:
+    word = str(value).strip().lower() or "false"
+    if word not in BOOLEANS:
         raise ValueError(f"{name} must be true or false, got {value!r}")
-    return word in {"true", "yes", "on", "1"}
+    return BOOLEANS[word]
 
 
 def parse_number(name: str, value: Any) -> Any:

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from . import files, listeners, logins, unsupported
-from .configuration import EQUIVALENT_SETTINGS, Configuration, translate_general
+from .configuration import EQUIVALENT_SETTINGS, SHARED_KEYS, Configuration, translate_general
 
-__all__ = ["EQUIVALENT_SETTINGS", "Configuration", "read_configuration"]
+__all__ = ["EQUIVALENT_SETTINGS", "SHARED_KEYS", "Configuration", "read_configuration"]
 
 
 def read_configuration(path: str | None, environment: Mapping[str, str]) -> Configuration:

@@ -35,6 +35,10 @@ LIMITS = {
     "max-queues": ("cluster_queue_limit",),
 }
 """MiniBroker's limits, each of which is the lowest of some RabbitMQ keys."""
+SHARED_KEYS = (
+    *EQUIVALENT_SETTINGS, *LIMITS["max-connections"], "handshake_timeout", "loopback_users"
+)  # fmt: skip
+"""RabbitMQ keys that MiniBroker's TOML may also have, and that cannot identify a file's format."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 
 Values: TypeAlias = Mapping[str, Any]

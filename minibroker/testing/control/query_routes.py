@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from ...common.text_values import split_commas
 from ..assertions import PROPERTIES
-from ..matching import ANYTHING, split_commas
+from ..matching import ANYTHING
 from . import views
 from .endpoint import HttpError
 from .routing import BODY_FIELDS, Request, Route
