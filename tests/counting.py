@@ -1,10 +1,10 @@
-"""Counting Python calls, a measure of cost that does not depend on the machine."""
+"""Counting Python calls and lines, measures of cost that do not depend on the machine."""
 
 from __future__ import annotations
 
 import gc
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from minibroker import Broker
 
-__all__ = ["calls", "stop_periodic_compaction"]
+__all__ = ["calls", "lines", "stop_periodic_compaction"]
 
 
 def calls(function: Callable[[], None]) -> list[str]:
@@ -32,6 +32,26 @@ def calls(function: Callable[[], None]) -> list[str]:
         sys.setprofile(before)
         gc.enable()
     return names[1:]
+
+
+def lines(function: Callable[[], object]) -> int:
+    """The number of lines of Python that `function` executes."""
+    count = 0
+
+    def note(_frame: FrameType, event: str, _: object) -> Any:
+        nonlocal count
+        count += event == "line"
+        return note
+
+    before = sys.gettrace()
+    gc.disable()  # what other tests left behind may run when it is collected
+    sys.settrace(note)
+    try:
+        function()
+    finally:
+        sys.settrace(before)
+        gc.enable()
+    return count
 
 
 def stop_periodic_compaction(broker: Broker) -> None:

@@ -32,7 +32,7 @@ class Timer:
     def set(self, when: int) -> None:
         """Set the deadline to `when`, in milliseconds since the epoch, replacing the old one.
 
-        A deadline in the past fires at the next `run_due`. Setting the current deadline again has
+        A deadline in the past fires at the next `run_next`. Setting the current deadline again has
         no effect, not even on the order among equal deadlines.
         """
         if self.when == when:
@@ -74,7 +74,7 @@ class Timers:
                 can wake up. If it returns False (no thread could be started), it is called again
                 each time a timer is set.
             on_error: Called with the timer and the exception when a callback raises. If None, the
-                exception propagates from `run_due`.
+                exception propagates from `run_next`.
         """
         # The order number is unique, so `Timer` objects are never compared.
         self._deadlines: SortedList[tuple[int, int, Timer]] = SortedList()
@@ -99,21 +99,14 @@ class Timers:
         """Iterate over the set timers in firing order."""
         return (timer for _, _, timer in self._deadlines)
 
-    def run_due(self, now: int) -> int | None:
-        """Run all timers that are due at `now`, and return the next deadline or None.
+    def run_next(self, now: int) -> bool:
+        """Run the first timer that is due at `now`. Returns False if none is.
 
-        Timers run in deadline order, with ties in the order they were set. This includes timers
-        that a callback sets for `now` or earlier. A timer is unset while its callback runs, and the
-        callback may set it again.
+        Timers run in deadline order, with ties in the order they were set. A timer is unset while
+        its callback runs, and the callback may set it again, also for `now` or earlier.
 
         A callback that raises is retried after `RETRY_DELAY`, because the cause may be temporary.
         """
-        while self.run_next(now):
-            pass
-        return self.next
-
-    def run_next(self, now: int) -> bool:
-        """Run the first timer that is due at `now`. Returns False if none is; see `run_due`."""
         deadlines = self._deadlines
         if not deadlines or deadlines[0][0] > now:
             return False

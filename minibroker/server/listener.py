@@ -26,10 +26,11 @@ from ..wire.native import MAGIC
 from .accepting import Acceptor, PendingLogins, new_accept_outage
 from .amqp import AMQPConnection
 from .amqp1 import AMQP1Connection
+from .event_log import log_event
 from .mqtt import MQTTConnection
 from .native import NativeConnection
 from .pacing import Pacer
-from .protocol import GREETING, ServerConnection, log_event
+from .protocol import GREETING, ServerConnection
 from .sasl import Peer
 from .served_broker import ServedBroker
 from .settings import ServerSettings

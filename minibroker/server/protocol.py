@@ -10,7 +10,6 @@ Connections", for blocked publishers.
 
 from __future__ import annotations
 
-import logging
 from abc import abstractmethod
 from enum import Enum
 from typing import Protocol, cast
@@ -39,8 +38,6 @@ MAX_QUEUED_EVENTS = 1000
 """A longer delivery queue is encoded immediately, even if the frames cannot be written yet."""
 BUSY_UNACKED = 100
 """A consumer with this many unacked deliveries stays busy for longer than a server pause."""
-logger = logging.getLogger("minibroker.server")
-_WARNINGS = {"login refused", "closing", "channel closed", "blocked", "dropped", "headers omitted"}
 
 
 class State(Enum):
@@ -78,16 +75,6 @@ class SocketOwner(Protocol):
 
     def log(self, event: str, **fields: object) -> None:
         """Write a connection event to the server log."""
-
-
-def log_event(peer: str, event: str, fields: dict[str, object]) -> None:
-    """Log a connection event for the client `peer`, with its non-empty fields."""
-    level = logging.WARNING if event in _WARNINGS else logging.INFO
-    if logger.isEnabledFor(level):
-        known = {name: value for name, value in fields.items() if value != ""}
-        details = " ".join(f"{name}={value!r}" for name, value in known.items())
-        extra = {"fields": {"event": event, "peer": peer, **known}}
-        logger.log(level, "%s %s %s", peer, event, details, extra=extra)
 
 
 class ServerConnection(AbstractServerConnection):

@@ -25,6 +25,7 @@ from ..model.vhost import VHost
 from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
 from ..storage.segments import FileSystem
+from .closing import close_all
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
 from .faults.faults import RefusingUsers
@@ -37,7 +38,6 @@ from .lint.rules import missing_plugin
 from .matching import require_list
 from .patches.addresses import redirected
 from .snapshots import Snapshot, apply, take
-from .snapshots.to_broker import close_all
 from .waiting.clock_waits import ClockWaits
 from .waiting.heartbeats import mark_clients_alive, send_heartbeats
 from .waiting.pika_connections import close_loops, track_connections

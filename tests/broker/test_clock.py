@@ -15,6 +15,8 @@ from hypothesis import strategies as st
 from minibroker.clock import SUSPEND_AWARE_CLOCK, ManualClock, SystemClock, parse_duration
 from minibroker.model.timers import Timers
 
+from ..timers import run_due
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -36,7 +38,7 @@ class Driven:
 
     def run_due(self, now: int) -> None:
         assert self.clock.now() == now
-        self.timers.run_due(now)
+        run_due(self.timers, now)
 
     def at(self, when: int, call: Callable[[int], None]) -> None:
         self.timers.new(call).set(when)

@@ -1,33 +1,12 @@
 """The cost of a call, in executed lines, does not grow with the number of unrelated objects."""
 
-import gc
-import sys
-
 import pytest
 
 from minibroker import Properties
 
+from ..counting import lines
+
 QUORUM = {"x-queue-type": "quorum"}
-
-
-def lines(call):
-    """How many lines of Python run in a call."""
-    count = 0
-
-    def note(_frame, event, _argument):
-        nonlocal count
-        count += event == "line"
-        return note
-
-    before = sys.gettrace()
-    gc.disable()  # what other tests left behind may run when it is collected
-    sys.settrace(note)
-    try:
-        call()
-    finally:
-        sys.settrace(before)
-        gc.enable()
-    return count
 
 
 def test_policy_change_does_not_reevaluate_unrelated_queues_and_exchanges(make_broker):

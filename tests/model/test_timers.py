@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 
 from minibroker.model.timers import RETRY_DELAY, Timer, Timers
 
+from ..timers import run_due
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -22,9 +24,9 @@ def test_a_timer_runs_at_its_deadline_and_not_before() -> None:
     timers, ran = Timers(), list[int]()
     timer = timers.new(ran.append)
     timer.set(100)
-    assert timers.run_due(99) == 100
+    assert run_due(timers, 99) == 100
     assert ran == []
-    assert timers.run_due(100) is None
+    assert run_due(timers, 100) is None
     assert ran == [100]
     assert timer.when is None
     timers._check()
@@ -34,7 +36,7 @@ def test_timers_run_in_order_of_deadline_and_then_of_setting() -> None:
     timers, log = Timers(), list[tuple[str, int]]()
     for name, when in [("late", 30), ("first", 10), ("second", 10), ("third", 10)]:
         timers.new(named(log, name)).set(when)
-    timers.run_due(50)
+    run_due(timers, 50)
     assert [name for name, _ in log] == ["first", "second", "third", "late"]
     assert {now for _, now in log} == {50}, "a callback gets the time, not its deadline"
 
@@ -46,7 +48,7 @@ def test_setting_again_replaces_the_deadline_and_goes_to_the_end_of_equal_ones()
     other.set(10)
     moved.set(10)
     assert len(timers) == 2
-    timers.run_due(10)
+    run_due(timers, 10)
     assert log == [("other", 10), ("moved", 10)]
 
 
@@ -56,7 +58,7 @@ def test_setting_the_same_deadline_again_keeps_the_order() -> None:
     first.set(10)
     second.set(10)
     first.set(10)
-    timers.run_due(10)
+    run_due(timers, 10)
     assert [name for name, _ in log] == ["first", "second"]
 
 
@@ -69,7 +71,7 @@ def test_a_cleared_timer_does_not_run_and_clearing_twice_is_harmless() -> None:
     timer.clear()
     assert timer.when is None
     assert timers.next is None
-    assert timers.run_due(10) is None
+    assert run_due(timers, 10) is None
     assert ran == []
 
 
@@ -93,7 +95,7 @@ def test_a_timer_set_by_a_callback_for_now_or_earlier_runs_in_the_same_call() ->
         future.set(now + 1)
 
     timers.new(start).set(10)
-    assert timers.run_due(10) == 11
+    assert run_due(timers, 10) == 11
     assert [name for name, _ in log] == ["start", "past", "present"]
 
 
@@ -106,8 +108,8 @@ def test_a_callback_can_set_its_own_timer_again() -> None:
 
     timer: Timer = timers.new(again)
     timer.set(10)
-    assert timers.run_due(10) == 20
-    assert timers.run_due(20) == 30
+    assert run_due(timers, 10) == 20
+    assert run_due(timers, 20) == 30
     assert ran == [10, 20]
 
 
@@ -116,7 +118,7 @@ def test_a_callback_can_clear_a_timer_that_is_due_as_well() -> None:
     victim = timers.new(ran.append)
     timers.new(lambda _: victim.clear()).set(10)
     victim.set(10)
-    assert timers.run_due(10) is None
+    assert run_due(timers, 10) is None
     assert ran == []
 
 
@@ -158,7 +160,7 @@ def test_a_callback_that_raises_keeps_the_deadline_that_it_has_set() -> None:
     timer = timers.new(fail)
     timer.set(10)
     with pytest.raises(LookupError):
-        timers.run_due(10)
+        run_due(timers, 10)
     assert timer.when == 15
 
 
@@ -167,7 +169,7 @@ def test_on_error_receives_the_exception_instead_of_the_caller() -> None:
     timers = Timers(on_error=lambda timer, error: told.append((timer, error)))
     timer = timers.new(failing(1, []))
     timer.set(10)
-    assert timers.run_due(10) == 10 + RETRY_DELAY
+    assert run_due(timers, 10) == 10 + RETRY_DELAY
     [(named_timer, error)] = told
     assert named_timer is timer
     assert isinstance(error, LookupError)
@@ -182,7 +184,7 @@ def test_an_interrupt_goes_to_the_caller_and_the_callback_is_called_again() -> N
     timer = timers.new(interrupt)
     timer.set(10)
     with pytest.raises(KeyboardInterrupt):
-        timers.run_due(10)
+        run_due(timers, 10)
     assert timer.when == 10 + RETRY_DELAY
 
 
@@ -222,7 +224,7 @@ def test_ten_thousand_timers_are_set_cleared_and_run() -> None:
     for timer in made[::2]:
         timer.clear()
     assert len(timers) == 5_000
-    assert timers.run_due(20_000) is None
+    assert run_due(timers, 20_000) is None
     assert len(ran) == 5_000
 
 
@@ -250,7 +252,7 @@ def test_timers_behave_like_a_list_that_is_sorted_every_time(
             due = sorted((one for one in model if one[0] <= when), key=lambda one: one[0])
             expected += [(label, when) for _, label in due]
             model = [one for one in model if one[0] > when]
-            timers.run_due(when)
+            run_due(timers, when)
         elif step == "clear":
             model = [one for one in model if one[1] != name]
             made[number].clear()

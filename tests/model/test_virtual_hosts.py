@@ -13,6 +13,8 @@ from minibroker.model.connection import Connection
 from minibroker.model.locks import NullLock
 from minibroker.model.vhost import VHost
 
+from ..timers import run_due
+
 
 def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:
     time = [1000]
@@ -25,7 +27,7 @@ def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:
     channel.publish("", queue, b"late")
     assert host.timers.next == 1050
     time[0] = 1050
-    host.timers.run_due(1050)
+    run_due(host.timers, 1050)
     assert channel.get(queue) is None
     connection.vhost._check()
 

@@ -11,8 +11,8 @@ from contextlib import suppress
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ...errors import FrameInvalid, InternalError
+from ...server.event_log import log_event
 from ...server.mqtt import MQTTConnection
-from ...server.protocol import log_event
 from ...server.sasl import Peer
 from ...server.served_broker import ServedBroker
 from ...server.settings import ServerSettings

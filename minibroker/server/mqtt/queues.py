@@ -13,7 +13,7 @@ from ...model.message import Message
 from ...model.queues import BaseQueue
 from ...wire.amqp import encode_properties_cached
 from ...wire.properties import Properties
-from ..protocol import logger
+from ..event_log import logger
 
 RETAINED_QUEUE = "mqtt-retained"
 SESSION_QUEUES = ("mqtt-subscription-{}qos0", "mqtt-subscription-{}qos1")

@@ -19,7 +19,7 @@ from ...model.queues.quorum import QuorumEntry
 from ...model.queues.ready import TwoPriorityLevels
 from ...model.timers import Timer
 from ...model.vhost import PREDECLARED, VHost
-from ...server.protocol import server_connection_of
+from ..closing import close_all
 from .images import Deadline, ExchangeImage, HeldMessages, QueueImage, Row, Snapshot, VHostImage
 
 
@@ -230,11 +230,3 @@ def _quorum_entry(queue: QuorumQueue, row: Row, now: int) -> QuorumEntry:
     message, seq, time, _, deliveries, acquired = row
     expires = None if time is None else time + now
     return queue.restore_entry(message, seq, expires, deliveries, acquired)
-
-
-def close_all(model: BrokerModel, error: ConnectionForced) -> None:
-    """Close all connections and process the effects immediately, such as MQTT will messages."""
-    for connection in model.stop_deliveries(model.connections()):
-        connection.close(error)
-        if (client := server_connection_of(connection)) is not None:
-            client.poll_broker()

@@ -14,6 +14,8 @@ from minibroker.model.ack_timeouts import CHECKS_PER_TIMEOUT, AckTimeouts, ack_t
 from minibroker.model.queues import Entry
 from minibroker.model.timers import Timers
 
+from ...timers import run_due
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -432,7 +434,7 @@ def test_the_first_delivery_starts_the_checks(watched: Watch) -> None:
     assert watched.timers.next == 1000 + STEP
     watched.watch(1005, 2)
     assert watched.timers.next == 1000 + STEP
-    watched.timers.run_due(1000 + STEP)
+    run_due(watched.timers, 1000 + STEP)
     assert watched.checked == [1000 + STEP]
 
 

@@ -15,6 +15,8 @@ from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import Properties
 
+from ...timers import run_due
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -369,7 +371,7 @@ def run(vhost: VHost, until: int) -> None:
     """Run what falls due, each at its own time."""
     while (when := vhost.timers.next) is not None and when <= until:
         vhost.now = lambda when=when: when  # type: ignore[misc]  # a lambda's default
-        vhost.timers.run_due(when)
+        run_due(vhost.timers, when)
     vhost.now = lambda: until
 
 
@@ -413,7 +415,7 @@ def test_two_exchanges_release_in_order_when_the_broker_is_late(
         (other, 4, b"d"),
     ):
         exchange.hold(message(delay, body))
-    vhost.timers.run_due(99_999)
+    run_due(vhost.timers, 99_999)
     assert [held.body for held in released] == [b"a", b"b", b"c", b"d"]
 
 
@@ -548,9 +550,9 @@ def test_a_failing_release_leaves_the_remaining_messages_scheduled(
     exchange.hold(message(5, b"bad"))
     exchange.hold(message(5, b"good"))
     with pytest.raises(ZeroDivisionError):
-        vhost.timers.run_due(1_005)
+        run_due(vhost.timers, 1_005)
     exchange._check()
-    vhost.timers.run_due(1_005)
+    run_due(vhost.timers, 1_005)
     assert [one.body for one in released] == [b"good"]
 
 

@@ -25,6 +25,8 @@ from minibroker.model.routing import HELD, ROUTE_CACHE_SIZE, Router
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN, Properties
 
+from ...timers import run_due
+
 
 class Place:
     """The part of a virtual host that routes."""
@@ -288,7 +290,7 @@ def test_a_message_that_is_held_is_neither_routed_nor_unroutable(place: Place) -
     assert not routed
     assert repr(routed) == "HELD"
     assert d.held == 1
-    place.vhost.timers.run_due(5)
+    run_due(place.vhost.timers, 5)
     assert place.released == [(a,)]
     assert place.route(d, message()) == (a,)
 
@@ -301,7 +303,7 @@ def test_a_delayed_exchange_behind_another_one_holds_its_part(place: Place) -> N
     assert place.route(x, DELAYED) == (a,)
     assert place.route(x, message()) == (a, b)
     assert x.route_cache == {}
-    place.vhost.timers.run_due(5)
+    run_due(place.vhost.timers, 5)
     assert place.released == [(a, b)]
     assert d.held == 0
 
@@ -312,7 +314,7 @@ def test_a_held_message_does_not_go_to_the_alternate_exchange(place: Place) -> N
     d.alternate = "other"
     place.bind(other, a)
     assert place.route(d, DELAYED) is HELD
-    place.vhost.timers.run_due(5)
+    run_due(place.vhost.timers, 5)
     assert place.released == [(a,)]
 
 
@@ -322,7 +324,7 @@ def test_a_delayed_exchange_can_be_the_alternate(place: Place) -> None:
     x.alternate = "d"
     place.bind(d, a)
     assert place.route(x, DELAYED) is HELD
-    place.vhost.timers.run_due(5)
+    run_due(place.vhost.timers, 5)
     assert place.released == [(a,)]
 
 

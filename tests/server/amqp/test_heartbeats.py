@@ -12,6 +12,7 @@ from minibroker.server.heartbeats import Heartbeats
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 
+from ...timers import run_due
 from ..pair import Client
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ class Beating:
         end = self.now + milliseconds
         while (due := self.timers.next) is not None and due <= end:
             self.now = due
-            self.timers.run_due(due)
+            run_due(self.timers, due)
         self.now = end
 
 
