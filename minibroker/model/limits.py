@@ -77,11 +77,17 @@ def check_exchange_limits(vhost: VHost, name: str) -> None:
             )
 
 
+def is_node_connection_limit_reached(broker: BrokerModel) -> bool:
+    """Return whether the broker has as many connections as it allows. Requires the lock."""
+    counts = (len(each.connections) for each in broker.vhosts.values())
+    return _is_reached(broker.limits.connections, counts)
+
+
 def check_connection_limits(vhost: VHost, user: str, user_limit: int | None) -> None:
     """Raise `TooManyConnections` if another connection would exceed a limit."""
     broker = vhost.broker
     limit = broker.limits.connections
-    if _is_reached(limit, (len(each.connections) for each in broker.vhosts.values())):
+    if is_node_connection_limit_reached(broker):
         raise TooManyConnections(f"connection refused: node connection limit ({limit}) is reached")
     limit = vhost.limits.connections
     if _is_reached(limit, (len(vhost.connections),)):

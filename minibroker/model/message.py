@@ -102,7 +102,7 @@ class ExtendedMessage(Message):
 
     __slots__ = ("copies", "deaths", "extra_keys", "ttl")
 
-    def __init__(  # noqa: PLR0913 -- the message fields and three extensions
+    def __init__(  # noqa: PLR0913 -- the message fields and four extensions
         self,
         exchange: str,
         routing_key: str,
@@ -111,12 +111,13 @@ class ExtendedMessage(Message):
         ttl: int | None = None,
         extra_keys: tuple[str, ...] = (),
         deaths: tuple[Death, ...] = (),
+        copies: CopyCount | None = None,
     ) -> None:
         super().__init__(exchange, routing_key, properties, body)
         self.ttl = ttl
         self.extra_keys = extra_keys
         self.deaths = deaths
-        self.copies = None
+        self.copies = copies
 
 
 class SpilledMessage(Message):
@@ -139,9 +140,9 @@ def spilled_copy(message: Message) -> SpilledMessage | SpilledExtendedMessage:
     """Return a copy of a message that the log stores only until the process exits."""
     fields = message.exchange, message.routing_key, message.properties, message.body
     if isinstance(message, ExtendedMessage):
-        copy = SpilledExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
-        copy.copies = message.copies
-        return copy
+        return SpilledExtendedMessage(
+            *fields, message.ttl, message.extra_keys, message.deaths, message.copies
+        )
     return SpilledMessage(*fields)
 
 
@@ -152,9 +153,9 @@ def copy_message(message: Message, properties: Properties | None = None) -> Mess
     """
     fields = message.exchange, message.routing_key, properties or message.properties, message.body
     if isinstance(message, ExtendedMessage):
-        copy = ExtendedMessage(*fields, message.ttl, message.extra_keys, message.deaths)
-        copy.copies = message.copies
-        return copy
+        return ExtendedMessage(
+            *fields, message.ttl, message.extra_keys, message.deaths, message.copies
+        )
     return Message(*fields)
 
 

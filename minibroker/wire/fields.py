@@ -53,7 +53,8 @@ MAX_KEY = 255
 _INT32 = 1 << 31
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 _UNCHECKED = frozenset({bool, float, type(None), bytes})
-_SHARED = frozenset({str, int, bool, float, type(None), bytes, Decimal, datetime})
+IMMUTABLE_TYPES = frozenset({str, int, bool, float, type(None), bytes, Decimal, datetime})
+"""Field value types that never need to be copied or converted."""
 
 _CLASSES: tuple[tuple[tuple[type, ...], str], ...] = (
     ((bool,), "bool"),
@@ -172,7 +173,10 @@ def copy_table(table: Table) -> dict[str, FieldValue]:
 
     Arrays become lists, and bytearrays become bytes. All other values are shared.
     """
-    return {key: value if type(value) in _SHARED else _copy(value) for key, value in table.items()}
+    return {
+        key: value if type(value) in IMMUTABLE_TYPES else _copy(value)
+        for key, value in table.items()
+    }
 
 
 def _copy(value: FieldValue) -> FieldValue:
@@ -181,5 +185,7 @@ def _copy(value: FieldValue) -> FieldValue:
     if isinstance(value, bytearray):
         return bytes(value)
     if isinstance(value, list | tuple):
-        return [element if type(element) in _SHARED else _copy(element) for element in value]
+        return [
+            element if type(element) in IMMUTABLE_TYPES else _copy(element) for element in value
+        ]
     return value

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from minibroker.wire.amqp import encode_properties
 from minibroker.wire.amqp.table import EPOCH
-from minibroker.wire.fields import FarTimestamp, copy_table, is_plain
+from minibroker.wire.fields import IMMUTABLE_TYPES, FarTimestamp, copy_table, is_plain
 from minibroker.wire.properties import MAX_TEXT, Properties
 
 PerMessageProperties: TypeAlias = tuple[Any, Any, Any, Any, str | None]
@@ -26,7 +26,6 @@ expiration.
 """
 MAX_NESTING = 4
 """The maximum depth of nested tables that `with_message_properties` inspects."""
-_PASSTHROUGH_TYPES = frozenset({type(None), bool, bytes, datetime, float, int, str})
 
 
 def make_record(values: Mapping[str, Any]) -> Properties:
@@ -148,7 +147,7 @@ def _convert_values(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def _convert_value(value: Any) -> Any:
     """Convert a value to its obvious AMQP form if it has one, recursing into tables and arrays."""
-    if value.__class__ in _PASSTHROUGH_TYPES:
+    if value.__class__ in IMMUTABLE_TYPES:
         return value
     if isinstance(value, Enum):
         return _convert_value(value.value)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from ...model.limits import is_node_connection_limit_reached
 from ...server.tls import ServerContext
 from ..errors import bad_request
 from ..from_json import is_number
@@ -44,8 +45,9 @@ def _alarms(request: ApiRequest) -> object:
 
 
 def _connections(request: ApiRequest) -> object:
-    limit = request.broker.model.limits.connections
-    is_reached = limit is not None and 0 <= limit <= len(request.broker.connections())
+    model = request.broker.model
+    with model.lock:
+        limit, is_reached = model.limits.connections, is_node_connection_limit_reached(model)
     return _failed("node connection limit is reached", limit=limit) if is_reached else OK
 
 

@@ -303,9 +303,11 @@ class Consumers:
         return self._keeps_turn(consumer)
 
     def _keeps_turn(self, consumer: Consumer) -> bool:
+        if not self.preserves_turns:
+            return False
         passed = self._passed_turns
         last = passed.last(consumer.priority) if self.has_priorities else passed.default
-        return self.preserves_turns and consumer.turn > last
+        return consumer.turn > last
 
     def _update_passed_turns(self) -> None:
         """Mark all turns as passed if an entry was ready while no consumer could receive it."""

@@ -72,11 +72,13 @@ class Bucket:
                     raise
                 text = "NATS: this account requires a size limit for each stream: set "
                 raise DriverError(text + "transport_options={'max_bytes': ...}") from error
-        self._last_revision = (await self._state())["last_seq"]
+        state = await self._state()
+        self._last_revision = state["last_seq"]
         watcher = await within(self._store.watchall())
         self._wire.disconnect_callbacks.add(self._updated.set)
         self._task = asyncio.ensure_future(self._apply_updates(watcher))
-        await within(self._wait_until_loaded())
+        if state["messages"]:
+            await within(self._wait_until_loaded())
 
     async def _state(self) -> Any:
         return (await self._wire.api(f"STREAM.INFO.KV_{self._bucket}"))["state"]
@@ -88,10 +90,12 @@ class Bucket:
         in transit. The bucket's state is checked every second, because the only entries may be
         delete markers that expire.
         """
-        while not self._loaded.is_set() and (await self._state())["messages"]:
+        while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(1):
                     await self._loaded.wait()
+            if self._loaded.is_set() or not (await self._state())["messages"]:
+                return
 
     async def _apply_updates(self, watcher: Any) -> None:
         while True:  # not `async for`, which stops at the first None in nats-py 2.13
