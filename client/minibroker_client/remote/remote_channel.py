@@ -7,9 +7,12 @@ support.
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeAlias
 
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
@@ -23,9 +26,10 @@ from minibroker.wire.properties import PSEUDO_QUEUE, Properties
 from .. import exceptions
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, to_client_error
+from .deadlines import NO_RESPONSE, Deadline, NotPublished, NotStarted, TimedCalls, TimedReader
 from .driver import Features
 from .priority_levels import MAX_PRIORITY, level_names
-from .remote_connection import PendingPublish, RemoteConnection
+from .remote_connection import MIN_POLL_INTERVAL, PendingPublish, RemoteConnection
 from .remote_queue import RemoteEntry
 from .remote_vhost import OtherConnection
 
@@ -42,6 +46,16 @@ UNSUPPORTED_ARGUMENTS = {
     "x-expires": "queue expiry",
 }
 """Queue arguments that need a central broker that sees every operation on the queue."""
+NOT_PUBLISHED = f"basic.publish: {NO_RESPONSE}, so the message was not published"
+NOT_CONFIRMED = f"basic.publish: {NO_RESPONSE}; unconfirmed messages may still be stored"
+PublishArguments: TypeAlias = tuple[str, str, bytes, Properties, bool]
+"""The exchange, routing key, body, properties and `mandatory` flag of a publish."""
+
+
+class LastTimedPublish(threading.local):
+    """The sequence number and deadline of each thread's latest publish with a timeout."""
+
+    publish: tuple[int, Deadline] | None = None
 
 
 class RemoteJournal(ChannelJournal, AbstractCommitter):
@@ -83,6 +97,8 @@ class RemoteChannel(MemoryChannel):
         inner.max_message_size = min(inner.max_message_size, features.max_message_size)
         self._batch = features.batch
         self._polls_topology = features.refresh > 0
+        self._timed_calls = connection.timed_calls
+        self._last_timed = LastTimedPublish()
         inner.journal = self._journal = RemoteJournal()
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
@@ -144,21 +160,36 @@ class RemoteChannel(MemoryChannel):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Publish a message. In confirm mode it may be batched with the next publishes."""
+        """Publish a message. In confirm mode it may be batched with the next publishes.
+
+        `timeout` limits the wait for the backend, including the wait in the `confirmed` call that
+        follows, unless that call has its own timeout. With a timeout of 0, this method still waits
+        for the backend, unless an earlier call has timed out and is not finished yet.
+
+        Raises:
+            PublisherBlocked: The timeout expired and the message was not published. The exception
+                is also a `TimeoutError`.
+            TimeoutError: Without confirms, the timeout expired and the message may still be stored.
+        """
+        if timeout is not None and self._timed_calls.applies_to(timeout):
+            message = exchange, routing_key, body, properties, mandatory
+            return self._publish_until(Deadline(timeout), message)
         remote = self.remote
         try:
             with remote.vhost.lock:
                 self._refresh_if_unroutable(exchange, routing_key, body, properties)
                 first = len(remote.pending_puts)
-                try:
-                    number = super().publish(
-                        exchange, routing_key, body, properties, mandatory, timeout
-                    )
-                except BaseException:  # the message goes to all of its queues or to none
-                    del remote.pending_puts[first:]
-                    raise
-                # under the lock, so that no other thread receives this publish's rejection
-                self._send_or_batch(number, first)
+                number = self._route(exchange, routing_key, body, properties, mandatory)
+                more = remote.more_follows
+                if (
+                    number
+                    and first < len(remote.pending_puts) < self._batch
+                    and (remote.published_recently if more is None else more)
+                ):
+                    if not first:
+                        remote.renewer.flush_soon()
+                else:  # under the lock, so that no other thread receives this publish's rejection
+                    self.flush("basic.publish")
                 return number
         except MiniBrokerError as error:  # in a forked child, acquiring the lock raises
             raise self.connection.handle_error(error, "basic.publish", self.inner) from error
@@ -175,38 +206,102 @@ class RemoteChannel(MemoryChannel):
         if not self.remote.routes(Message(exchange, key, properties, body)):
             self.refresh_topology("basic.publish")
 
-    def _send_or_batch(self, number: int, first: int) -> None:
-        """Send the pending puts of a publish (from index `first`), unless they can be batched."""
+    def _route(
+        self, exchange: str, key: str, body: bytes, properties: Properties, mandatory: bool
+    ) -> int:
+        """Add a message to the pending puts and return its sequence number. Needs the lock."""
         remote = self.remote
+        first = len(remote.pending_puts)
+        try:
+            number = super().publish(exchange, key, body, properties, mandatory)
+        except BaseException:  # the message goes to all of its queues or to none
+            del remote.pending_puts[first:]
+            raise
         end = len(remote.pending_puts)
         if end > first:
             self._journal.confirms.clear()
             remote.pending_publishes.append(PendingPublish(self.inner, number, first, end))
-            more = remote.published_recently if remote.more_follows is None else remote.more_follows
-            if number and end < self._batch and more:
-                if not first:
-                    remote.renewer.flush_soon()
-                return
-        self.flush("basic.publish")
+        return number
+
+    def _publish_until(self, deadline: Deadline, message: PublishArguments) -> int:
+        """Publish without calling the backend in this thread."""
+        if self.inner.confirm_mode:
+            try:
+                number = self.call_model("basic.publish", self._add_to_batch, deadline, message)
+            except TimeoutError:
+                raise NotPublished(NOT_PUBLISHED) from None
+            self._last_timed.publish = number, deadline
+            return number
+        try:
+            return self._timed_calls.run(partial(self.publish, *message), deadline)
+        except NotStarted:
+            raise NotPublished(NOT_PUBLISHED) from None
+
+    def _add_to_batch(self, deadline: Deadline, message: PublishArguments) -> int:
+        """Route a message in confirm mode. The wait for its confirm, or the renewer, sends it.
+
+        All backend calls come before the routing, so that a timeout cannot hide the sequence
+        number of a message that was published.
+        """
+        remote = self.remote
+        exchange, key, body, properties, _ = message
+        with deadline.holding(remote.lock):
+            needs_backend = (
+                len(remote.pending_puts) >= self._batch
+                or (self._polls_topology and remote.topology_is_stale())
+                or not remote.routes(Message(exchange, key, properties, body))
+            )
+        if needs_backend:
+            self._timed_calls.run(partial(self._prepare_batch, message), deadline)
+        with deadline.holding(remote.lock):
+            first = len(remote.pending_puts)
+            number = self._route(*message)
+            if remote.pending_puts and not first:
+                remote.renewer.flush_soon()
+        return number
+
+    def _prepare_batch(self, message: PublishArguments) -> None:
+        self._refresh_if_unroutable(*message[:4])
+        if len(self.remote.pending_puts) >= self._batch:
+            self.flush("basic.publish")
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Send the publish if it is still pending, then wait for its confirm."""
-        if self.confirms.is_pending(number):
-            self.flush("basic.publish")
+        timed = self._last_timed.publish
+        if timed is not None and timed[0] == number:
+            self._last_timed.publish = None
+            if timeout is None and self.confirms.is_pending(number):
+                self._wait_until(timed[1], lambda: not self.confirms.is_pending(number))
         return super().confirmed(number, timeout)
 
     def answer(self, number: int) -> bool | None:
         """Send the publish if it is pending, then return its confirm (`None` if unknown)."""
-        if self.confirms.is_pending(number):
+        if self.confirms.is_pending(number) and not self._timed_calls.overdue:
             self.flush("basic.publish")
             self.connection.reader.handle_events()
         return super().answer(number)
 
-    def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
-        """Send pending publishes, then wait until at most `outstanding` are unconfirmed."""
-        if len(self.confirms) > outstanding:
+    def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
+        """Send pending publishes, then wait until `answered()` is true."""
+        if timeout is not None and self._timed_calls.applies_to(timeout):
+            self._wait_until(Deadline(timeout), answered)
+        else:
             self.flush("basic.publish")
-        super().wait_for_answers(outstanding, timeout)
+            super()._wait_for(answered, timeout)
+
+    def _wait_until(self, deadline: Deadline, answered: Callable[[], bool]) -> None:
+        """Wait for confirms without calling the backend in this thread."""
+        while self._timed_calls.usable() and not self.inner.closed:
+            with suppress(TimeoutError):
+                self._timed_calls.run(partial(self.flush, "basic.publish"), deadline)
+            with suppress(NotStarted):
+                self.connection.reader.handle_events_until(deadline)
+            if answered():
+                return
+            if not deadline.remaining():
+                raise TimeoutError(NOT_CONFIRMED)
+            time.sleep(MIN_POLL_INTERVAL)  # another thread is dispatching the confirms
+        self._wait_for(answered, None)
 
     # -- Consuming
 
@@ -362,10 +457,14 @@ class RemoteTransportConnection(MemoryConnection):
     Only one thread at a time may drain it. Publishing is thread-safe.
     """
 
+    reader: TimedReader
+
     def __init__(self, remote: RemoteConnection, address: Address) -> None:
         inner: Any = remote  # not a LocalConnection, but has all the members that are used
         super().__init__(inner, address, None)
         self.remote = remote
+        self.reader = TimedReader(inner, self._dispatch, partial(self.handle_error, method=""))
+        self.timed_calls = TimedCalls(remote)
         self.ack_window = int(address.options.get("ack_window") or 0)
         """The number of acks that may be held briefly and sent as one batch."""
 

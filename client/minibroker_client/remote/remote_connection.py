@@ -200,10 +200,14 @@ class RemoteConnection(Connection):
             self.close(failure)
         return self.error or failure
 
+    def topology_is_stale(self) -> bool:
+        """Return whether the cached topology is due for a refresh."""
+        age = time.monotonic() - self._refreshed_at
+        return age >= (self.driver.features.refresh or TOPOLOGY_REFRESH_INTERVAL)
+
     def refresh(self, force: bool = False) -> None:
         """Reload the topology if it has changed. Without `force`, skip this if checked recently."""
-        age = time.monotonic() - self._refreshed_at
-        if not force and age < (self.driver.features.refresh or TOPOLOGY_REFRESH_INTERVAL):
+        if not force and not self.topology_is_stale():
             return
         with self.lock:
             version = self.call_driver(self.topology.version)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from ...exceptions import MiniBrokerClientError, RecoverableConnectionError
 from ...remote.batched_gets import BatchedGets
+from ...remote.deadlines import NO_RESPONSE
 from ...transport.base import Address, Listener, Transport
 
 if TYPE_CHECKING:
@@ -155,9 +156,34 @@ class ThreadedChannel:
         """Stand for a lost one. What it had leased is given back meanwhile."""
         return self._shell.call(self.raw.continue_delivery_tags, lost.raw)
 
-    def publish(self, *args: Any, **kwargs: Any) -> Any:
-        """Publish; what is published in one turn is sent together."""
-        return self._shell.call(self.raw.publish, *args, kind=SEND, **kwargs)
+    def publish(
+        self,
+        exchange: str,
+        routing_key: str,
+        body: bytes,
+        properties: Any,
+        mandatory: bool = False,
+        timeout: float | None = None,
+    ) -> Awaitable[int]:
+        """Publish a message, in one batch with the other publishes that wait for the thread.
+
+        A positive `timeout` limits the wait for the backend, and so for the confirm. After a
+        `TimeoutError`, the message is still stored if the thread had already started to send it.
+        """
+        message = exchange, routing_key, body, properties, mandatory
+        if timeout:
+            return self._publish_within(timeout, message)
+        return self._shell.call(self.raw.publish, *message, kind=SEND)
+
+    async def _publish_within(self, seconds: float, message: tuple[Any, ...]) -> int:
+        try:
+            async with asyncio.timeout(seconds):
+                number: int = await self._shell.call(self.raw.publish, *message, kind=SEND)
+                if self._shell.is_unsent(self.raw, number):
+                    await self._shell.call(self.raw.flush, "basic.publish")
+        except TimeoutError:
+            raise TimeoutError(NO_RESPONSE) from None
+        return number
 
     def get(self, queue: str, no_ack: bool = False) -> Any:
         """Fetch a message; all `get`s of one turn are one request."""
@@ -306,15 +332,20 @@ class ThreadedShell:
     async def confirmed(self, raw: Any, number: int) -> bool:
         """Whether a publish was acked: it is sent, with all others that wait, and answered."""
         channel = raw.raw
-        if channel.confirms.is_pending(number):
-            self._look()  # it may have been sent with the publish
-        if channel.confirms.is_pending(number):
+        if self.is_unsent(channel, number):
             await self.call(channel.flush, "basic.publish")
             self._look()
         if channel.confirms.is_pending(number):
             raise RecoverableConnectionError("the connection is closed", "basic.publish")
         ok: bool = channel.confirms.take(number)
         return ok
+
+    def is_unsent(self, channel: Any, number: int) -> bool:
+        """Return whether a publish in confirm mode is still waiting in a batch."""
+        if channel.confirms.is_pending(number):
+            self._look()  # it may have been sent with the publish
+        pending: bool = channel.confirms.is_pending(number)
+        return pending
 
     def hold(self, held: bool) -> None:
         """Lease nothing for now, or go on."""
