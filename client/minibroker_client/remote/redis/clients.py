@@ -20,12 +20,12 @@ SENTINEL_PORT = 26379
 SOCKET_TIMEOUT = 10
 
 
-def create_client(redis: Any, address: Address) -> Any:
+def create_client(redis: Any, address: Address, reply_timeout: float | None = None) -> Any:
     """Create a client for `address` that is not connected yet. `redis` is the redis-py module.
 
     With `sentinel://`, the client asks Sentinel for the current master each time it connects. The
     options are `master_name` (optional if Sentinel monitors only one master), `sentinel_kwargs` and
-    `min_other_sentinels`.
+    `min_other_sentinels`. `reply_timeout` replaces `SOCKET_TIMEOUT`.
 
     Raises:
         DriverError: Sentinel could not be reached to look up the master's name.
@@ -35,7 +35,7 @@ def create_client(redis: Any, address: Address) -> Any:
         "db": database_number(address.virtual_host),
         "username": address.userid,
         "password": address.password,
-        "socket_timeout": SOCKET_TIMEOUT,
+        "socket_timeout": reply_timeout or SOCKET_TIMEOUT,
         # Retries are controlled by the MiniBroker client's options. A put must not run twice.
         "retry": redis.retry.Retry(redis.backoff.NoBackoff(), 0),
     }
@@ -83,7 +83,7 @@ def slot_owner(redis: Any, client: Any, key: str, address: Address) -> Address:
 def _sentinel_client(redis: Any, address: Address, settings: dict[str, Any]) -> Any:
     options = address.options
     sentinel_kwargs = {
-        "socket_timeout": SOCKET_TIMEOUT,
+        "socket_timeout": settings["socket_timeout"],
         "socket_connect_timeout": address.connect_timeout,
         **(options.get("sentinel_kwargs") or {}),
     }

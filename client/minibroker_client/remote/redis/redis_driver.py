@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -88,9 +88,14 @@ class RedisDriver:
             self.topology = KombuTopology(self._hash, self._change_binding)
 
     def _connect(self, address: Address) -> Any:
-        client = create_client(self.redis, address)
-        if not self._call(is_in_cluster, self.redis, client):
-            return client
+        # A frozen server still accepts connections, so `connect_timeout` also covers a reply.
+        with closing(create_client(self.redis, address, address.connect_timeout)) as probe:
+            if self._call(is_in_cluster, self.redis, probe):
+                address = self._cluster_node(probe, address)
+        return create_client(self.redis, address)
+
+    def _cluster_node(self, client: Any, address: Address) -> Address:
+        """Give the prefix a hash tag, and return the address of the node that owns its slot."""
         if self.names is None:
             self.prefix = with_hash_tag(self.prefix)
         elif with_hash_tag(self.names.prefix) != self.names.prefix:
@@ -99,11 +104,9 @@ class RedisDriver:
                 "in a Redis Cluster, all of Kombu's keys must be in one slot: choose a "
                 f"global_keyprefix with a hash tag, such as '{tagged}:'"
             )
-        owner = self._call(slot_owner, self.redis, client, f"{self.prefix}:version", address)
-        if owner is not address:
-            client.close()
-            client = create_client(self.redis, owner)
-        return client
+        key = f"{self.prefix}:version"
+        owner: Address = self._call(slot_owner, self.redis, client, key, address)
+        return owner
 
     def _change_binding(self, row: KombuBinding, exists: bool) -> None:
         """Add a binding to Kombu's tables, or remove it."""

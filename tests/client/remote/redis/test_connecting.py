@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -13,7 +14,7 @@ import redis
 from minibroker_client import Connection, exceptions
 from minibroker_client.exceptions import OperationalError
 from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.redis import RedisDriver, transport
+from minibroker_client.remote.redis import RedisDriver, clients, transport
 from minibroker_client.transport import get_transport
 
 from ....external.servers import RedisServer
@@ -201,3 +202,13 @@ def test_sentinel_selects_the_master(server: SocketRedis, tmp_path: Path) -> Non
         with pytest.raises(ValueError, match="monitors a, b: select a master with .*'master_name'"):
             there_and_back(f"sentinel://{two.host}:{two.port}")
         assert there_and_back(f"sentinel://{two.host}:{two.port}", master_name="a") == "hello"
+
+
+def test_the_publish_timeout_covers_connecting_to_a_server_that_does_not_reply(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(clients, "SOCKET_TIMEOUT", 3600)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        connection = Connection(f"redis://127.0.0.1:{silent.getsockname()[1]}/0")
+        with pytest.raises(OperationalError, match="Timeout"):
+            connection.Producer().publish("hello", routing_key="q", timeout=0.1)
