@@ -512,6 +512,8 @@ class Channel(ChannelState):
         """`publish` in confirm mode, with a record made by `raw.properties`."""
         raw = self.current
         publish, confirmed = raw.publish, raw.confirmed
+        if confirm_timeout is not None and self.connection.capabilities.lease:
+            timeout = min(timeout or confirm_timeout, confirm_timeout)  # `publish` may block too
         if mandatory and not self.hears_returns:
             with self.returning:
                 of_others, self._unheard_returns = self._unheard_returns, True

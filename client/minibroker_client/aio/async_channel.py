@@ -48,6 +48,7 @@ from .backlog import Backlog, ConsumerCallback
 from .returns import Returns
 from .shells import Shell
 from .shells.local import LocalShell
+from .shells.threaded import ThreadedShell
 
 if TYPE_CHECKING:
     from .async_connection import Connection
@@ -416,10 +417,11 @@ class Channel(ChannelState):
             properties: Message properties by their AMQP names, including `headers`.
             mandatory: Ask the broker to return the message if it is unroutable.
             timeout: Maximum time to wait while the broker blocks publishers, in seconds. It does
-                not limit the wait for the confirm.
+                not limit the wait for a broker's confirm. On a backend, it limits the whole call.
 
         Raises:
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
+            TimeoutError: The backend did not respond within `timeout`.
             MessageNacked: In confirm mode, the broker rejected the message.
             MessageReturned: In confirm mode, a mandatory message was unroutable and `on_return` is
                 not set.
@@ -480,12 +482,14 @@ class Channel(ChannelState):
         shell = self.shell
         record = raw.properties(properties)
         what = exchange, routing_key, body
+        # A backend's channel waits in `publish`. The other shells have waited in `ready`.
+        wait = timeout if type(shell) is ThreadedShell else 0
         awaited = self._returns.expect(what, record.headers) if mandatory else None
         try:
             while True:
                 await shell.ready(timeout, self.confirming)
                 try:
-                    number: Any = raw.publish(exchange, routing_key, body, record, mandatory, 0)
+                    number: Any = raw.publish(exchange, routing_key, body, record, mandatory, wait)
                     if type(number) is not int:  # on a thread
                         number = await number
                     break
