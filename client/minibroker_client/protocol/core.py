@@ -554,6 +554,11 @@ class ProtocolConnection:
         self.channel_max = MAX_CHANNELS
         self.server_properties: dict[str, Any] = {}
         self._last_channel = 0
+        self._closing = False
+        self._secret_updates = 0
+        """Number of unanswered `connection.update-secret` methods. They are not in `waiting`,
+        because no caller would receive the error that ends the connection.
+        """
 
     # -- Output
 
@@ -582,6 +587,13 @@ class ProtocolConnection:
     def send_heartbeat(self) -> None:
         """Add a heartbeat frame to the output buffer."""
         self.put(self.heartbeat_frame)
+
+    def update_secret(self, secret: str) -> None:
+        """Add `connection.update-secret` to the output buffer, unless the connection is closing."""
+        with self.guard:
+            if not (self.closed or self._closing):
+                self._secret_updates += 1
+                self.send(0, spec.ConnectionUpdateSecret(secret.encode(), "token refresh"))
 
     def take_pieces(self) -> list[bytes | memoryview]:
         """Return and clear all pending output, in few chunks. The caller must hold the guard."""
@@ -626,6 +638,8 @@ class ProtocolConnection:
             self._block(method.reason)
         elif isinstance(method, spec.ConnectionUnblocked):
             self._block(None)
+        elif isinstance(method, spec.ConnectionUpdateSecretOk) and self._secret_updates:
+            self._secret_updates -= 1
         else:
             pop_pending(self.waiting, method).succeed(method)
 
@@ -722,6 +736,7 @@ class ProtocolConnection:
 
         Blocked publishers fail immediately.
         """
+        self._closing = True
         unblocking, self._unblocking = self._unblocking, []
         for each in unblocking:
             each.fail(

@@ -17,7 +17,10 @@ from .options import parse_flag, parse_number, with_lease_aliases
 from .paths import absolute_path, file_url, parse_file_url
 
 Password = str | Callable[[], str] | None
-"""A password, or a function that returns the current password on each connection attempt."""
+"""A password, or a function that returns the current password.
+
+The function is called on each connection attempt, and before a JWT that it returned expires.
+"""
 
 MASK = "**"
 _QUERY = "connect_timeout", "heartbeat"
@@ -127,7 +130,7 @@ class Parameters:
         """Build the `Address` for a transport, calling the password function if there is one."""
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         if callable(self.password):
-            values["password"] = self.password()
+            values.update(password=self.password(), password_function=self.password)
         return Address(**values, options=with_lease_aliases(options))
 
     def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:

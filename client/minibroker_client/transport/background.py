@@ -1,8 +1,8 @@
 """The background thread that maintains socket connections.
 
-It sends heartbeats, flushes incomplete batches, detects dead brokers, and reads confirms while the
-application is busy. One thread runs for as long as there are connections. A forked child starts its
-own.
+It sends heartbeats, flushes incomplete batches, detects dead brokers, refreshes tokens, and reads
+confirms while the application is busy. One thread runs for as long as there are connections. A
+forked child starts its own.
 """
 
 from __future__ import annotations

@@ -191,6 +191,7 @@ class Address:
         query: The transport-specific part of the URL's query string.
         options: The transport options.
         broker: An in-process broker to connect to instead of a URL.
+        password_function: The function that returned `password`, if the connection has one.
     """
 
     transport: str
@@ -209,6 +210,8 @@ class Address:
     """The `transport_options` of the client's connection."""
     broker: EmbeddedBroker | None = None
     """The in-process broker, if the connection was given one instead of a URL."""
+    password_function: Callable[[], str] | None = field(default=None, repr=False, compare=False)
+    """Returns the current password, for a transport that can replace an expiring one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ from .background import background
 from .base import Address, Listener
 from .dialling import dial, masked_url
 from .nonblocking import WOULD_BLOCK, NonBlockingSocket
+from .password_calls import token_refresh_for
 
 MAX_BATCH_BYTES = 64 << 10
 """The batch size, in bytes, at which data is sent without waiting for more."""
@@ -193,6 +194,7 @@ class SocketConnection:
         except BaseException:
             self._end(None)
             raise
+        self._token_refresh = token_refresh_for(self.protocol, background.wake)
         background.add(self)
 
     def _open(self, timeout: float | None) -> None:
@@ -476,8 +478,10 @@ class SocketConnection:
     def poll(self, now: float) -> bool:
         """Send heartbeats and pending data, read confirms, and check the heartbeat timeout.
 
-        Returns whether there was any activity.
+        Also refreshes an expiring token. Returns whether there was any activity.
         """
+        if self._token_refresh is not None:
+            self._token_refresh.poll()
         busy = not self._sender.idle
         if not self.guard.acquire(blocking=False):
             return busy
@@ -490,7 +494,7 @@ class SocketConnection:
             if not self._sender.idle:
                 self._sender.push()
         except (OSError, ValueError):  # the application's thread detects this itself
-            pass
+            busy = False  # otherwise the unsent data would be retried at every poll interval
         finally:
             self.guard.release()
         if self._expects_confirms():
@@ -546,7 +550,8 @@ class SocketConnection:
     def next_poll_time(self) -> float:
         """Return the monotonic time at which the next background poll is due."""
         unread = monotonic() + CONFIRM_POLL_INTERVAL if self._expects_confirms() else FOREVER
-        return min(self._next_heartbeat_time(), self._heartbeat_deadline(), unread)
+        refresh = monotonic() + self._token_refresh.delay() if self._token_refresh else FOREVER
+        return min(self._next_heartbeat_time(), self._heartbeat_deadline(), unread, refresh)
 
     def flush_at_exit(self) -> None:
         """Send all pending data before the process exits, waiting up to `CLOSE_TIMEOUT`."""

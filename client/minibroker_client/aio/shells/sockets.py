@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from ... import exceptions
@@ -17,6 +18,7 @@ from ...protocol.shell import PendingAnswer
 from ...transport.base import Address, Listener
 from ...transport.dialling import masked_url, server_name, tls_context, with_context
 from ...transport.nonblocking import readable
+from ...transport.password_calls import token_refresh_for
 
 if TYPE_CHECKING:
     from ...protocol.core import ProtocolConnection
@@ -137,6 +139,8 @@ class SocketShell(asyncio.BufferedProtocol):
         self._left = MOST
         """Events that are left of this turn of the loop."""
         self.protocol = make(address, self)
+        self._token_refresh = token_refresh_for(self.protocol, self._on_password_call_done)
+        self._refresh_timer: asyncio.TimerHandle | None = None
 
     @classmethod
     async def connect(
@@ -160,6 +164,7 @@ class SocketShell(asyncio.BufferedProtocol):
         if shell.protocol.urgent:
             shell._loop.call_soon(on_event)
         shell._watch()
+        shell._refresh_token()
         return shell
 
     async def _open(self, address: Address, default_port: int, tls: bool) -> None:
@@ -388,12 +393,31 @@ class SocketShell(asyncio.BufferedProtocol):
             self._flush()
         self._timer = self._loop.call_later(beat / 4, self._watch)
 
+    # -- token refresh
+
+    def _refresh_token(self) -> None:
+        if self._token_refresh is None:
+            return
+        if self._refresh_timer is not None:
+            self._refresh_timer.cancel()
+        self._token_refresh.poll()
+        self._flush()
+        if (delay := self._token_refresh.delay()) < inf:
+            self._refresh_timer = self._loop.call_later(delay, self._refresh_token)
+
+    def _on_password_call_done(self) -> None:
+        with suppress(RuntimeError):  # the loop was closed during the call
+            self._loop.call_soon_threadsafe(self._refresh_token)
+
+    # -- closing
+
     def _lost(self, reason: str) -> None:
         self._end(exceptions.ConnectionLost(f"the connection to {self._where} was lost: {reason}"))
 
     def _end(self, error: Exception | None) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in (self._timer, self._refresh_timer):
+            if timer is not None:
+                timer.cancel()
         self._writable.set()
         if hasattr(self, "transport"):
             self.transport.close()
