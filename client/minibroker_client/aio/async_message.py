@@ -88,6 +88,8 @@ class IncomingMessage(ReceivedMessage):
     """The user that published the message, as verified by the broker."""
     app_id = PropertyField[str]()
     """The name of the application that published the message."""
+    cluster_id = PropertyField[str]()
+    """A string that AMQP 0-9-1 deprecates, but that is delivered unchanged."""
 
     def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
         """Acknowledge the message.
