@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from .entity import Exchange, Queue, binding
     from .exceptions import MiniBrokerClientError
     from .kombu_version import VERSION, version_info_t
+    from .lifecycle.reconnect import register_failover_strategy
     from .message import Message
     from .messaging import Consumer, Producer
     from .pools import connections, producers
-    from .resilience.retry import register_failover_strategy
     from .serialization import disable_insecure_serializers, enable_insecure_serializers
     from .settings.parameters import parse_url
 
@@ -77,7 +77,7 @@ __getattr__ = lazy_getattr(
         "maybe_declare": "common",
         "parse_url": "settings.parameters",
         "producers": "pools",
-        "register_failover_strategy": "resilience.retry",
+        "register_failover_strategy": "lifecycle.reconnect",
         "uuid": "common",
         "version_info": "kombu_version:VERSION",
         "version_info_t": "kombu_version",

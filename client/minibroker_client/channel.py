@@ -5,17 +5,15 @@ one that Kombu and py-amqp use, with their argument order (`basic_ack`). Broker 
 one exception class per reply code.
 
 Per-message methods are the transport channel's own bound methods, stored as attributes so that
-calling them adds no overhead. The channel records the state that it needs to restore after a
-reconnect.
+calling them adds no overhead. The channel's state is in its `ChannelLifecycle`.
 """
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
@@ -26,15 +24,17 @@ from .exceptions import (
     NotImplementedByBroker,
     RecoverableConnectionError,
 )
+from .lifecycle.channel import ChannelLifecycle, ChannelState
+from .lifecycle.consumers import CancelCallback
+from .lifecycle.deliveries import DeliveryBuffer
+from .lifecycle.publishes import nack_error
+from .lifecycle.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, run
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
+from .protocol.method_fields import body_bytes
 from .queue_arguments import to_rabbitmq_queue_arguments
-from .resilience.channel_state import ChannelState, StartedConsumer
-from .resilience.leaving import nothing
-from .resilience.recovery import reopen_channel, select_modes
-from .resilience.steps import run
 from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
-from .transport.base import Connection as TransportConnection
 from .transport.property_records import to_field_table
+from .unavailable import as_unavailable
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -42,11 +42,10 @@ if TYPE_CHECKING:
     from .consumer import Consumer
     from .producer import Producer
 
-_BOUND = ("ack", "nack", "reject")
-"""What a channel takes from the transport's as it is."""
+_FAILED = ChannelState.FAILED  # a module constant is several times faster than an enum attribute
 
 
-class Channel(ChannelState):
+class Channel:
     """An AMQP channel. Open one with `Connection.channel`.
 
     As in AMQP, an error closes the channel that caused it: `closed` becomes true and unacked
@@ -67,11 +66,12 @@ class Channel(ChannelState):
     """
 
     __slots__ = (
-        "__weakref__", "_batches", "_unheard_returns", "_window", "ack", "busy", "connection",
-        "current", "ended", "events", "nack", "pool", "reject", "returned", "returning", "send",
-        "unanswered",
+        "__weakref__", "_connection_lifecycle", "_window", "ack", "client", "consumers", "current",
+        "events", "in_callback", "lifecycle", "nack", "pool", "reject", "send",
     )  # fmt: skip
 
+    current: TransportChannel
+    """The current transport channel, which may be closed."""
     ack: Callable[..., None]
     nack: Callable[..., None]
     reject: Callable[..., None]
@@ -79,64 +79,37 @@ class Channel(ChannelState):
     """Publish with a record made by `raw.properties`; in confirm mode, wait for the confirm."""
 
     def __init__(
-        self, connection: Connection, transport: TransportConnection, confirm: bool = False
+        self, connection: Connection, transport: ChannelSource, confirm: bool = False
     ) -> None:
-        super().__init__(connection.topology)
-        self.connection = connection
+        self.client = connection
+        """The connection that owns the channel, even while `connection` is falsy."""
         self.pool: ChannelPool | None = None
-        """The pool that it goes back to."""
+        """The pool that the channel is released to."""
         self.events: dict[str, set[Callable[..., object]]] = {"basic_return": set()}
         """Event callbacks. Each function in `events["basic_return"]` is called with `(exception,
         exchange, routing_key, message)` when the broker returns a message.
         """
-        self.returned: list[MessageReturned] = []
-        self.returning: AbstractContextManager[object] = threading.RLock()
-        """Held by the one thread that waits for the confirm of a mandatory message, where nobody
-        listens to returns: what comes back has no number, and is that one."""
-        self._unheard_returns = False
-        """Whether a message may come back whose publisher waits no more."""
-        self._batches: list[int] = []
-        """The sizes of the batches that are open: those of several threads end in any order."""
-        self._window = connection.confirm_window
-        self.unanswered = 0
-        """How many publishes had no confirm when an error or a loss closed the channel."""
-        self.busy = False
-        """Whether a consumer has a message in its callbacks."""
-        self.ended = False
-        """Whether an error has closed `current`. The next call opens another."""
-        self.current: TransportChannel
-        """The transport's channel, which may be closed."""
-        self.attach(transport)
-        connection.channels.add(self)
+        self.in_callback = False
+        """Whether a consumer's callbacks are processing a message."""
+        self._window = 0
+        self._connection_lifecycle = connection.lifecycle
+        self.lifecycle = ChannelLifecycle(self, connection.lifecycle, confirming=False)
+        self.consumers = self.lifecycle.consumers.active
+        """The channel's consumers by tag. Read-only."""
+        run(self.lifecycle.open(transport))
         if confirm:
             self.confirm_select()
 
-    def attach(self, transport: TransportConnection) -> None:
-        """Open it on a transport's connection: the first one, or a new one after a loss.
+    @property
+    def connection(self) -> Connection:
+        """The channel's connection.
 
-        Delivery tags go on from those of the lost one, so that a late ack cannot mean another
-        delivery: it raises `LeaseLost`.
+        As in Kombu, the value is falsy once the channel is closed or its connection is lost, so
+        `if message.channel.connection:` guards a late ack. It is still usable, for example to
+        reconnect, and is truthy again once the channel has been restored.
         """
-        raw: TransportChannel | None = None
-
-        def ended() -> None:
-            if raw is self.current:
-                self._on_ended()
-
-        old: TransportChannel | None = getattr(self, "current", None)
-        raw = transport.channel(Listener(self._on_returned, self._on_cancelled, ended=ended))
-        if old is not None:
-            raw.continue_delivery_tags(old)
-            run(select_modes(self, raw))
-            if self.confirming and self.connection.buffer is None and (self.ended or self._window):
-                # With refusals that nobody has heard of. It does not wait: no more are outstanding.
-                self.unanswered += old.unconfirmed + len(old.wait_for_confirms(old.unconfirmed))
-        self.current = raw
-        self.ended = False
-        self.send = self._sender()
-        self.ack = raw.ack
-        self.nack = raw.nack
-        self.reject = raw.reject
+        is_usable = self.is_open and self._connection_lifecycle.connected
+        return self.client if is_usable else as_unavailable(self.client)
 
     @property
     def channel_id(self) -> int:
@@ -151,43 +124,101 @@ class Channel(ChannelState):
         return self.current.closed
 
     @property
+    def confirming(self) -> bool:
+        """Whether the channel is in confirm mode."""
+        return self.lifecycle.confirming
+
+    @property
+    def transactional(self) -> bool:
+        """Whether the channel is in transaction mode."""
+        return self.lifecycle.transaction.enabled
+
+    @property
     def raw(self) -> TransportChannel:
-        """The transport's channel to call now."""
-        if self.ended:
-            self.go_on()
+        """The transport channel, reopened first if an error has closed it."""
+        if self.lifecycle.state is _FAILED:
+            self._reopen()
         return self.current
 
-    # -- after an error
+    # -- `ChannelFacade`
 
-    def _on_ended(self) -> None:
-        """The broker has closed it for an error."""
-        self.ended = True
-        connection = self.connection
-        for name in _BOUND:
-            setattr(self, name, partial(self._call_anew, name))
-        if connection.buffer is None or self.transactional:  # else that is in another's hands
-            self.send = partial(self._call_anew, "send")
-        if self.consumers:
-            connection.go_on_with_next_event()
+    def _open_transport(self, source: ChannelSource) -> ChannelIO:
+        lifecycle = self.lifecycle
+        opened: ChannelIO | None = None
 
-    def _call_anew(self, name: str, *args: Any, **named: Any) -> Any:
-        """Call what is bound to the transport's channel, on another one."""
-        self.go_on()
-        return getattr(self, name)(*args, **named)
+        def on_error() -> None:
+            lifecycle.fail(opened)
 
-    def go_on(self) -> None:
-        """Open it again, with its modes, prefetch and consumers, if an error has closed it.
+        listener = Listener(self._on_returned, lifecycle.consumers.on_cancelled, ended=on_error)
+        opened = cast("ChannelIO", source.channel(listener))
+        return opened
 
-        Raises that error if nobody was told yet.
-        """
-        with self.connection.lock:
-            if not self.ended:
+    def _discard_transport(self, channel: ChannelIO) -> None:
+        if self.lifecycle.closed:  # after a `KeyboardInterrupt`, do not block on the broker's reply
+            with suppress(*TRANSPORT_ERRORS):
+                channel.close()
+
+    def _reopen(self) -> None:
+        """Reopen the channel if an error has closed it. Raises that error if no call has yet."""
+        lifecycle = self.lifecycle
+        with self.client.lock:
+            if lifecycle.state is not _FAILED:
                 return
             with suppress(RecoverableConnectionError):
-                # A closed channel says why, once, or else that it is closed.
+                # Any call on a closed channel raises the broker's error once.
                 self.current.call(spec.BasicRecover(requeue=True))
-            run(reopen_channel(self, self.connection.link))
-            self._tell_missed()
+            run(lifecycle.reopen(self._connection_lifecycle.open_transport()))
+            lifecycle.consumers.notify_dropped()
+
+    def _count_lost_publishes(self) -> int:
+        old, lifecycle = self.current, self.lifecycle
+        if not lifecycle.confirming or self.client.buffer is not None:
+            return 0
+        if not (self._window or lifecycle.state is _FAILED):
+            return 0  # each publisher was waiting, and has received the connection error
+        # Unreported nacks count too. This call does not wait, because its condition already holds.
+        return old.unconfirmed + len(old.wait_for_confirms(old.unconfirmed))
+
+    def _on_state_change(self) -> None:
+        """Bind the per-message methods for the current state. No other code assigns them."""
+        lifecycle, state = self.lifecycle, None
+        while state is not lifecycle.state:  # repeat if another thread has changed it meanwhile
+            state = lifecycle.state
+            raw = self.current = cast("TransportChannel", lifecycle.transport)
+            self._window = lifecycle.batch_size or self.client.confirm_window
+            self.send = self._choose_send(state)
+            if state is _FAILED:
+                self.ack = partial(self._reopen_and_call, "ack")
+                self.nack = partial(self._reopen_and_call, "nack")
+                self.reject = partial(self._reopen_and_call, "reject")
+            else:
+                self.ack, self.nack, self.reject = raw.ack, raw.nack, raw.reject
+
+    def _choose_send(
+        self, state: ChannelState
+    ) -> Callable[[str, str, bytes, Any, bool, float | None], object]:
+        buffer = self.client.buffer
+        if buffer is not None and not self.transactional:
+            if state in {ChannelState.RESTORING, ChannelState.OPEN}:
+                buffer.channel = self
+            return buffer.send
+        if state is _FAILED:
+            return partial(self._reopen_and_call, "send")
+        if self.transactional:
+            return self._send_in_transaction
+        if not self.confirming:
+            return self.current.publish
+        return self._send_windowed if self._window else self._send_confirmed
+
+    def _reopen_and_call(self, name: str, *args: Any, **named: Any) -> Any:
+        self._reopen()
+        return getattr(self, name)(*args, **named)
+
+    def _on_queue_gone(self, consumer_tag: str) -> None:
+        self.client.declared_entities.clear()
+
+    def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
+        """Do nothing: in the blocking client, consumers restart with their channel."""
 
     def Producer(self, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
         """Create a producer on this channel.
@@ -199,7 +230,7 @@ class Channel(ChannelState):
         Returns:
             The new producer.
         """
-        return self.connection.Producer(self, *args, **kwargs)
+        return self.client.Producer(self, *args, **kwargs)
 
     def Consumer(self, queues: Any = None, *args: Any, **kwargs: Any) -> Consumer:  # noqa: N802 -- Kombu's name
         """Create a consumer on this channel.
@@ -212,17 +243,17 @@ class Channel(ChannelState):
         Returns:
             The new consumer, not yet started.
         """
-        return self.connection.Consumer(queues, self, *args, **kwargs)
+        return self.client.Consumer(queues, self, *args, **kwargs)
 
     # -- declaring
 
-    def _declare(self, method: spec.MethodRecord) -> Any:
-        """Call the broker, and note what comes back after a reconnect."""
-        answer = self.raw.call(method)
-        self.topology.note(method, answer)
+    def _call(self, method: spec.MethodRecord) -> Any:
+        """Execute a method, and record it so that its effect is restored after a reconnect."""
+        reply = self.raw.call(method)
+        self.lifecycle.record(method, reply)
         if isinstance(method, spec.QueueDelete | spec.ExchangeDelete):
-            self.connection.declared_entities.clear()
-        return answer
+            self.client.declared_entities.clear()
+        return reply
 
     def declare_exchange(  # noqa: PLR0913 -- the fields of exchange.declare
         self,
@@ -250,7 +281,7 @@ class Channel(ChannelState):
             NotFound: `passive` is set and the exchange does not exist.
             PreconditionFailed: The exchange exists with different properties.
         """
-        self._declare(spec.ExchangeDeclare(
+        self._call(spec.ExchangeDeclare(
             name, type, passive, durable, auto_delete, internal, arguments=to_field_table(arguments)
         ))  # fmt: skip
 
@@ -264,7 +295,7 @@ class Channel(ChannelState):
         Raises:
             PreconditionFailed: `if_unused` is set and the exchange has bindings.
         """
-        self._declare(spec.ExchangeDelete(name, if_unused))
+        self._call(spec.ExchangeDelete(name, if_unused))
 
     def bind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
@@ -281,7 +312,7 @@ class Channel(ChannelState):
             NotFound: One of the exchanges does not exist.
         """
         table = to_field_table(arguments)
-        self._declare(spec.ExchangeBind(destination, source, routing_key, arguments=table))
+        self._call(spec.ExchangeBind(destination, source, routing_key, arguments=table))
 
     def unbind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
@@ -295,7 +326,7 @@ class Channel(ChannelState):
             arguments: The arguments that the binding was created with.
         """
         table = to_field_table(arguments)
-        self._declare(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
+        self._call(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
 
     def declare_queue(
         self,
@@ -326,7 +357,7 @@ class Channel(ChannelState):
             PreconditionFailed: The queue exists with different properties.
             ResourceLocked: The queue is exclusive to another connection.
         """
-        declared: Declared = self._declare(spec.QueueDeclare(
+        declared: Declared = self._call(spec.QueueDeclare(
             name, passive, durable, exclusive, auto_delete, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return declared
@@ -346,7 +377,7 @@ class Channel(ChannelState):
             NotFound: The queue or the exchange does not exist.
         """
         table = to_field_table(arguments)
-        self._declare(spec.QueueBind(queue, exchange, routing_key, arguments=table))
+        self._call(spec.QueueBind(queue, exchange, routing_key, arguments=table))
 
     def unbind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Arguments = None
@@ -359,7 +390,7 @@ class Channel(ChannelState):
             routing_key: The key that the binding was created with.
             arguments: The arguments that the binding was created with.
         """
-        self._declare(spec.QueueUnbind(queue, exchange, routing_key, to_field_table(arguments)))
+        self._call(spec.QueueUnbind(queue, exchange, routing_key, to_field_table(arguments)))
 
     def purge_queue(self, name: str) -> int:
         """Remove all ready messages from a queue (`queue.purge`).
@@ -390,7 +421,7 @@ class Channel(ChannelState):
         Raises:
             PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
         """
-        deleted: spec.QueueDeleteOk = self._declare(spec.QueueDelete(name, if_unused, if_empty))
+        deleted: spec.QueueDeleteOk = self._call(spec.QueueDelete(name, if_unused, if_empty))
         return deleted.message_count
 
     # -- publishing
@@ -404,47 +435,24 @@ class Channel(ChannelState):
         Args:
             nowait: Ignored.
         """
-        self.raw.call(spec.ConfirmSelect())
-        self.confirming = True
-        self.send = self._sender()
+        self._call(spec.ConfirmSelect())
 
-    def adapt(self, size: int, begins: bool) -> None:
-        """A batch of this size begins or ends: the last one that is open says the window."""
-        if begins:
-            if not self._window and self.connection.buffer is None:
-                _ = self.raw
-                self.unanswered = 0  # who published those has had their errors
-            self._batches.append(size)
-        else:
-            self._batches.remove(size)
-        self._unheard_returns = True
-        self.send = self._sender()
+    def begin_batch(self, size: int) -> None:
+        """Allow `size` unconfirmed publishes, until `lifecycle.end_batch` is called."""
+        if not self._window and self.client.buffer is None:
+            _ = self.raw  # reopening counts the lost publishes
+            self.lifecycle.publishes.forget_lost()
+        self.lifecycle.begin_batch(size)
 
-    def _sender(self) -> Callable[[str, str, bytes, Any, bool, float | None], object]:
-        """How to publish in the present mode."""
-        self._window = next(reversed(self._batches), self.connection.confirm_window)
-        buffer = self.connection.buffer
-        if buffer is not None and not self.transactional:
-            buffer.channel = self
-            return buffer.send
-        if self.ended:
-            return partial(self._call_anew, "send")
-        if self.transactional:
-            return self._send_into_transaction
-        if not self.confirming:
-            return self.current.publish
-        return self.send_windowed if self._window else self.send_confirmed
-
-    def _send_into_transaction(self, *message: Any) -> None:
-        raw = self.current
+    def _send_in_transaction(self, *message: Any) -> None:
+        raw, transaction = self.current, self.lifecycle.transaction
         try:
             raw.publish(*message)
         except BaseException:
-            if raw.lost and not self.connection._is_retrying():
-                self.holder = None  # who hears of it begins anew
+            if raw.lost and not self.client._is_retrying():
+                transaction.discard()
             raise
-        if self.holder is None:
-            self.holder = raw
+        transaction.record_publish(raw)
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish and the two times to wait
         self,
@@ -489,17 +497,20 @@ class Channel(ChannelState):
         timeout: float | None,
         confirm_timeout: float | None,
     ) -> None:
-        """`publish`, with a record made by `raw.properties`."""
-        if self.ended:
-            self.go_on()
-        if confirm_timeout is not None and self.confirming:
-            self.send_confirmed(
-                exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
-            )
-        else:
+        """Publish like `publish`, with a properties record from `raw.properties`."""
+        lifecycle = self.lifecycle
+        if lifecycle.state is _FAILED:
+            self._reopen()
+        if confirm_timeout is None or not lifecycle.confirming:
             self.send(exchange, routing_key, body, record, mandatory, timeout)
+            return
+        if self.client.capabilities.lease:  # a backend's channel may wait for it in `publish`
+            timeout = min(timeout or confirm_timeout, confirm_timeout)
+        self._send_confirmed(
+            exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
+        )
 
-    def send_confirmed(  # noqa: PLR0913 -- as publish
+    def _send_confirmed(  # noqa: PLR0913 -- as publish
         self,
         exchange: str,
         routing_key: str,
@@ -509,32 +520,25 @@ class Channel(ChannelState):
         timeout: float | None = None,
         confirm_timeout: float | None = None,
     ) -> None:
-        """`publish` in confirm mode, with a record made by `raw.properties`."""
-        raw = self.current
-        publish, confirmed = raw.publish, raw.confirmed
-        if confirm_timeout is not None and self.connection.capabilities.lease:
-            timeout = min(timeout or confirm_timeout, confirm_timeout)  # `publish` may block too
-        if mandatory and not self.hears_returns:
-            with self.returning:
-                of_others, self._unheard_returns = self._unheard_returns, True
-                number = publish(exchange, routing_key, body, record, True, timeout)
-                if of_others and not self._window:
-                    self.returned.clear()
-                ok = confirmed(number, confirm_timeout)
-                self._unheard_returns = False
-                if ok and self.returned:
-                    raise self.returned.pop(0)
-        else:
-            number = publish(exchange, routing_key, body, record, mandatory, timeout)
-            ok = confirmed(number, confirm_timeout)
-        if not ok:
-            raise MessageNacked(
-                f"the broker rejected the message to exchange {exchange!r} with routing key "
-                f"{routing_key!r}",
-                number,
-            )
+        """Publish a message and wait for its confirm."""
+        raw, publishes = self.current, self.lifecycle.publishes
+        expected = returned = acked = None
+        if mandatory and not self.has_return_callbacks:
+            if not self._window:  # their publishers have already received an error
+                publishes.unawaited_returns.clear()
+            expected = publishes.expect_return(exchange, routing_key, body_bytes(body), record)
+        try:
+            number = raw.publish(exchange, routing_key, body, record, mandatory, timeout)
+            acked = raw.confirmed(number, confirm_timeout)
+        finally:
+            if expected is not None:
+                returned = publishes.finish(expected, confirmed=acked is not None)
+        if not acked:
+            raise nack_error(exchange, routing_key, number)
+        if returned is not None:
+            raise returned_error(returned)
 
-    def send_windowed(
+    def _send_windowed(
         self,
         exchange: str,
         routing_key: str,
@@ -543,11 +547,13 @@ class Channel(ChannelState):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> None:
-        """`publish` with a window: it waits, for half of the window, only when that is full.
+        """Publish a message, and wait for half of the confirm window if the window is full.
 
-        What it raises then is about earlier messages; this one is published.
+        An error from that wait may refer to an earlier message. This one has been published.
         """
         raw = self.current
+        if mandatory:
+            self.lifecycle.publishes.expect_unawaited_return()
         raw.publish(exchange, routing_key, body, record, mandatory, timeout)
         if raw.unconfirmed >= self._window:
             self.wait_for_confirms(self._window // 2)
@@ -565,51 +571,45 @@ class Channel(ChannelState):
             RecoverableConnectionError: An error closed the channel before all confirms arrived.
             TimeoutError: The timeout expired first.
         """
-        if self.connection.buffer is not None:
-            self.connection.buffer.flush(timeout)
+        if self.client.buffer is not None:
+            self.client.buffer.flush(timeout)
             return
-        raw = self.raw
-        if self.unanswered:
-            count, self.unanswered = self.unanswered, 0
-            raise RecoverableConnectionError(
-                f"{count} messages were not confirmed when an error closed the channel"
-            )
-        refused = raw.wait_for_confirms(outstanding, timeout)
-        if refused:
-            raise MessageNacked(f"the broker rejected {len(refused)} messages", refused[0])
-        if self.returned:
-            with self.returning:  # or it is that of a thread which waits for it
-                if self.returned:
-                    raise self.returned.pop(0)
+        raw, publishes = self.raw, self.lifecycle.publishes
+        publishes.raise_if_lost()
+        nacked = raw.wait_for_confirms(outstanding, timeout)
+        if nacked:
+            raise MessageNacked(f"the broker rejected {len(nacked)} messages", nacked[0])
+        returned = publishes.take_unawaited_return()
+        if returned is not None:
+            raise returned_error(returned)
 
     def _on_returned(self, returned: Returned) -> None:
-        error = self.tell_returned(returned)
-        if error is None:
-            return
-        if not self.confirming:
-            raise error
-        self.returned.append(error)
+        publishes = self.lifecycle.publishes
+        if self.has_return_callbacks or not self.confirming:
+            error = self.dispatch_return(returned)
+            if error is not None:
+                raise error
+        elif not publishes.record_return(returned):
+            publishes.unawaited_returns.append(returned)
 
     @property
-    def hears_returns(self) -> bool:
-        """Whether somebody listens to what comes back."""
+    def has_return_callbacks(self) -> bool:
+        """Whether the application handles returned messages with a callback."""
         return bool(self.events["basic_return"])
 
-    def tell_returned(self, returned: Returned) -> MessageReturned | None:
-        """Tell those who listen that a message came back; the error if there is nobody."""
+    def dispatch_return(self, returned: Returned) -> MessageReturned | None:
+        """Pass a returned message to the callbacks, or return its error if there are none."""
         error = returned_error(returned)
         callbacks = tuple(self.events["basic_return"])
         for callback in callbacks:
             callback(error, error.exchange, error.routing_key, error.message)
         return None if callbacks else error
 
-    # -- consuming
+    # -- transactions
 
     def tx_select(self) -> None:
         """Put the channel in transaction mode (`tx.select`)."""
-        self.raw.call(spec.TxSelect())
-        self.transactional = True
-        self.send = self._sender()
+        self._call(spec.TxSelect())
 
     def tx_commit(self) -> None:
         """Commit the publishes and acknowledgements of the current transaction (`tx.commit`).
@@ -620,11 +620,13 @@ class Channel(ChannelState):
             PreconditionFailed: An error closed the channel after some of the publishes. The
                 transaction is rolled back.
         """
-        run(self._end_transaction(lambda call: call(self.raw), commit=True))
+        run(self.lifecycle.transaction.end(lambda call: call(self.raw), commit=True))
 
     def tx_rollback(self) -> None:
         """Discard the publishes and acknowledgements of the current transaction (`tx.rollback`)."""
-        run(self._end_transaction(lambda call: call(self.raw), commit=False))
+        run(self.lifecycle.transaction.end(lambda call: call(self.raw), commit=False))
+
+    # -- consuming
 
     def qos(self, prefetch_count: int, global_: bool = False, prefetch_size: int = 0) -> None:
         """Set the prefetch limit (`basic.qos`).
@@ -635,9 +637,7 @@ class Channel(ChannelState):
                 each consumer that is started afterwards.
             prefetch_size: Must be 0.
         """
-        qos = spec.BasicQos(prefetch_size, prefetch_count, global_)
-        self.raw.call(qos)
-        self._note_qos(qos)
+        self._call(spec.BasicQos(prefetch_size, prefetch_count, global_))
 
     def recover(self, requeue: bool = True) -> None:
         """Requeue the channel's unacked messages at their original positions (`basic.recover`).
@@ -675,13 +675,10 @@ class Channel(ChannelState):
         Raises:
             NotFound: The queue does not exist.
         """
-        started = StartedConsumer(queue, callback, no_ack, exclusive, arguments, self.prefetch)
-        started.follow(self.topology)
-        given: str = started.start(self.raw, tag)
-        self.consumers[given] = started
-        if on_cancel is not None:
-            self.cancel_callbacks[given] = on_cancel
-        return given
+        consumer = self.lifecycle.new_consumer(queue, callback, no_ack, exclusive, arguments)
+        tag = cast("str", consumer.start(self.raw, tag))
+        self.lifecycle.consumers.add(tag, consumer, on_cancel)
+        return tag
 
     def cancel(self, tag: str) -> None:
         """Cancel a consumer. Its unacked messages stay unacked.
@@ -693,34 +690,21 @@ class Channel(ChannelState):
         Args:
             tag: The consumer tag. An unknown tag is ignored.
         """
-        self.leave(tag, hand_over=not self.busy)
+        self.stop_consumer(tag, dispatch=not self.in_callback)
 
-    def leave(
-        self,
-        tag: str,
-        held: Callable[[], Iterable[Delivery]] = nothing,
-        *,
-        hand_over: bool = False,
+    def stop_consumer(
+        self, tag: str, buffer: DeliveryBuffer[Any] | None = None, *, dispatch: bool = False
     ) -> None:
-        """Stop a consumer. What came for it is back in its queue, in order, when this returns.
+        """Cancel a consumer, and requeue its prefetched messages and those in `buffer` in order.
 
-        So is what `held` returns then: deliveries that its callback has kept for later. With
-        `hand_over` the callback gets what came, as in any case what came without acks. See
-        `leaving.stop_consumer` for errors.
+        With `dispatch`, or in auto-ack mode, the callback receives the prefetched messages instead.
         """
-        run(self._leave(self.current, tag, held, hand_over))
+        run(self.lifecycle.cancel(tag, buffer, dispatch))
 
-    def _is_consumed(self, queue: str) -> bool:
-        return any(
-            started.queue == queue
-            for channel in self.connection.open_channels()
-            for started in list(channel.consumers.values())
-        )
-
-    def leave_all(self) -> None:
-        """Stop its consumers, as `leave`: somebody else is going to use the channel."""
+    def stop_consumers(self) -> None:
+        """Stop all consumers, so that another user of a pool can have the channel."""
         for tag in list(self.consumers):
-            self.leave(tag)
+            self.stop_consumer(tag)
 
     def get(self, queue: str, no_ack: bool = False) -> Message | None:
         """Fetch one message from a queue without waiting for one to arrive (`basic.get`).
@@ -743,31 +727,15 @@ class Channel(ChannelState):
         message.left = fetched.message_count
         return message
 
-    def _queue_is_gone(self, tag: str) -> None:
-        super()._queue_is_gone(tag)
-        self.connection.declared_entities.clear()
-
-    def missed(self, tag: str) -> None:
-        """A consumer did not come back. That is told when all else has: see `_tell_missed`."""
-        self._queue_is_gone(tag)
-
-    def _tell_missed(self) -> None:
-        for tag in list(self.cancel_callbacks):
-            if tag not in self.consumers:
-                self._on_cancelled(tag)
-
-    # -- the same by the names of Kombu and py-amqp
-    #
-    # `nowait` is accepted, and the reply is waited for all the same, so that an error is raised
-    # where it belongs. Defaults are py-amqp's: what is declared is transient, and goes when nobody
-    # uses it.
+    # -- The names used by Kombu and py-amqp. The defaults are py-amqp's too, so declared entities
+    # are transient and auto-delete.
 
     @property
     def is_open(self) -> bool:
         """Whether the channel is usable. Also true if an error closed it and it will
         be reopened.
         """
-        return self.ended or not self.current.closed
+        return self.lifecycle.state is _FAILED or not self.current.closed
 
     def exchange_declare(  # noqa: PLR0913 -- its fields in AMQP
         self, exchange: str, type: str = "direct", passive: bool = False,  # noqa: A002 -- AMQP's
@@ -1102,7 +1070,7 @@ class Channel(ChannelState):
         if not active:
             raise NotImplementedByBroker("active=false", "channel.flow")
 
-    # -- the end
+    # -- closing
 
     def release(self) -> None:
         """Return the channel to its pool, or close it if it has no pool."""
@@ -1113,12 +1081,8 @@ class Channel(ChannelState):
 
     def close(self) -> None:
         """Close the channel and requeue its unacked messages. Closing it again has no effect."""
-        self.connection.channels.discard(self)
-        raw = self.current
-        if self.ended:  # it is not opened again: what is called now hears that it is closed
-            self.ended = False
-            self.send, self.ack, self.nack, self.reject = raw.publish, raw.ack, raw.nack, raw.reject
-        raw.close()
+        self.lifecycle.close()
+        self.current.close()
 
     def __enter__(self) -> Self:
         return self
@@ -1128,11 +1092,11 @@ class Channel(ChannelState):
         self.release()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.channel_id} of {self.connection!r}>"
+        return f"<{type(self).__name__} {self.channel_id} of {self.client!r}>"
 
 
 def _contents(message: Any) -> tuple[bytes, dict[str, Any]]:
-    """Body and properties of a message of ours or of py-amqp's, by AMQP's names."""
+    """Return the body and the AMQP properties of a `Message` or of a py-amqp message."""
     said = dict(message.properties or {})
     headers, body = said.pop("application_headers", None), message.body
     if isinstance(message, Message):

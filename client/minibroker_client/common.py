@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import threading
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from functools import cache
@@ -14,10 +13,9 @@ from uuid import NAMESPACE_OID, uuid4, uuid5
 
 from .channel import Channel
 from .exchange import Exchange
-from .message import Message, ReceivedMessage
+from .message import Message
 from .queue import Queue
 from .serialization import registry
-from .transport.base import Delivery
 from .utils import uuid
 
 if TYPE_CHECKING:
@@ -162,7 +160,7 @@ def maybe_declare(
     bound = entity.bind(entity.channel if channel is None else channel)
     once = _declare_once
     if retry:
-        once = bound.channel.connection.ensure(bound, _declare_once, **retry_policy)
+        once = bound.channel.client.ensure(bound, _declare_once, **retry_policy)
     declared = once(bound)
     entity.name = bound.name
     return declared
@@ -175,12 +173,12 @@ def _declare_once(entity: Exchange | Queue) -> bool:
     entity.declare(channel=channel)
     if entity.can_cache_declaration:
         # Hash again: the broker may have just generated the name.
-        channel.connection.declared_entities.add(hash(entity))
+        channel.client.declared_entities.add(hash(entity))
     return True
 
 
 def _is_declared(entity: Exchange | Queue, channel: Channel) -> bool:
-    known = channel.connection.declared_entities
+    known = channel.client.declared_entities
     return hash(entity) in known and bool(entity.name) and entity.can_cache_declaration
 
 
@@ -235,31 +233,30 @@ def drain_consumer(
     Yields:
         `(body, message)` for each message.
     """
-    received: deque[tuple[Any, ReceivedMessage]] = deque()
+    buffer = consumer._buffer
+    bodies: dict[Message, Any] = {}
     extra_callbacks = list(callbacks or ())
 
     def keep(body: Any, message: Any) -> None:
-        received.append((body, message))
-
-    def take_unseen() -> list[Delivery]:
-        unseen = [message._delivery for _, message in received if not message.acknowledged]
-        received.clear()
-        return unseen
+        bodies[message] = body
+        buffer.append(message)
 
     consumer.callbacks = [keep]
     try:
         consumer._start_prefetching(max_messages=limit)
         for _ in eventloop(
-            consumer.channel.connection, limit=limit, timeout=timeout, ignore_timeouts=True
+            consumer.channel.client, limit=limit, timeout=timeout, ignore_timeouts=True
         ):
-            while received:
-                body, prefetched = received.popleft()
+            while buffer:
+                prefetched = buffer.popleft()
+                body = bodies.pop(prefetched) if prefetched in bodies else prefetched.payload
                 message = consumer._hand_out(prefetched)
                 for callback in extra_callbacks:
                     callback(body, message)
                 yield body, message
     finally:
-        consumer._stop_consuming(held=take_unseen)
+        consumer._stop_consuming()
+        buffer.clear()  # auto-ack messages, which cannot be requeued
 
 
 def itermessages(

@@ -1,8 +1,8 @@
 """The Kombu-compatible `Connection` of the blocking client.
 
 A `Connection` opens a transport connection on first use, and again after a connection loss, at the
-same URL or an alternate. The `resilience` package restores its channels and buffers messages that
-are published in the meantime.
+same URL or an alternate. Its state is in a `ConnectionLifecycle`, which also restores its channels.
+This module adds the lock and the blocking waits.
 """
 
 from __future__ import annotations
@@ -14,10 +14,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import chain, cycle
+from itertools import chain
 from types import SimpleNamespace
-from typing import Any, Self
-from weakref import WeakSet
+from typing import Any, Self, TypeAlias, cast
 
 from minibroker.common import forks
 from minibroker.common.real_time import monotonic
@@ -26,23 +25,32 @@ from minibroker.common.urls import is_url
 from .channel import Channel, maybe_channel
 from .connection_pool import ChannelPool, ConnectionPool
 from .consumer import Consumer
-from .exceptions import MiniBrokerClientError, OperationalError, RecoverableConnectionError
+from .exceptions import ConnectionLost, MiniBrokerClientError, OperationalError
+from .lifecycle.connection import ConnectionLifecycle, ConnectionState
+from .lifecycle.policy import BLOCKING
+from .lifecycle.reconnect import (
+    FAILOVER_STRATEGIES,
+    MIN_ATTEMPT_TIMEOUT,
+    Backoff,
+    Connector,
+    ReconnectPolicy,
+    reconnect,
+)
+from .lifecycle.steps import run
+from .lifecycle.topology import Topology
 from .producer import Producer
 from .queue import Queue
 from .resilience.buffering.buffer import Buffer
 from .resilience.buffering.offline import OFFLINE
-from .resilience.ensuring import call_again
-from .resilience.recovery import restore
-from .resilience.retry import FAILOVER_STRATEGIES, RetryPolicy, retry_over_time
-from .resilience.steps import run
-from .resilience.topology import Topology
+from .resilience.ensuring import call_with_retries
+from .resilience.retry import RetryPolicy
 from .settings.attributes import Parameter, default_port, default_user
 from .settings.options import checked_options
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
 from .settings.spelling import suggest_keywords
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
-from .transport.base import Capabilities, EmbeddedBroker, Transport
+from .transport.base import Address, Capabilities, EmbeddedBroker, Transport
 from .transport.base import Connection as TransportConnection
 from .transport.kombu import KombuTransport, transport_class
 
@@ -52,29 +60,31 @@ __all__ = [
 ]  # fmt: skip
 
 logger = logging.getLogger(__name__)
-SHORTEST_ATTEMPT = 0.25
-"""Seconds that an attempt to connect gets at least, also when the time for all of them is over."""
-LINGERING = 180
-"""Seconds that a broker may take to notice that a connection is lost: three of its heartbeats."""
+Lifecycle: TypeAlias = ConnectionLifecycle[TransportConnection]
+SLEEP_SLICE = 0.1
+"""Seconds between checks for `close` during a delay. Polling, unlike a lock, is safe if a signal
+handler closes the connection.
+"""
 FAILOVER_OPTIONS = (
     "max_retries", "interval_start", "interval_step", "interval_max", "errback", "callback",
 )  # fmt: skip
 GLOBAL_PREFETCH = (3, 3), (4, 0)
-"""The versions of RabbitMQ since which `basic.qos` has its own meaning of `global`, and for classic
-queues none any more. Source: its documentation of consumer prefetch."""
+"""The range of RabbitMQ versions in which the `global` flag of `basic.qos` has RabbitMQ's own
+meaning for classic queues. Source: its documentation of consumer prefetch."""
 
 
 def roundrobin_failover(urls: list[str]) -> Iterator[str]:
-    """The URLs in turn, for ever: the strategy "round-robin"."""
+    """Yield the URLs in turn, indefinitely. This is the `"round-robin"` failover strategy."""
     return FAILOVER_STRATEGIES["round-robin"](urls)
 
 
-class _RetryScope(threading.local):
-    """How the current call of this thread may connect, see `Connection.retrying`."""
+class _CallScope(threading.local):
+    """The limits on connecting within the current thread's call. See `Connection.call_in_scope`."""
 
+    lifecycle: Lifecycle | None = None
     policy: RetryPolicy | None = None
     end: float | None = None
-    """When its time is over, on the clock `monotonic`."""
+    """The deadline, on the clock `Connection.monotonic`."""
 
 
 class Connection:
@@ -88,7 +98,8 @@ class Connection:
             failover (a list, or a string separated by `;`); or an in-process `Broker`, which stays
             open when the connection closes.
         userid: The user name.
-        password: The password, or a function that returns it on each connection attempt.
+        password: The password, or a function that returns it. The function is called on each
+            connection attempt, and from another thread before a JWT expires.
         virtual_host: The virtual host. Defaults to `/`.
         port: The port. Defaults to the transport's standard port.
         ssl: `True` to use TLS, or a dict of TLS settings such as `ca_certs`.
@@ -121,23 +132,15 @@ class Connection:
     """
 
     pool: ConnectionPool | None = None
-    """The pool that it goes back to."""
+    """The pool that the connection is released to."""
     failover_strategies = FAILOVER_STRATEGIES
 
     buffer: Buffer | None = None
     """The buffer of unconfirmed messages, or `None` without the `buffer` transport option."""
 
-    is_closed = False
-    """Whether the application has closed the connection and not reopened it since."""
-    closings = 0
-    """How often the application has closed it: a thread that drains must not reconnect then."""
-    _link: TransportConnection | None = None
+    _was_closed = False
     _default_channel: Channel | None = None
     _described: KombuTransport | None = None
-    _restoring = False
-    """Whether a thread is bringing back what the last connection had. It has the lock."""
-    _back_since: float | None = None
-    """When the broker was reached again, until all has come back."""
 
     connection_errors = KombuTransport.connection_errors
     channel_errors = KombuTransport.channel_errors
@@ -147,14 +150,11 @@ class Connection:
     login_method: str | None = None
     """The SASL mechanism for AMQP. The transport option of the same name takes precedence."""
 
-    sleep: Callable[[float], object] = staticmethod(time.sleep)
-    """The function that sleeps between attempts, given seconds. Tests can replace it."""
-
     monotonic: Callable[[], float] = staticmethod(monotonic)
     """The function that returns the monotonic time in seconds. Tests can replace it."""
 
     transport_of: Callable[[str], Transport] = staticmethod(get_transport)
-    """Which transport speaks a URL scheme."""
+    """The function that returns the transport for a URL scheme."""
 
     hostname = Parameter["str | None"]()
     userid = Parameter["str | None"](default_user)
@@ -190,10 +190,10 @@ class Connection:
             heartbeat, broker,
         )  # fmt: skip
         self.base = base = base.with_options(transport_options or {})
-        """What a URL is completed with."""
+        """The defaults for the parts that a URL omits."""
         self.parameters = self._first = base.with_url(urls[0]) if urls else base
         self.scheme = _scheme(urls[0]) if urls else None
-        """Of the URL in use, as it is written there."""
+        """The scheme of the current URL, as it was written."""
         self.alt = [*(urls if len(urls) > 1 else ()), *(alternates or ())]
         places = [self.parameters, *(base.with_url(each) for each in self.alt)]
         options = checked_options(transport_options, [each.transport for each in places])
@@ -202,20 +202,17 @@ class Connection:
         self._transport: Transport = self.transport_of(self.parameters.transport)
         self.cycle = self._failover_order(places) if self.alt else None
         self.confirm_window = int(options.get("confirm_window") or 0)
-        """How many publishes of a channel may be unconfirmed; 0: each is waited for."""
+        """The number of publishes per channel that may be unconfirmed. 0 waits for each."""
         self.recovers = bool(options.get("recover"))
-        """Whether `drain_events` makes a lost connection again by itself."""
+        """Whether `drain_events` reconnects after a connection loss."""
         self.lock = threading.RLock()
-        """Held while connecting: several threads may find at once that it is needed."""
-        self._scope = _RetryScope()
+        """Held during a connection attempt, and while a channel is reopened."""
+        self._scope = _CallScope()
         forks.on_fork(self)
-        self._drain: Callable[[float | None], None] = self._connect_and_drain
         self.declared_entities: set[int] = set()
-        """What `maybe_declare` has declared since the connection was made."""
-        self.topology = Topology()
-        """What comes back after a reconnect, besides the channels."""
-        self.channels: WeakSet[Channel] = WeakSet()
-        """Those that were opened and not closed from here."""
+        """The hashes of the entities that `maybe_declare` has declared since the last connect."""
+        self.lifecycle: Lifecycle = ConnectionLifecycle(BLOCKING)
+        """The connection's state. `close` ends it, and creates another for any later use."""
         if options.get("buffer"):
             self.buffer = Buffer(self, options["buffer"])
 
@@ -236,16 +233,29 @@ class Connection:
         return urls if in_use else chain((first,), urls)
 
     @property
-    def link(self) -> TransportConnection:
-        """The transport's connection. `RecoverableConnectionError` without an open one."""
-        if self._link is None or self._link.closed:
-            raise RecoverableConnectionError("the connection is closed")
-        return self._link
+    def transport_connection(self) -> TransportConnection:
+        """The open transport connection. Raises `RecoverableConnectionError` if there is none."""
+        return self.call_lifecycle().open_transport()
 
     @property
     def connected(self) -> bool:
         """Whether the connection is currently open."""
-        return self._link is not None and not self._link.closed
+        return self.lifecycle.connected
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the application has closed the connection and not reopened it since."""
+        return self._was_closed and self.lifecycle.state is ConnectionState.NEW
+
+    @property
+    def topology(self) -> Topology:
+        """The declarations that are restored after a reconnect."""
+        return self.lifecycle.topology
+
+    @property
+    def url_count(self) -> int:
+        """The number of URLs in one round of failover."""
+        return max(1, len(self.alt))
 
     def connect(self) -> Self:
         """Connect if not already connected, trying each URL once.
@@ -292,128 +302,88 @@ class Connection:
 
         Raises:
             OperationalError: `max_retries` or `timeout` was reached.
+            ConnectionLost: Another thread or a signal handler closed the connection.
         """
+        scope, lifecycle = self._scope, self.call_lifecycle()
         self.notice_loss()
-        if self.connected and not self._restoring:  # else it waits for the thread that does that
+        if lifecycle.connected and lifecycle.state is not ConnectionState.RESTORING:
             return self
-        if self._scope.end is not None:
-            left = max(SHORTEST_ATTEMPT, self._scope.end - self.monotonic())
+        if scope.end is not None:
+            left = max(MIN_ATTEMPT_TIMEOUT, scope.end - self.monotonic())
             timeout = min(timeout, left) if timeout else left
-        hosts = max(1, len(self.alt))
-        end = self.monotonic() + timeout if timeout else None
-        retries = None if max_retries is None else max(max_retries, hosts - 1)
-        policy = self._scope.policy
-        jitter = self.transport_options.get("jitter", 0) if policy is None else policy.jitter
-        attempt = partial(self._attempt, cycle(range(hosts, 0, -1)), end)
+        jitter = scope.policy.jitter if scope.policy else self.transport_options.get("jitter", 0)
+        backoff = Backoff(interval_start, interval_step, interval_max, jitter)
+        errors = self.recoverable_connection_errors
+        connector = Connector(
+            partial(self._attempt, lifecycle), self.maybe_switch_next, self.url_count,
+            lifecycle.raise_if_closed, self.sleep, self.monotonic,
+        )  # fmt: skip
+        policy = ReconnectPolicy(backoff, errors, max_retries, timeout, errback, callback)
         try:
-            retry_over_time(
-                attempt, self.recoverable_connection_errors, (), {}, partial(self._failed, errback),
-                retries, interval_start, interval_step, interval_max, callback, timeout,
-                jitter=jitter, sleep=self.sleep, monotonic=self.monotonic,
-            )  # fmt: skip
-        except self.recoverable_connection_errors as error:
-            if reraise_as_library_errors:
+            run(reconnect(connector, policy))
+        except errors as error:
+            if reraise_as_library_errors and not lifecycle.closed:
                 raise OperationalError(str(error)) from error
             raise
         return self
 
-    def _attempt(self, hosts_left: Iterator[int], end: float | None) -> None:
-        """Try one host, in its share of the time that is left for this round."""
-        share = next(hosts_left)
-        with self.lock:  # not held during the waits: others may publish into a buffer then
-            if not self.connected:
-                self._open(end and max(SHORTEST_ATTEMPT, (end - self.monotonic()) / share))
+    def sleep(self, seconds: float) -> None:
+        """Wait between two attempts, or until the connection is closed. Tests can replace this.
 
-    def _failed(
-        self, errback: Callable[[BaseException, float], object] | None, error: BaseException,
-        intervals: Iterator[float], retries: int,
-    ) -> float:  # fmt: skip
-        """Tell `errback`, and turn to the next host. Returns the seconds to wait before that."""
-        interval = next(intervals) if self.completes_cycle(retries) else 0.0
-        try:
-            if errback is not None:
-                errback(error, interval)
-        finally:
-            self.maybe_switch_next()
-        return interval
-
-    def retrying(
-        self, call: Callable[[], Any], policy: RetryPolicy | None, timeout: float | None
-    ) -> Any:
-        """Make a call; if it needs a connection, that is made as its caller wants to retry.
-
-        With a policy its retries and waits count instead of those of the transport options, and all
-        connecting ends after `timeout` seconds.
+        Args:
+            seconds: The delay.
         """
-        before = self._scope.policy, self._scope.end
-        self._scope.policy = policy or self._scope.policy
-        if timeout is not None:
-            end = self.monotonic() + timeout
-            self._scope.end = end if self._scope.end is None else min(end, self._scope.end)
-        try:
-            return call()
-        finally:
-            self._scope.policy, self._scope.end = before
-
-    def _is_retrying(self) -> bool:
-        """Whether the call of this thread is tried again when it fails."""
-        return self._scope.policy is not None
-
-    def time_left(self) -> float | None:
-        """Seconds that are left of the `timeout` of `retrying`; None without one."""
-        return None if self._scope.end is None else max(0.0, self._scope.end - self.monotonic())
+        lifecycle = self.call_lifecycle()
+        while seconds > 0 and not lifecycle.closed:
+            time.sleep(min(seconds, SLEEP_SLICE))
+            seconds -= SLEEP_SLICE
 
     def reconnect_once(self) -> None:
-        """Try to connect, once; after a failure it is the next alternate's turn."""
+        """Make one attempt with a new transport connection. A failure selects the next URL."""
+        lifecycle = self.call_lifecycle()
+        lifecycle.raise_if_closed()
         self._drop()
         try:
-            self._open()
+            self._attempt(lifecycle)
         except self.recoverable_connection_errors:
+            lifecycle.raise_if_closed()
             self.maybe_switch_next()
             raise
 
-    def _open(self, most: float | None = None) -> None:
-        """Connect, within so many seconds if they are less than `connect_timeout`."""
-        lost = self._lost_channels()
-        if not (self.recovers or self.buffer is not None or self._is_retrying()):
-            for channel in lost:  # the application knows, and begins its transactions anew
-                channel.holder = None
-        self.declared_entities.clear()
+    def _attempt(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
+        """Connect to the current URL and restore all state, unless another thread has done so."""
+        with self.lock:  # not held between attempts, so that other threads can use the outbox
+            lifecycle.raise_if_closed()
+            if lifecycle.connected:
+                return
+            if not (self.recovers or self.buffer is not None or self._is_retrying()):
+                lifecycle.discard_transactions()
+            self.declared_entities.clear()
+            transport = self._transport.connect(self._address(timeout))
+            default = self._default_channel
+            if default is not None and not default.lifecycle.needs_reopening():
+                self._default_channel = None
+            resume = None if self.buffer is None else self.buffer.connected
+            run(lifecycle.establish(transport, self.monotonic(), resume))
+
+    def _address(self, timeout: float | None) -> Address:
+        """Build the address of the current URL, with a connect timeout of at most `timeout`."""
         options = self.transport_options
         if self.login_method is not None:
             options = {"login_method": self.login_method, **options}
         address = self.parameters.address(options)
-        if most is not None and (address.connect_timeout is None or most < address.connect_timeout):
-            address = replace(address, connect_timeout=most)
-        link = self._transport.connect(address)
-        self._restoring = True
-        self._link, self._drain = link, link.drain
-        self.is_closed = False
-        try:
-            if lost or self.buffer is not None:
-                now = self.monotonic()
-                self._back_since = now if self._back_since is None else self._back_since
-                run(restore(self.topology, link, lost, now < self._back_since + LINGERING))
-            self._back_since = None
-            if self.buffer is not None:
-                self.buffer.connected()
-        except BaseException:
-            self._drop()
-            raise
-        finally:
-            self._restoring = False
-        if self._default_channel not in lost:
-            self._default_channel = None
-        for channel in lost:
-            channel._tell_missed()
+        configured = address.connect_timeout
+        if timeout is not None and (configured is None or timeout < configured):
+            return replace(address, connect_timeout=timeout)
+        return address
 
     def _retry_options(self) -> dict[str, Any]:
-        """What the transport options say of how often to try to connect."""
+        """Return the transport options that are arguments of `ensure_connection`."""
         given = self.transport_options
         return {name: given[name] for name in FAILOVER_OPTIONS if name in given}
 
     def _failover_options(self) -> dict[str, Any]:
-        """How to connect for a call that needs the connection: see `default_channel`."""
+        """Return the arguments of `ensure_connection` for `default_channel`."""
         options = self._retry_options()
         policy = self._scope.policy
         if policy is not None:
@@ -426,8 +396,51 @@ class Connection:
         timeout = self.transport_options.get("connect_retries_timeout")
         if timeout is None and options.get("max_retries") is None and self._scope.end is None:
             each = self.parameters.connect_timeout
-            timeout = each and each * max(1, len(self.alt))
+            timeout = each and each * self.url_count
         return {**options, "timeout": timeout}
+
+    # -- the scope of one call
+
+    def call_in_scope(
+        self,
+        call: Callable[[], Any],
+        timeout: float | None = None,
+        policy: RetryPolicy | None = None,
+        lifecycle: Lifecycle | None = None,
+    ) -> Any:
+        """Make a call that may connect, but that must not reopen the connection after `close`.
+
+        Args:
+            call: The function to call.
+            timeout: The time limit for all connection attempts within the call, in seconds.
+            policy: The retry settings to use instead of the transport options.
+            lifecycle: The lifecycle that the call belongs to, if it began earlier.
+        """
+        scope = self._scope
+        before = scope.lifecycle, scope.policy, scope.end
+        try:
+            scope.lifecycle = lifecycle or scope.lifecycle or self.lifecycle
+            scope.policy = policy or scope.policy
+            if timeout is not None:
+                end = self.monotonic() + timeout
+                scope.end = end if scope.end is None else min(end, scope.end)
+            return call()
+        finally:
+            scope.lifecycle, scope.policy, scope.end = before
+
+    def call_lifecycle(self) -> Lifecycle:
+        """Return the lifecycle in which this thread's current call began. It may be closed."""
+        return self._scope.lifecycle or self.lifecycle
+
+    def _is_retrying(self) -> bool:
+        """Return whether this thread's current call is retried if it fails."""
+        return self._scope.policy is not None
+
+    def time_left(self) -> float | None:
+        """Return the seconds until the deadline of this thread's current call, if it has one."""
+        return None if self._scope.end is None else max(0.0, self._scope.end - self.monotonic())
+
+    # -- waiting for events
 
     def drain_events(self, timeout: float | None = None) -> None:
         """Wait for one event and handle it. A delivery is passed to its consumer's callbacks.
@@ -441,68 +454,59 @@ class Connection:
 
         Raises:
             TimeoutError: No event arrived in time. `socket.timeout` is the same class.
+            RecoverableConnectionError: The connection was closed, before or during the call.
         """
-        if not self.recovers:
-            self._drain(timeout)
-            return
-        closings, link = self.closings, self._link
+        lifecycle = self.lifecycle
+        transport = lifecycle.transport
+        if transport is None and self.is_closed and not lifecycle.channels():
+            raise ConnectionLost("the connection is closed")
         try:
-            self._drain(timeout)
+            if transport is None or lifecycle.has_interrupted_consumers:
+                transport = self._prepare_to_drain(lifecycle)
+            transport.drain(timeout)
         except TimeoutError:
             raise
         except self.recoverable_connection_errors as error:
-            if self.closings != closings or _is_open(link or self._link):
+            if not self.recovers or lifecycle.closed or _is_open(transport or lifecycle.transport):
                 raise
-            self._recover_and_drain(error, timeout, closings)
+            self._recover_and_drain(lifecycle, error, timeout)
 
-    def _recover_and_drain(self, lost: BaseException, timeout: float | None, closings: int) -> None:
+    def _prepare_to_drain(self, lifecycle: Lifecycle) -> TransportConnection:
+        """Connect if there is no transport, and restart the consumers of failed channels."""
+        if lifecycle.transport is None:
+            self.call_in_scope(self.connect, lifecycle=lifecycle)
+        lifecycle.restart_interrupted_consumers(lambda channel: channel.facade._reopen())
+        return lifecycle.transport or lifecycle.open_transport()  # a lost one raises its own error
+
+    def _recover_and_drain(
+        self, lifecycle: Lifecycle, lost: BaseException, timeout: float | None
+    ) -> None:
+        """Reconnect and wait for an event, again after each further loss, within `timeout`."""
         end = None if timeout is None else monotonic() + timeout
-        options = self._retry_options()
-        callback = options.pop("callback", None)
         errors: tuple[type[Exception], ...] = OperationalError, *self.recoverable_connection_errors
-
-        def waiting() -> None:
-            if self.closings != closings:
-                raise RecoverableConnectionError("the connection is closed")
-            if callback is not None:
-                callback()
-
         while True:
             logger.warning("the connection was lost, reconnecting: %s", lost)
-            left, link = None if end is None else max(0.001, end - monotonic()), None
+            left, transport = None if end is None else max(0.001, end - monotonic()), None
             try:
-                self._come_back(options | {"callback": waiting, "timeout": left}, closings)
-                link = self._link
-                self._drain(left)
+                with self.lock:
+                    if not (lifecycle.connected or lifecycle.closed):
+                        self.collect()
+                connect = partial(self.ensure_connection, **self._retry_options(), timeout=left)
+                self.call_in_scope(connect, lifecycle=lifecycle)
+                transport = lifecycle.transport
+                self._prepare_to_drain(lifecycle).drain(left)
                 return
             except TimeoutError:
                 raise
             except errors as error:
-                given_up = end is None and isinstance(error, OperationalError)
-                if given_up or self.closings != closings or _is_open(link):
+                is_exhausted = end is None and isinstance(error, OperationalError)
+                if is_exhausted or lifecycle.closed or _is_open(transport):
                     raise
                 lost = error
             if end is not None and monotonic() >= end:
                 raise TimeoutError(
                     f"could not reconnect to the broker within {timeout} seconds"
                 ) from lost
-
-    def _come_back(self, options: dict[str, Any], closings: int) -> None:
-        """Connect anew, unless another thread has. A close meanwhile has the last word."""
-        try:
-            with self.lock:
-                if not self.connected:
-                    self.collect()
-            self.ensure_connection(**options)
-        finally:
-            if self.closings != closings:
-                self._drop()
-                self.is_closed = True
-                raise RecoverableConnectionError("the connection is closed")
-
-    def _connect_and_drain(self, timeout: float | None) -> None:
-        self.connect()
-        self._drain(timeout)
 
     # -- channels
 
@@ -514,7 +518,9 @@ class Connection:
     def _new_channel(self, offline: bool = False) -> Channel:
         if offline:
             return Channel(self, OFFLINE)
-        return Channel(self, self.link, bool(self.transport_options.get("confirm_publish")))
+        return Channel(
+            self, self.transport_connection, bool(self.transport_options.get("confirm_publish"))
+        )
 
     @property
     def default_channel(self) -> Channel:
@@ -526,8 +532,9 @@ class Connection:
         most `connect_retries_timeout` seconds. If neither that option nor `max_retries` is set,
         they stop after `connect_timeout`.
         """
+        self.call_lifecycle().raise_if_closed()
         channel = self._default_channel
-        if channel is not None and (channel.ended or not channel.closed) and self.connected:
+        if channel is not None and channel.is_open and self.connected:
             return channel
         if not self.connected:
             if self.buffer is not None and not self.buffer.try_to_send(passing=True):
@@ -536,43 +543,21 @@ class Connection:
             self.ensure_connection(**self._failover_options())
         with self.lock:
             channel = self._default_channel
-            if channel is None or (channel.closed and not channel.ended):
+            if channel is None or not channel.is_open:
                 channel = self._default_channel = self._new_channel()
             return channel
 
     def _offline_channel(self) -> Channel:
-        """The default channel while the broker is away and publishes are kept."""
-        for channel in self._lost_channels():
-            channel.attach(OFFLINE)
+        """Return the default channel while the broker is unreachable and publishes are buffered."""
+        for channel in self.lifecycle.interrupted_channels():
+            run(channel.attach(OFFLINE))
         if self._default_channel is None or self._default_channel.closed:
             self._default_channel = self._new_channel(offline=True)
         return self._default_channel
 
     def open_channels(self) -> list[Channel]:
-        """A copy of `channels`, which other threads may change meanwhile."""
-        while True:
-            with suppress(RuntimeError):  # one came or went while they were listed
-                return list(self.channels)
-
-    def _lost_channels(self) -> list[Channel]:
-        """The channels that ended with their connection, in the order of their numbers."""
-        lost = [each for each in self.open_channels() if each.ended or each.current.lost]
-        return sorted(lost, key=lambda channel: channel.channel_id)
-
-    def go_on_with_next_event(self) -> None:
-        """An error has closed a channel with consumers: the next `drain_events` reopens it."""
-        self._drain = self._go_on_and_drain
-
-    def _go_on_and_drain(self, timeout: float | None) -> None:
-        self._drain = self.link.drain
-        try:
-            for channel in self.open_channels():
-                if channel.ended and channel.consumers:
-                    channel.go_on()
-        except BaseException:  # with the next event, then
-            self.go_on_with_next_event()
-            raise
-        self._drain(timeout)
+        """Return the channels that the application has opened and not closed."""
+        return [cast("Channel", each.facade) for each in self.lifecycle.channels()]
 
     def wait_for_confirms(self, timeout: float | None = None) -> None:
         """Block until the broker has confirmed every message published on this connection.
@@ -581,8 +566,7 @@ class Connection:
         reconnects as often as necessary.
 
         Args:
-            timeout: Maximum time to wait, in seconds. Without a buffer it applies to each channel.
-                `None` waits indefinitely.
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
 
         Raises:
             MessageNacked: The broker rejected a message.
@@ -594,9 +578,11 @@ class Connection:
         if self.buffer is not None:
             self.buffer.flush(timeout)
             return
+        end = None if timeout is None else monotonic() + timeout
         for channel in self.open_channels():
             if channel.confirming:
                 channel.wait_for_confirms(0, timeout)
+                timeout = None if end is None else max(0.0, end - monotonic())
 
     def heartbeat_check(self, rate: int = 2) -> None:
         """Check the connection's heartbeats, and raise a connection error if it has been lost.
@@ -607,14 +593,16 @@ class Connection:
         Args:
             rate: Ignored.
         """
-        if self._link is not None:
-            self._link.heartbeat_check()
+        transport = self.lifecycle.transport
+        if transport is not None:
+            transport.heartbeat_check()
 
     def notice_loss(self) -> None:
-        """Find out whether the connection was lost: then it is made anew when it is needed."""
-        if self._link is not None:
+        """Check whether the connection was lost, so that the next use reconnects."""
+        transport = self.lifecycle.transport
+        if transport is not None:
             with suppress(*self.connection_errors):
-                self._link.heartbeat_check()
+                transport.heartbeat_check()
 
     def maybe_switch_next(self) -> None:
         """Switch to the next failover URL, if there is one, without connecting."""
@@ -644,7 +632,7 @@ class Connection:
         """The connection itself, for Kombu code that uses `channel.connection.client`."""
         return self
 
-    # -- what it makes
+    # -- factories
 
     def Producer(self, channel: Channel | None = None, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
         """Create a producer.
@@ -759,7 +747,7 @@ class Connection:
         """
         return ChannelPool(self, limit)
 
-    # -- what it says of itself
+    # -- settings
 
     @property
     def ssl(self) -> bool | Mapping[str, Any]:
@@ -860,11 +848,11 @@ class Connection:
         return exchange_type in self.capabilities.exchange_types
 
     def _overridden(self) -> dict[str, Any]:
-        """What the arguments and options have said where the URL in use says something else."""
+        """Return the arguments and options that the current URL overrides."""
         base = {name: getattr(self.base, name) for name in (*URL_PARTS, *QUERY_PARTS)}
         return {name: said for name, said in base.items() if said != getattr(self.parameters, name)}
 
-    # -- what it says of its transport and its broker
+    # -- transport and broker information
 
     def create_transport(self) -> KombuTransport:
         """Return a new Kombu-style transport object for this connection. See `transport`."""
@@ -897,13 +885,13 @@ class Connection:
         Raises:
             RecoverableConnectionError: The connection is not open.
         """
-        interval: float = getattr(self.link, "heartbeat", 0.0)
+        interval: float = getattr(self.transport_connection, "heartbeat", 0.0)
         return interval
 
     @property
     def server_properties(self) -> Mapping[str, Any]:
         """The properties that an AMQP broker announced, such as `product` and `version`."""
-        said: Mapping[str, Any] = getattr(self.link, "server_properties", {})
+        said: Mapping[str, Any] = getattr(self.transport_connection, "server_properties", {})
         return said
 
     @property
@@ -938,7 +926,7 @@ class Connection:
         """
         return self.transport.get_manager(*args, **kwargs)
 
-    # -- calls that are tried again
+    # -- retried calls
 
     def ensure(  # noqa: PLR0913 -- Kombu's signature
         self,
@@ -997,8 +985,9 @@ class Connection:
         return ensured
 
     def call_by_policy(self, obj: Any, call: Callable[[], Any], policy: RetryPolicy) -> Any:
-        """Call until it does not fail, as often as a policy says: see `ensure`."""
-        return self.retrying(partial(call_again, self, obj, call, policy), policy, policy.timeout)
+        """Make a call, and retry it according to a policy. See `ensure`."""
+        retried = partial(call_with_retries, self, obj, call, policy)
+        return self.call_in_scope(retried, policy.timeout, policy)
 
     def autoretry(
         self, fun: Callable[..., Any], channel: Channel | None = None, **ensure_options: Any
@@ -1045,7 +1034,7 @@ class Connection:
         with suppress(*self.connection_errors, *self.channel_errors):
             channel.close()
 
-    # -- the end
+    # -- closing
 
     def collect(self, socket_timeout: float | None = None) -> None:
         """Drop the transport connection, ignoring errors, but keep the state needed to recover.
@@ -1057,44 +1046,45 @@ class Connection:
             socket_timeout: Ignored.
         """
         self.declared_entities.clear()
-        self._drain = self._connect_and_drain
-        if self._link is not None:
-            link, self._link = self._link, None
-            with suppress(*self.connection_errors):  # it was lost before
-                link.close()
+        self._close_transport(self.lifecycle.disconnect())
 
-    _drop = collect  # what is called here, also where a subclass has its own `collect`
+    _drop = collect  # for internal use, which must not run a subclass's `collect`
+
+    def _close_transport(self, transport: TransportConnection | None) -> None:
+        if transport is not None:
+            with suppress(*self.connection_errors):  # it was already lost
+                transport.close()
 
     def forked(self, parent: int) -> None:
-        """In a forked child a thread that is not there may hold the lock, and what is kept is the
-        parent's to send.
-        """
-        forks.on_fork(self)  # of the child's own forks
+        """Reset the lock and the outbox in a forked child. Both belong to the parent."""
+        forks.on_fork(self)  # for the child's own forks
         self.lock = threading.RLock()
         if self.buffer is not None:
             self.buffer.forked()
 
     def _close(self) -> None:
-        """Close the connection if it is open, also that of a pool. Nothing of it comes back."""
-        self.closings += 1
-        self.is_closed = True
-        self.close_buffer()
-        self._drop()
-        self._default_channel = None
-        self.channels.clear()
-        self.topology = Topology()
-
-    def close_buffer(self) -> None:
-        """Wait for what is not confirmed, as long as `connect_timeout`, and let go of the rest."""
-        buffer = self.buffer
-        if buffer is None:
-            return
-        if self.connected:
+        """Close the connection, even a pooled one, and discard the state needed to recover."""
+        try:
+            self._flush_buffer()
+        finally:
+            self._was_closed = True
+            ended, self.lifecycle = self.lifecycle, ConnectionLifecycle(BLOCKING)
+            transport = ended.close()
+            self._default_channel = None
+            self.declared_entities.clear()
             try:
-                buffer.flush(self.parameters.connect_timeout)
+                if self.buffer is not None:
+                    self.buffer.close()
+            finally:
+                self._close_transport(transport)
+
+    def _flush_buffer(self) -> None:
+        """Wait up to `connect_timeout` for the confirms of buffered messages."""
+        if self.buffer is not None and self.connected:
+            try:
+                self.buffer.flush(self.parameters.connect_timeout)
             except (MiniBrokerClientError, OSError, TypeError, ValueError) as error:
                 logger.warning("closing the connection with unconfirmed messages: %s", error)
-        buffer.close()
 
     def clone(self, **kwargs: Any) -> Connection:
         """Create a new, unconnected connection with the same settings.
@@ -1119,7 +1109,11 @@ class Connection:
             self.pool.release(self)
 
     def close(self) -> None:
-        """Close the connection, or return it to its pool if it has one. Equivalent to `release`."""
+        """Close the connection, or return it to its pool if it has one. Equivalent to `release`.
+
+        Any thread or signal handler may call this. Calls that are waiting, reconnecting or retrying
+        then raise `RecoverableConnectionError`. A later call that needs a channel connects again.
+        """
         self.release()
 
     def discard(self) -> None:
@@ -1149,22 +1143,24 @@ class Connection:
 BrokerConnection = Connection
 
 
-def _is_open(link: TransportConnection | None) -> bool:
-    return link is not None and not link.closed
+def _is_open(transport: TransportConnection | None) -> bool:
+    return transport is not None and not transport.closed
 
 
 def _scheme(url: str | None) -> str | None:
-    """What stands before the slashes, None without any."""
+    """Return a URL's scheme, or `None` for a bare host name."""
     return url.strip().partition("://")[0].lower() if url is not None and is_url(url) else None
 
 
 def _unpickled(
     settings: dict[str, Any], base: dict[str, Any] | None = None, query: str = ""
 ) -> Connection:
-    """A copy. `settings` have what the URL in use says, but for its `query`; its alternates are
-    completed with `base` instead.
+    """Create a copy of a connection.
+
+    `settings` and `query` describe the current URL. `base` has the values that this URL overrides,
+    which still apply to the alternates.
     """
-    if isinstance(settings["hostname"], str):  # one place, also with a semicolon in it
+    if isinstance(settings["hostname"], str):  # a single host, even if it has a semicolon
         settings = {**settings, "hostname": [settings["hostname"]]}
     connection = Connection(**settings)
     connection.base = replace(connection.base, **base or {})
@@ -1175,5 +1171,5 @@ def _unpickled(
 
 
 def is_connection(obj: object) -> bool:
-    """Whether it is a connection (and not a channel)."""
+    """Return whether an object is a `Connection`, as opposed to a channel."""
     return isinstance(obj, Connection)

@@ -45,9 +45,8 @@ class ConnectionPool(Resource["Connection"]):
         super().release(resource)
 
     def close_resource(self, resource: Connection) -> None:
-        """Flush and close the connection's publish buffer, then drop the connection."""
-        resource.close_buffer()
-        resource.collect()
+        """Close the connection, which also ends any retries that are using it."""
+        resource._close()
 
     @contextmanager
     def acquire_channel(self, block: bool = False) -> Iterator[tuple[Connection, Channel]]:
@@ -91,7 +90,7 @@ def _stop_consumers(pool: Resource[T], resource: T, channels: list[Channel]) -> 
     if resource in pool._used:
         try:
             for channel in channels:
-                channel.leave_all()
+                channel.stop_consumers()
         except BaseException:
             pool.replace(resource)
             raise

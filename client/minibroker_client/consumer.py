@@ -5,23 +5,21 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 from copy import copy
-from functools import partial
 from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
+from .lifecycle.consumers import QUORUM_PREFETCH, has_delivery_limit
+from .lifecycle.deliveries import DeliveryBuffer
 from .message import Message, ReceivedMessage, SettledMessage
 from .prefetching import (
-    QUORUM_PREFETCH,
     ack_and_convert,
-    has_delivery_limit,
     should_ack_on_read,
     without_consumer_timeout,
 )
 from .queue import Queue
-from .resilience.leaving import nothing
 from .serialization import prepare_accept_content, registry
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Delivery
@@ -104,8 +102,8 @@ class Consumer:
     ) -> None:
         self._channel: Channel | None = None
         self._active: dict[str, tuple[str, bool]] = {}
-        self._undecoded: dict[str, list[Delivery]] = {}
-        """Deliveries that failed to decode and never reached the application, by consumer tag."""
+        self._buffer: DeliveryBuffer[ReceivedMessage] = DeliveryBuffer()
+        """The messages that a pull-style API has not read yet, and those that failed to decode."""
         self._ack_on_read_tags: set[str] = set()
         """The tags of consumers that emulate auto-ack by acking each message when it is read."""
         self._failed = False
@@ -134,7 +132,7 @@ class Consumer:
     @property
     def connection(self) -> Connection | None:
         """The connection of the consumer's channel, or `None` if it has no channel."""
-        return None if self._channel is None else self._channel.connection
+        return None if self._channel is None else self._channel.client
 
     @property
     def queues(self) -> list[Queue]:
@@ -239,7 +237,7 @@ class Consumer:
         """
         channel = self.channel
         self._ack_on_read_tags &= {tag for tag, _ in self._active.values()}
-        if not channel.prefetch and any(
+        if not channel.lifecycle.prefetch and any(
             has_delivery_limit(each.queue_arguments) for each in self.queues
         ):
             channel.qos(min(max_messages or QUORUM_PREFETCH, QUORUM_PREFETCH))
@@ -247,7 +245,7 @@ class Consumer:
                 self._start_prefetching(no_ack)
             finally:
                 channel.qos(0)
-                channel.prefetch = ()
+                channel.lifecycle.clear_prefetch()
             return
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():
@@ -289,7 +287,7 @@ class Consumer:
         def receive(delivery: Delivery) -> None:
             nonlocal content_type, encoding, accept, changes, read
             message = build(delivery, channel, self.accept)
-            before, channel.busy = channel.busy, True
+            before, channel.in_callback = channel.in_callback, True
             try:
                 on_message, payload, carried = self.on_message, None, delivery.message
                 try:
@@ -324,7 +322,7 @@ class Consumer:
                 else:
                     on_message(message)
             finally:
-                channel.busy = before
+                channel.in_callback = before
 
         return receive
 
@@ -332,9 +330,8 @@ class Consumer:
         if self.on_decode_error is not None:
             self.on_decode_error(message, error)
             return
-        delivery = message._delivery
-        if delivery.consumer is not None and not message.acknowledged:
-            self._undecoded.setdefault(delivery.consumer.tag, []).append(delivery)
+        if not message.acknowledged:
+            self._buffer.hold(message._delivery)
         raise error
 
     def receive(self, body: Any, message: Message) -> None:
@@ -359,7 +356,7 @@ class Consumer:
         cancels its own consumer, the remaining messages are requeued in order before this method
         returns.
         """
-        self._stop_consuming(hand_over=self._should_dispatch_prefetched())
+        self._stop_consuming(dispatch=self._should_dispatch_prefetched())
 
     close = cancel
 
@@ -371,7 +368,7 @@ class Consumer:
         """
         name = queue if isinstance(queue, str) else queue.name
         self._queues.pop(name, None)
-        self._stop_consuming([name], hand_over=self._should_dispatch_prefetched())
+        self._stop_consuming([name], dispatch=self._should_dispatch_prefetched())
 
     def _should_dispatch_prefetched(self) -> bool:
         """Return whether a cancel should pass prefetched messages to the callbacks."""
@@ -379,19 +376,16 @@ class Consumer:
             self.on_message or self.callbacks or type(self).receive is not Consumer.receive
         )
         return bool(has_handler) and not (
-            self._failed or self._channel is None or self._channel.busy
+            self._failed or self._channel is None or self._channel.in_callback
         )
 
     def _stop_consuming(
-        self,
-        names: Iterable[str] | None = None,
-        held: Callable[[], Iterable[Delivery]] = nothing,
-        *,
-        hand_over: bool = False,
+        self, names: Iterable[str] | None = None, *, dispatch: bool = False
     ) -> None:
-        """Cancel the subscriptions to the named queues, or to all queues. See `Channel.leave`.
+        """Cancel the subscriptions to the named queues, or to all queues.
 
-        If several cancels fail, the first error is raised after all have been attempted.
+        See `Channel.stop_consumer` for `dispatch`. If several cancels fail, the first error is
+        raised after all have been attempted.
         """
         failed: BaseException | None = None
         for name in list(self._active if names is None else names):
@@ -399,23 +393,13 @@ class Consumer:
             if not tag:
                 continue
             try:
-                self.channel.leave(
-                    tag,
-                    partial(self._unseen_deliveries, tag, held),
-                    hand_over=hand_over and failed is None,
-                )
+                self.channel.stop_consumer(tag, self._buffer, dispatch=dispatch and failed is None)
             except BaseException as error:  # noqa: BLE001 -- raised below
                 failed = failed or error
                 if tag in self.channel.consumers:  # The cancel failed; allow another attempt.
                     self._active[name] = tag, no_ack
         if failed is not None:
             raise failed
-
-    def _unseen_deliveries(
-        self, tag: str, held: Callable[[], Iterable[Delivery]]
-    ) -> list[Delivery]:
-        """Return a consumer tag's deliveries that never reached the application, in order."""
-        return sorted([*self._undecoded.pop(tag, ()), *held()], key=lambda each: each.tag)
 
     def consuming_from(self, queue: Queue | str) -> bool:
         """Check whether the consumer is currently consuming from a queue.

@@ -17,12 +17,6 @@ from .message import ReceivedMessage, SettledMessage
 
 Settled = TypeVar("Settled", bound=SettledMessage)
 
-QUORUM_PREFETCH = 10
-"""The default prefetch limit for a queue that has a delivery limit.
-
-It is low enough that no unread message is requeued 20 times, after which RabbitMQ would dead-letter
-or drop it.
-"""
 MAX_CONSUMER_TIMEOUT = 2**31 - 1
 """The consumer timeout for prefetched, unread messages, in milliseconds (24 days)."""
 
@@ -34,15 +28,6 @@ def should_ack_on_read(queue: str, ends_with_its_consumer: bool, transactional: 
     the acks), or for direct reply-to (which does not allow acks).
     """
     return not (ends_with_its_consumer or transactional or queue == PSEUDO_QUEUE)
-
-
-def has_delivery_limit(arguments: Mapping[str, Any] | None) -> bool:
-    """Return whether queue arguments describe a quorum queue, which limits redeliveries.
-
-    From RabbitMQ 4.0 the default limit is 20. Requeuing counts toward it even if the application
-    never saw the message, so prefetch on such a queue must be low.
-    """
-    return (arguments or {}).get("x-queue-type") == "quorum"
 
 
 def without_consumer_timeout(arguments: Mapping[str, Any] | None) -> dict[str, Any]:

@@ -366,7 +366,7 @@ class Producer:
                 last = self._policy = given, RetryPolicy(**given)
             connection.call_by_policy(self, partial(self._declare_and_publish, request), last[1])
         elif request.timeout is not None and connection is not None:
-            connection.retrying(partial(self._declare_and_publish, request), None, request.timeout)
+            connection.call_in_scope(partial(self._declare_and_publish, request), request.timeout)
         else:
             self._declare_and_publish(request)
 
@@ -379,7 +379,7 @@ class Producer:
         record = self._property_cache.get(kind) or self._cache_record(kind)
         if request.own is not None:
             record = with_message_properties(record, request.own) or self._record(kind, request.own)
-        timeout = None if request.timeout is None else channel.connection.time_left()
+        timeout = None if request.timeout is None else channel.client.time_left()
         channel.publish_record(
             request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
             request.confirm_timeout,
@@ -393,7 +393,7 @@ class Producer:
         With a publish buffer, a lost connection does not fail the declarations. The client
         reconnects, or records them for the next connection.
         """
-        connection = channel.connection
+        connection = channel.client
         for losses in count():
             try:
                 for entity in needed:
@@ -444,7 +444,7 @@ class Producer:
     def connection(self) -> Connection | None:
         """The producer's connection, or `None` if it has none."""
         if self.__connection__ is None and self._channel is not None:
-            return self.channel.connection
+            return self.channel.client
         return self.__connection__
 
     def revive(self, channel: Channel | Connection) -> None:
@@ -548,7 +548,7 @@ class Batch:
 
     def __enter__(self) -> Self:
         channel = self.producer.channel
-        channel.adapt(self.max_size, begins=True)
+        channel.begin_batch(self.max_size)
         self._channels.append(channel)
         return self
 
@@ -558,7 +558,7 @@ class Batch:
             if exc_type is None:
                 self.flush()
         finally:
-            self._channels.pop().adapt(self.max_size, begins=False)
+            self._channels.pop().lifecycle.end_batch(self.max_size)
 
     def flush(self) -> None:
         """Block until all published messages are confirmed.
@@ -571,5 +571,5 @@ class Batch:
             MessageReturned: A mandatory message was unroutable and no callback handled it.
         """
         channel = self.producer.channel
-        if channel.confirming or channel.connection.buffer is not None:
+        if channel.confirming or channel.client.buffer is not None:
             channel.wait_for_confirms()

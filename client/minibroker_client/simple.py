@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 from _thread import start_new_thread
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -17,12 +17,11 @@ from minibroker.common.real_time import monotonic
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exchange import Exchange
+from .lifecycle.consumers import has_delivery_limit
 from .message import Message, ReceivedMessage
-from .prefetching import has_delivery_limit
 from .producer import Producer
 from .queue import Queue
 from .settings.spelling import suggest_keywords
-from .transport.base import Delivery
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -61,21 +60,20 @@ class SimpleBase:
         self.consumer = consumer
         self.no_ack = no_ack
         self.queue = consumer.queues[0]
-        self.buffer: deque[ReceivedMessage] = deque()
+        self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
         self._consuming = False
         single = (self.queue.queue_arguments or {}).get("x-single-active-consumer")
         self._one_by_one = has_delivery_limit(self.queue.queue_arguments) and not single
-        self._raw: object = None
-        """The transport channel on which the buffered messages arrived."""
         me = ref(self)
 
         def receive(_: Any, message: Any) -> None:
             simple = me()
             if simple is not None:
-                if simple.channel.current is not simple._raw:
-                    simple._drop_stale_messages()
-                simple.buffer.append(message)
+                buffer, raw = simple.buffer, simple.channel.current
+                if raw is not buffer.source:
+                    buffer.discard_stale(raw)
+                buffer.append(message)
             elif not message.acknowledged:  # The object is being closed; see `__del__`.
                 message.requeue()
 
@@ -114,7 +112,7 @@ class SimpleBase:
         if not block:
             return self.get_nowait()
         if self.buffer:
-            self._drop_stale_messages()
+            self.buffer.discard_stale(self.channel.current)
         if not self._consuming:
             if self._one_by_one:
                 return self._get_one(timeout)
@@ -135,7 +133,7 @@ class SimpleBase:
         try:
             message = self._wait(timeout, max_messages=1)
         finally:
-            self.consumer._stop_consuming(held=self._take_unseen)
+            self.consumer._stop_consuming()
         return self.consumer._hand_out(message)
 
     def _wait(self, timeout: float | None, max_messages: int | None = None) -> ReceivedMessage:
@@ -148,7 +146,7 @@ class SimpleBase:
                 consumer._stop_consuming()
                 consumer._start_prefetching(self.no_ack, max_messages)
             try:
-                self.channel.connection.drain_events(timeout)
+                self.channel.client.drain_events(timeout)
             except TimeoutError:
                 raise Empty from None
             if not buffer and end is not None:
@@ -164,7 +162,7 @@ class SimpleBase:
         Raises:
             queue.Empty: The queue is empty.
         """
-        self._drop_stale_messages()
+        self.buffer.discard_stale(self.channel.current)
         if self.buffer:
             return self.consumer._hand_out(self.buffer.popleft())
         message = self.queue.get(no_ack=self.no_ack, accept=self.consumer.accept)
@@ -213,22 +211,7 @@ class SimpleBase:
         messages are not requeued and can still be read with `get`.
         """
         self._consuming = False
-        self.consumer._stop_consuming(held=self._take_unseen)
-
-    def _drop_stale_messages(self) -> None:
-        """Drop buffered messages that the broker requeued when the channel was closed or lost."""
-        raw = self.channel.current
-        if self.buffer and (raw is not self._raw or raw.closed):
-            self._take_unseen()
-        self._raw = raw
-
-    def _take_unseen(self) -> list[Delivery]:
-        """Remove the unsettled messages from the buffer and return their deliveries."""
-        unseen = [each for each in self.buffer if not each.acknowledged]
-        settled = [each for each in self.buffer if each.acknowledged]
-        self.buffer.clear()
-        self.buffer.extend(settled)
-        return [each._delivery for each in unseen]
+        self.consumer._stop_consuming()
 
     def __len__(self) -> int:
         return self.qsize()

@@ -83,7 +83,9 @@ class Target:
         self._channel = self._open_channel()
 
     def _open_channel(self) -> TransportChannel:
-        channel = self.connection.link.channel(Listener(self._returned, lambda _: None))
+        channel = self.connection.transport_connection.channel(
+            Listener(self._returned, lambda _: None)
+        )
         if self._capabilities.confirms:
             channel.call(spec.ConfirmSelect())
         return channel

@@ -254,22 +254,23 @@ INTERNAL = {
     "killed log_needs_reopen report_unused",
     "minibroker.wire.properties.Properties": "checked encoded inspect is_plain packed reused "
     "sections",
-    "minibroker_client.aio.async_channel.Channel": "attach call closed_here ended interrupted "
-    "leave missed new_backlog open opened pause paused resume shell start tell_iterators",
-    "minibroker_client.aio.async_connection.Connection": "accept apart available channels "
-    "check_loop hand_over has_room is_full loop new_id open shell weigh",
+    "minibroker_client.aio.async_channel.Channel": "call client confirming interrupt lifecycle "
+    "new_backlog on_error open pause raw resume shell start_consumer stop_consumer transactional",
+    "minibroker_client.aio.async_connection.Connection": "accept apply_backpressure available "
+    "channels check_loop hand_over lifecycle loop new_id on_backlog_full on_backlog_room open "
+    "retry_lock shell topology",
     "minibroker_client.aio.async_message.IncomingMessage": "left",
-    "minibroker_client.aio.async_queue.QueueIterator": "abandon lost",
+    "minibroker_client.aio.async_queue.QueueIterator": "abandon interrupt",
     "minibroker_client.bridge.health.Health": "copy record_error set_state",
     "minibroker_client.bridge.link.BridgeLink": "burst_size retry_policy source_connection "
     "target_connection",
-    "minibroker_client.channel.Channel": "adapt attach busy cancel_callbacks confirming consumers "
-    "current ended go_on hears_returns leave leave_all missed pool prefetch publish_record raw "
-    "returned returning send send_confirmed send_windowed tell_returned topology transactional "
-    "unanswered",
-    "minibroker_client.connection.Connection": "base call_by_policy channels close_buffer closings "
-    "confirm_window declared_entities forked go_on_with_next_event link lock notice_loss "
-    "open_channels pool reconnect_once recovers retrying scheme time_left topology transport_of",
+    "minibroker_client.channel.Channel": "begin_batch client confirming consumers current "
+    "dispatch_return has_return_callbacks in_callback lifecycle pool publish_record raw send "
+    "stop_consumer stop_consumers transactional",
+    "minibroker_client.connection.Connection": "base call_by_policy call_in_scope call_lifecycle "
+    "confirm_window declared_entities forked lifecycle lock notice_loss open_channels pool "
+    "reconnect_once recovers scheme time_left topology transport_connection transport_of "
+    "url_count",
     "minibroker_client.serialization.serializers.SerializerRegistry": "changes reader",
 }
 """Internal members of documented classes. They are omitted, and are not a supported API."""

@@ -76,9 +76,9 @@ def test_qos_semantics_depend_on_the_broker_version(
     connection: Connection, version: str, matches: bool
 ) -> None:
     connection.connect()
-    connection._link = SimpleNamespace(  # type: ignore[assignment]  # only this is asked
+    connection.lifecycle.transport = SimpleNamespace(  # type: ignore[assignment]  # only this is asked
         server_properties={"product": "RabbitMQ", "version": version}, closed=False,
-        close=connection.link.close,
+        close=connection.transport_connection.close,
     )  # fmt: skip
     assert connection.qos_semantics_matches_spec is matches
 

@@ -16,8 +16,8 @@ from minibroker import Broker
 from minibroker_client import Connection, Queue, aio
 from minibroker_client.common import collect_replies, drain_consumer, itermessages
 from minibroker_client.exceptions import ContentDisallowed
+from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 from minibroker_client.mixins import ConsumerMixin
-from minibroker_client.prefetching import QUORUM_PREFETCH
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -496,7 +496,7 @@ def test_workers_that_stop_do_not_use_up_the_deliveries_of_the_next_message(
     while len(got) < seen * len(workers):
         connection.drain_events(timeout=100)
     for channel in workers:
-        channel.leave("t", hand_over=not seen)
+        channel.stop_consumer("t", dispatch=not seen)
     assert unseen in left(url)
 
 
@@ -573,7 +573,7 @@ def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None
         connection.Producer().publish(1, routing_key="go")
         assert simple.get(timeout=5).payload == "came"
         assert simple.qsize() == 0
-        assert not connection.default_channel.prefetch
+        assert not connection.default_channel.lifecycle.prefetch
 
 
 def test_a_stream_consumer_can_be_cancelled(url: str, connection: Connection) -> None:

@@ -254,7 +254,7 @@ def test_retry_reconnects_after_a_connection_loss(connection: Connection) -> Non
     publisher = Producer(connection, Exchange("e"))
     revived: list[Channel] = []
     publisher.publish(b"1", **RAW)
-    connection._link.close()  # type: ignore[union-attr]  # behind its back
+    connection.lifecycle.transport.close()  # type: ignore[union-attr]  # behind its back
     with pytest.raises(RecoverableConnectionError):
         publisher.publish(b"2", **RAW)
     publisher.publish(b"3", retry=True, retry_policy={"on_revive": revived.append}, **RAW)

@@ -72,7 +72,7 @@ def test_cancelling_on_a_non_auto_delete_queue_does_not_scan_other_consumers(
 ) -> None:
     channel.declare_queue("q")
     tag = channel.consume("q", print)
-    assert "Channel._is_consumed" not in calls(lambda: channel.cancel(tag))
+    assert "ConnectionLifecycle.is_consumed" not in calls(lambda: channel.cancel(tag))
 
 
 @pytest.mark.parametrize("how", ["queue", "exchange", "by another"])

@@ -187,9 +187,9 @@ def test_a_closed_channel_does_not_drop_the_connection(connection: Connection) -
     channel = connection.default_channel
     channel.close()
     obj = Revived(RecoverableConnectionError("the channel is closed"))
-    link = connection._link
+    link = connection.lifecycle.transport
     assert ensured(connection, obj)("a") == "a"
-    assert connection._link is link
+    assert connection.lifecycle.transport is link
     assert obj.channels == [connection.default_channel]
 
 

@@ -41,7 +41,7 @@ def closes_its_connection(connection, ack, random):
 
 def is_closed_by_another_thread(connection, ack, random):
     connection.Consumer(QUEUES, on_message=lambda _: None).consume()
-    link = connection.link
+    link = connection.transport_connection
     closing = threading.Timer(random.random() * 0.02, connection.close)
     closing.start()
     with suppress(*connection.recoverable_connection_errors):

@@ -58,7 +58,8 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
         hostname: A broker URL; several URLs (a list, or a string separated by `;`), of which the
             first reachable one is used; or an in-process `Broker`.
         userid: The user name.
-        password: The password, or a function that returns it on each connection attempt.
+        password: The password, or a function that returns it. The function is called in another
+            thread, on each connection attempt and before a JWT expires.
         virtual_host: The virtual host. Defaults to `/`.
         port: The port. Defaults to the transport's standard port.
         ssl: `True` to use TLS, or a dict of TLS settings such as `ca_certs`.

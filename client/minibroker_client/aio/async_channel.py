@@ -7,59 +7,49 @@ methods.
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from minibroker.wire.amqp import spec
 
 from ..exceptions import (
     AMQPError,
-    ChannelException,
-    MessageNacked,
     MessageReturned,
     PublisherBlocked,
     PublisherRefused,
     RecoverableConnectionError,
 )
+from ..lifecycle.channel import ChannelLifecycle, ChannelState
+from ..lifecycle.consumers import QUORUM_PREFETCH, CancelCallback
+from ..lifecycle.publishes import nack_error
+from ..lifecycle.reconnect import Backoff
+from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from ..message import returned_error
-from ..prefetching import QUORUM_PREFETCH
 from ..protocol.method_fields import body_bytes
-from ..resilience import recovery
-from ..resilience.channel_state import ChannelState, StartedConsumer
-from ..resilience.leaving import nothing, requeue_unseen, stop_consumer
-from ..resilience.retry import reconnect_intervals
-from ..resilience.steps import resolve
-from ..transport.base import (
-    Arguments,
-    Declared,
-    Delivery,
-    Fetched,
-    Listener,
-    Returned,
-    TransportChannel,
-)
+from ..transport.base import Arguments, Declared, Delivery, Fetched, Listener, Returned
 from ..transport.property_records import to_field_table
+from ..unavailable import as_unavailable
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
 from .backlog import Backlog, ConsumerCallback
-from .returns import Returns
 from .shells import Shell
 from .shells.local import LocalShell
 from .shells.threaded import ThreadedShell
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
     from .async_connection import Connection
 
-logger = logging.getLogger(__name__)
+T = TypeVar("T")
 ERRORS = (AMQPError, OSError)
-LOST = (RecoverableConnectionError, OSError)
-"""What a call raises when the connection is lost, or cannot be made at present."""
+CONNECTION_ERRORS = (RecoverableConnectionError, OSError)
+"""The errors of a call whose connection is lost or cannot be established."""
 
 
-class Channel(ChannelState):
+class Channel:
     """An AMQP channel for asyncio. Open one with `Connection.channel`.
 
     Use it in `async with` to close it. As in AMQP, an error closes the channel that caused it.
@@ -73,86 +63,135 @@ class Channel(ChannelState):
         confirm: Enable publisher confirms.
     """
 
-    raw: TransportChannel
+    raw: ChannelIO
+    """The current transport channel, which may be closed."""
     shell: Shell
-    """The connection's shell that `raw` was opened on."""
+    """The shell that `raw` was opened on."""
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
-        super().__init__(connection.topology, confirm)
-        self.connection = connection
+        self.client = connection
+        """The connection that owns the channel, even while `connection` is falsy."""
+        self.lifecycle = ChannelLifecycle(self, connection.lifecycle, confirm)
         self.on_return: Callable[[MessageReturned], object] | None = None
         """A callback for unroutable mandatory messages. If it is set, it receives the
         `MessageReturned` error and `publish` does not raise it.
         """
         self.iterators: set[QueueIterator] = set()
-        self.paused: dict[str, StartedConsumer] = {}
-        """Consumers that are cancelled at the broker until their backlogs have room again."""
-        self._missing: dict[str, StartedConsumer] = {}
-        """Consumers whose queues were not there after a reconnect."""
-        self._awaiting_queues: asyncio.Task[None] | None = None
         self._backlogs: dict[str, Backlog] = {}
-        """Those of consumers with callbacks, by their tags."""
-        self._returns = Returns()
+        """The backlogs of the consumers with callbacks, by tag."""
         self._for_one_publish = False
-        """Whether it was opened for a single publish, so that any error on it is about that."""
-        self.closed_here = False
-        """Whether the application has closed it: then it never comes back."""
-        self._watched = False
-        """Whether its consumers are told when an error closes it: not while it is being opened."""
+        """Whether the channel was opened for one publish, so that any error belongs to it."""
+        self._awaiting_queues: asyncio.Task[None] | None = None
         self._reopening: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
-        """Open it for the first time."""
-        await self.attach(self.connection.shell)
-        self.connection.channels.add(self)
-        self.opened()
+        """Open the channel for the first time."""
+        await self.lifecycle.open(self.client.shell)
 
-    async def attach(self, shell: Shell) -> None:
-        """Open a transport's channel for it: the first one, or a new one after a loss."""
-        listener = Listener(self._on_returned, self._on_cancelled, closed=self.ended)
-        raw = await self.connection.undoing.claim(shell.channel(listener), _close)
-        old: TransportChannel | None = getattr(self, "raw", None)
-        self._watched = False
-        try:
-            if old is not None:
-                await resolve(raw.continue_delivery_tags(old))
-            await recovery.select_modes(self, raw)
-        except BaseException:
-            self.connection.undoing.undo(_close(raw))
-            raise
-        self.raw, self.shell = raw, shell
-
-    def opened(self) -> None:
-        """Its modes and consumers are in place after `attach`."""
-        self._watched = True
-        if self._missing and (self._awaiting_queues is None or self._awaiting_queues.done()):
-            self._awaiting_queues = self.connection.loop.create_task(self._await_queues())
-        if self.raw.closed and not self.raw.lost:
-            self.ended(RecoverableConnectionError("the channel is closed"))
+    @property
+    def connection(self) -> Connection:
+        """The channel's connection. The value is falsy while the channel is `closed`."""
+        return as_unavailable(self.client) if self.raw.closed else self.client
 
     @property
     def closed(self) -> bool:
         """Whether the channel has been closed, by the application or by the broker."""
         return self.raw.closed
 
+    @property
+    def confirming(self) -> bool:
+        """Whether the channel is in confirm mode."""
+        return self.lifecycle.confirming
+
+    @property
+    def transactional(self) -> bool:
+        """Whether the channel is in transaction mode."""
+        return self.lifecycle.transaction.enabled
+
+    # -- `ChannelFacade`
+
+    async def _open_transport(self, source: ChannelSource) -> ChannelIO:
+        lifecycle = self.lifecycle
+        opened: ChannelIO | None = None
+        listener = Listener(
+            self._on_returned,
+            lifecycle.consumers.on_cancelled,
+            closed=lambda error: lifecycle.fail(opened, error),
+        )
+        opened = await self.client.undoing.claim(source.channel(listener), _close)
+        return opened
+
+    def _discard_transport(self, channel: ChannelIO) -> None:
+        self.client.undoing.undo(_close(channel))
+
+    async def _reopen(self) -> None:
+        connection = self.client
+        if self._reopening is None or self._reopening.done():
+            self._reopening = connection.undoing.start(self.lifecycle.reopen(connection.shell))
+        try:
+            await connection.undoing.end_of(self._reopening)
+        except CONNECTION_ERRORS:
+            if not connection.shell.closed:
+                raise
+
+    def _count_lost_publishes(self) -> int:
+        return 0  # every publish awaits its own confirm, and has raised or is being retried
+
+    def _on_state_change(self) -> None:
+        lifecycle = self.lifecycle
+        self.raw, self.shell = lifecycle.transport, cast("Shell", lifecycle.source)
+        is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
+        if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
+            backoff = Backoff.for_recovery(self.client.options)
+            polling = lifecycle.await_missing_queues(backoff, asyncio.sleep)
+            self._awaiting_queues = self.client.loop.create_task(polling)
+
+    def _on_queue_gone(self, consumer_tag: str) -> None:
+        if not self._backlogs.get(consumer_tag):  # otherwise `cancel` can still requeue messages
+            self._backlogs.pop(consumer_tag, None)
+
+    def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
+        for tag, callback in callbacks.items():
+            self.client.loop.call_soon(callback, tag)
+        self.interrupt(error)
+        self._backlogs.clear()
+
+    def interrupt(self, error: Exception | None) -> None:
+        """Discard prefetched messages after the transport channel has ended.
+
+        With an `error`, the consumers will not be restored, and iterators raise the error.
+        """
+        if self._awaiting_queues is not None:
+            self._awaiting_queues.cancel()
+            self._awaiting_queues = None
+        self.lifecycle.notice_loss()
+        for backlog in self._backlogs.values():
+            backlog.discard_unacked()
+        for iterator in list(self.iterators):  # garbage collection can shrink the set at any time
+            iterator.interrupt(error)
+
+    def on_error(self, raw: ChannelIO, error: Exception) -> bool:
+        """Fail the channel if `error` has closed `raw`. Returns whether the error is handled."""
+        return raw.closed and not raw.lost and self.lifecycle.fail(raw, error)
+
     # -- calling
 
     async def call(self, method: spec.MethodRecord) -> Any:
-        """Send a method and return its answer. What it declares comes back after a reconnect."""
-        answer = await self._ask(lambda raw: raw.call(method))
-        self.topology.note(method, answer)
-        return answer
+        """Execute a method, and record it so that its effect is restored after a reconnect."""
+        reply = await self._request(lambda raw: raw.call(method))
+        self.lifecycle.record(method, reply)
+        return reply
 
-    async def _ask(
+    async def _request(
         self,
-        ask: Callable[[Any], Any],
-        undo: Callable[[Any], Coroutine[Any, Any, object]] | None = None,
-    ) -> Any:
-        """Call `ask` with the transport's channel, and again after each reconnect.
+        send: Callable[[ChannelIO], MaybeAwaitable[T]],
+        undo: Callable[[T], Coroutine[Any, Any, object]] | None = None,
+    ) -> T:
+        """Call `send` with the transport channel, and again after each reconnect.
 
-        If this is cancelled `undo` gets the answer when it comes.
+        If the calling task is cancelled, `undo` receives the reply when it arrives.
         """
-        connection = self.connection
+        connection = self.client
         while True:
             raw = self.raw
             if (
@@ -162,57 +201,37 @@ class Channel(ChannelState):
             ):
                 raw = await self._ready()
             try:
-                answer = ask(raw)
+                reply = send(raw)
                 if self.shell.at_once:
-                    return answer
+                    return cast("T", reply)
                 if undo is None:
-                    return await answer
-                return await connection.undoing.claim(answer, undo)
+                    return await cast("Awaitable[T]", reply)
+                return await connection.undoing.claim(reply, undo)
             except ERRORS as error:
-                self._failed(raw, error)
-                if not self._comes_back(raw, error):
+                self.on_error(raw, error)
+                if not self._will_recover(raw, error):
                     raise
 
-    async def _ready(self) -> TransportChannel:
-        """The transport's channel, open again if it can be."""
-        connection = self.connection
+    async def _ready(self) -> ChannelIO:
+        """Return the transport channel, after restoring or reopening it if that is possible."""
+        connection = self.client
         connection.check_loop()
         if connection.undoing.tasks:
             await connection.undoing.finished()
-        while self.raw.closed and connection.recovers and not self.closed_here:
+        while self.raw.closed and connection.recovers and not self.lifecycle.closed:
             await connection.available()
             if self.raw.closed:
-                await self._open_again()
+                await self._reopen()
         return self.raw
 
-    async def _open_again(self) -> None:
-        """Open it on the connection, after an error has closed it."""
-        if self._reopening is None or self._reopening.done():
-            self._reopening = self.connection.undoing.start(self._reopen())
-        try:
-            await self.connection.undoing.end_of(self._reopening)
-        except LOST:
-            if not self.connection.shell.closed:
-                raise
-
-    async def _reopen(self) -> None:
-        self.connection.channels.add(self)
-        await recovery.reopen_channel(self, self.connection.shell)
-        self.opened()
-
-    def _comes_back(self, raw: TransportChannel, error: Exception) -> bool:
-        """Whether a call failed because the connection was lost, and that is made again."""
+    def _will_recover(self, raw: ChannelIO, error: Exception) -> bool:
+        """Return whether a call failed because of a connection loss that will be recovered."""
         return (
-            self.connection.recovers
+            self.client.recovers
             and raw.lost
-            and not self.closed_here
-            and isinstance(error, LOST)
+            and not self.lifecycle.closed
+            and isinstance(error, CONNECTION_ERRORS)
         )
-
-    def _failed(self, raw: TransportChannel, error: Exception) -> None:
-        """A call failed: if that has closed the channel, its consumers are told why."""
-        if raw is self.raw and raw.closed and not raw.lost:
-            self.ended(error)
 
     # -- declaring
 
@@ -428,11 +447,11 @@ class Channel(ChannelState):
         """
         if type(body) is not bytes:
             body = body_bytes(body)
-        connection = self.connection
+        connection = self.client
         if asyncio._get_running_loop() is not connection.loop:
             connection.check_loop()  # raises
         values = dict(properties or {})
-        if connection.recovers and self.confirming and not values.get("message_id"):
+        if connection.recovers and self.lifecycle.confirming and not values.get("message_id"):
             values["message_id"] = connection.new_id()
         while True:
             raw = self.raw
@@ -441,36 +460,36 @@ class Channel(ChannelState):
             try:
                 await self._publish(raw, exchange, routing_key, body, values, mandatory, timeout)
             except ERRORS as error:
-                self._failed(raw, error)
-                if self._comes_back(raw, error):
+                self.on_error(raw, error)
+                if self._will_recover(raw, error):
                     continue
-                if not self._may_be_others_fault(raw, error):
+                if not self._may_be_collateral(raw, error):
                     raise
             else:
                 return
-            async with connection.apart, await connection.channel() as channel:
+            async with connection.retry_lock, await connection.channel() as channel:
                 channel._for_one_publish = True
                 channel.on_return = self.on_return
                 await channel.publish(exchange, routing_key, body, values, mandatory, timeout)
             return
 
-    def _may_be_others_fault(self, raw: Any, error: Exception) -> bool:
-        """Whether a publish may have failed for what another call on the channel did.
+    def _may_be_collateral(self, raw: ChannelIO, error: Exception) -> bool:
+        """Return whether a publish may have failed because another call closed the channel.
 
-        The broker does not say which publish it closed a channel for. If there were several, each
-        is tried again on a channel of its own.
+        The broker does not say which publish it rejected. If several were unconfirmed, each is
+        retried on a channel of its own.
         """
-        if not (self.connection.recovers and self.confirming and raw.closed):
+        if not (self.client.recovers and self.confirming and raw.closed):
             return False
-        if self._for_one_publish or self.closed_here:
+        if self._for_one_publish or self.lifecycle.closed:
             return False
-        if isinstance(error, RecoverableConnectionError):  # it was closed when its turn came
+        if isinstance(error, RecoverableConnectionError):  # the channel was already closed
             return True
         return raw.unconfirmed > 1 or getattr(error, "method", "") != "basic.publish"
 
     async def _publish(  # noqa: PLR0913 -- as publish
         self,
-        raw: TransportChannel,
+        raw: ChannelIO,
         exchange: str,
         routing_key: str,
         body: bytes,
@@ -478,49 +497,45 @@ class Channel(ChannelState):
         mandatory: bool,
         timeout: float | None,  # noqa: ASYNC109 -- as publish
     ) -> None:
-        """`publish`, without another try."""
-        shell = self.shell
+        """Make one attempt to publish a message on a transport channel."""
+        shell, lifecycle = self.shell, self.lifecycle
+        publishes, confirming = lifecycle.publishes, lifecycle.confirming
         record = raw.properties(properties)
-        what = exchange, routing_key, body
         # A backend's channel waits in `publish`. The other shells have waited in `ready`.
         wait = timeout if type(shell) is ThreadedShell else 0
-        awaited = self._returns.expect(what, record.headers) if mandatory else None
+        expected = returned = acked = None
+        if mandatory:
+            expected = publishes.expect_return(exchange, routing_key, body, record)
         try:
             while True:
-                await shell.ready(timeout, self.confirming)
+                await shell.ready(timeout, confirming)
                 try:
-                    number: Any = raw.publish(exchange, routing_key, body, record, mandatory, wait)
-                    if type(number) is not int:  # on a thread
-                        number = await number
+                    sent = raw.publish(exchange, routing_key, body, record, mandatory, wait)
+                    number = sent if isinstance(sent, int) else await sent
                     break
                 except PublisherRefused:
                     raise
-                except PublisherBlocked:  # it was blocked again meanwhile
+                except PublisherBlocked:  # the broker has blocked the connection again
                     continue
-            if not self.confirming:
+            if not confirming:
                 await shell.sent()
-                if self.transactional and self.holder is None:
-                    self.holder = raw
+                if lifecycle.transaction.enabled:
+                    lifecycle.transaction.record_publish(raw)
                 return
-            ok = await shell.confirmed(raw, number)
+            acked = await shell.confirmed(raw, number)
         finally:
-            if awaited is not None:
-                self._returns.forget(awaited)
-        if awaited is not None and awaited.returned is not None:
-            raise awaited.returned
-        if not ok:
-            raise MessageNacked(
-                f"the broker rejected the message to exchange {exchange!r} with routing key "
-                f"{routing_key!r}",
-                number,
-            )
+            if expected is not None:
+                returned = publishes.finish(expected, confirmed=acked is not None)
+        if returned is not None:
+            raise returned_error(returned)
+        if not acked:
+            raise nack_error(exchange, routing_key, number)
 
     def _on_returned(self, returned: Returned) -> None:
-        error = returned_error(returned)
         if self.on_return is not None:
-            self.on_return(error)
+            self.on_return(returned_error(returned))
         else:
-            self._returns.came(returned.message, error)
+            self.lifecycle.publishes.record_return(returned)
 
     # -- consuming
 
@@ -564,18 +579,20 @@ class Channel(ChannelState):
             raise TypeError(f"callback must be callable, got {callback!r}")
         backlog = self.new_backlog()
         handler = ConsumerCallback(callback, limit, backlog)
-        tag = await self.start(
+        tag = await self.start_consumer(
             queue, handler, tag, no_ack, exclusive, arguments, on_cancel, backlog
         )
         self._backlogs[tag] = backlog
         return tag
 
     def new_backlog(self) -> Backlog:
-        """A backlog for a consumer of this channel, under the connection's flow control."""
-        connection = self.connection
-        return Backlog(partial(connection.is_full, self), partial(connection.has_room, self))
+        """Create a backlog that takes part in the connection's flow control."""
+        connection = self.client
+        return Backlog(
+            partial(connection.on_backlog_full, self), partial(connection.on_backlog_room, self)
+        )
 
-    async def start(  # noqa: PLR0913 -- as consume
+    async def start_consumer(  # noqa: PLR0913 -- as consume
         self,
         queue: str,
         callback: Callable[[Any], object],
@@ -583,56 +600,52 @@ class Channel(ChannelState):
         no_ack: bool,
         exclusive: bool,
         arguments: Arguments,
-        on_cancel: Callable[[str], object] | None,
+        on_cancel: CancelCallback | None,
         backlog: Backlog,
-        few: bool = False,
+        limit_prefetch: bool = False,
     ) -> str:
-        """Start a consumer whose callback may put messages into a backlog, and return its tag.
+        """Start a consumer whose callback may put messages into `backlog`, and return its tag.
 
-        If this is cancelled they go back to the queue with the others. With `few` only a few
-        messages come ahead where the channel has no prefetch limit.
+        If the calling task is cancelled, the consumer is stopped and its messages are requeued.
+        With `limit_prefetch`, the limit is `QUORUM_PREFETCH` unless the channel has one.
         """
-        few = few and not (self.prefetch or no_ack or self.shell.at_once)
-        prefetch = (spec.BasicQos(0, QUORUM_PREFETCH, False),) if few else self.prefetch
+        lifecycle = self.lifecycle
+        limit_prefetch = limit_prefetch and not (lifecycle.prefetch or no_ack or self.shell.at_once)
+        limit = spec.BasicQos(0, QUORUM_PREFETCH, False)
         build = SettledIncomingMessage if no_ack else IncomingMessage
-        accept = self.connection.accept
-        wanted = True
-        unwanted: list[Delivery] = []
+        accept = self.client.accept
+        is_abandoned = False
 
         def receive(delivery: Delivery) -> None:
-            if wanted:
-                callback(build(delivery, self, accept))  # type: ignore[arg-type]  # has ack and reject
+            if is_abandoned:
+                backlog.hold(delivery)
             else:
-                unwanted.append(delivery)
+                callback(build(delivery, self, accept))  # type: ignore[arg-type]  # has ack and reject
 
-        async def undo(given: str) -> None:
-            last = receive if no_ack else None
-            back = await stop_consumer(
-                self.raw, given, last, no_ack, lambda: [*backlog.take_unacked(), *unwanted]
-            )
-            self._went_back(back)
+        consumer = lifecycle.new_consumer(
+            queue, receive, no_ack, exclusive, arguments, (limit,) if limit_prefetch else None
+        )
 
-        def ask(raw: Any) -> Any:
-            return started.start(raw, tag)
+        def send(raw: ChannelIO) -> MaybeAwaitable[str]:
+            return consumer.start(raw, tag)
 
-        async def ask_for_few(raw: Any) -> Any:
-            # All three are sent at once, so that no other task's come between them.
-            calls = raw.call(*prefetch), ask(raw), raw.call(spec.BasicQos(0, 0, False))
-            return (await asyncio.gather(*calls))[1]
+        async def send_with_limit(raw: ChannelIO) -> str:
+            # The three methods are sent together, so that no other task's can come between them.
+            calls = raw.call(limit), send(raw), raw.call(spec.BasicQos(0, 0, False))
+            return (await asyncio.gather(*cast("tuple[Awaitable[str], ...]", calls)))[1]
 
-        started = StartedConsumer(queue, receive, no_ack, exclusive, arguments, prefetch)
-        started.follow(self.topology)
         try:
-            given: str = await self._ask(ask_for_few if few else ask, undo)
+            started: str = await self._request(
+                send_with_limit if limit_prefetch else send,
+                lambda started: lifecycle.undo_consume(consumer, started, backlog),
+            )
         except asyncio.CancelledError:
-            wanted = no_ack
+            is_abandoned = not no_ack
             raise
-        self.consumers[given] = started
-        backlog.tag = given
-        self.connection.weigh()
-        if on_cancel is not None:
-            self.cancel_callbacks[given] = on_cancel
-        return given
+        lifecycle.consumers.add(started, consumer, on_cancel)
+        backlog.tag = started
+        self.client.apply_backpressure()
+        return started
 
     async def cancel(self, tag: str) -> None:
         """Cancel a consumer. Messages that its callback has not settled stay unacked.
@@ -645,51 +658,27 @@ class Channel(ChannelState):
             tag: The consumer tag.
         """
         backlog = self._backlogs.pop(tag, None)
-        held = nothing if backlog is None else backlog.take_unacked
-        hand_over = not backlog  # else they would wait there, too
-        await self.connection.undoing.end_of(self._start_leaving(tag, held, hand_over, backlog))
+        dispatch = not backlog  # otherwise the messages would only join the backlog
+        await self.client.undoing.end_of(self.stop_consumer(tag, backlog, dispatch))
 
-    async def leave(
-        self,
-        tag: str,
-        held: Callable[[], Iterable[Delivery]] = nothing,
-        *,
-        hand_over: bool = False,
-    ) -> None:
-        """Stop a consumer. What came for it is back in its queue, in order, when this returns.
-
-        As `leave` of the blocking channel; it goes on to its end if it is cancelled.
-        """
-        await self.connection.undoing.end_of(self._start_leaving(tag, held, hand_over))
-
-    def _start_leaving(
-        self,
-        tag: str,
-        held: Callable[[], Iterable[Delivery]],
-        hand_over: bool,
-        backlog: Backlog | None = None,
+    def stop_consumer(
+        self, tag: str, backlog: Backlog | None, dispatch: bool = False
     ) -> asyncio.Task[None]:
-        leaving = self._leave(self.raw, tag, held, hand_over, () if backlog is None else backlog)
-        return self.connection.undoing.start(leaving, leaves=True)
+        """Start a task that cancels a consumer and requeues its unread messages in order."""
+        cancelling = self.lifecycle.cancel(tag, backlog, dispatch)
+        return self.client.undoing.start(cancelling, cancels_consumer=True)
 
-    def _forget(self, tag: str) -> None:
-        waiting = self._missing.pop(tag, None) or self.paused.pop(tag, None)
-        if waiting is not None:
-            self.consumers[tag] = waiting
-        super()._forget(tag)
+    def pause(self, tag: str) -> bool:
+        """Cancel a consumer at the broker until `resume`. Returns `False` if that is not safe."""
+        consumer = self.lifecycle.consumers.pause(tag)
+        if consumer is not None:
+            self.client.undoing.undo(consumer.stop(self.raw, tag, dispatch=True))
+        return consumer is not None
 
-    def _is_consumed(self, queue: str) -> bool:
-        return any(
-            started.queue == queue
-            for channel in self.connection.channels
-            for consumers in (channel.consumers, channel._missing, channel.paused)
-            for started in consumers.values()
-        )
-
-    def _queue_is_gone(self, tag: str) -> None:
-        super()._queue_is_gone(tag)
-        if not self._backlogs.get(tag):  # else `cancel` may still give back what waits
-            self._backlogs.pop(tag, None)
+    def resume(self, tag: str) -> None:
+        """Restart a consumer if it is paused."""
+        if tag in self.lifecycle.consumers.paused:
+            self.client.undoing.undo(self.lifecycle.resume_consumer(tag))
 
     async def get(self, queue: str, no_ack: bool = False) -> IncomingMessage | None:
         """Fetch one message from a queue without waiting for one to arrive.
@@ -707,31 +696,32 @@ class Channel(ChannelState):
             NotFound: The queue does not exist.
         """
         if no_ack and self.transactional and not (await self._ready()).closed:
-            apart = await self.connection.channel(confirm=False)  # here the ack would be held up
+            other = await self.client.channel(confirm=False)  # the transaction would delay the ack
             try:
-                fetched = await apart._fetch(queue, no_ack)
+                fetched = await other._fetch(queue, no_ack)
             finally:
-                self.connection.undoing.undo(apart.close())
+                self.client.undoing.undo(other.close())
         else:
             fetched = await self._fetch(queue, no_ack)
         if fetched is None:
             return None
         build = SettledIncomingMessage if no_ack else IncomingMessage
-        message = build(fetched.delivery, self, self.connection.accept)  # type: ignore[arg-type]  # has ack and reject
+        message = build(fetched.delivery, self, self.client.accept)  # type: ignore[arg-type]  # has ack and reject
         message.left = fetched.message_count
         return message
 
     async def _fetch(self, queue: str, no_ack: bool) -> Fetched | None:
-        # Without acks the broker would forget what a cancelled call does not return.
-        fetched: Fetched | None = await self._ask(lambda raw: raw.get(queue, False), self._unfetch)
+        # With real auto-ack, a cancelled call would lose the message.
+        fetched: Fetched | None = await self._request(
+            lambda raw: raw.get(queue, False), self._undo_fetch
+        )
         if fetched is not None and no_ack:
             self.raw.ack(fetched.delivery.tag)
         return fetched
 
-    async def _unfetch(self, fetched: Fetched | None) -> None:
+    async def _undo_fetch(self, fetched: Fetched | None) -> None:
         if fetched is not None:
-            await requeue_unseen(self.raw, [fetched.delivery])
-            self._went_back([fetched.delivery.tag])
+            await self.lifecycle.undo_get(fetched.delivery)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Acknowledge a delivery. This may also be called from a thread without an event loop.
@@ -741,13 +731,13 @@ class Channel(ChannelState):
             multiple: Also acknowledge all earlier deliveries on this channel.
         """
         raw = self.raw
-        if asyncio._get_running_loop() is not self.connection.loop:
-            self.connection.hand_over(self.ack, tag, multiple)
+        if asyncio._get_running_loop() is not self.client.loop:
+            self.client.hand_over(self.ack, tag, multiple)
             return
         try:
             raw.ack(tag, multiple)
         except ERRORS as error:
-            self._failed(raw, error)
+            self.on_error(raw, error)
             raise
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
@@ -770,14 +760,14 @@ class Channel(ChannelState):
         self._settle(self.raw.reject, tag, requeue)
 
     def _settle(self, call: Callable[..., None], *args: Any) -> None:
-        connection = self.connection
+        connection = self.client
         if asyncio._get_running_loop() is not connection.loop:
             connection.hand_over(self._settle, call, *args)
             return
         try:
             call(*args)
         except ERRORS as error:
-            self._failed(self.raw, error)
+            self.on_error(self.raw, error)
             raise
 
     async def qos(self, prefetch_count: int, global_: bool = False) -> None:
@@ -788,9 +778,7 @@ class Channel(ChannelState):
             global_: Apply the limit to the channel as a whole. By default it applies separately to
                 each consumer that is started afterwards.
         """
-        qos = spec.BasicQos(0, prefetch_count, global_)
-        await self.call(qos)
-        self._note_qos(qos)
+        await self.call(spec.BasicQos(0, prefetch_count, global_))
 
     async def recover(self, requeue: bool = True) -> None:
         """Requeue the channel's unacked messages at their original positions.
@@ -803,7 +791,6 @@ class Channel(ChannelState):
     async def tx_select(self) -> None:
         """Put the channel in transaction mode. It must have been opened with `confirm=False`."""
         await self.call(spec.TxSelect())
-        self.transactional = True
 
     async def tx_commit(self) -> None:
         """Commit the publishes and acknowledgements of the current transaction.
@@ -815,136 +802,34 @@ class Channel(ChannelState):
                 connection.
             PreconditionFailed: An error closed the channel after some of the publishes.
         """
-        await self._end_transaction(self._ask, commit=True)
+        await self.lifecycle.transaction.end(self._request, commit=True)
 
     async def tx_rollback(self) -> None:
         """Discard the publishes and acknowledgements of the current transaction."""
-        await self._end_transaction(self._ask, commit=False)
+        await self.lifecycle.transaction.end(self._request, commit=False)
 
-    # -- consumers that get nothing for a while
-
-    def pause(self, tag: str) -> bool:
-        """Cancel a consumer at the broker until `resume`; it keeps what came. Whether it may be."""
-        started = self.consumers.get(tag)
-        if started is None or started.exclusive:
-            return False
-        if _notices_a_pause(self.topology.queues.get(started.queue)):
-            return False
-        self.paused[tag] = self.consumers.pop(tag)
-        # Its callback gets what is on its way.
-        self.connection.undoing.undo(stop_consumer(self.raw, tag, started.callback, started.no_ack))
-        return True
-
-    def resume(self, tag: str) -> None:
-        """Start a consumer again, if it is paused."""
-        if tag in self.paused:
-            self.connection.undoing.undo(self._resume(tag, self.paused[tag].queue))
-
-    async def _resume(self, tag: str, queue: str) -> None:
-        there = await self._succeeds(spec.QueueDeclare(queue, passive=True))
-        if tag not in self.paused:  # it was stopped, or lost, meanwhile
-            return
-        self.consumers[tag] = self.paused.pop(tag)
-        if there:
-            await self._restart(tag)
-        else:
-            self._on_cancelled(tag)
-
-    def missed(self, tag: str) -> None:
-        """A consumer could not be started again: it waits for its queue."""
-        self._missing[tag] = self.consumers.pop(tag)
-
-    async def _await_queues(self) -> None:
-        """Look for missing queues, as often as for a broker that is away."""
-        pauses = reconnect_intervals(self.connection.options)
-        try:
-            while self._missing:
-                await asyncio.sleep(next(pauses))
-                for tag, started in list(self._missing.items()):
-                    declarations = self.topology.declarations_of(started.queue)
-                    if await self._succeeds(*declarations) and tag in self._missing:
-                        self.consumers[tag] = self._missing.pop(tag)
-                        await self._restart(tag)
-        except ERRORS as error:  # a lost connection comes back with them
-            logger.warning("cannot restart the consumers of %s yet: %s", self, error)
-
-    async def _succeeds(self, *methods: spec.MethodRecord) -> bool:
-        """Whether the broker takes these methods. They get a channel that an error may close."""
-        raw: Any = await resolve(self.connection.shell.channel(Listener()))
-        try:
-            for method in methods:
-                await resolve(raw.call(method))
-        except ChannelException:
-            return False
-        finally:
-            await _close(raw)
-        return True
-
-    async def _restart(self, tag: str) -> None:
-        raw, prefetch = self.raw, self.consumers[tag].prefetch
-        self._watched = False  # an error is for this consumer alone
-        try:
-            if await recovery.restart_consumer(self, raw, tag, self.prefetch):
-                await recovery.change_prefetch(raw, prefetch, self.prefetch)
-            else:
-                await self._open_again()
-        finally:
-            self.opened()
-
-    # -- the end
+    # -- closing
 
     async def close(self) -> None:
         """Close the channel and requeue its unacked messages. Closing it again has no effect.
 
         Closing completes even if the calling task is cancelled.
         """
-        self.connection.check_loop()
-        self.closed_here = True
-        self.ended(RecoverableConnectionError("the channel is closed"))
+        self.client.check_loop()
+        self.lifecycle.close()
         shell = self.shell
         try:
-            await self.connection.undoing.finish(self._close_last(self.raw))
-        except LOST:  # which has closed it, too
-            if not (self.connection.recovers and shell.closed):
+            await self.client.undoing.finish(self._close_last(self.raw))
+        except CONNECTION_ERRORS:  # the loss has closed the channel too
+            if not (self.client.recovers and shell.closed):
                 raise
         finally:
-            if isinstance(shell, LocalShell):  # no event tells those who wait for confirms
+            if isinstance(shell, LocalShell):  # no event wakes the tasks that wait for confirms
                 shell.wake()
 
-    async def _close_last(self, raw: TransportChannel) -> None:
-        await self.connection.undoing.before_closing()
+    async def _close_last(self, raw: ChannelIO) -> None:
+        await self.client.undoing.before_closing()
         await _close(raw)
-
-    def interrupted(self) -> None:
-        """It has ended, or its connection has: consumers that wait are restored with the others."""
-        if self._awaiting_queues is not None:
-            self._awaiting_queues.cancel()
-            self._awaiting_queues = None
-        self.consumers |= self._missing | self.paused
-        self._missing, self.paused = {}, {}
-        for backlog in self._backlogs.values():
-            backlog.take_unacked()  # the broker delivers them again
-
-    def ended(self, error: Exception) -> bool:
-        """It is closed: tell its consumers why. Returns whether anybody deals with the error."""
-        if not self._watched:
-            return True
-        self._watched = False
-        self.connection.channels.discard(self)
-        self.interrupted()
-        self.consumers.clear()
-        self._backlogs.clear()
-        callbacks, self.cancel_callbacks = self.cancel_callbacks, {}
-        for tag, callback in callbacks.items():
-            self.connection.loop.call_soon(callback, tag)
-        self.tell_iterators(error)
-        return bool(callbacks)
-
-    def tell_iterators(self, error: Exception | None) -> None:
-        """Tell its iterators of a loss; with an error it is for good."""
-        # A copy: an iterator that the garbage collector finds leaves the set at any moment.
-        for each in list(self.iterators):
-            each.lost(error)
 
     async def __aenter__(self) -> Self:
         return self
@@ -953,15 +838,5 @@ class Channel(ChannelState):
         await self.close()
 
 
-async def _close(raw: Any) -> None:
+async def _close(raw: ChannelIO) -> None:
     await resolve(raw.close())
-
-
-def _notices_a_pause(queue: spec.QueueDeclare | None) -> bool:
-    """Whether a queue may be deleted, go to another consumer, or lose the consumer's place in it.
-
-    That is not known of a queue that was not declared here.
-    """
-    if queue is None or queue.auto_delete or queue.arguments.get("x-queue-type") == "stream":
-        return True
-    return any(queue.arguments.get(name) for name in ("x-single-active-consumer", "x-expires"))

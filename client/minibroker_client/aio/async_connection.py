@@ -6,18 +6,20 @@ import asyncio
 import logging
 import os
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator
-from functools import cached_property
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from functools import cached_property, partial
 from itertools import count
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from ..exceptions import ConnectionLost
-from ..resilience.recovery import restore
-from ..resilience.retry import reconnect_intervals
-from ..resilience.topology import Topology
+from ..lifecycle.connection import ConnectionLifecycle
+from ..lifecycle.policy import ASYNCIO
+from ..lifecycle.reconnect import Backoff, Connector, ReconnectPolicy, reconnect
+from ..lifecycle.recovery import ExclusiveQueueLocked
+from ..lifecycle.topology import Topology
 from ..serialization import prepare_accept_content
 from ..settings.parameters import MASK, Parameters
-from .async_channel import LOST, Channel
+from .async_channel import CONNECTION_ERRORS, Channel
 from .async_producer import Producer
 from .backlog import Backlog
 from .shells import Shell, open_shell
@@ -59,33 +61,28 @@ class Connection:
     """
 
     shell: Shell
-    """The connection to the broker; a new one after each reconnect."""
+    """The latest transport connection, which may be closed."""
 
     def __init__(
         self, urls: list[Parameters], options: dict[str, Any], recover: bool, accept: Any
     ) -> None:
         self.loop = asyncio.get_running_loop()
-        """The event loop that it belongs to."""
+        """The event loop that the connection belongs to."""
         self.recovers = recover
         self.options = options
         self.accept: set[str] | None = prepare_accept_content(accept)
-        """The content types that messages decode; None for those that are safe."""
-        self.topology = Topology()
-        self.channels: set[Channel] = set()
-        """Those that are open, or come back when the connection does."""
+        """The content types that messages may decode, or `None` for the safe ones."""
+        self.lifecycle: ConnectionLifecycle[Shell] = ConnectionLifecycle(ASYNCIO)
         self.undoing = UndoTasks()
-        self.apart = asyncio.Lock()
-        """Held by a publish that is tried again on a channel of its own."""
+        self.retry_lock = asyncio.Lock()
+        """Held by a publish that is retried on a channel of its own."""
         self._urls = deque(urls)
-        """The first is the one in use."""
-        self._full: dict[Backlog, Channel] = {}
-        """The backlogs that are full and still get messages."""
+        """The URLs in failover order, starting with the current one."""
+        self._full: dict[int, tuple[Backlog, Channel]] = {}
+        """The backlogs that are full but still receive messages, by their `id`."""
         self._held = False
-        """Whether reading has stopped because of them."""
+        """Whether full backlogs have paused reading."""
         self._reconnecting: asyncio.Task[None] | None = None
-        self._failure: Exception | None = None
-        """Why reconnecting was given up."""
-        self._closed_here = False
         self._closing: asyncio.Task[None] | None = None
         self._ids = count(1)
         self._prefix = os.urandom(8).hex()
@@ -107,6 +104,16 @@ class Connection:
         """Whether the connection is currently open."""
         return not self.shell.closed
 
+    @property
+    def topology(self) -> Topology:
+        """The declarations that are restored after a reconnect."""
+        return self.lifecycle.topology
+
+    @property
+    def channels(self) -> set[Channel]:
+        """The channels that are open, or that will be restored with the connection."""
+        return {cast("Channel", each.facade) for each in self.lifecycle.channels()}
+
     async def channel(self, confirm: bool = True) -> Channel:
         """Open a channel.
 
@@ -122,7 +129,7 @@ class Connection:
             try:
                 await channel.open()
                 return channel
-            except LOST:
+            except CONNECTION_ERRORS:
                 if not (self.recovers and self.shell.closed):
                     raise
 
@@ -147,86 +154,93 @@ class Connection:
         return Producer(await self.channel(), exchange, routing_key, serializer, compression)
 
     def new_id(self) -> str:
-        """A `message_id` for a message that may be published twice."""
+        """Generate a `message_id` for a message that may be published twice."""
         return f"{self._prefix}-{next(self._ids)}"
 
-    # -- connecting, and reconnecting
+    # -- connecting and reconnecting
 
     async def open(self) -> Self:
-        """Connect to the first URL that answers. Raises the last one's error."""
-        for _ in range(len(self._urls) - 1):
-            try:
-                await self._connect()
-                return self
-            except LOST:
-                self._urls.rotate(-1)
-        await self._connect()
+        """Connect to the first reachable URL. If there is none, raise the last one's error."""
+        policy = ReconnectPolicy(Backoff(0, 0, 0), CONNECTION_ERRORS, max_retries=0)
+        await reconnect(self._connector(self._attempt), policy)
         return self
 
-    async def _connect(self) -> None:
-        address = self._urls[0].address(self.options)
+    def _connector(self, attempt: Callable[[float | None], Awaitable[None]]) -> Connector:
+        return Connector(
+            attempt, partial(self._urls.rotate, -1), len(self._urls),
+            self.lifecycle.raise_if_closed, asyncio.sleep, self.loop.time,
+        )  # fmt: skip
+
+    async def _attempt(self, _timeout: float | None) -> None:
+        parameters = self._urls[0]
+        if callable(parameters.password):  # it may fetch a token over the network
+            address = await asyncio.to_thread(parameters.address, self.options)
+        else:
+            address = parameters.address(self.options)
         self.shell = await open_shell(address, self._dispatch, self._on_lost)
+        await self.lifecycle.establish(self.shell, self.loop.time())
 
     async def available(self) -> None:
-        """With `recover`, wait until a lost connection is back. Raises what ended the attempts."""
+        """With `recover`, wait until a lost connection is restored, or raise why it won't be."""
         self.check_loop()
         if not self.recovers:
             return
-        while self._reconnecting is not None and not self._closed_here:
+        lifecycle = self.lifecycle
+        while self._reconnecting is not None and not lifecycle.closed:
             await asyncio.wait([self._reconnecting])
-        if self._closed_here:
-            raise ConnectionLost("the connection is closed")
-        if self._failure is not None:
-            raise self._failure
+        lifecycle.raise_if_closed()
+        if lifecycle.failure is not None:
+            raise lifecycle.failure
 
     def _on_lost(self) -> None:
-        """The shell has ended, from either side."""
-        if self._closed_here or not self.recovers:
-            text = f"the connection {'is closed' if self._closed_here else 'was lost'}"
-            self._interrupt(self.shell.reason or ConnectionLost(text))
+        """Handle the end of a shell, whichever side has closed it."""
+        lifecycle = self.lifecycle
+        if not self.shell.closed:  # the shell of an earlier attempt
             return
-        self._interrupt(None)
-        if self._reconnecting is None:
-            logger.warning("the connection to %s was lost, reconnecting", self.as_uri())
-            self._reconnecting = self.loop.create_task(self._reconnect())
+        lifecycle.disconnect()
+        if lifecycle.closed:
+            self._interrupt(self.shell.reason or ConnectionLost("the connection is closed"))
+        elif lifecycle.failure is not None:
+            return
+        elif not self.recovers:
+            self._give_up(self.shell.reason or ConnectionLost("the connection was lost"))
+        else:
+            self._interrupt(None)
+            if self._reconnecting is None:
+                logger.warning("the connection to %s was lost, reconnecting", self.as_uri())
+                self._reconnecting = self.loop.create_task(self._reconnect())
+
+    def _give_up(self, error: Exception) -> None:
+        self.lifecycle.give_up(error)
+        self._interrupt(error)
 
     def _interrupt(self, error: Exception | None) -> None:
-        """Tell all who consume of a loss; with an error it is for good."""
         for channel in self.channels:
-            channel.interrupted()
-        for channel in self.channels:
-            channel.tell_iterators(error)
+            channel.interrupt(error)
 
     async def _reconnect(self) -> None:
-        pauses, retries = reconnect_intervals(self.options), self.options.get("max_retries")
-        for attempt in count(1):
-            failure = await self._reconnect_once()
-            if failure is None:
-                break
-            if retries is not None and attempt > retries:
-                self._failure = failure
-                self._interrupt(failure)
-                break
-            self._urls.rotate(-1)
-            await asyncio.sleep(next(pauses))
+        # Every error is retried: a broker that is starting may reject a valid login. Waiting for an
+        # exclusive queue has its own time limit.
+        policy = ReconnectPolicy(
+            Backoff.for_recovery(self.options), (Exception,), self.options.get("max_retries"),
+            uncounted_errors=(ExclusiveQueueLocked,),
+        )  # fmt: skip
+        try:
+            await reconnect(self._connector(self._attempt_recovery), policy)
+        except Exception as error:  # noqa: BLE001 -- raised by the calls that wait
+            if not self.lifecycle.closed:
+                self.lifecycle.disconnect()
+                self._give_up(error)
         self._reconnecting = None
 
-    async def _reconnect_once(self) -> Exception | None:
-        """Connect, and restore declarations, channels and consumers. Returns why that failed."""
+    async def _attempt_recovery(self, timeout: float | None) -> None:  # noqa: ASYNC109 -- `Connector`
         try:
-            await self._connect()
-            lost = [each for each in self.channels if each.raw.lost]
-            await restore(self.topology, self.shell, lost)
-            for each in lost:
-                each.opened()
-                if each.closed_here:  # meanwhile
-                    await each.close()
-        except Exception as error:  # noqa: BLE001 -- a login may be refused, and taken a moment later
+            await self._attempt(timeout)
+            self.lifecycle.open_transport()  # raises if it was lost again at the last moment
+        except Exception as error:
             logger.warning("failed to reconnect to %s: %s", self.as_uri(), error)
-            if not self.shell.closed:
-                await self.shell.close()
-            return error
-        return ConnectionLost("the connection was lost again") if self.shell.closed else None
+            await asyncio.sleep(0)  # an in-process attempt and a delay of 0 would never yield
+            raise
 
     # -- calls from other loops, threads and processes
 
@@ -236,11 +250,11 @@ class Connection:
             return
         if os.getpid() == self._process:
             raise RuntimeError(WRONG_LOOP)
-        if not self.shell.at_once:  # a broker in the process says itself where it is
+        if not self.shell.at_once:  # an in-process broker raises its own error
             raise self._forked_error()
 
     def hand_over(self, call: Callable[..., None], *args: Any) -> None:
-        """Have the connection's loop settle a message for a thread that has no loop."""
+        """Schedule a call in the connection's loop, from a thread that has no loop."""
         if os.getpid() != self._process:
             raise self._forked_error()
         if asyncio._get_running_loop() is not None:
@@ -257,32 +271,33 @@ class Connection:
 
     # -- flow control
 
-    def is_full(self, channel: Channel, backlog: Backlog) -> None:
-        """A consumer has enough messages for now."""
-        if backlog.tag not in channel.paused:
-            self._full[backlog] = channel
-            self.weigh()
+    def on_backlog_full(self, channel: Channel, backlog: Backlog) -> None:
+        """Apply backpressure for a consumer that has too many unread messages."""
+        if backlog.tag not in channel.lifecycle.consumers.paused:
+            self._full[id(backlog)] = backlog, channel
+            self.apply_backpressure()
 
-    def has_room(self, channel: Channel, backlog: Backlog) -> None:
-        """A consumer wants more messages, or has ended."""
+    def on_backlog_room(self, channel: Channel, backlog: Backlog) -> None:
+        """Release the backpressure for a consumer that has caught up or ended."""
         channel.resume(backlog.tag)
-        if self._full.pop(backlog, None) is not None:
-            self.weigh()
+        if self._full.pop(id(backlog), None) is not None:
+            self.apply_backpressure()
 
-    def weigh(self) -> None:
-        """Stop reading while all consumers are full. While some are not, pause the full ones.
+    def apply_backpressure(self) -> None:
+        """Stop reading while all consumers are full. While only some are, pause those.
 
-        All messages come over one connection, so those for a full consumer without a prefetch limit
-        would pile up here as long as it is read for the others.
+        All messages share the connection, so reading for one consumer would also fill the backlog
+        of another that has no prefetch limit.
         """
-        if not (self._full or self._held):
+        full = self._full
+        if not (full or self._held):
             return
-        consumers = sum(len(each.consumers) for each in self.channels)
-        if consumers > len(self._full):
-            for backlog, channel in list(self._full.items()):
+        consumers = sum(len(each.consumers.active) for each in self.lifecycle.channels())
+        if consumers > len(full):
+            for key, (backlog, channel) in list(full.items()):
                 if channel.pause(backlog.tag):
-                    del self._full[backlog]
-        self._held = 0 < consumers <= len(self._full) or any(each.overflows for each in self._full)
+                    del full[key]
+        self._held = 0 < consumers <= len(full) or any(each.overflows for each, _ in full.values())
         self.shell.hold(self._held)
 
     # -- events
@@ -290,8 +305,8 @@ class Connection:
     def _dispatch(self) -> None:
         """Handle all events that have arrived.
 
-        An error that closed a channel goes to its consumers. Any other, or one that nobody there
-        listens for, goes to the loop's exception handler.
+        An error that closed a channel is passed to the channel's consumers. Any other error, or one
+        that no consumer handles, goes to the loop's exception handler.
         """
         shell = self.shell
         while True:
@@ -299,14 +314,13 @@ class Connection:
                 if not shell.dispatch():
                     return
             except Exception as error:  # noqa: BLE001 -- one callback must not stop the others
-                closed = [each for each in self.channels if each.closed and not each.raw.lost]
-                told = [each.ended(error) for each in closed]
-                if not any(told):
+                handled = [each.on_error(each.raw, error) for each in self.channels]
+                if not any(handled):
                     self.loop.call_exception_handler({
                         "message": "error while handling a connection event", "exception": error,
                     })  # fmt: skip
 
-    # -- the end
+    # -- closing
 
     async def close(self) -> None:
         """Send any pending publishes, then close the connection and its channels.
@@ -314,8 +328,8 @@ class Connection:
         Closing completes even if the calling task is cancelled. Closing again has no effect.
         """
         self.check_loop()
-        self._closed_here = True
         if self._closing is None:
+            self.lifecycle.close()
             self._closing = self.undoing.start(self._close())
         await self.undoing.end_of(self._closing)
 
@@ -359,17 +373,17 @@ class PendingConnection(Coroutine[Any, Any, Connection]):
 
     @cached_property
     def _coroutine(self) -> Coroutine[Any, Any, Connection]:
-        """What a task runs through the next three methods."""
+        """The coroutine that a task drives through `send`, `throw` and `close`."""
         return self._connect()
 
     def send(self, value: Any) -> Any:
-        """Run it up to its next await."""
+        """Resume the coroutine."""
         return self._coroutine.send(value)
 
     def throw(self, *error: Any) -> Any:
-        """Raise an error where it waits."""
+        """Raise an error in the coroutine."""
         return self._coroutine.throw(*error)
 
     def close(self) -> None:
-        """Give up connecting."""
+        """Abandon the connection attempt."""
         self._coroutine.close()

@@ -7,12 +7,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
-from ..prefetching import (
-    ack_and_convert,
-    has_delivery_limit,
-    should_ack_on_read,
-    without_consumer_timeout,
-)
+from ..lifecycle.consumers import has_delivery_limit
+from ..prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
 from ..transport.base import Arguments, Declared
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange, name_of
@@ -20,8 +16,8 @@ from .async_producer import Exchange, name_of
 if TYPE_CHECKING:
     from .async_channel import Channel
 
-TURN = 100
-"""Messages that are taken in one turn of the loop."""
+MESSAGES_PER_ITERATION = 100
+"""The number of messages after which an iterator lets other tasks run."""
 
 
 class Queue:
@@ -163,24 +159,24 @@ class QueueIterator:
     def __init__(self, queue: Queue, no_ack: bool, exclusive: bool, arguments: Arguments) -> None:
         self._queue = queue
         self.channel = channel = queue.channel
-        declared = channel.connection.topology.queues.get(queue.name)
+        declared = channel.client.topology.queues.get(queue.name)
         ends = declared is not None and (declared.exclusive or declared.auto_delete)
-        self._acks = no_ack and should_ack_on_read(queue.name, ends, channel.transactional)
-        """Whether each message is acked when it is asked for."""
+        self._acks_on_read = no_ack and should_ack_on_read(queue.name, ends, channel.transactional)
+        """Whether each message is acked when it is read."""
         self._options = (
             (False, exclusive, without_consumer_timeout(arguments))
-            if self._acks
+            if self._acks_on_read
             else (no_ack, exclusive, arguments)
         )
-        self._few = declared is not None and has_delivery_limit(declared.arguments)
+        self._limits_prefetch = declared is not None and has_delivery_limit(declared.arguments)
         self._messages = channel.new_backlog()
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._tag: str | None = None
-        """Of the consumer, as long as that has to be cancelled."""
-        self._turn = TURN
+        """The consumer tag, while the consumer still has to be cancelled."""
+        self._until_yield = MESSAGES_PER_ITERATION
         self._begun = False
         self._starting = asyncio.Lock()
-        self._loop = channel.connection.loop
+        self._loop = channel.client.loop
         self._ended = False
         self._error: Exception | None = None
 
@@ -189,9 +185,9 @@ class QueueIterator:
         channel = self.channel
         channel.iterators.add(self)
         try:
-            self._tag = await channel.start(
-                self._queue.name, self._came, "", no_ack, exclusive, arguments, self._end,
-                self._messages, self._few,
+            self._tag = await channel.start_consumer(
+                self._queue.name, self._on_message, "", no_ack, exclusive, arguments, self._end,
+                self._messages, self._limits_prefetch,
             )  # fmt: skip
         except BaseException:
             channel.iterators.discard(self)
@@ -206,25 +202,25 @@ class QueueIterator:
 
     async def close(self) -> None:
         """Cancel the consumer and wait until unread prefetched messages have been requeued."""
-        leaving = self._start_leaving()
-        if leaving is not None:
-            await self.channel.connection.undoing.end_of(leaving)
+        cancelling = self._start_cancelling()
+        if cancelling is not None:
+            await self.channel.client.undoing.end_of(cancelling)
 
     async def aclose(self) -> None:
         """Close the iterator. This is the name for `close` that `contextlib.aclosing` calls."""
         await self.close()
 
     def abandon(self) -> None:
-        """Begin to `close`, from any thread. The connection's next call waits for the end."""
+        """Start closing, from any thread. The connection's next call waits until that is done."""
         loop = self._loop
         if self._tag is None or loop.is_closed():
             return
         if asyncio._get_running_loop() is loop:
-            self._start_leaving()
+            self._start_cancelling()
         else:
-            loop.call_soon_threadsafe(self._start_leaving)
+            loop.call_soon_threadsafe(self._start_cancelling)
 
-    def _start_leaving(self) -> asyncio.Task[None] | None:
+    def _start_cancelling(self) -> asyncio.Task[None] | None:
         """End the iteration. Returns the task that cancels the consumer, if there still is one."""
         channel = self.channel
         tag, self._tag = self._tag, None
@@ -232,7 +228,7 @@ class QueueIterator:
         channel.iterators.discard(self)
         if tag is None:
             return None
-        return channel._start_leaving(tag, self._messages.take_unacked, False, self._messages)
+        return channel.stop_consumer(tag, self._messages)
 
     def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return self if self._begun else ForLoopIterator(self)
@@ -243,14 +239,14 @@ class QueueIterator:
         Raises the error that closed the channel, or the connection if it is not being recovered.
         """
         if asyncio._get_running_loop() is not self._loop:
-            self.channel.connection.check_loop()
+            self.channel.client.check_loop()
         if not self._begun and not self._ended:
             async with self._starting:  # several tasks may ask first
                 if not self._begun:
                     await self.__aenter__()
-        self._turn -= 1
-        if self._turn < 0:  # a loop over what is there already would hold up all others
-            self._turn = TURN
+        self._until_yield -= 1
+        if self._until_yield < 0:  # a long backlog must not starve other tasks
+            self._until_yield = MESSAGES_PER_ITERATION
             await asyncio.sleep(0)
         while not self._messages:
             if self._error is not None:
@@ -258,8 +254,8 @@ class QueueIterator:
             if self._ended:
                 raise StopAsyncIteration
             await self._wait()
-        message: IncomingMessage = self._messages.take()
-        return ack_and_convert(message, SettledIncomingMessage) if self._acks else message
+        message = self._messages.take()
+        return ack_and_convert(message, SettledIncomingMessage) if self._acks_on_read else message
 
     async def _wait(self) -> None:
         waiter = asyncio.get_running_loop().create_future()
@@ -268,12 +264,12 @@ class QueueIterator:
             await waiter
         except asyncio.CancelledError:
             if not waiter.cancelled():
-                self._wake(1)  # the message that it was woken for goes to the next
+                self._wake(1)  # pass the message on to the next waiting task
             elif waiter in self._waiters:
                 self._waiters.remove(waiter)
             raise
 
-    def _came(self, message: IncomingMessage) -> None:
+    def _on_message(self, message: IncomingMessage) -> None:
         self._messages.put(message)
         self._wake(1)
 
@@ -288,19 +284,19 @@ class QueueIterator:
         self._ended = True
         self._wake(len(self._waiters))
 
-    def lost(self, error: Exception | None) -> None:
-        """The connection was lost, or the channel closed: unacked messages will come again.
+    def interrupt(self, error: Exception | None) -> None:
+        """Discard the unacked messages after the channel or connection has ended.
 
-        With an error the loss is for good, and the error is raised when a message is asked for.
+        With an `error`, the consumer will not be restored, and iteration raises the error.
         """
-        self._messages.take_unacked()
+        self._messages.discard_unacked()
         if error is not None and self._error is None:
             self._error = error
             self._wake(len(self._waiters))
 
 
 class ForLoopIterator:
-    """`async for message in queue`: a consumer that begins and ends with the loop.
+    """The iterator of `async for message in queue`, whose consumer ends with the loop.
 
     After a `break` Python calls nothing but `__del__`. That cancels the consumer, and the next call
     on the connection waits until the messages are back in the queue.
@@ -310,7 +306,7 @@ class ForLoopIterator:
         self._messages = messages
         self._task: asyncio.Task[Any] | None = None
         self._shared = False
-        """Whether several tasks ask for messages: one that is cancelled does not end it then."""
+        """Whether several tasks iterate. Cancelling one of them then does not end the consumer."""
 
     def __aiter__(self) -> ForLoopIterator:
         return self
@@ -328,7 +324,7 @@ class ForLoopIterator:
             raise
 
     async def aclose(self) -> None:
-        """End it, as `QueueIterator.close`."""
+        """Close the underlying `QueueIterator`."""
         await self._messages.close()
 
     def __del__(self) -> None:

@@ -1,71 +1,63 @@
-"""Per-consumer backlogs of messages that have arrived but not yet reached the application."""
+"""Backpressure for asyncio consumers whose messages arrive faster than they are processed."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
-from ..transport.base import Delivery
+from ..lifecycle.deliveries import DeliveryBuffer
+from .async_message import IncomingMessage
 
 FULL, LOW = 2000, 500
-"""Messages: a backlog is full when it reaches the first, and has room again at the second."""
-MOST = 20_000
-"""Messages at which the connection stops reading, whatever its other consumers wait for."""
+"""A backlog is full at `FULL` messages, and has room again at `LOW`."""
+OVERFLOW = 20_000
+"""The backlog length at which the connection stops reading, even if other consumers are waiting."""
 
 
-class Backlog:
-    """The waiting messages of one consumer, in order."""
+class Backlog(DeliveryBuffer[IncomingMessage]):
+    """A `DeliveryBuffer` that reports when it is full and when it has room again."""
 
-    __slots__ = ("_messages", "_on_full", "_on_room", "tag")
+    __slots__ = ("_on_full", "_on_room", "tag")
 
     def __init__(
         self, on_full: Callable[[Backlog], None], on_room: Callable[[Backlog], None]
     ) -> None:
+        super().__init__()
         self.tag = ""
-        """The consumer's, once it has started."""
+        """The consumer tag, once the consumer has started."""
         self._on_full = on_full
         self._on_room = on_room
-        self._messages: deque[Any] = deque()
 
-    def __len__(self) -> int:
-        return len(self._messages)
-
-    def put(self, message: Any) -> None:
+    def put(self, message: IncomingMessage) -> None:
         """Add a message that has arrived."""
-        self._messages.append(message)
-        if len(self._messages) in {FULL, MOST}:
+        self.append(message)
+        if len(self) in {FULL, OVERFLOW}:
             self._on_full(self)
 
-    def take(self) -> Any:
-        """Remove the next message for the application."""
-        message = self._messages.popleft()
-        if len(self._messages) == LOW:
+    def take(self) -> IncomingMessage:
+        """Remove and return the next message for the application."""
+        message = self.popleft()
+        if len(self) == LOW:
             self._on_room(self)
         return message
 
     @property
     def overflows(self) -> bool:
-        """Whether it is so long that the whole connection has to stop reading."""
-        return len(self._messages) >= MOST
+        """Whether the backlog is so long that the whole connection must stop reading."""
+        return len(self) >= OVERFLOW
 
-    def take_unacked(self) -> list[Delivery]:
-        """Remove what the broker can deliver again. What came without acks exists only here."""
-        unacked = [each for each in self._messages if not each.acknowledged]
-        if unacked:
-            self._messages = deque(each for each in self._messages if each.acknowledged)
-        if len(self._messages) <= LOW:
+    def _on_removed(self) -> None:
+        if len(self) <= LOW:
             self._on_room(self)
-        return [each._delivery for each in unacked]
 
 
 class ConsumerCallback:
-    """Calls a consumer's function. What that returns runs as a task if it can be awaited.
+    """Calls a consumer's function, and runs the result as a task if it is awaitable.
 
-    While `limit` tasks run, messages wait in the backlog. The error of a task goes to the loop's
-    exception handler; its message stays with the function, and the consumer goes on.
+    While `limit` tasks are running, messages wait in the backlog. A task's error goes to the loop's
+    exception handler. Its message stays unacked, and the consumer continues.
     """
 
     def __init__(
@@ -94,7 +86,7 @@ class ConsumerCallback:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             _report(task, error)
-        while self._backlog and len(self._tasks) < (self._limit or 0):  # a call may make no task
+        while self._backlog and len(self._tasks) < (self._limit or 0):  # a call may create no task
             try:
                 self(self._backlog.take())
             except Exception as failure:  # noqa: BLE001 -- one message must not stop the others

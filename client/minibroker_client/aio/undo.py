@@ -3,27 +3,38 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from inspect import isawaitable, iscoroutine
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
-from ..exceptions import MiniBrokerClientError
+from ..lifecycle.steps import TRANSPORT_ERRORS, MaybeAwaitable
 
 T = TypeVar("T")
-PATIENCE = 5.0
-"""Seconds that closing waits for consumers that are being left."""
+CANCEL_TIMEOUT = 5.0
+"""Seconds that closing waits for consumers that are being cancelled."""
+
+
+async def result_of(future: asyncio.Future[T]) -> T:
+    """Await a future, which keeps running if the calling task is cancelled.
+
+    From Python 3.14, `asyncio.shield` would report any later error of the future to the loop's
+    exception handler, even an expected one such as a lost connection.
+    """
+    if not future.done():
+        await asyncio.wait([future])
+    return future.result()
 
 
 class UndoTasks:
-    """The tasks of one connection that finish, or undo, what a cancelled call had begun.
+    """The tasks of one connection that finish or undo the work of cancelled calls.
 
-    A channel waits for them before its next call, so a message that one task gave up is back in its
-    queue for the task that asks next.
+    A channel waits for them before its next call, so a message that one task abandoned is back in
+    its queue when the next task asks for it.
     """
 
     def __init__(self) -> None:
         self.tasks: set[asyncio.Task[Any]] = set()
-        self._leaving: set[asyncio.Task[Any]] = set()
+        self._cancelling: set[asyncio.Task[Any]] = set()
 
     async def finished(self) -> None:
         """Wait until no task is left."""
@@ -31,59 +42,63 @@ class UndoTasks:
             await asyncio.wait(self.tasks)
 
     async def before_closing(self) -> None:
-        """Wait for consumers that are being left: their last acks may be lost otherwise."""
-        if self._leaving:
-            await asyncio.wait(self._leaving, timeout=PATIENCE)
+        """Wait for consumers that are being cancelled, so that their last acks are not lost."""
+        if self._cancelling:
+            await asyncio.wait(self._cancelling, timeout=CANCEL_TIMEOUT)
 
-    def start(self, work: Coroutine[Any, Any, T], leaves: bool = False) -> asyncio.Task[T]:
-        """Run it as a task, which `end_of` awaits. Closing waits if it `leaves` a consumer."""
+    def start(
+        self, work: Coroutine[Any, Any, T], cancels_consumer: bool = False
+    ) -> asyncio.Task[T]:
+        """Run a coroutine as a task, to be awaited with `end_of`."""
         task = asyncio.get_running_loop().create_task(work)
-        for tasks in (self.tasks, self._leaving) if leaves else (self.tasks,):
+        for tasks in (self.tasks, self._cancelling) if cancels_consumer else (self.tasks,):
             tasks.add(task)
             task.add_done_callback(tasks.discard)
         return task
 
     def undo(self, work: Coroutine[Any, Any, object]) -> None:
-        """Run it as a task that nobody awaits."""
+        """Run a coroutine as a task that is not awaited."""
         self.start(work).add_done_callback(_report_error)
 
     async def finish(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run it as a task and await that; the task goes on if this is cancelled."""
+        """Run a coroutine to its end, even if the calling task is cancelled."""
         return await self.end_of(self.start(work))
 
     async def end_of(self, task: asyncio.Task[T]) -> T:
-        """Await a task of `start`; it goes on if this is cancelled."""
+        """Await a task from `start`, which keeps running if the calling task is cancelled."""
         try:
-            return await asyncio.shield(task)
+            return await result_of(task)
         except asyncio.CancelledError:
             task.add_done_callback(_report_error)
             raise
 
-    async def claim(self, answer: Any, undo: Callable[[Any], Coroutine[Any, Any, object]]) -> Any:
-        """Await an answer. If this is cancelled, `undo` gets the answer as soon as it is there."""
-        if not isawaitable(answer):
-            return answer
-        if iscoroutine(answer):  # which can be awaited once
-            answer = asyncio.ensure_future(answer)
-            awaited: Any = asyncio.shield(answer)
-        else:
-            awaited = answer
+    async def claim(
+        self, reply: MaybeAwaitable[T], undo: Callable[[T], Coroutine[Any, Any, object]]
+    ) -> T:
+        """Await a reply. If the calling task is cancelled, `undo` receives the reply instead."""
+        if not isawaitable(reply):
+            return reply
+        pending = cast("Awaitable[T]", reply)
         try:
-            return await awaited
+            if iscoroutine(pending):  # unlike a socket's reply, it cannot be awaited twice
+                task: asyncio.Future[T] = asyncio.ensure_future(pending)
+                pending = task
+                return await result_of(task)
+            return await pending
         except asyncio.CancelledError:
-            self.undo(_undo_when_answered(answer, undo))
+            self.undo(_undo_after_reply(pending, undo))
             raise
 
 
-async def _undo_when_answered(
-    answer: Any, undo: Callable[[Any], Coroutine[Any, Any, object]]
+async def _undo_after_reply(
+    reply: Awaitable[T], undo: Callable[[T], Coroutine[Any, Any, object]]
 ) -> None:
-    await undo(await answer)
+    await undo(await reply)
 
 
 def _report_error(task: asyncio.Task[Any]) -> None:
-    """Report the error of a task that nobody awaits to the loop, unless the connection is gone."""
+    """Report an unawaited task's error to the loop, unless it came from the transport."""
     error = None if task.cancelled() else task.exception()
-    if error is not None and not isinstance(error, (MiniBrokerClientError, OSError)):
+    if error is not None and not isinstance(error, TRANSPORT_ERRORS):
         text = "error while cleaning up after a cancelled call"
         task.get_loop().call_exception_handler({"message": text, "exception": error, "task": task})

@@ -148,10 +148,10 @@ class End(ABC):
         try:
             self.connection.reconnect_once()
             if not is_end(self.connection.parameters.transport):
-                declare(self.connection.link, self._link, self.side)
-                reject_self_loop(self.connection.link, self._link, self.side)
+                declare(self.connection.transport_connection, self._link, self.side)
+                reject_self_loop(self.connection.transport_connection, self._link, self.side)
             self.url = self.connection.as_uri()
-            self._transport = self.connection.link
+            self._transport = self.connection.transport_connection
             self.raw = self._open_channel(self._transport)
         # ValueError: the transport rejected an option
         except (*ERRORS, ValueError, ImportError) as error:
@@ -486,7 +486,7 @@ class TargetEnd(End):
             properties = channel.properties(outgoing.values)
             outgoing.number = channel.publish(
                 self._exchange, outgoing.routing_key, outgoing.body, properties,
-                self._mandatory, BLOCKED_TIMEOUT,
+                self._mandatory, 0 if self.uses_driver_timeout else BLOCKED_TIMEOUT,
             )  # fmt: skip
         except PublisherBlocked as error:
             outgoing.number = 0

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
@@ -19,6 +19,7 @@ from minibroker.wire.native import LARGE_BODY_SIZE, coalesce
 from minibroker.wire.properties import STREAM_OFFSET, Properties
 
 from .. import exceptions
+from ..lifecycle.publishes import PublishTracker, Waiter
 from ..transport.base import (
     Address,
     Arguments,
@@ -28,7 +29,6 @@ from ..transport.base import (
     TransportChannel,
     name_of,
 )
-from ..transport.confirms import Confirms, Waiter
 from ..transport.dialling import masked_url
 from ..transport.property_records import make_record, to_field_table
 from ..transport.released import ReleasedMethods
@@ -73,7 +73,7 @@ class ProtocolChannel(ReleasedMethods):
         self.waiting: deque[PendingAnswer] = deque()
         """Pending replies, in request order."""
         self.consumers: dict[str, Subscription] = {}
-        self.confirms = Confirms()
+        self.confirms = PublishTracker()
         self.confirming = False
         self.tag_offset = 0
         """The offset added to the broker's delivery tags. After a reconnect, tags continue from the
@@ -90,6 +90,11 @@ class ProtocolChannel(ReleasedMethods):
     def channel_id(self) -> int:
         """The channel number, starting at 1."""
         return self.number
+
+    @property
+    def socket_channel(self) -> Self:
+        """The channel itself, as a `lifecycle.steps.SocketChannel`."""
+        return self
 
     @property
     def unconfirmed(self) -> int:
@@ -304,7 +309,7 @@ class ProtocolChannel(ReleasedMethods):
             return False
         return STREAM_OFFSET in (delivery.properties.headers or {})
 
-    def has_come(self, tag: str) -> bool:
+    def has_prefetched(self, tag: str) -> bool:
         """Return whether the inbox holds a prefetched delivery for this consumer."""
         with self.connection.guard:
             consumer = self.consumers.get(tag)

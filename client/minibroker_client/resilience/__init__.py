@@ -1,1 +1,1 @@
-"""Recovery from connection loss: retries, failover, topology recovery and publish buffering."""
+"""Features that the blocking client builds on `lifecycle`: retried calls and the outbox."""

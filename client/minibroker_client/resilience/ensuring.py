@@ -1,6 +1,4 @@
-"""The retry loop behind `Connection.ensure`, which repeats a call on a new connection
-or channel.
-"""
+"""Repeating a call on a new connection or channel, for `Connection.ensure` and `retry=True`."""
 
 from __future__ import annotations
 
@@ -12,50 +10,58 @@ from ..exceptions import OperationalError
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:
+    from ..channel import Channel
     from ..connection import Connection
 
 
-def call_again(
+def call_with_retries(
     connection: Connection, obj: Any, call: Callable[[], Any], policy: RetryPolicy
 ) -> Any:
-    """Call until it does not fail, as often as a policy says; `obj` is revived in between."""
-    intervals: Iterator[float] | None = None
+    """Repeat a call until it succeeds, the policy is exhausted or the connection is closed.
+
+    `obj.revive(channel)` is called before each retry.
+    """
+    lifecycle = connection.call_lifecycle()
+    delays: Iterator[float] | None = None
     end = inf if policy.timeout is None else connection.monotonic() + policy.timeout
-    most = inf if policy.max_retries is None else policy.max_retries
-    failed: BaseException | None = None
-    wait, retries = 0.0, 0
+    max_retries = inf if policy.max_retries is None else policy.max_retries
+    failure: BaseException | None = None
+    delay, retries = 0.0, 0
     while True:
         try:
-            if failed is not None:  # what is lost while it comes back is lost once more
-                _recover(connection, obj, failed, policy, wait, retries)
-                failed = None  # it refers to this frame
+            if failure is not None:  # a loss during recovery counts as another failure
+                _recover(connection, obj, failure, policy, delay, retries)
+                failure = None  # its traceback refers to this frame
             return call()
         except (
             *policy.retry_errors,
             *connection.recoverable_connection_errors,
             *connection.recoverable_channel_errors,
         ) as error:
-            if retries >= most or connection.monotonic() >= end:
+            lifecycle.raise_if_closed()
+            if retries >= max_retries or connection.monotonic() >= end:
                 if isinstance(error, policy.retry_errors):
                     raise
                 raise OperationalError(str(error)) from error
-            failed = error
+            failure = error
         retries += 1
-        intervals = intervals or policy.intervals()
-        wait = max(0.0, min(next(intervals), end - connection.monotonic()))
-        assert failed is not None
-        _tell(connection, failed, policy, wait)
+        delays = delays or policy.intervals()
+        delay = max(0.0, min(next(delays), end - connection.monotonic()))
+        assert failure is not None
+        _report(connection, failure, policy, delay)
 
 
-def _tell(connection: Connection, error: BaseException, policy: RetryPolicy, wait: float) -> None:
-    """Drop a lost connection, and call `errback`: what that raises ends all attempts."""
+def _report(
+    connection: Connection, error: BaseException, policy: RetryPolicy, delay: float
+) -> None:
+    """Drop a lost connection and call `errback`. An error from `errback` ends the retries."""
     if isinstance(error, connection.recoverable_connection_errors):
-        wait = 0
+        delay = 0
         if not connection.connected:
             connection.maybe_switch_next()
             connection.collect()
     if policy.errback is not None:
-        policy.errback(error, wait)
+        policy.errback(error, delay)
 
 
 def _recover(
@@ -63,22 +69,22 @@ def _recover(
     obj: Any,
     error: BaseException,
     policy: RetryPolicy,
-    wait: float,
+    delay: float,
     retries: int,
 ) -> None:
-    """Do what it takes before a call can be tried again, for the `retries`th time."""
+    """Reconnect or wait before retry number `retries`, and revive `obj`."""
     if isinstance(error, connection.recoverable_connection_errors):
-        most = policy.max_retries
+        limit = policy.max_retries
         connection.ensure_connection(
-            policy.errback, None if most is None else max(most - retries + 1, 1),
+            policy.errback, None if limit is None else max(limit - retries + 1, 1),
             policy.interval_start, policy.interval_step, policy.interval_max,
         )  # fmt: skip
     else:
-        connection.sleep(wait)
+        connection.sleep(delay)
     channel = connection.default_channel
-    own: Any = getattr(obj, "_channel", None)
-    if own in connection.open_channels() and (own.confirming or own.transactional):
-        channel = own  # the default one may be in neither mode
+    own: Channel | None = getattr(obj, "_channel", None)
+    if own is not None and own in connection.open_channels():
+        channel = own if own.confirming or own.transactional else channel  # keep the mode
     obj.revive(channel)
     if policy.on_revive is not None:
         policy.on_revive(channel)

@@ -1,14 +1,19 @@
-"""Retry policies, backoff intervals and failover strategies. Thread-safe."""
+"""Kombu's helpers for retrying a call: the retry policy and `retry_over_time`."""
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import count, cycle
 from math import inf
 from typing import Any, TypeVar
+
+from ..lifecycle.reconnect import FAILOVER_STRATEGIES, intervals, register_failover_strategy
+
+__all__ = [
+    "FAILOVER_STRATEGIES", "RetryPolicy", "intervals", "register_failover_strategy",
+    "retry_over_time",
+]  # fmt: skip
 
 T = TypeVar("T")
 
@@ -18,16 +23,10 @@ Errback = Callable[[BaseException, Iterator[float], int], float]
 
 @dataclass(slots=True)
 class RetryPolicy:
-    """How to try again: the keywords of Kombu's `Connection.ensure`, checked when made.
+    """The keyword arguments of `Connection.ensure`, which documents them.
 
-    The defaults are Kombu's for `ensure`: for ever, a second apart. `max_retries` counts the
-    attempts after the first (None: no limit, 0: no second attempt). Waits start with
-    `interval_start` and grow by `interval_step` up to `interval_max` seconds. `errback(error,
-    seconds)` hears of each failure, `on_revive(channel)` of each new channel; `retry_errors` are
-    retried besides lost connections. `timeout` limits all attempts and waits together. `jitter` is
-    the part of each wait that is random: 0.5 makes of 10 seconds anything from 5 to 10, so that
-    many clients do not come back at once. Raises `ValueError` naming the field for a negative or
-    non-numeric value.
+    Raises:
+        ValueError: A limit or interval is negative or not a number.
     """
 
     max_retries: int | None = None
@@ -50,37 +49,13 @@ class RetryPolicy:
         self.retry_errors = tuple(self.retry_errors or ())
 
     def intervals(self) -> Iterator[float]:
-        """The waits between attempts, without end."""
+        """Yield the delays between attempts indefinitely."""
         return intervals(self.interval_start, self.interval_step, self.interval_max, self.jitter)
 
 
 def _check_number(name: str, value: object) -> None:
     if not isinstance(value, (int, float)) or isinstance(value, bool) or not value >= 0:
         raise ValueError(f"{name} must be a non-negative number, got {value!r}")
-
-
-def intervals(
-    start: float,
-    step: float,
-    maximum: float,
-    jitter: float = 0,
-    chance: Callable[[], float] = random.random,
-) -> Iterator[float]:
-    """`start`, `start + step` and so on, each at most `maximum`, without end (seconds).
-
-    `jitter` is the part of each (0 to 1) that is multiplied by `chance()`, a number from 0 to 1.
-    """
-    for n in count():
-        wait = float(min(start + n * step, maximum))
-        yield wait * (1 - jitter + jitter * chance()) if jitter else wait
-
-
-def reconnect_intervals(options: Mapping[str, Any]) -> Iterator[float]:
-    """The waits of a connection that comes back by itself, as its transport options say."""
-    return intervals(
-        options.get("interval_start", 0.1), options.get("interval_step", 0.5),
-        options.get("interval_max", 10), options.get("jitter", 0),
-    )  # fmt: skip
 
 
 def retry_over_time(  # noqa: PLR0913 -- Kombu's signature, and the injected time
@@ -137,28 +112,3 @@ def _wait(
         sleep(1.0)
     if seconds > whole:
         sleep(seconds - whole)
-
-
-def shuffled(urls: list[str]) -> Iterator[str]:
-    """The URLs in a new random order on each round, for ever."""
-    urls = list(urls)
-    while True:
-        random.shuffle(urls)
-        yield from urls
-
-
-FAILOVER_STRATEGIES: dict[str, Callable[[list[str]], Iterator[str]]] = {
-    "round-robin": cycle,
-    "shuffle": shuffled,
-}
-
-
-def register_failover_strategy(name: str, strategy: Callable[[list[str]], Iterator[str]]) -> None:
-    """Register a named failover strategy, replacing any strategy with the same name.
-
-    Args:
-        name: The name to pass as `failover_strategy` to `Connection`.
-        strategy: A function that takes the list of URLs and returns an infinite iterator over the
-            URLs to try.
-    """
-    FAILOVER_STRATEGIES[name] = strategy

@@ -38,6 +38,7 @@ from minibroker.wire.amqp.spec import ConfirmSelect, MethodRecord
 from minibroker.wire.properties import Properties
 
 from .. import exceptions
+from ..lifecycle.publishes import PublishTracker
 from .base import (
     MINIBROKER_CAPABILITIES,
     Address,
@@ -49,7 +50,6 @@ from .base import (
     TransportChannel,
     name_of,
 )
-from .confirms import Confirms
 from .property_records import local_record, make_record, to_field_table
 from .released import ReleasedMethods
 from .shared_brokers import NamedBrokers, Release
@@ -254,7 +254,7 @@ class MemoryChannel(ReleasedMethods):
         self.listener = listener
         self._publish = inner.publish
         self._ack = inner.ack
-        self.confirms = Confirms()
+        self.confirms = PublishTracker()
         self.tag_offset = 0
         """The highest delivery tag that belongs to a lost connection."""
 

@@ -63,13 +63,13 @@ class ControlConnection:
         except MiniBrokerClientError as error:  # such as a rejected login
             raise OSError(str(error)) from None
         if self._channel is None or self._channel.closed:
-            self._channel = self._connection.link.channel(Listener())
+            self._channel = self._connection.transport_connection.channel(Listener())
         return self._channel
 
     def product(self) -> str:
         """Return the broker's product name and version."""
         with self._locked_channel():
-            link: Any = self._connection.link
+            link: Any = self._connection.transport_connection
             properties = link.protocol.server_properties
             return (
                 f"{properties.get('product', 'a broker')} {properties.get('version', '')}".strip()

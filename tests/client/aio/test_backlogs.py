@@ -176,7 +176,7 @@ def test_a_paused_consumer_can_be_cancelled(run: Run) -> None:
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator() as messages:
                 await until_full(messages)
-                while not queue.channel.paused:
+                while not queue.channel.lifecycle.consumers.paused:
                     await asyncio.sleep(0.001)
             declared = (await other.declare_queue("q", passive=True)).declared
             assert (declared.message_count, declared.consumer_count) == (100, 0)
@@ -193,7 +193,7 @@ def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run
         queue = await full(connection, 50)
         other = await connection.channel()
         async with (await other.declare_queue("other")).iterator(), queue.iterator() as messages:
-            while not queue.channel.paused:
+            while not queue.channel.lifecycle.consumers.paused:
                 await asyncio.sleep(0.001)
             await connection.undoing.finished()
             while len(messages._messages) > 10:
@@ -213,7 +213,7 @@ def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> N
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator(no_ack=True) as messages:
                 await until_full(messages)
-                while not queue.channel.paused:
+                while not queue.channel.lifecycle.consumers.paused:
                     await asyncio.sleep(0.001)
                 await other.delete_queue("q")
                 async for _ in messages:
@@ -228,7 +228,7 @@ def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> N
 def test_an_overflowing_backlog_stops_the_whole_connection(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "MOST", 60)
+    monkeypatch.setattr(module, "OVERFLOW", 60)
 
     async def test(connection: Connection) -> None:
         channel = await connection.channel()

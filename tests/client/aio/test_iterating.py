@@ -9,7 +9,7 @@ import pytest
 from minibroker_client import aio
 from minibroker_client.aio import Connection
 from minibroker_client.exceptions import AMQPError, NotFound, RecoverableConnectionError
-from minibroker_client.prefetching import QUORUM_PREFETCH
+from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
 from .running import Run, within
 

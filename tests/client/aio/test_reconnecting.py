@@ -17,7 +17,7 @@ from minibroker_client.exceptions import (
     PreconditionFailed,
     RecoverableConnectionError,
 )
-from minibroker_client.prefetching import QUORUM_PREFETCH
+from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
 from ...proxy import Proxy
 from .running import within

@@ -22,8 +22,8 @@ from minibroker_client.exceptions import (
     PublisherBlocked,
     RecoverableConnectionError,
 )
+from minibroker_client.lifecycle.steps import resolve
 from minibroker_client.protocol.shell import PendingAnswer
-from minibroker_client.resilience.steps import resolve
 
 from ...proxy import Proxy, answering
 from ..transport.test_aborting import Stopping

@@ -16,6 +16,7 @@ import pytest
 from minibroker.testing.waiting.threads import current_frames
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import MessageReturned
+from minibroker_client.lifecycle.publishes import PublishTracker
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -100,11 +101,18 @@ def test_a_draining_thread_may_republish_another_threads_return(
 
 @pytest.mark.parametrize("other", ["drain_events", "wait_for_confirms"])
 def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
-    connection: Connection, other: str
+    connection: Connection, other: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel = connection.default_channel
     channel.confirm_select()
-    raw, stolen = channel.current, []
+    raw, stolen, recorded = channel.current, [], []
+    record_return = PublishTracker.record_return
+
+    def record(*arguments: Any) -> bool:
+        recorded.append(record_return(*arguments))
+        return recorded[-1]
+
+    monkeypatch.setattr(PublishTracker, "record_return", record)
 
     def read() -> None:
         try:
@@ -115,7 +123,7 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
     def publish(*arguments: Any) -> int:
         number = raw.publish(*arguments)
         reader.start()
-        while not (channel.returned or stolen):
+        while not (recorded or stolen):
             reader.join(0.001)
         reader.join(0.02)
         return number
@@ -360,6 +368,6 @@ def test_a_channel_may_be_opened_while_the_connection_iterates_its_channels() ->
     with Connection("memory://") as connection:
         opened = [connection.channel() for _ in range(3)]
         for channel in opened:
-            channel.consumers = Opening()
-        assert not opened[0]._is_consumed("q")
+            channel.lifecycle.consumers.active = Opening()
+        assert not connection.lifecycle.is_consumed("q")
         assert len(opened) == 6

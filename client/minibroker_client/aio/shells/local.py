@@ -110,7 +110,7 @@ class LocalShell:
             assert self._unblocked is not None
             try:
                 async with asyncio.timeout(timeout):
-                    await asyncio.shield(self._unblocked)
+                    await asyncio.wait([self._unblocked])
             except TimeoutError:
                 text = f"the broker is blocking publishers: {blocked}"
                 raise PublisherBlocked(text) from None

@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 CALL, SEND, GET = "call", "send", "get"
 """Kinds of calls: made alone; sent together with its neighbours; `basic.get`, asked together."""
-KNOWN = frozenset({"closed", "highest_tag", "lost", "properties", "unconfirmed"})
+KNOWN = frozenset(
+    {"channel_id", "closed", "confirms", "highest_tag", "lost", "properties", "unconfirmed"}
+)
 """Attributes of a channel that need no call to the system."""
 SETTLING = frozenset({"ack", "nack", "reject"})
 """Calls that nobody awaits: what goes wrong with them is reported to the loop."""

@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -34,18 +35,19 @@ from ...exceptions import (
     PublisherBlocked,
     PublisherRefused,
 )
+from ...lifecycle.reconnect import Backoff
+from ...lifecycle.recovery import restore_topology
+from ...lifecycle.steps import run
 from ...message import copied
 from ...settings.options import parse_number
 from ...transport.background import background
 from ...transport.base import Listener, Returned, TransportChannel
-from ..recovery import restore
-from ..retry import reconnect_intervals
-from ..steps import run
 from .refusals import Refusals, RefusedMessage
 from .spool import KeptMessage
 from .store import MessageStore
 
 if TYPE_CHECKING:
+    from ...channel import Channel
     from ...connection import Connection
 
 logger = logging.getLogger(__name__)
@@ -103,9 +105,9 @@ class Buffer:
         self._directory: str | None = chosen["directory"]
         self._fsync: str = chosen["fsync"]
         self._next_attempt = self._next_in_passing = 0.0
-        self._intervals = reconnect_intervals(connection.transport_options)
+        self._backoff = Backoff.for_recovery(connection.transport_options)
         self._ids = count(1)
-        self.channel: Any = None
+        self.channel: Channel | None = None
         """The client's channel that published last: its listeners are told of what comes back."""
         self._reset()
 
@@ -382,7 +384,7 @@ class Buffer:
 
     def _on_returned(self, key: int, kept: KeptMessage, returned: Returned, changes: int) -> None:
         """No queue takes it."""
-        heard = kept.mandatory and self.channel is not None and self.channel.hears_returns
+        heard = kept.mandatory and self.channel is not None and self.channel.has_return_callbacks
         if heard or (kept.mandatory and self._is_news(key)):
             self._returns.append((key, returned))
         if self.store.lasting:
@@ -398,7 +400,7 @@ class Buffer:
         """
         while self._returns:
             key, returned = self._returns.popleft()
-            error = None if self.channel is None else self.channel.tell_returned(returned)
+            error = None if self.channel is None else self.channel.dispatch_return(returned)
             if error is not None:
                 self._errors[key] = error
             elif self.channel is not None:
@@ -517,11 +519,11 @@ class Buffer:
                     connection.reconnect_once()
                 except connection.recoverable_connection_errors as error:
                     took = self.monotonic() - now
-                    self._next_attempt = now + took + next(self._intervals)
+                    self._next_attempt = now + took + self._backoff.next_delay(connection.url_count)
                     self._next_in_passing = max(self._next_attempt, now + took * PASSING_SHARE)
                     logger.info("the broker is unreachable: %s", error)
                     return False
-                self._intervals = reconnect_intervals(connection.transport_options)
+                self._backoff.reset()
             elif self._in_flight is None or self._in_flight.raw.closed:
                 self._start_again()
             return True
@@ -542,7 +544,11 @@ class Buffer:
         if not len(self.store):
             return
         if self.store.taken_over:
-            run(restore(self.store.earlier_topology(), self._connection.link))
+            run(
+                restore_topology(
+                    self.store.earlier_topology(), self._connection.transport_connection
+                )
+            )
         try:
             earlier = [
                 each for each in self._refusals.in_publish_order() if each.closes and closing
@@ -571,7 +577,7 @@ class Buffer:
 
     def _new_flight(self) -> UnconfirmedPublishes:
         back: deque[Returned] = deque()
-        raw = self._connection.link.channel(Listener(back.append, at_once=True))
+        raw = self._connection.transport_connection.channel(Listener(back.append, at_once=True))
         raw.call(ConfirmSelect())
         if self.store.lasting and self._connection.capabilities.asynchronous:
             background.add(self)
@@ -610,6 +616,9 @@ class Buffer:
         broker refused is raised, once: `MessageNacked`, `MessageReturned` for a mandatory message,
         or its error. It is not waited for.
         """
+        self._connection.call_in_scope(partial(self._flush, timeout))
+
+    def _flush(self, timeout: float | None) -> None:
         end = None if timeout is None else self.monotonic() + timeout
         self.settle()
         with self._connection.lock:
@@ -634,6 +643,7 @@ class Buffer:
 
     def _expects_confirms(self) -> bool:
         """Whether there are messages that may be confirmed yet."""
+        self._connection.call_lifecycle().raise_if_closed()
         flight = self._in_flight
         return len(self.store) > len(self._refusals) or (flight is not None and bool(flight.keys))
 

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Mapping
-from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import Properties
 
 from ...exceptions import LeaseLost, RecoverableConnectionError
-from ...transport.base import TransportChannel, answer_to, name_of
+from ...transport.base import Listener, TransportChannel, answer_to, name_of
 from ...transport.property_records import checked_record
 
 _LATER = frozenset({
@@ -85,8 +84,15 @@ class OfflineChannel:
         """Nothing to close."""
 
 
-OFFLINE: Any = SimpleNamespace(channel=lambda _listener: OfflineChannel())
-"""Stands for a transport's connection: all that it does is to open such channels."""
+class OfflineConnection:
+    """A stand-in for a transport connection, which only opens offline channels."""
+
+    def channel(self, listener: Listener) -> TransportChannel:
+        """Open an offline channel."""
+        return cast("TransportChannel", OfflineChannel())
+
+
+OFFLINE = OfflineConnection()
 
 
 def _away(what: str, name: str) -> RecoverableConnectionError:

@@ -25,9 +25,9 @@ from minibroker.wire.amqp.spec import (
 )
 
 from ...exceptions import BufferFull, OperationalError, PublisherBlocked
+from ...lifecycle.topology import Topology
 from ...transport import get_transport
 from ...transport.base import Address, Listener, TransportChannel
-from ..topology import Topology
 
 MESSAGES = "unconfirmed"
 DECLARATIONS = "declared"
@@ -226,7 +226,7 @@ def _topology_of(kept: Iterable[Record]) -> Topology:
         if kind == "binding":
             ends = record["destination"], record["source"], record["routing_key"]
             made = QueueBind if record["of_queue"] else ExchangeBind
-            topology.note(made(*ends, arguments=record["arguments"] or {}))
+            topology.record(made(*ends, arguments=record["arguments"] or {}))
             continue
         fields = {**record["arguments"], "arguments": record["arguments"]["arguments"] or {}}
         if kind == "exchange":

@@ -7,9 +7,9 @@ import weakref
 from functools import partial
 from itertools import count
 
+from ...lifecycle.topology import Topology
 from ...settings.paths import absolute_path
 from ...transport.shared_brokers import NamedBrokers, Release
-from ..topology import Topology
 from .spool import KeptMessage, Spool
 
 spools: NamedBrokers[Spool] = NamedBrokers()

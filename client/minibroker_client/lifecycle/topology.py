@@ -24,31 +24,31 @@ from minibroker.wire.amqp.spec import (
 
 Bind: TypeAlias = QueueBind | ExchangeBind
 Key: TypeAlias = tuple[bool, str, str, str, str]
-"""Whether a binding leads to a queue; its destination, source, routing key and arguments."""
+"""A binding: whether it leads to a queue, its destination, source, routing key and arguments."""
 
 
 class Topology:
-    """Exchanges, queues and bindings, in the order in which they came. One thread at a time."""
+    """Exchanges, queues and bindings, in the order of their declaration. Not thread-safe."""
 
     def __init__(self) -> None:
         self.exchanges: dict[str, ExchangeDeclare] = {}
         self.queues: dict[str, QueueDeclare] = {}
-        """By their actual names. The record of one that the broker named has an empty name."""
+        """The queues by their actual names. A server-named queue's record has an empty name."""
         self._bindings: dict[Key, Bind] = {}
         self._ends: dict[tuple[bool, str], dict[Key, Bind]] = {}
-        """The same by each of their ends: whether that is a queue, and its name."""
+        """The bindings by each of their ends, as `(is_queue, name)`."""
         self.changes = 0
-        """Goes up whenever something is declared, bound or deleted."""
+        """A counter that increases whenever something is declared, bound or deleted."""
         self._added: deque[tuple[int, MethodRecord, Any]] = deque(maxlen=16)
-        """The last changes that undid nothing: their numbers, and the arguments of `note`."""
+        """The latest purely additive changes: their numbers, and the arguments of `record`."""
 
     @property
     def bindings(self) -> list[Bind]:
-        """A copy."""
+        """A copy of the list of bindings."""
         return list(self._bindings.values())
 
-    def note(self, method: MethodRecord, answer: Any = None) -> None:
-        """A method was done. All but those that declare, bind and delete are ignored."""
+    def record(self, method: MethodRecord, answer: Any = None) -> None:
+        """Record a successful declaration, binding or deletion. Other methods are ignored."""
         before: object = None
         match method:
             case ExchangeDeclare(passive=False):
@@ -57,7 +57,7 @@ class Topology:
             case QueueDeclare(passive=False):
                 before = self.queues.get(answer.queue, method)
                 self.queues[answer.queue] = method
-            case QueueBind() | ExchangeBind() if method[0]:  # else the queue that was declared last
+            case QueueBind() | ExchangeBind() if method[0]:  # "" is the last declared queue
                 key = _key(method)
                 before = self._bindings[key] = method
                 for end in _ends_of(key):
@@ -76,11 +76,11 @@ class Topology:
         self.changes += 1
 
     def added_since(self, changes: int) -> Topology | None:
-        """What came since there were so many `changes`. None if that is much, or something went."""
+        """Return the additions since a value of `changes`, or `None` after removals or too many."""
         added = Topology()
         for number, method, answer in list(self._added):
             if number >= changes:
-                added.note(method, answer)
+                added.record(method, answer)
         return added if added.changes == self.changes - changes else None
 
     def _unbind(self, *keys: Key) -> None:
@@ -92,27 +92,27 @@ class Topology:
                     self._ends.pop(end, None)
 
     def forget_queue(self, name: str) -> None:
-        """A queue was deleted, or is going to be."""
+        """Remove a queue and its bindings."""
         self.changes += 1
         self.queues.pop(name, None)
         self._unbind(*self._ends.get((True, name), ()))
 
     def declarations_of(self, queue: str) -> list[MethodRecord]:
-        """What brings a queue back. One that was not declared here can only be looked for."""
+        """Return the methods that recreate a queue, or check for one declared elsewhere."""
         if queue not in self.queues:
             return [QueueDeclare(queue, passive=True)]
         return [self.queues[queue], *self._ends.get((True, queue), {}).values()]
 
     def rename(self, old: str, new: str) -> None:
-        """The broker has given a queue another name."""
+        """Record the new name of a server-named queue."""
         self.queues[new] = self.queues[old]
         for each in list(self._ends.get((True, old), {}).values()):
-            self.note(QueueBind(new, *each[1:]))
+            self.record(QueueBind(new, *each[1:]))
         self.forget_queue(old)
 
 
-def _key(method: Any) -> Key:
-    """What a binding is found by, also when it is undone."""
+def _key(method: Bind | QueueUnbind | ExchangeUnbind) -> Key:
+    """Return the key of a binding, which is the same for its bind and unbind methods."""
     of_queue = isinstance(method, (QueueBind, QueueUnbind))
     return of_queue, method[0], method[1], method[2], repr(sorted(method.arguments.items()))
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from minibroker_client.transport.confirms import Confirms
+from minibroker_client.lifecycle.publishes import PublishTracker
 
 
 def test_a_publish_is_pending_until_it_is_confirmed() -> None:
-    confirms = Confirms()
+    confirms = PublishTracker()
     confirms.published(1)
     assert confirms.is_pending(1)
     confirms.record_confirm(1, multiple=False, ok=True)
@@ -15,7 +15,7 @@ def test_a_publish_is_pending_until_it_is_confirmed() -> None:
 
 
 def test_multiple_confirms_all_publishes_up_to_a_number() -> None:
-    confirms = Confirms()
+    confirms = PublishTracker()
     for number in (1, 2, 3):
         confirms.published(number)
     confirms.record_confirm(2, multiple=True, ok=False)
@@ -25,7 +25,7 @@ def test_multiple_confirms_all_publishes_up_to_a_number() -> None:
 
 
 def test_a_nack_is_reported_once() -> None:
-    confirms = Confirms()
+    confirms = PublishTracker()
     confirms.published(1)
     confirms.record_confirm(1, multiple=False, ok=False)
     assert not confirms.take(1)

@@ -20,9 +20,9 @@ from minibroker.wire.amqp.spec import (
     QueueUnbind,
 )
 from minibroker_client.exceptions import ConnectionLost, NotFound
-from minibroker_client.resilience.recovery import restore
-from minibroker_client.resilience.steps import run
-from minibroker_client.resilience.topology import Topology
+from minibroker_client.lifecycle.recovery import restore_topology
+from minibroker_client.lifecycle.steps import run
+from minibroker_client.lifecycle.topology import Topology
 
 from ...counting import calls
 
@@ -30,15 +30,15 @@ from ...counting import calls
 def filled() -> Topology:
     topology = Topology()
     for method in (ExchangeDeclare("a", "topic"), ExchangeDeclare("b", "fanout")):
-        topology.note(method)
-    topology.note(QueueDeclare("q", auto_delete=True), QueueDeclareOk("q"))
-    topology.note(QueueDeclare(), QueueDeclareOk("amq.gen-1"))
+        topology.record(method)
+    topology.record(QueueDeclare("q", auto_delete=True), QueueDeclareOk("q"))
+    topology.record(QueueDeclare(), QueueDeclareOk("amq.gen-1"))
     for binding in (
         QueueBind("q", "a", "k", arguments={"x": [1]}),
         QueueBind("amq.gen-1", "a", "k"),
         ExchangeBind("b", "a"),
     ):
-        topology.note(binding)
+        topology.record(binding)
     return topology
 
 
@@ -48,40 +48,40 @@ def destinations(topology: Topology) -> list[str]:
 
 def test_the_same_binding_is_recorded_once() -> None:
     topology = filled()
-    topology.note(QueueBind("q", "a", "k", arguments={"x": [1]}))
+    topology.record(QueueBind("q", "a", "k", arguments={"x": [1]}))
     assert destinations(topology) == ["q", "amq.gen-1", "b"]
 
 
 def test_passive_declarations_and_purges_are_not_recorded() -> None:
     topology = Topology()
-    topology.note(ExchangeDeclare("a", passive=True))
-    topology.note(QueueDeclare("q", passive=True), QueueDeclareOk("q"))
-    topology.note(QueuePurge("q"))
+    topology.record(ExchangeDeclare("a", passive=True))
+    topology.record(QueueDeclare("q", passive=True), QueueDeclareOk("q"))
+    topology.record(QueuePurge("q"))
     assert (topology.exchanges, topology.queues, topology.changes) == ({}, {}, 0)
 
 
 def test_unbinding_removes_the_binding() -> None:
     topology = filled()
-    topology.note(QueueUnbind("q", "a", "k", {"x": [1]}))
-    topology.note(ExchangeUnbind("b", "a"))
-    topology.note(ExchangeUnbind("amq.gen-1", "a", "k"))  # which is a queue
+    topology.record(QueueUnbind("q", "a", "k", {"x": [1]}))
+    topology.record(ExchangeUnbind("b", "a"))
+    topology.record(ExchangeUnbind("amq.gen-1", "a", "k"))  # which is a queue
     assert destinations(topology) == ["amq.gen-1"]
 
 
 def test_a_binding_is_undone_with_its_arguments_in_any_order() -> None:
     topology = Topology()
-    topology.note(QueueBind("q", "a", arguments={"x-match": "all", "kind": 1}))
-    topology.note(QueueUnbind("q", "a", arguments={"kind": 1, "x-match": "all"}))
+    topology.record(QueueBind("q", "a", arguments={"x-match": "all", "kind": 1}))
+    topology.record(QueueUnbind("q", "a", arguments={"kind": 1, "x-match": "all"}))
     assert not topology.bindings
 
 
 def test_deleting_an_entity_removes_its_bindings() -> None:
     topology = filled()
-    topology.note(QueueDelete("q"))
-    topology.note(ExchangeDelete("b"))
+    topology.record(QueueDelete("q"))
+    topology.record(ExchangeDelete("b"))
     assert destinations(topology) == ["amq.gen-1"]
-    topology.note(ExchangeDelete("a"))
-    topology.note(ExchangeDelete("nowhere"))
+    topology.record(ExchangeDelete("a"))
+    topology.record(ExchangeDelete("nowhere"))
     assert not topology.bindings
     assert list(topology.queues) == ["amq.gen-1"]
 
@@ -100,8 +100,8 @@ class Name(str):
 def test_deleting_does_not_scan_unrelated_bindings(method: Any) -> None:
     few, many = filled(), filled()
     for number in range(100):
-        many.note(QueueBind(f"other {number}", "c"))
-    assert calls(lambda: many.note(method)) == calls(lambda: few.note(method))
+        many.record(QueueBind(f"other {number}", "c"))
+    assert calls(lambda: many.record(method)) == calls(lambda: few.record(method))
 
 
 def test_a_queue_that_gets_another_name_keeps_its_bindings() -> None:
@@ -112,25 +112,25 @@ def test_a_queue_that_gets_another_name_keeps_its_bindings() -> None:
 
 
 def test_without_channels_or_declarations_there_is_nothing_to_do() -> None:
-    run(restore(Topology(), None, []))
+    run(restore_topology(Topology(), None, []))
 
 
 def test_a_connection_error_aborts_the_restore() -> None:
     topology = Topology()
-    topology.note(QueueDeclare("q"), QueueDeclareOk("q"))
+    topology.record(QueueDeclare("q"), QueueDeclareOk("q"))
 
     def lost(_: object) -> None:
         raise ConnectionLost("again")
 
     raw = SimpleNamespace(call=lost, close=lambda: None)
     with pytest.raises(ConnectionLost):
-        run(restore(topology, SimpleNamespace(channel=lambda _: raw), []))
+        run(restore_topology(topology, SimpleNamespace(channel=lambda _: raw), []))
 
 
 def test_a_rejected_binding_does_not_prevent_restoring_the_next() -> None:
     topology = Topology()
-    topology.note(QueueBind("q", "gone"))
-    topology.note(QueueBind("q", "there"))
+    topology.record(QueueBind("q", "gone"))
+    topology.record(QueueBind("q", "there"))
     bound: list[str] = []
     opened: list[int] = []
 
@@ -143,6 +143,6 @@ def test_a_rejected_binding_does_not_prevent_restoring_the_next() -> None:
         opened.append(1)
         return SimpleNamespace(call=call, close=lambda: None)
 
-    run(restore(topology, SimpleNamespace(channel=channel), []))
+    run(restore_topology(topology, SimpleNamespace(channel=channel), []))
     assert bound == ["there"]
     assert len(opened) == 2

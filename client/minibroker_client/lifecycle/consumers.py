@@ -1,0 +1,380 @@
+"""A channel's consumers: what is needed to restart them, and how to cancel them safely."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeAlias
+
+from minibroker.wire.amqp import spec
+from minibroker.wire.properties import STREAM_OFFSET
+
+from ..exceptions import ChannelException, NotFound
+from ..transport.base import Arguments, Delivery, Listener
+from .deliveries import DeliveryBuffer
+from .policy import RecoveryPolicy
+from .steps import (
+    TRANSPORT_ERRORS,
+    ChannelIO,
+    MaybeAwaitable,
+    SocketChannel,
+    as_socket_channel,
+    resolve,
+)
+from .topology import Topology
+
+logger = logging.getLogger(__name__)
+Prefetch: TypeAlias = tuple[spec.BasicQos, ...]
+"""The `basic.qos` calls in effect: the last per-consumer limit, then any later global limit."""
+CancelCallback: TypeAlias = Callable[[str], object]
+QUORUM_PREFETCH = 10
+"""The default prefetch limit for a queue that has a delivery limit.
+
+It is low enough that no unread message is requeued 20 times, after which RabbitMQ would dead-letter
+or drop it.
+"""
+
+
+def has_delivery_limit(arguments: Arguments) -> bool:
+    """Return whether queue arguments describe a quorum queue, which limits redeliveries.
+
+    From RabbitMQ 4.0 the default limit is 20. Requeuing counts toward it even if the application
+    never saw the message, so prefetch on such a queue must be low.
+    """
+    return (arguments or {}).get("x-queue-type") == "quorum"
+
+
+@dataclass(slots=True, eq=False)
+class StartedConsumer:
+    """The arguments of a consumer, with which it can be started on any transport channel."""
+
+    queue: str
+    callback: Callable[[Delivery], None]
+    no_ack: bool
+    exclusive: bool
+    arguments: Arguments
+    prefetch: Prefetch
+    """The prefetch limits that were in effect when the consumer was first started."""
+    offsets: deque[int] | None = None
+    """For a stream, the offsets of the latest deliveries, as many as can be unacked."""
+
+    @property
+    def limit(self) -> int:
+        """The maximum number of unacked deliveries, or 0 if there is no limit."""
+        return next((each.prefetch_count for each in self.prefetch), 0)
+
+    def track_offsets(self, topology: Topology) -> None:
+        """Record the position of a stream consumer from now on, because the broker does not."""
+        declared = topology.queues.get(self.queue)
+        is_stream = declared is not None and declared.arguments.get("x-queue-type") == "stream"
+        if not (is_stream or STREAM_OFFSET in (self.arguments or ())):
+            return
+        callback, offsets = self.callback, deque[int](maxlen=self.limit)
+
+        def record_offset(delivery: Delivery) -> None:
+            offset = (delivery.message.properties.headers or {}).get(STREAM_OFFSET)
+            if isinstance(offset, int):
+                offsets.append(offset)
+            callback(delivery)
+
+        self.callback, self.offsets = record_offset, offsets
+
+    def start(self, channel: ChannelIO, tag: str) -> MaybeAwaitable[str]:
+        """Send `basic.consume`. A stream resumes at the oldest message that may be unacked."""
+        arguments = self.arguments
+        if self.offsets:
+            arguments = {**(arguments or {}), STREAM_OFFSET: min(self.offsets)}
+        return channel.consume(
+            self.queue, self.callback, tag=tag, no_ack=self.no_ack, exclusive=self.exclusive,
+            arguments=arguments,
+        )  # fmt: skip
+
+    async def stop(
+        self,
+        channel: ChannelIO,
+        tag: str,
+        buffer: DeliveryBuffer[Any] | None = None,
+        dispatch: bool = False,
+    ) -> list[int]:
+        """Cancel the consumer at the broker only. See `stop_consumer`."""
+        callback = self.callback if dispatch or self.no_ack else None
+        return await stop_consumer(channel, tag, callback, self.no_ack, buffer)
+
+
+class ConsumerScope(Protocol):
+    """The connection-wide state that consumers depend on."""
+
+    topology: Topology
+    policy: RecoveryPolicy
+
+    def is_consumed(self, queue: str) -> bool:
+        """Return whether any channel of the connection has a consumer of a queue."""
+        ...
+
+
+class Consumers:
+    """The consumers of one channel. Each is in one of `active`, `paused` and `missing`, by tag."""
+
+    def __init__(self, scope: ConsumerScope, on_queue_gone: Callable[[str], None]) -> None:
+        """Store `on_queue_gone`, which is called with the tag of a consumer that lost its queue."""
+        self._scope = scope
+        self._on_queue_gone = on_queue_gone
+        self.active: dict[str, StartedConsumer] = {}
+        """The consumers that are running, or that restart when the channel is reopened."""
+        self.paused: dict[str, StartedConsumer] = {}
+        """The consumers that are cancelled at the broker until the application catches up."""
+        self.missing: dict[str, StartedConsumer] = {}
+        """The consumers that could not be restarted, and are waiting for their queues."""
+        self._cancel_callbacks: dict[str, CancelCallback] = {}
+
+    def add(self, tag: str, consumer: StartedConsumer, on_cancel: CancelCallback | None) -> None:
+        """Record a consumer that the broker has started."""
+        self.active[tag] = consumer
+        if on_cancel is not None:
+            self._cancel_callbacks[tag] = on_cancel
+
+    def includes(self, queue: str) -> bool:
+        """Return whether any of the consumers reads from a queue."""
+        groups = self.active, self.paused, self.missing
+        return any(each.queue == queue for group in groups for each in list(group.values()))
+
+    # -- Ending
+
+    async def cancel(
+        self,
+        channel: ChannelIO,
+        tag: str,
+        buffer: DeliveryBuffer[Any] | None,
+        dispatch: bool,
+        transactional: bool,
+    ) -> list[int]:
+        """Cancel a consumer and requeue its unread messages. Returns their delivery tags.
+
+        With `dispatch`, or in auto-ack mode, the consumer's callback first receives the deliveries
+        that arrived before the broker confirmed the cancel. See `stop_consumer` for errors.
+        """
+        consumer, dispatched = self.active.get(tag), 0
+
+        def forget() -> None:
+            self._forget(tag)
+
+        if consumer is None:
+            return await stop_consumer(channel, tag, None, False, buffer, forget)
+
+        def count_and_dispatch(delivery: Delivery) -> None:
+            nonlocal dispatched
+            dispatched += 1
+            consumer.callback(delivery)
+
+        callback = count_and_dispatch if dispatch or consumer.no_ack else None
+        socket = None if transactional else self._socket_with_lagging_acks(channel, consumer)
+        probe = None
+        if socket is not None and not dispatch:
+            probe = await _await_acks(
+                channel, socket, consumer.queue, lambda: bool(buffer) or socket.has_prefetched(tag)
+            )
+        try:
+            return await stop_consumer(channel, tag, callback, consumer.no_ack, buffer, forget)
+        finally:
+            if socket is not None and dispatched > QUORUM_PREFETCH:
+                probe = await _await_acks(channel, socket, consumer.queue, lambda: False)
+            if probe is not None:
+                with suppress(*TRANSPORT_ERRORS):
+                    await resolve(probe.close())
+
+    def _socket_with_lagging_acks(
+        self, channel: ChannelIO, consumer: StartedConsumer
+    ) -> SocketChannel | None:
+        """Return the socket channel if a cancel must wait for acks to reach the queue."""
+        declared = self._scope.topology.queues.get(consumer.queue)
+        if declared is None or not has_delivery_limit(declared.arguments) or consumer.limit == 1:
+            return None
+        if declared.arguments.get("x-delivery-limit") in range(consumer.limit + 1):
+            return None  # the message that `_await_acks` fetches could exceed the limit
+        return None if consumer.no_ack or channel.closed else as_socket_channel(channel)
+
+    def _forget(self, tag: str) -> None:
+        """Remove a cancelled consumer, and an auto-delete queue that has no other consumer."""
+        self._cancel_callbacks.pop(tag, None)
+        consumer = (
+            self.active.pop(tag, None) or self.paused.pop(tag, None) or self.missing.pop(tag, None)
+        )
+        if consumer is None:
+            return
+        topology = self._scope.topology
+        declared = topology.queues.get(consumer.queue)
+        if declared and declared.auto_delete and not self._scope.is_consumed(consumer.queue):
+            topology.forget_queue(consumer.queue)
+
+    def on_cancelled(self, tag: str) -> None:
+        """Remove a consumer that the broker has cancelled, and call its `on_cancel` callback."""
+        self._drop(tag)
+        callback = self._cancel_callbacks.pop(tag, None)
+        if callback is not None:
+            callback(tag)
+
+    def _drop(self, tag: str) -> None:
+        consumer = self.active.pop(tag, None)
+        if consumer is not None:
+            self._scope.topology.forget_queue(consumer.queue)
+        self._on_queue_gone(tag)
+
+    def notify_dropped(self) -> None:
+        """Call `on_cancel` for the consumers that `restart` has dropped.
+
+        This is a separate step because a callback may use the connection, which must be restored.
+        """
+        for tag in list(self._cancel_callbacks):
+            if not (tag in self.active or tag in self.paused or tag in self.missing):
+                self.on_cancelled(tag)
+
+    def clear(self) -> dict[str, CancelCallback]:
+        """Remove all consumers, and return their `on_cancel` callbacks by tag."""
+        for group in (self.active, self.paused, self.missing):
+            group.clear()
+        callbacks, self._cancel_callbacks = self._cancel_callbacks, {}
+        return callbacks
+
+    # -- Pausing and restarting
+
+    def pause(self, tag: str) -> StartedConsumer | None:
+        """Mark a consumer as paused and return it, or return `None` if it cannot be paused.
+
+        The caller must then `stop` it. A consumer cannot be paused if cancelling it might delete
+        its queue or lose its place. That is assumed for a queue that was declared elsewhere.
+        """
+        consumer = self.active.get(tag)
+        if consumer is None or consumer.exclusive:
+            return None
+        queue = self._scope.topology.queues.get(consumer.queue)
+        if queue is None or queue.auto_delete or queue.arguments.get("x-queue-type") == "stream":
+            return None
+        if any(queue.arguments.get(name) for name in ("x-single-active-consumer", "x-expires")):
+            return None
+        self.paused[tag] = self.active.pop(tag)
+        return consumer
+
+    def activate(self, tag: str) -> bool:
+        """Make a paused or missing consumer active. Returns `False` if it is neither any more."""
+        consumer = self.paused.pop(tag, None) or self.missing.pop(tag, None)
+        if consumer is not None:
+            self.active[tag] = consumer
+        return consumer is not None
+
+    def activate_all(self) -> None:
+        """Make all consumers active, so that they restart when the channel is reopened."""
+        for tag in [*self.missing, *self.paused]:
+            self.activate(tag)
+
+    async def restart(self, channel: ChannelIO, tag: str, prefetch: Prefetch) -> bool:
+        """Start an active consumer on a transport channel whose current limits are `prefetch`.
+
+        Returns:
+            Whether the broker accepted the consumer. If it did not, it has closed the channel, and
+            the consumer is missing or dropped, depending on the policy.
+        """
+        consumer = self.active[tag]
+        await change_prefetch(channel, prefetch, consumer.prefetch)
+        try:
+            await resolve(consumer.start(channel, tag))
+        except ChannelException as error:
+            logger.warning("could not restore the consumer of queue %r: %s", consumer.queue, error)
+            if consumer.offsets and isinstance(error, NotFound):
+                consumer.offsets.clear()
+            if not self._scope.policy.waits_for_missing_queues:
+                self._drop(tag)
+            elif tag in self.active:
+                self.missing[tag] = self.active.pop(tag)
+            return False
+        if tag not in self.active:  # it was cancelled during the call
+            await consumer.stop(channel, tag)
+        return True
+
+
+async def change_prefetch(channel: ChannelIO, old: Prefetch, new: Prefetch) -> None:
+    """Send the `basic.qos` calls that change a channel's limits from `old` to `new`."""
+    if new == old:
+        return
+    if old and not old[0].global_ and (not new or new[0].global_):
+        await resolve(channel.call(spec.BasicQos(0, 0, False)))
+    for qos in new:
+        await resolve(channel.call(qos))
+
+
+async def stop_consumer(
+    channel: ChannelIO,
+    tag: str,
+    callback: Callable[[Delivery], object] | None,
+    no_ack: bool,
+    buffer: DeliveryBuffer[Any] | None,
+    on_stopped: Callable[[], None] = lambda: None,
+) -> list[int]:
+    """Cancel a consumer at the broker, and return the tags of the deliveries that were requeued.
+
+    A lost connection is not an error here, because it has ended the consumer too.
+
+    Args:
+        channel: The transport channel.
+        tag: The consumer tag.
+        callback: Receives the deliveries that arrived before the broker confirmed the cancel. With
+            `None` they are requeued. If it raises, the rest are requeued before the error is
+            raised.
+        no_ack: Whether the consumer uses auto-ack. Its deliveries cannot be requeued, so `callback`
+            receives all of them even after an error, unless it is interrupted.
+        buffer: The consumer's unread messages, which are requeued too.
+        on_stopped: Called once the consumer has ended. If the cancel fails it is not called, so the
+            caller can try again.
+    """
+    try:
+        arrived = deque(await resolve(channel.cancel(tag)) or ())
+    except TRANSPORT_ERRORS:
+        if not channel.closed:
+            raise
+        arrived = deque(await resolve(channel.cancel(tag)) or ())  # any auto-ack deliveries
+    on_stopped()
+    failure: BaseException | None = None
+    while arrived and callback is not None and (no_ack or failure is None):
+        try:
+            callback(arrived.popleft())
+        except BaseException as error:  # noqa: BLE001 -- raised below
+            failure = failure or error
+            if not isinstance(error, Exception):
+                break
+    unread: DeliveryBuffer[Any] = DeliveryBuffer() if buffer is None else buffer
+    for delivery in () if no_ack else arrived:
+        unread.hold(delivery)
+    requeued = await unread.requeue(channel, tag)
+    if failure is not None:
+        raise failure
+    return requeued
+
+
+async def _await_acks(
+    channel: ChannelIO, socket: SocketChannel, queue: str, will_requeue: Callable[[], bool]
+) -> ChannelIO | None:
+    """Wait until a RabbitMQ quorum queue has processed a channel's acks, by fetching behind them.
+
+    Before a cancel, an ack in transit makes room for a delivery that RabbitMQ then requeues itself,
+    ahead of the older messages that the client requeues. Those would be skipped until they reach
+    the delivery limit. After a cancel, closing the channel drops the acks that are in transit.
+
+    A fetched message counts as delivered, so a non-empty queue is only fetched from if other
+    messages are requeued ahead of it. Otherwise the same message would stay first, and each cancel
+    would use up one of its deliveries.
+
+    Returns:
+        The channel that was opened for the fetch. It may hold a message, so close it last.
+    """
+    probe = None
+    # A queue with a single active consumer rejects the fetch, but also only after the acks.
+    with suppress(*TRANSPORT_ERRORS):
+        await resolve(channel.call(spec.BasicCancel("")))  # the channel has forwarded the acks
+        probe = await resolve(socket.connection.channel(Listener()))
+        check = spec.QueueDeclare(queue, passive=True)
+        declared: spec.QueueDeclareOk = await resolve(probe.call(check))
+        if not declared.message_count or will_requeue():
+            await resolve(probe.get(queue))
+    return probe

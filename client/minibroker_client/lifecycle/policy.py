@@ -1,0 +1,27 @@
+"""The deliberate differences between the recovery of the blocking and the asyncio client."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPolicy:
+    """How a client treats its channels and consumers after an error or a reconnect."""
+
+    errors_end_consumers: bool
+    """Whether a channel error ends the channel's consumers. If not, they restart with it."""
+    waits_for_missing_queues: bool
+    """Whether a consumer that cannot be restarted waits for its queue. If not, it is cancelled."""
+    owns_channels: bool
+    """Whether the connection retains channels that the application no longer refers to."""
+
+
+BLOCKING = RecoveryPolicy(
+    errors_end_consumers=False,  # Kombu programs catch a channel error and keep draining
+    waits_for_missing_queues=False,  # there is no background task that could poll for the queue
+    owns_channels=False,  # failed channels stay restorable, so abandoned ones would accumulate
+)
+ASYNCIO = RecoveryPolicy(
+    errors_end_consumers=True, waits_for_missing_queues=True, owns_channels=True
+)
