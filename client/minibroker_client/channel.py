@@ -719,7 +719,9 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
-        fetched = self.raw.get(queue, no_ack)
+        if self.lifecycle.state is _FAILED:
+            self._reopen()
+        fetched = self.current.get(queue, no_ack)
         if fetched is None:
             return None
         build = SettledMessage if no_ack else ReceivedMessage

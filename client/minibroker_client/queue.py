@@ -279,7 +279,10 @@ class Queue(Entity):
             NotFound: The queue does not exist.
             SerializationError: The body cannot be decompressed.
         """
-        message = self.channel.get(self.name, self.no_ack if no_ack is None else no_ack)
+        channel = self._channel
+        if type(channel) is not Channel:  # the property would add 5% to an in-process `get`
+            channel = self.channel
+        message = channel.get(self.name, self.no_ack if no_ack is None else no_ack)
         if message is not None:
             if message._decompression_failed():
                 message._reraise_error()

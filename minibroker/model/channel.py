@@ -938,7 +938,7 @@ class Channel:
             # With manual ack, a quorum queue reports the count from before it expired its head.
             if no_ack or source.kind == "classic":
                 remaining = source.count_after_get(entry)
-        return GetOk(entry, remaining)
+        return tuple.__new__(GetOk, (entry, remaining))  # half the cost of `GetOk(...)`
 
     def drop_reply_queue(self) -> None:
         """Delete the channel's direct reply-to address, if it has one."""

@@ -130,6 +130,10 @@ class Queue(BaseQueue):
         """The number of ready entries."""
         return len(self.ready)
 
+    def count_after_get(self, entry: Entry) -> int:
+        """Return `message_count`, without the cost of the property."""
+        return len(self.ready)
+
     # -- Enqueueing
 
     def push(self, message: Message) -> bool:
