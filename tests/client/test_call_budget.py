@@ -7,7 +7,7 @@ from minibroker_client import Connection, Queue
 from ..counting import calls
 
 
-@pytest.mark.parametrize(("confirm", "budget"), [(False, 13), (True, 26)])
+@pytest.mark.parametrize(("confirm", "budget"), [(False, 13), (True, 24)])
 def test_a_message_stays_within_its_call_budget(broker, confirm, budget):
     acked = []
 

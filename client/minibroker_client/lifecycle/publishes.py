@@ -101,7 +101,10 @@ class PublishTracker:
         With `multiple`, it covers all publishes up to `number`, or every publish if `number` is 0.
         """
         outstanding = self.outstanding
-        numbers = self._covered_numbers(number, multiple)
+        if multiple:
+            numbers = self._numbers_up_to(number)
+        else:
+            numbers = [number] if number in outstanding else []
         if not ok:  # first, as another thread may take the result once it is not outstanding
             self._nacked.update(numbers)
         for each in numbers:
@@ -116,10 +119,8 @@ class PublishTracker:
             for limit, callback in waiters:
                 self.when_at_most(limit, callback)
 
-    def _covered_numbers(self, number: int, multiple: bool) -> list[int]:
+    def _numbers_up_to(self, number: int) -> list[int]:
         outstanding = self.outstanding
-        if not multiple:
-            return [number] if number in outstanding else []
         if number == 0 or number >= self.last:
             return list(outstanding)
         numbers = []

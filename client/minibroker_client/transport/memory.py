@@ -368,8 +368,8 @@ class MemoryChannel(ReleasedMethods):
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Wait for the confirm of a publish, and return `True` for an ack."""
         confirms = self.confirms
-        if confirms.is_pending(number):
-            self._wait_for(lambda: not confirms.is_pending(number), timeout)
+        if number in confirms.outstanding:
+            self._wait_for(lambda: number not in confirms.outstanding, timeout)
         return confirms.take(number)
 
     def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
@@ -437,7 +437,8 @@ class MemoryChannel(ReleasedMethods):
             got = self.inner.get(queue, no_ack)
         except MiniBrokerError as error:
             raise self.connection.handle_error(error, "basic.get", self.inner) from error
-        return None if got is None else Fetched(got.entry, got.message_count)
+        # `GetOk` has the same fields, and this skips the named tuple's constructor.
+        return None if got is None else tuple.__new__(Fetched, got)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Acknowledge one or more deliveries."""
