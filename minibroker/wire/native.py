@@ -179,7 +179,8 @@ def pack_properties(properties: Properties) -> bytes:
     """
     data = properties.packed
     if data is None:
-        _check(properties)
+        if not properties.checked:
+            _check(properties)
         values = properties.as_dict()
         data = properties.packed = pack(values) if values else b""
     return data

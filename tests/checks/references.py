@@ -252,8 +252,8 @@ INTERNAL = {
     "take_unused",
     "minibroker.testing.kit_broker.TestBroker": "check_plugins hosted ignores_missed_heartbeats "
     "killed log_needs_reopen report_unused",
-    "minibroker.wire.properties.Properties": "checked encoded inspect is_plain packed reused "
-    "sections",
+    "minibroker.wire.properties.Properties": "checked encoded for_message inspect is_plain packed "
+    "reused sections",
     "minibroker_client.aio.async_channel.Channel": "call client confirming interrupt lifecycle "
     "new_backlog on_error open pause raw resume shell start_consumer stop_consumer transactional",
     "minibroker_client.aio.async_connection.Connection": "accept apply_backpressure available "

@@ -71,31 +71,26 @@ def with_message_properties(record: Any, per_message: PerMessageProperties) -> P
     the values.
     """
     headers, correlation_id, message_id, timestamp, expiration = per_message
-    if record.__class__ is not Properties or not (
+    if type(record) is not Properties or not (
         record.checked or record.encoded is not None or record.packed is not None
     ):
         return None
-    if headers:
-        is_flat = headers.__class__ is dict and is_plain(headers)
-        headers = dict(headers) if is_flat else _plain_copy(headers, MAX_NESTING)
-        if not isinstance(headers, dict):
-            return None
+    if not headers:
+        headers = None
+    elif type(headers) is dict and is_plain(headers):
+        headers = headers.copy()
+    elif not isinstance(headers := _plain_copy(headers, MAX_NESTING), dict):
+        return None
     for text in (correlation_id, message_id, expiration):
-        if text is not None and not (
-            text.__class__ is str and len(text) <= MAX_TEXT and text.isascii()
+        if text is not None and (
+            type(text) is not str or len(text) > MAX_TEXT or not text.isascii()
         ):
             return None
     if timestamp is not None:
         timestamp = _to_datetime(timestamp)
         if timestamp.__class__ is not datetime or timestamp.tzinfo is not UTC or timestamp < EPOCH:
             return None
-    made = Properties(
-        record.content_type, record.content_encoding, headers or None, record.delivery_mode,
-        record.priority, correlation_id, record.reply_to, expiration, message_id, timestamp,
-        record.type, record.user_id, record.app_id, record.cluster_id,
-    )  # fmt: skip
-    made.checked = True
-    return made
+    return record.for_message(headers, correlation_id, message_id, timestamp, expiration)
 
 
 def _plain_copy(value: Any, depth: int) -> dict[str, Any] | list[Any] | None:
