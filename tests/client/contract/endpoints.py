@@ -1,0 +1,189 @@
+"""An empty broker or backend namespace for each transport, and a way to cut its connections."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+from unittest import mock
+from urllib.parse import urlsplit
+
+from minibroker import Broker
+from minibroker.errors import ConnectionForced
+from minibroker_client import Connection
+from minibroker_client.exceptions import ResourceLocked
+from minibroker_client.transport import get_transport, register
+
+from ...proxy import Proxy
+from ..remote.places import HOWTO_KIND, KINDS, howto_driver, server_of, url_of
+from ..transport import released
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from minibroker_client import Channel
+
+    from ..transport.rows import Servers
+
+OWN_TRANSPORTS = ["memory", "file", "amqp", "minibroker", "released", HOWTO_KIND]
+"""The transports that need no other program."""
+TRANSPORTS = [*OWN_TRANSPORTS, "rabbitmq", *KINDS]
+QUEUES, EXCHANGES = ("q", "other", "mine"), ("e", "f")
+"""The names that tests may declare. They are deleted from the shared RabbitMQ after each test."""
+
+
+class Endpoint:
+    """The URL and transport options that the client under test connects with."""
+
+    proxy: Proxy | None = None
+
+    def __init__(self, stack: ExitStack, url: str, options: dict[str, Any] | None = None) -> None:
+        self.url, self.options = url, options or {}
+        options = {**self.options, "confirm_publish": True}
+        self._observer = stack.enter_context(Connection(url, transport_options=options)).connect()
+        self.capabilities = self._observer.capabilities
+
+    @property
+    def observer(self) -> Channel:
+        """A confirm channel of another connection, which cuts and outages do not affect."""
+        return self._observer.default_channel
+
+    def fill(self, queue: str, bodies: list[bytes]) -> None:
+        for body in bodies:
+            self.observer.publish("", queue, body)
+
+    def take_all(self, queue: str) -> list[bytes]:
+        """Remove the ready messages from a queue, and return their bodies."""
+        bodies = []
+        while (message := self.observer.get(queue)) is not None:
+            bodies.append(message.body)
+            message.ack()
+        return bodies
+
+    def consumer_count(self, queue: str) -> int:
+        return self.observer.declare_queue(queue, passive=True).consumer_count
+
+    @property
+    def attempts(self) -> int:
+        """The number of connection attempts so far, including the failed ones."""
+        raise NotImplementedError
+
+    def cut(self) -> None:
+        """End the connections that the clients have opened."""
+        raise NotImplementedError
+
+    def go_down(self) -> None:
+        """Cut the connections, and refuse new ones until `come_up`."""
+        raise NotImplementedError
+
+    def come_up(self) -> None:
+        raise NotImplementedError
+
+
+class ProxiedEndpoint(Endpoint):
+    """A server that the clients reach through a TCP proxy."""
+
+    proxy: Proxy
+
+    def __init__(self, stack: ExitStack, url: str) -> None:
+        super().__init__(stack, url)
+        parts = urlsplit(url)
+        self.proxy = stack.enter_context(Proxy(parts.port))
+        self.url = self.proxy.url(parts.scheme)
+
+    @property
+    def attempts(self) -> int:
+        return self.proxy.accepted
+
+    def cut(self) -> None:
+        self.proxy.cut()
+
+    def go_down(self) -> None:
+        self.proxy.refusing = True
+        self.cut()
+
+    def come_up(self) -> None:
+        self.proxy.refusing = False
+
+
+class InterceptedEndpoint(Endpoint):
+    """A transport with no socket of ours to cut, so the broker's side of a connection is ended."""
+
+    attempts = 0
+
+    def __init__(self, stack: ExitStack, url: str, options: dict[str, Any] | None = None) -> None:
+        super().__init__(stack, url, options)
+        self._stack, self._opened, self._is_down = stack, [], False
+        scheme = self._observer.parameters.transport
+        # `get_transport` wraps a third-party transport anew on each call.
+        transport = released.transport if scheme == "released" else get_transport(scheme)
+        connect = partial(self._connect, transport.connect)
+        stack.enter_context(mock.patch.object(transport, "connect", connect))
+
+    def _connect(self, connect: Any, address: Any) -> Any:
+        self.attempts += 1
+        if self._is_down:
+            raise ConnectionRefusedError("the broker is down")
+        connection = connect(address)
+        self._opened.append(connection)
+        self._stack.callback(connection.close)
+        return connection
+
+    def cut(self) -> None:
+        opened, self._opened = self._opened, []
+        for connection in opened:
+            if self.capabilities.lease:
+                connection.remote.on_backend_lost(OSError("the connection was cut"))
+            else:
+                connection.inner.close(ConnectionForced("the connection was cut"))
+
+    def go_down(self) -> None:
+        self._is_down = True
+        self.cut()
+
+    def come_up(self) -> None:
+        self._is_down = False
+
+
+@contextmanager
+def open_endpoint(transport: str, servers: Servers | None = None) -> Iterator[Endpoint]:
+    """Set up one of `TRANSPORTS`. Only RabbitMQ needs `servers`, the `amqp_servers` fixture."""
+    with ExitStack() as stack:
+        yield _endpoint(stack, transport, servers)
+
+
+def _endpoint(stack: ExitStack, transport: str, servers: Servers | None) -> Endpoint:
+    unique = f"t{secrets.token_hex(6)}"
+    if transport in {"memory", "released"}:
+        register("released", released.__name__)
+        return InterceptedEndpoint(stack, f"{transport}://{unique}")
+    if transport == "file":
+        url = f"file://{stack.enter_context(TemporaryDirectory())}"
+        return InterceptedEndpoint(stack, url, {"fsync": "never"})
+    if transport in {"amqp", "minibroker"}:
+        broker = stack.enter_context(Broker())
+        stack.callback(broker._check)
+        server = stack.enter_context(broker.listen())
+        return ProxiedEndpoint(stack, server.url if transport == "amqp" else server.native_url)
+    if transport == "rabbitmq":
+        url = servers("rabbitmq").url
+        stack.callback(_delete_entities, url)
+        return ProxiedEndpoint(stack, url)
+    if transport == HOWTO_KIND:
+        url = f"{howto_driver()}:///{stack.enter_context(TemporaryDirectory())}/queues.db"
+    else:
+        url = url_of(server_of(transport))
+    return InterceptedEndpoint(stack, url, {"prefix": unique})
+
+
+def _delete_entities(url: str) -> None:
+    with Connection(url) as connection:
+        channel, queues = connection.channel(), list(QUEUES)
+        while queues:
+            with suppress(ResourceLocked):  # RabbitMQ is about to delete an exclusive queue
+                channel.delete_queue(queues[-1])
+                queues.pop()
+        for exchange in EXCHANGES:
+            channel.delete_exchange(exchange)
