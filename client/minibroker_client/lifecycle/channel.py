@@ -186,6 +186,9 @@ class ChannelLifecycle:
         self.transport, self.source, self.publishes = channel, source, publishes
         self._scope.track(self)
         self._handle(ChannelEvent.RESTORE)
+        if self.closed:  # `close` ran since the check above, and may have closed only the old one
+            self._scope.untrack(self)
+            self.facade._discard_transport(channel)
 
     async def reopen(self, source: ChannelSource) -> None:
         """Restore the channel's modes, prefetch limits and consumers on a new transport channel."""
@@ -393,3 +396,13 @@ class ChannelLifecycle:
                 await resolve(self.facade._reopen())
         finally:
             self._finish_restoring()
+
+    def _check(self) -> None:
+        state = self.state
+        assert self.closed == (state is _State.CLOSED), "`closed` contradicts the state"
+        self.consumers._check()
+        if state in {_State.NEW, _State.CLOSED}:
+            return
+        assert state is not _State.FAILED or self.transport.closed, "failed but open"
+        assert state is not _State.DISCONNECTED or self.transport.lost, "disconnected but not lost"
+        self.publishes._check()
