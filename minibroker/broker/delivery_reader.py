@@ -97,7 +97,9 @@ class DeliveryReader:
             if not self._has_event():
                 seconds = max(0, min(remaining, POLL_INTERVAL))
                 try:
-                    self._connection.wait_until(lambda: self._has_event() or done(), seconds)
+                    self._connection.wait_until(
+                        lambda: self._has_event() or done(), seconds, may_commit=timeout is None
+                    )
                 except MiniBrokerError as error:
                     raise self._translate_error(error) from error
             self.handle_events()

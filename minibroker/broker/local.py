@@ -94,14 +94,24 @@ class LocalConnection(Connection):
         if not self.delivery_queue:
             self._wait(timeout)
 
-    def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Wait at most `seconds` for `condition`, which is checked whenever a delivery or event
-        arrives.
+    def wait_until(
+        self, condition: Callable[[], bool], seconds: float, *, may_commit: bool = True
+    ) -> None:
+        """Wait for a condition, which is checked whenever a delivery or event arrives.
+
+        Args:
+            condition: Returns whether the wait is over.
+            seconds: Maximum time to wait.
+            may_commit: Run a pending commit in this thread. That is faster than waking the commit
+                thread, but exceeds `seconds` if the disk stalls.
 
         Raises:
             ConnectionForced: The connection is closed and the condition is false.
         """
-        self._commit_pending_confirms()
+        if may_commit:
+            self._commit_pending_confirms()
+        elif (journal := self.vhost.broker.journal) is not None and journal.confirms:
+            journal.committer.request_commit()
         if condition():
             return
         with self.vhost.lock:

@@ -463,8 +463,10 @@ class RemoteConnection(Connection):
         finally:
             self._leave_call(thread)
 
-    def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Flush pending publishes so that they are confirmed.
+    def wait_until(
+        self, condition: Callable[[], bool], seconds: float, *, may_commit: bool = True
+    ) -> None:
+        """Flush pending publishes so that they are confirmed, regardless of `may_commit`.
 
         If `condition` is still false, sleep once for at most `seconds`, or raise the close reason
         if the connection is closed.

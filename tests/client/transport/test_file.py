@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import threading
 from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker import Broker
+from minibroker.storage.segments import filesystem
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection, Consumer, Exchange, Producer, Queue, exceptions
 from minibroker_client.transport.file import directories
@@ -103,3 +105,27 @@ def test_a_url_without_a_directory_or_with_a_host_is_rejected() -> None:
 
 def test_a_file_url_round_trips() -> None:
     assert Connection("file:///a%20b/c").as_uri() == "file:///a%20b/c"
+
+
+@pytest.mark.parametrize("window", [0, 10], ids=["confirm_timeout", "wait_for_confirms"])
+def test_waiting_for_a_confirm_times_out_while_fsync_stalls(tmp_path, monkeypatch, window):
+    options = {"confirm_publish": True, **({"confirm_window": window} if window else {})}
+    disk_responds = threading.Event()
+    with Connection(f"file://{tmp_path}", transport_options=options) as connection:
+        producer = Producer(connection, routing_key="q")
+        producer.publish("before", declare=[Queue("q")])
+        connection.wait_for_confirms()
+
+        def publish_and_wait(timeout):
+            producer.publish("body", confirm_timeout=None if window else timeout)
+            connection.wait_for_confirms(timeout=timeout)
+
+        monkeypatch.setattr(filesystem, "_sync_data", lambda _: disk_responds.wait(10))
+        try:
+            for _ in range(2):  # the second time, the commit thread is already stalled
+                with pytest.raises(TimeoutError):
+                    publish_and_wait(0.05)
+        finally:
+            disk_responds.set()
+        publish_and_wait(60)
+        assert connection.default_channel.queue_declare("q", passive=True).message_count == 4
