@@ -28,7 +28,7 @@ from .lifecycle.channel import ChannelLifecycle, ChannelState
 from .lifecycle.consumers import CancelCallback
 from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.publishes import nack_error
-from .lifecycle.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, run
+from .lifecycle.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, as_socket_channel, run
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .protocol.method_fields import body_bytes
 from .queue_arguments import to_rabbitmq_queue_arguments
@@ -472,12 +472,14 @@ class Channel:
             body: The message body.
             properties: Message properties by their AMQP names, including `headers`.
             mandatory: Ask the broker to return the message if it is unroutable.
-            timeout: Maximum time to wait while the broker blocks publishers, in seconds.
+            timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
+                seconds.
             confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
 
         Raises:
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
-            TimeoutError: The confirm did not arrive within `confirm_timeout`.
+            TimeoutError: The broker stopped accepting data, or the confirm did not arrive within
+                `confirm_timeout`. The message may still be delivered.
             MessageNacked: In confirm mode, the broker rejected the message.
             MessageReturned: In confirm mode, a mandatory message was unroutable and
                 `events["basic_return"]` has no callback.
@@ -505,6 +507,9 @@ class Channel:
             self.send(exchange, routing_key, body, record, mandatory, timeout)
             return
         if self.client.capabilities.lease:  # a backend's channel may wait for it in `publish`
+            timeout = min(timeout or confirm_timeout, confirm_timeout)
+        elif confirm_timeout and (socket := as_socket_channel(self.current)) is not None:
+            socket.wait_while_blocked(timeout)  # `confirm_timeout` applies only after this
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         self._send_confirmed(
             exchange, routing_key, body, record, mandatory, timeout, confirm_timeout

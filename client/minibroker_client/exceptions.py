@@ -296,6 +296,10 @@ class PublisherRefused(PublisherBlocked):
     """
 
 
+class NotPublished(PublisherBlocked, TimeoutError):
+    """A publish timed out before its message was sent, so publishing it again is safe."""
+
+
 # --- AMQP reply codes ----------------------------------------------------------------------------
 
 

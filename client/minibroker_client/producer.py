@@ -190,8 +190,8 @@ class Producer:
             retry_policy: Retry settings, with the argument names of `Connection.ensure`.
             declare: Exchanges and queues to declare first, once per connection.
             expiration: The message TTL, in seconds or as a `timedelta`.
-            timeout: Maximum time to wait for a connection and for the broker to unblock publishers,
-                in seconds.
+            timeout: Maximum time to wait for a connection, and while the broker blocks publishers
+                or accepts no data, in seconds.
             confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
             correlation_id: An ID that links a reply to its request.
             reply_to: The reply queue or its name.
@@ -208,7 +208,8 @@ class Producer:
             MessageNacked: In confirm mode, the broker rejected the message.
             MessageReturned: In confirm mode, a mandatory message was unroutable and no return
                 callback is set. Without confirms, `drain_events` raises this error.
-            TimeoutError: The confirm did not arrive within `confirm_timeout`.
+            TimeoutError: The broker stopped accepting data, or the confirm did not arrive within
+                `confirm_timeout`. The message may still be delivered.
             OperationalError: The broker was unreachable and all retries failed.
             NotImplementedError: `immediate` is true.
         """

@@ -157,6 +157,13 @@ class SocketChannel(Protocol):
         """The channel's connection."""
         ...
 
+    def wait_while_blocked(self, timeout: float | None) -> None:
+        """Block until the broker accepts publishes, or raise `PublisherBlocked` after `timeout`.
+
+        The timeout of `publish` covers both flow control and a full send buffer. Call this first to
+        give flow control a different one. Only for the blocking client.
+        """
+
     def may_refuse_nack(self, delivery: Delivery) -> bool:
         """Return whether nacking a delivery might make the broker close the connection."""
         ...

@@ -107,6 +107,8 @@ class AMQPChannel(ProtocolChannel):
         shell.read_available()
         if connection.blocked is not None:
             self.before_publish(timeout)
+        if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages
+            self.wait_until_sent(timeout)
         prefix = self._publish_prefixes.get((exchange, routing_key, mandatory))
         if prefix is None:
             prefix = self._build_publish_prefix(exchange, routing_key, mandatory)
@@ -143,7 +145,7 @@ class AMQPChannel(ProtocolChannel):
             connection.size += size
             done = shell.push(confirming)
         if not done:
-            shell.wait_until_sent()
+            self.wait_until_sent(timeout, number)
         return number
 
     def _build_publish_prefix(self, exchange: str, routing_key: str, mandatory: bool) -> bytes:
@@ -223,6 +225,7 @@ class AMQPConnection(ProtocolConnection):
     encode = staticmethod(method_frame)
     heartbeat_frame = HEARTBEAT_FRAME
     channel_type = AMQPChannel
+    channels: dict[int, AMQPChannel]  # type: ignore[assignment]  # all are of `channel_type`
     is_erlang = False
     """Whether the broker is a real RabbitMQ. MiniBroker reports the same product name."""
 
@@ -264,7 +267,7 @@ class AMQPConnection(ProtocolConnection):
 
         Returns the offset after the handled frames, or `at` if the fast path does not apply.
         """
-        channel: Any = self.channels.get(number)
+        channel = self.channels.get(number)
         if channel is None or len(data) - at < 21 or number in self._contents.waiting:
             return at
         size, code = _read_method(data, at + 3)

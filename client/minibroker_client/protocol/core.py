@@ -20,6 +20,7 @@ from minibroker.wire.properties import STREAM_OFFSET, Properties
 
 from .. import exceptions
 from ..lifecycle.publishes import PublishTracker, Waiter
+from ..lifecycle.steps import MaybeAwaitable
 from ..transport.base import (
     Address,
     Arguments,
@@ -34,7 +35,7 @@ from ..transport.property_records import make_record, to_field_table
 from ..transport.released import ReleasedMethods
 from .deliveries import Inbox, Route, SocketDelivery, Subscription
 from .method_fields import validate_fields
-from .shell import PendingAnswer, Shell, answered
+from .shell import PendingAnswer, Shell, answered, stall_error
 
 logger = logging.getLogger(__name__)
 MAX_CHANNELS = 0xFFFF
@@ -163,6 +164,24 @@ class ProtocolChannel(ReleasedMethods):
         except TimeoutError:
             text = f"the broker is blocking publishers: {blocked}"
             raise exceptions.PublisherBlocked(text) from None
+
+    def wait_while_blocked(self, timeout: float | None) -> None:
+        """Wait for flow control ahead of `publish`. See `lifecycle.steps.SocketChannel`."""
+        self.connection.shell.read_available()
+        if self.connection.blocked is not None:
+            self.before_publish(timeout)
+
+    def wait_until_sent(self, timeout: float | None, number: int | None = None) -> None:
+        """Wait until the socket has accepted all output, on behalf of a publish.
+
+        `timeout` limits the time without progress, unless it is 0. `number` is the sequence number
+        of the publish, or `None` if its message is not in the output buffer yet.
+        """
+        shell = self.connection.shell
+        if not timeout:
+            shell.wait_until_sent()
+        elif not shell.send_unless_stalled(timeout):
+            raise stall_error(timeout, number)
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
         """Wait for the confirm of one publish. See `TransportChannel`."""
@@ -520,7 +539,7 @@ class ProtocolConnection:
     receive: Callable[[bytes], None]
     """Handles bytes from the broker. It never raises: invalid input closes the connection."""
     heartbeat_frame: bytes
-    channel_type: Callable[[Any, int, Listener], ProtocolChannel]
+    channel_type: type[ProtocolChannel]
 
     def __init__(self, address: Address, shell: Shell) -> None:
         self.shell = shell
@@ -702,7 +721,7 @@ class ProtocolConnection:
 
     # -- Channels
 
-    def channel(self, listener: Listener) -> Any:
+    def channel(self, listener: Listener) -> MaybeAwaitable[ProtocolChannel]:
         """Open a channel with `channel.open`, and return it through the shell.
 
         Raises `ChannelLimitExceeded` if all channel numbers are in use.
@@ -710,7 +729,9 @@ class ProtocolConnection:
         self.ensure_open()
         channel = self.channel_type(self, self._free_number(), listener)
         self.channels[channel.number] = channel
-        return self.shell.perform(channel.request(spec.ChannelOpen(), lambda _: channel))
+        pending = channel.request(spec.ChannelOpen(), lambda _: channel)
+        opened: MaybeAwaitable[ProtocolChannel] = self.shell.perform(pending)
+        return opened
 
     def _free_number(self) -> int:
         for _ in range(self.channel_max):

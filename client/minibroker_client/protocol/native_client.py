@@ -105,7 +105,7 @@ class NativeChannel(ProtocolChannel):
 
     # -- Publishing
 
-    def publish(  # noqa: C901 -- hot path, where extra calls are expensive
+    def publish(  # noqa: C901, PLR0912 -- hot path, where extra calls are expensive
         self,
         exchange: str,
         routing_key: str,
@@ -125,6 +125,8 @@ class NativeChannel(ProtocolChannel):
         shell.read_available()
         if connection.blocked is not None:
             self.before_publish(timeout)
+        if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages
+            self.wait_until_sent(timeout)
         route = self._last_route
         if not (
             properties is route[2]
@@ -160,7 +162,7 @@ class NativeChannel(ProtocolChannel):
                 connection.size += size
             done = shell.push(confirming)
         if not done:
-            shell.wait_until_sent()
+            self.wait_until_sent(timeout, number)
         return number
 
     def _build_route(
@@ -318,6 +320,7 @@ class NativeConnection(ProtocolConnection):
     encode = staticmethod(method_frame)
     heartbeat_frame = HEARTBEAT_FRAME
     channel_type = NativeChannel
+    channels: dict[int, NativeChannel]  # type: ignore[assignment]  # all are of `channel_type`
 
     def __init__(self, address: Address, shell: Shell) -> None:
         super().__init__(address, shell)
@@ -394,7 +397,7 @@ class NativeConnection(ProtocolConnection):
     def _handle_payload(self, payload: list[Any]) -> None:
         kind = payload[0]
         if kind in _CONTENT_HANDLERS:
-            channel: Any = self.channels.get(payload[1])
+            channel = self.channels.get(payload[1])
             if channel is not None:  # ignore a closed channel
                 _CONTENT_HANDLERS[kind](channel, payload)
         elif kind == METHOD:
@@ -421,17 +424,17 @@ class NativeConnection(ProtocolConnection):
         number, left = self._reader.part
         if left < DIRECT_READ_SIZE or self.closed:
             return None
-        channel: Any = self.channels.get(number)
+        channel = self.channels.get(number)
         if channel is None or channel.large is None:
             return None
-        body: LargeBody = channel.large[0]
+        body = channel.large[0]
         return body.next_buffer(left) if left <= body.remaining else None
 
     def direct_buffer_updated(self, size: int) -> None:
         """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
         number, _ = self._reader.part
         self._reader.advance_part(size)
-        channel: Any = self.channels[number]
+        channel = self.channels[number]
         channel.direct_buffer_updated(size)
 
     def _read_protocol_header(self, data: bytes) -> bytes:

@@ -6,6 +6,32 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
+from ..exceptions import NotPublished
+
+PROGRESS_CHECKS = 4
+"""How often a shell checks a full socket for progress within one timeout.
+
+The operating system reports a socket as writable only when a large part of its buffer is free,
+which can take longer than the timeout on a slow link.
+"""
+
+
+class SendTimeout(TimeoutError):
+    """The socket stalled before all of a message was written. The rest is sent when it resumes."""
+
+    def __init__(self, text: str, number: int = 0) -> None:
+        super().__init__(text)
+        self.number = number
+        """The publish sequence number, or 0 outside confirm mode."""
+
+
+def stall_error(timeout: float, number: int | None) -> TimeoutError:
+    """Build the error for a stalled publish. `number` is `None` if the message was not queued."""
+    text = f"basic.publish: the broker accepted no data for {timeout:g} seconds"
+    if number is None:
+        return NotPublished(f"{text}; the message was not published")
+    return SendTimeout(f"{text}; the message may still be delivered", number)
+
 
 class PendingAnswer:
     """A minimal future for one broker reply. `done` is set once it has a value or an error."""
@@ -96,3 +122,14 @@ class Shell(Protocol):
 
         Raises the error that ended the connection, if any.
         """
+
+    # -- Only for publishes with a timeout other than 0, which require a blocking shell
+
+    @property
+    def congested(self) -> bool:
+        """Whether output is waiting for space in the socket's send buffer."""
+        ...
+
+    def send_unless_stalled(self, timeout: float) -> bool:
+        """Wait like `wait_until_sent`. Return `False` after `timeout` seconds without progress."""
+        ...

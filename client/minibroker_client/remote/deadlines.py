@@ -20,8 +20,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from minibroker.broker.delivery_reader import DeliveryReader
 from minibroker.common.real_time import monotonic
 
-from ..exceptions import PublisherBlocked
-
 if TYPE_CHECKING:
     from .remote_connection import RemoteConnection
 
@@ -32,10 +30,6 @@ NO_RESPONSE = "the backend did not respond before the timeout expired"
 
 class NotStarted(TimeoutError):
     """The deadline passed while an earlier call was still waiting for the backend."""
-
-
-class NotPublished(PublisherBlocked, TimeoutError):
-    """A publish timed out before its message was routed, so publishing it again is safe."""
 
 
 class Deadline:

@@ -12,8 +12,9 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
+from minibroker.broker.local import LocalConnection
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
 from minibroker.model.journal import AbstractCommitter, ChannelJournal
@@ -24,9 +25,10 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker.wire.properties import PSEUDO_QUEUE, Properties
 
 from .. import exceptions
+from ..exceptions import NotPublished
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, to_client_error
-from .deadlines import NO_RESPONSE, Deadline, NotPublished, NotStarted, TimedCalls, TimedReader
+from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
 from .driver import Features
 from .priority_levels import MAX_PRIORITY, level_names
 from .remote_connection import MIN_POLL_INTERVAL, PendingPublish, RemoteConnection
@@ -460,7 +462,7 @@ class RemoteTransportConnection(MemoryConnection):
     reader: TimedReader
 
     def __init__(self, remote: RemoteConnection, address: Address) -> None:
-        inner: Any = remote  # not a LocalConnection, but has all the members that are used
+        inner = cast("LocalConnection", remote)  # not one, but it has all the members that are used
         super().__init__(inner, address, None)
         self.remote = remote
         self.reader = TimedReader(inner, self._dispatch, partial(self.handle_error, method=""))

@@ -395,13 +395,15 @@ class TransportChannel(Protocol):
             properties: A record returned by this channel's `properties` method.
             mandatory: Return the message to the listener if it is unroutable.
             timeout: Maximum time to wait while the broker blocks publishers, in seconds. `None`
-                uses the broker's setting.
+                uses the broker's setting. Unless it is 0, it also limits the time for which the
+                broker may accept no data.
 
         Returns:
             The publish sequence number in confirm mode, otherwise 0.
 
         Raises:
-            PublisherBlocked: The timeout expired first.
+            PublisherBlocked: The timeout expired first, and the message was not published.
+            TimeoutError: The timeout expired while the message was being sent.
         """
         ...
 
@@ -659,7 +661,7 @@ class Transport(Protocol):
 class EmbeddedBroker(Protocol):
     """An in-process broker that the client can connect to, such as `minibroker.Broker`."""
 
-    def connect(self, vhost: str = "/", user: str = "guest") -> Any:
+    def connect(self, vhost: str = "/", user: str = "guest") -> object:
         """Open an in-process connection.
 
         Args:

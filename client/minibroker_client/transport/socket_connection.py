@@ -2,7 +2,8 @@
 
 When a publish, ack or request returns, its bytes have been passed to the operating system, so they
 are sent even if the process then exits. There are two exceptions, where publishes may be batched
-and sent slightly later: confirm mode with a `confirm_window`, and an on-disk outbox.
+and sent slightly later: confirm mode with a `confirm_window`, and an on-disk outbox. If a publish
+times out, the background thread sends the rest of its message.
 
 Any number of threads and signal handlers may use a connection. `guard` protects the bytes in both
 directions and the protocol state. `ReaderLock` decides which thread waits on the socket.
@@ -14,14 +15,14 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from minibroker.common.real_time import monotonic
 
 from .. import exceptions
-from ..protocol.core import ProtocolConnection
+from ..protocol.core import ProtocolChannel, ProtocolConnection
 from ..protocol.deliveries import SocketDelivery
-from ..protocol.shell import PendingAnswer
+from ..protocol.shell import PROGRESS_CHECKS, PendingAnswer
 from .background import background
 from .base import Address, Listener
 from .dialling import dial, masked_url
@@ -108,6 +109,11 @@ class Sender:
     def idle(self) -> bool:
         """Whether there is nothing left to send."""
         return self._chunk is None and not self._queued_chunks and not self._output.size
+
+    @property
+    def position(self) -> object:
+        """A token that every successful write replaces, or `None` if no write is unfinished."""
+        return self._chunk
 
     def push(self) -> bool:
         """Send without blocking, and return whether all data was sent. Raises `OSError`."""
@@ -223,9 +229,9 @@ class SocketConnection:
         """The properties that the broker sent during the handshake."""
         return self.protocol.server_properties
 
-    def channel(self, listener: Listener) -> Any:
+    def channel(self, listener: Listener) -> ProtocolChannel:
         """Open a channel."""
-        return self.protocol.channel(listener)
+        return cast("ProtocolChannel", self.protocol.channel(listener))  # this shell blocks
 
     def drain(self, timeout: float | None = None) -> None:
         """Wait for the next delivery or event and dispatch it; see `Connection.drain`.
@@ -314,7 +320,7 @@ class SocketConnection:
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """Send pending data, wait for the reply to a request, and return its result."""
         end = FOREVER if timeout is None else monotonic() + timeout
-        self.wait_until_sent(end)
+        self._send_until(end)
         while True:
             seen = self._reader_lock.releases
             if pending.done:
@@ -371,14 +377,18 @@ class SocketConnection:
         self._last_batch_sent = now
         return False
 
-    def wait_until_sent(self, end: float = FOREVER) -> None:
-        """Block until the operating system has all pending data, or until the time `end`."""
+    def wait_until_sent(self) -> None:
+        """Block until the operating system has all pending data."""
+        self._send_until(FOREVER)
+
+    def _send_until(self, end: float) -> bool:
+        """Send all pending data. Return `False` if the monotonic time `end` is reached first."""
         while True:
             try:
                 with self.guard:
                     self._wrote = True
                     if self._sender.push():
-                        return
+                        return True
             except OSError as error:
                 self._on_lost(error)
             self.protocol.ensure_open()
@@ -392,7 +402,26 @@ class SocketConnection:
                 self._wire.wait(end - monotonic(), writing=True)
             self.protocol.ensure_open()  # otherwise the pending data was discarded, not sent
             if monotonic() >= end:
-                return
+                return False
+
+    @property
+    def congested(self) -> bool:
+        """Whether output is waiting for space in the socket's send buffer."""
+        return self._sender.position is not None
+
+    def send_unless_stalled(self, timeout: float) -> bool:
+        """Send all pending data. Return `False` after `timeout` seconds without progress."""
+        sender = self._sender
+        position, end = sender.position, monotonic() + timeout
+        while True:
+            now = monotonic()
+            if self._send_until(min(end, now + timeout / PROGRESS_CHECKS)):
+                return True
+            if sender.position is not position:
+                position, end = sender.position, monotonic() + timeout
+            elif now >= end:  # the last write was attempted after the deadline
+                background.wake()
+                return False
 
     # -- Reading
 
@@ -412,13 +441,15 @@ class SocketConnection:
                     "the handler, and make the call afterwards"
                 )
         if self.protocol.size:
-            self.wait_until_sent(end)
+            self._send_until(end)
         left = end - monotonic()
         if not self._reader_lock.try_acquire():
             self._reader_lock.wait(seen, min(left, 1.0))
             return
         try:
-            if self._wire.wait(None if end == FOREVER else left):
+            if self._reader_lock.releases != seen:  # the awaited data may have been read since
+                left = 0
+            if self._wire.wait(left):
                 self._read()
         finally:
             self._reader_lock.release()

@@ -39,6 +39,7 @@ from ...lifecycle.reconnect import Backoff
 from ...lifecycle.recovery import restore_topology
 from ...lifecycle.steps import run
 from ...message import copied
+from ...protocol.shell import SendTimeout
 from ...settings.options import parse_number
 from ...transport.background import background
 from ...transport.base import Listener, Returned, TransportChannel
@@ -254,9 +255,14 @@ class Buffer:
             return
         record = raw.properties(values)
         changes = self._connection.topology.changes
-        number = raw.publish(
-            kept.exchange, kept.routing_key, kept.body, record, self._is_mandatory(kept), timeout
-        )
+        mandatory = self._is_mandatory(kept)
+        try:
+            number = raw.publish(
+                kept.exchange, kept.routing_key, kept.body, record, mandatory, timeout
+            )
+        except SendTimeout as error:  # the rest is sent in the background, so do not send it again
+            flight.keys[error.number] = key, changes
+            return
         flight.keys[number] = key, changes
         if len(flight.keys) >= self._window:
             raw.wait_for_answers(self._window // 2, None)

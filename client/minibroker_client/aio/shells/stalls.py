@@ -1,0 +1,62 @@
+"""Publish timeouts for an asyncio socket. They count only the time in which no data is sent."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import TypeVar
+
+from ...protocol.shell import PROGRESS_CHECKS, stall_error
+
+if sys.platform == "linux":
+    import fcntl
+    import termios
+
+T = TypeVar("T")
+
+
+async def unless_stalled(
+    operation: Awaitable[T], transport: asyncio.Transport, seconds: float, number: int | None
+) -> T:
+    """Await an operation, unless buffered output makes no progress for `seconds`.
+
+    Raises `stall_error(seconds, number)` in that case.
+    """
+    loop, interval = asyncio.get_running_loop(), seconds / PROGRESS_CHECKS
+    scope = asyncio.timeout(None)
+    timer: asyncio.TimerHandle
+
+    def check(buffered_before: int, queued_before: object, misses: int) -> None:
+        nonlocal timer
+        buffered, queued = transport.get_write_buffer_size(), _kernel_queue(transport)
+        stalled = 0 < buffered_before <= buffered and queued == queued_before
+        misses = misses + 1 if stalled else 0
+        if misses == PROGRESS_CHECKS:
+            scope.reschedule(loop.time())
+        elif buffered:
+            timer = loop.call_later(interval, check, buffered, queued, misses)
+
+    try:
+        async with scope:
+            timer = loop.call_later(interval, check, 0, None, 0)
+            try:
+                return await operation
+            finally:
+                timer.cancel()
+    except TimeoutError:
+        raise stall_error(seconds, number) from None
+
+
+def _kernel_queue(transport: asyncio.Transport) -> object:
+    """Return a value that changes when the peer accepts data, in finer steps than asyncio's buffer.
+
+    With TLS, and on Windows, asyncio's buffer size does not change until a whole write is done. If
+    the kernel's count is not available either, the value always changes, so no publish times out.
+    """
+    if sys.platform == "linux" and (connected := transport.get_extra_info("socket")) is not None:
+        with suppress(OSError, ValueError):  # the socket is closed
+            return fcntl.ioctl(connected.fileno(), termios.TIOCOUTQ, bytes(4))
+    opaque = sys.platform == "win32" or transport.get_extra_info("sslcontext") is not None
+    return object() if opaque else None
