@@ -108,10 +108,7 @@ class LocalConnection(Connection):
         Raises:
             ConnectionForced: The connection is closed and the condition is false.
         """
-        if may_commit:
-            self._commit_pending_confirms()
-        elif (journal := self.vhost.broker.journal) is not None and journal.confirms:
-            journal.committer.request_commit()
+        self._commit_pending_confirms(may_commit)
         if condition():
             return
         with self.vhost.lock:
@@ -134,13 +131,15 @@ class LocalConnection(Connection):
         for callback in self._wake_callbacks:
             callback()
 
-    def _commit_pending_confirms(self) -> None:
-        """Run any commit that confirms are waiting for, since this thread is about to
-        block anyway.
-        """
+    def _commit_pending_confirms(self, in_this_thread: bool = True) -> None:
+        """Run or request any commit that confirms are waiting for, before this thread blocks."""
         journal = self.vhost.broker.journal
-        if journal is not None:
+        if journal is None:
+            return
+        if in_this_thread:
             journal.committer.commit_pending_confirms()
+        elif journal.confirms:
+            journal.committer.request_commit()
 
     def _wait(self, timeout: float | None) -> None:
         with self.vhost.lock:

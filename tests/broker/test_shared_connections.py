@@ -60,7 +60,7 @@ def unanswered(connection, monkeypatch):
     (inner,) = connection.broker_of_test.connections()
     (channel,) = inner.channels
     waits = threading.Event()
-    monkeypatch.setattr(inner, "_commit_pending_confirms", waits.set)
+    monkeypatch.setattr(inner, "_commit_pending_confirms", lambda *_: waits.set())
     with ThreadPoolExecutor() as pool:
 
         def start(key="q"):
