@@ -35,8 +35,6 @@ from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
 from .backlog import Backlog, ConsumerCallback
 from .shells import Shell
-from .shells.local import LocalShell
-from .shells.threaded import ThreadedShell
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -65,7 +63,7 @@ class Channel:
 
     raw: ChannelIO
     """The current transport channel, which may be closed."""
-    shell: Shell
+    shell: Shell[ChannelIO]
     """The shell that `raw` was opened on."""
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
@@ -139,7 +137,7 @@ class Channel:
 
     def _on_state_change(self) -> None:
         lifecycle = self.lifecycle
-        self.raw, self.shell = lifecycle.transport, cast("Shell", lifecycle.source)
+        self.raw, self.shell = lifecycle.transport, cast("Shell[ChannelIO]", lifecycle.source)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
             backoff = Backoff.for_recovery(self.client.options)
@@ -202,7 +200,7 @@ class Channel:
                 raw = await self._ready()
             try:
                 reply = send(raw)
-                if self.shell.at_once:
+                if self.shell.is_synchronous:
                     return cast("T", reply)
                 if undo is None:
                     return await cast("Awaitable[T]", reply)
@@ -435,12 +433,14 @@ class Channel:
             body: The message body.
             properties: Message properties by their AMQP names, including `headers`.
             mandatory: Ask the broker to return the message if it is unroutable.
-            timeout: Maximum time to wait while the broker blocks publishers, in seconds. It does
-                not limit the wait for a broker's confirm. On a backend, it limits the whole call.
+            timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
+                seconds. It does not limit the wait for a broker's confirm. On a backend, it limits
+                the whole call.
 
         Raises:
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
-            TimeoutError: The backend did not respond within `timeout`.
+            TimeoutError: The broker accepted no data, or the backend did not respond, for
+                `timeout` seconds. The message may still be delivered.
             MessageNacked: In confirm mode, the broker rejected the message.
             MessageReturned: In confirm mode, a mandatory message was unroutable and `on_return` is
                 not set.
@@ -501,14 +501,12 @@ class Channel:
         shell, lifecycle = self.shell, self.lifecycle
         publishes, confirming = lifecycle.publishes, lifecycle.confirming
         record = raw.properties(properties)
-        # A backend's channel waits in `publish`. The other shells have waited in `ready`.
-        wait = timeout if type(shell) is ThreadedShell else 0
         expected = returned = acked = None
         if mandatory:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:
             while True:
-                await shell.ready(timeout, confirming)
+                wait = await shell.ready(timeout, confirming)
                 try:
                     sent = raw.publish(exchange, routing_key, body, record, mandatory, wait)
                     number = sent if isinstance(sent, int) else await sent
@@ -518,11 +516,11 @@ class Channel:
                 except PublisherBlocked:  # the broker has blocked the connection again
                     continue
             if not confirming:
-                await shell.sent()
+                await shell.sent(timeout)
                 if lifecycle.transaction.enabled:
                     lifecycle.transaction.record_publish(raw)
                 return
-            acked = await shell.confirmed(raw, number)
+            acked = await shell.confirmed(raw, number, timeout)
         finally:
             if expected is not None:
                 returned = publishes.finish(expected, confirmed=acked is not None)
@@ -610,7 +608,8 @@ class Channel:
         With `limit_prefetch`, the limit is `QUORUM_PREFETCH` unless the channel has one.
         """
         lifecycle = self.lifecycle
-        limit_prefetch = limit_prefetch and not (lifecycle.prefetch or no_ack or self.shell.at_once)
+        if lifecycle.prefetch or no_ack or self.shell.is_synchronous:
+            limit_prefetch = False
         limit = spec.BasicQos(0, QUORUM_PREFETCH, False)
         build = SettledIncomingMessage if no_ack else IncomingMessage
         accept = self.client.accept
@@ -642,7 +641,10 @@ class Channel:
         except asyncio.CancelledError:
             is_abandoned = not no_ack
             raise
-        lifecycle.consumers.add(started, consumer, on_cancel)
+        if lifecycle.state not in {ChannelState.FAILED, ChannelState.CLOSED}:
+            lifecycle.consumers.add(started, consumer, on_cancel)
+        elif on_cancel is not None:  # the channel ended before this task could resume
+            self.client.loop.call_soon(on_cancel, started)
         backlog.tag = started
         self.client.apply_backpressure()
         return started
@@ -824,8 +826,7 @@ class Channel:
             if not (self.client.recovers and shell.closed):
                 raise
         finally:
-            if isinstance(shell, LocalShell):  # no event wakes the tasks that wait for confirms
-                shell.wake()
+            shell.on_channel_closed()
 
     async def _close_last(self, raw: ChannelIO) -> None:
         await self.client.undoing.before_closing()

@@ -16,6 +16,7 @@ from ..lifecycle.connection import ConnectionLifecycle
 from ..lifecycle.policy import ASYNCIO
 from ..lifecycle.reconnect import Backoff, Connector, ReconnectPolicy, reconnect
 from ..lifecycle.recovery import ExclusiveQueueLocked
+from ..lifecycle.steps import ChannelIO
 from ..lifecycle.topology import Topology
 from ..serialization import prepare_accept_content
 from ..settings.parameters import MASK, Parameters
@@ -60,7 +61,7 @@ class Connection:
         ```
     """
 
-    shell: Shell
+    shell: Shell[ChannelIO]
     """The latest transport connection, which may be closed."""
 
     def __init__(
@@ -72,7 +73,7 @@ class Connection:
         self.options = options
         self.accept: set[str] | None = prepare_accept_content(accept)
         """The content types that messages may decode, or `None` for the safe ones."""
-        self.lifecycle: ConnectionLifecycle[Shell] = ConnectionLifecycle(ASYNCIO)
+        self.lifecycle: ConnectionLifecycle[Shell[ChannelIO]] = ConnectionLifecycle(ASYNCIO)
         self.undoing = UndoTasks()
         self.retry_lock = asyncio.Lock()
         """Held by a publish that is retried on a channel of its own."""
@@ -132,6 +133,7 @@ class Connection:
             except CONNECTION_ERRORS:
                 if not (self.recovers and self.shell.closed):
                     raise
+            await asyncio.sleep(0)  # an in-process shell reports its loss in a later iteration
 
     async def producer(
         self,
@@ -250,7 +252,7 @@ class Connection:
             return
         if os.getpid() == self._process:
             raise RuntimeError(WRONG_LOOP)
-        if not self.shell.at_once:  # an in-process broker raises its own error
+        if not self.shell.is_synchronous:  # an in-process broker raises its own error
             raise self._forked_error()
 
     def hand_over(self, call: Callable[..., None], *args: Any) -> None:
@@ -337,6 +339,8 @@ class Connection:
         if self._reconnecting is not None:
             self._reconnecting.cancel()
             await asyncio.wait([self._reconnecting])
+            # The lost shell has already reported its end, and will not do so again.
+            self._interrupt(ConnectionLost("the connection is closed"))
         await self.undoing.before_closing()
         await self.shell.close()
 

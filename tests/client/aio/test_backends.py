@@ -70,17 +70,17 @@ def test_a_publish_and_its_confirm_need_one_trip_to_the_thread(url: str) -> None
             channel = await connection.channel()
             await channel.declare_queue("q")
             shell: Any = connection.shell
-            turns: list[Any] = []
+            submitted: list[Any] = []
             submit = shell._queue._submit
 
-            def counted(turn: Any) -> Any:
-                turns.append(turn)
-                return submit(turn)
+            def counted(function: Any) -> Any:
+                submitted.append(function)
+                return submit(function)
 
             shell._queue._submit = counted
             for _ in range(5):
                 await channel.publish("", "q", b"x")
-            assert len(turns) == 5
+            assert len(submitted) == 5
 
     within(test)
 
@@ -130,9 +130,9 @@ def test_calls_after_close_raise(url: str) -> None:
 
 def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
     async def test() -> None:
-        told: asyncio.Queue[BaseException] = asyncio.Queue()
+        reported: asyncio.Queue[BaseException] = asyncio.Queue()
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: told.put_nowait(context["exception"]))
+        loop.set_exception_handler(lambda _, context: reported.put_nowait(context["exception"]))
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
@@ -144,7 +144,7 @@ def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
             for entry in shell._inner.remote.held.values():
                 entry.deadline = 0.0
             message.ack()
-            assert isinstance(await told.get(), LeaseLost)
+            assert isinstance(await reported.get(), LeaseLost)
 
     within(test)
 
@@ -182,9 +182,9 @@ def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
 
 def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
     async def test() -> None:
-        told: asyncio.Queue[BaseException] = asyncio.Queue()
+        reported: asyncio.Queue[BaseException] = asyncio.Queue()
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: told.put_nowait(context["exception"]))
+        loop.set_exception_handler(lambda _, context: reported.put_nowait(context["exception"]))
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
@@ -202,7 +202,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             first.ack()
             late.ack()
             free.set()
-            assert isinstance(await told.get(), LeaseLost)
+            assert isinstance(await reported.get(), LeaseLost)
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 0
             assert not shell._inner.remote.held
 
@@ -248,7 +248,7 @@ def test_a_consumer_resumes_when_the_backend_recovers(server: RedisServer) -> No
 def test_an_ack_lets_the_next_message_come_at_once(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(threaded, "LOOK", 60.0)
+    monkeypatch.setattr(threaded, "FETCH_TIMEOUT", 60.0)
 
     async def test() -> None:
         async with aio.connect(url) as connection:
@@ -362,7 +362,7 @@ def test_cancelled_gets_requeue_their_messages(url: str) -> None:
 def test_a_consumer_that_follows_another_gets_messages_at_once(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(threaded, "LOOK", 60.0)
+    monkeypatch.setattr(threaded, "FETCH_TIMEOUT", 60.0)
 
     async def test() -> None:
         async with aio.connect(url) as connection:
@@ -409,7 +409,7 @@ def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> No
             tag = await channel.consume("q", print)
             shell: Any = connection.shell
             shell._inner.remote.on_backend_lost(OSError("it is gone"))
-            shell._look()
+            shell._poll()
             await channel.cancel(tag)
             await channel.close()
 

@@ -17,39 +17,39 @@ from .running import Run
 
 
 class Transport(asyncio.ReadTransport):
-    """One that is told whether to read."""
+    """A transport that records its pause and resume calls."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.told: list[str] = []
+        self.calls: list[str] = []
         self.closing = False
 
     def is_closing(self) -> bool:
         return self.closing
 
     def pause_reading(self) -> None:
-        self.told.append("pause")
+        self.calls.append("pause")
 
     def resume_reading(self) -> None:
-        self.told.append("resume")
+        self.calls.append("resume")
 
 
 def test_reading_continues_while_a_call_awaits_a_reply() -> None:
     reading, transport = ReadingSwitch(lambda: 7.0), Transport()
     reading.transport = transport
-    reading.ask(1)
+    reading.add_waiters(1)
     reading.hold(True)
-    assert (transport.told, reading.on) == ([], True)
-    reading.ask(-1)
-    assert (transport.told, reading.on) == (["pause"], False)
-    reading.ask(1)
-    reading.ask(1)
-    reading.ask(-1)
-    assert (transport.told[1:], reading.since) == (["resume"], 7.0)
-    reading.ask(-1)
+    assert (transport.calls, reading.is_reading) == ([], True)
+    reading.add_waiters(-1)
+    assert (transport.calls, reading.is_reading) == (["pause"], False)
+    reading.add_waiters(1)
+    reading.add_waiters(1)
+    reading.add_waiters(-1)
+    assert (transport.calls[1:], reading.resumed_at) == (["resume"], 7.0)
+    reading.add_waiters(-1)
     reading.hold(False)
     reading.hold(False)
-    assert transport.told[2:] == ["pause", "resume"]
+    assert transport.calls[2:] == ["pause", "resume"]
 
 
 def test_a_missing_or_closing_socket_is_not_paused() -> None:
@@ -59,22 +59,22 @@ def test_a_missing_or_closing_socket_is_not_paused() -> None:
     reading.transport = transport
     transport.closing = True
     reading.hold(True)
-    assert transport.told == []
+    assert transport.calls == []
 
 
 def test_reading_pauses_while_received_events_are_pending() -> None:
     reading, transport = ReadingSwitch(lambda: 0.0), Transport()
     reading.transport = transport
-    reading.behind(True)
+    reading.set_undispatched(True)
     reading.hold(True)
-    reading.behind(False)
-    assert transport.told == ["pause"]
-    reading.behind(True)
-    reading.ask(1)
+    reading.set_undispatched(False)
+    assert transport.calls == ["pause"]
+    reading.set_undispatched(True)
+    reading.add_waiters(1)
     reading.hold(False)
-    reading.ask(-1)
-    reading.behind(False)
-    assert transport.told == ["pause", "resume", "pause", "resume"]
+    reading.add_waiters(-1)
+    reading.set_undispatched(False)
+    assert transport.calls == ["pause", "resume", "pause", "resume"]
 
 
 @pytest.fixture

@@ -136,7 +136,7 @@ def test_a_unix_socket(real_broker: Broker, tmp_path: Path, scheme: str) -> None
 def test_a_blocked_publisher_fails_when_the_connection_closes(
     proxy: Proxy, scheme: str, real_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sockets, "PATIENCE", 0.1)
+    monkeypatch.setattr(sockets, "CLOSE_TIMEOUT", 0.1)
 
     async def test() -> None:
         gate, guard = real_broker.model.flow_control, real_broker.model.lock
@@ -168,7 +168,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
 def test_closing_does_not_wait_for_a_silent_broker(
     proxy: Proxy, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sockets, "PATIENCE", 0.1)
+    monkeypatch.setattr(sockets, "CLOSE_TIMEOUT", 0.1)
 
     async def test() -> None:
         connection = await aio.connect(proxy.url(scheme))
@@ -186,7 +186,7 @@ def test_closing_does_not_wait_for_a_silent_broker(
 def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
     real_broker: Broker, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sockets, "PATIENCE", 0.1)
+    monkeypatch.setattr(sockets, "CLOSE_TIMEOUT", 0.1)
 
     async def test() -> None:
         with (

@@ -560,3 +560,34 @@ def test_a_client_and_its_model_never_differ(client, scheme):
         suppress_health_check=list(HealthCheck),
     )  # fmt: skip
     run_state_machine_as_test(lambda: ClientMachine(client, scheme), settings=profile)
+
+
+# Sequences that a longer search has found.
+
+
+@pytest.mark.parametrize("scheme", WIRES)
+@pytest.mark.parametrize("iterations", range(4))
+def test_a_channel_error_ends_a_consumer_that_is_just_starting(scheme, iterations):
+    machine = ClientMachine(AsyncioClient, scheme)
+    machine.start(recover=True)
+    machine.cause_channel_error(0, by_publish=False, pace=FINISH)
+    machine.consume(0, "q", pace=(iterations, False))  # it waits while the channel is reopened
+    machine.cause_channel_error(0, by_publish=False, pace=FINISH)
+    machine.teardown()
+
+
+@pytest.mark.parametrize("scheme", ["memory", *WIRES])
+def test_opening_a_channel_waits_for_a_loss_that_is_not_yet_noticed(scheme):
+    machine = ClientMachine(AsyncioClient, scheme)
+    machine.start(recover=True)
+    attempts, available = count(), machine.connection.available
+
+    async def limited():
+        assert next(attempts) < 10, "the call spins without yielding to the event loop"
+        await available()
+
+    machine.connection.available = limited
+    machine.open_channel(pace=(0, False))
+    machine.cut(pace=None, again=None)
+    assert len(machine.channels) == 2
+    machine.teardown()

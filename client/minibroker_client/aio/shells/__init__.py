@@ -1,33 +1,52 @@
 """Shells, which adapt a transport to the event loop: socket, in-process or threaded.
 
-The three shells have the same methods. `at_once` is true if calls on a shell's channels return
-their result directly, and false if they return an awaitable.
+`base.Shell` declares the interface that the three shells implement.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, cast
 
+from ...lifecycle.steps import ChannelIO
 from ...transport import get_transport
 from ...transport.base import Address
+from .base import Shell
 from .local import LocalShell
 from .sockets import SocketShell
 from .threaded import ThreadedShell
 
-Shell: TypeAlias = SocketShell | LocalShell | ThreadedShell
+if TYPE_CHECKING:
+    from ...remote.transport import RemoteTransport
+    from ...transport.amqp import SocketTransport
+    from ...transport.memory import LocalTransport
+
+__all__ = ["Shell", "open_shell"]
 
 
 async def open_shell(
     address: Address, on_event: Callable[[], None], on_lost: Callable[[], None]
-) -> Shell:
-    """Connect. `on_event` is called when there is something to `dispatch`, `on_lost` at the end."""
-    transport: Any = get_transport(address.transport)
+) -> Shell[ChannelIO]:
+    """Connect with the shell that suits the address's transport.
+
+    Args:
+        address: The parsed URL and the transport options.
+        on_event: Called in the event loop when there may be something to `dispatch`.
+        on_lost: Called in the event loop when the connection ends, whichever side closed it.
+
+    Returns:
+        The open shell. Its methods accept only the channels that it has opened.
+    """
+    # The capabilities decide, not the class: a third-party transport may wrap a built-in one and
+    # forward its attributes.
+    transport = get_transport(address.transport)
+    shell: SocketShell | ThreadedShell | LocalShell
     if transport.capabilities.asynchronous:
-        shell: Shell = await transport.connect_async(
-            address, SocketShell.connect, on_event, on_lost
-        )
-        return shell
-    if transport.capabilities.lease:
-        return await ThreadedShell.connect(transport, address, on_event, on_lost)
-    return LocalShell(transport.connect(address), on_event, on_lost)
+        sockets = cast("SocketTransport", transport)
+        shell = await sockets.connect_async(address, SocketShell.connect, on_event, on_lost)
+    elif transport.capabilities.lease:
+        backend = cast("RemoteTransport", transport)
+        shell = await ThreadedShell.connect(backend, address, on_event, on_lost)
+    else:
+        shell = LocalShell(cast("LocalTransport", transport).connect(address), on_event, on_lost)
+    return cast("Shell[ChannelIO]", shell)

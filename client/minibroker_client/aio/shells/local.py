@@ -11,148 +11,156 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ...exceptions import PublisherBlocked, RecoverableConnectionError
 from ...transport.base import Listener
+from .base import Shell
 
-MOST = 200
-"""Events that are dealt with in one turn of the loop."""
-ROOM = 256 << 10
-"""Bytes that the broker delivers ahead of the loop, so that a long queue does not come at once."""
+if TYPE_CHECKING:
+    from ...transport.memory import MemoryChannel, MemoryConnection
+
+EVENTS_PER_ITERATION = 200
+"""The maximum number of events dispatched in one event-loop iteration."""
+SEND_BUDGET = 256 << 10
+"""Bytes that the broker may deliver ahead of the loop, so that a long queue arrives in parts."""
 
 
-class LocalShell:
-    """One connection within the process, in one event loop."""
+class LocalShell(Shell["MemoryChannel"]):
+    """A connection to an in-process broker, in one event loop."""
 
-    at_once = True
-    reason: Exception | None = None
-    """Why it was closed from the other side: that is not known here."""
+    is_synchronous = True
 
     def __init__(
-        self, inner: Any, on_event: Callable[[], None], on_lost: Callable[[], None]
+        self, inner: MemoryConnection, on_event: Callable[[], None], on_lost: Callable[[], None]
     ) -> None:
-        """`inner` is a connection of `transport.memory`."""
         self._loop = asyncio.get_running_loop()
         self._on_event = on_event
         self._on_lost = on_lost
         self._inner = inner
-        self._woken = False
+        self._wakeup_scheduled = False
         self._held = False
         self._ended = False
-        self._confirming: set[Any] = set()
-        """The channels on which somebody may be waiting for a confirm."""
+        self._confirming: set[MemoryChannel] = set()
+        """The channels on which a task may be waiting for a confirm."""
         self._unblocked: asyncio.Future[None] | None = None
-        """Done when the broker takes messages again, or the connection is closed."""
-        self._gate = self._inner.inner.vhost.broker.flow_control
-        self._left = MOST
-        """Events that are left of this turn of the loop."""
-        self._inner.add_wake_callback(self.wake)
-        self._inner.refill_send_budget(ROOM)
+        """Completes when the broker unblocks publishers or the connection is closed."""
+        self._flow_control = inner.inner.vhost.broker.flow_control
+        self._events_left = EVENTS_PER_ITERATION
+        inner.add_wake_callback(self._wake)
+        inner.refill_send_budget(SEND_BUDGET)
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
-        closed: bool = self._inner.closed
-        return closed
+        """Whether either side has closed the connection."""
+        return self._inner.closed
 
-    def channel(self, listener: Listener) -> Any:
-        """channel.open."""
-        return self._inner.channel(replace(listener, ended=self.wake))
+    def channel(self, listener: Listener) -> MemoryChannel:
+        """Open a channel."""
+        return self._inner.channel(replace(listener, ended=self._wake))
 
-    def wake(self) -> None:
-        """Something lies in the outbox, or was closed. By any thread, also under the lock."""
-        if not self._woken:
-            self._woken = True
+    def on_channel_closed(self) -> None:
+        """Fail the waits for confirms on a closed channel. The broker sends no event for this."""
+        self._wake()
+
+    # -- Events
+
+    def _wake(self) -> None:
+        """Schedule `_poll`. Any thread may call this, even while it holds the broker's lock."""
+        if not self._wakeup_scheduled:
+            self._wakeup_scheduled = True
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._look)
+                self._loop.call_soon_threadsafe(self._poll)
 
-    def _look(self) -> None:
-        self._woken = False
-        self._left = MOST
+    def _poll(self) -> None:
+        self._wakeup_scheduled = False
+        self._events_left = EVENTS_PER_ITERATION
         if self._inner.closed:
             self._end()
         else:
             self._on_event()
-            self._give_up_confirms()
-
-    def _give_up_confirms(self) -> None:
-        """Wake those who wait for a confirm on a channel that is closed."""
-        for raw in list(self._confirming):
-            if raw.closed or not raw.unconfirmed:
-                self._confirming.remove(raw)
-                raw.confirms.abandon()
+            self._abandon_confirms()
 
     def dispatch(self) -> bool:
-        """Deal with one event that came; False when there is none, or others have their turn."""
-        if not self._left:
-            self.wake()
+        """Dispatch one delivery or event; see `Shell.dispatch`."""
+        if not self._events_left:
+            self._wake()
             return False
-        self._left -= 1
-        found: bool = self._inner.dispatch_one()
+        self._events_left -= 1
+        found = self._inner.dispatch_one()
         if not found and self._inner.inner.congested and not self._held:
-            self._inner.refill_send_budget(ROOM)
+            self._inner.refill_send_budget(SEND_BUDGET)
         return found
 
-    async def sent(self) -> None:
-        """Nothing to wait for: the broker has it."""
+    def hold(self, held: bool) -> None:
+        """Stop or resume refilling the broker's send budget."""
+        if self._held and not held:
+            self._wake()
+        self._held = held
+
+    # -- Publishing
 
     async def ready(
         self,
-        timeout: float | None,  # noqa: ASYNC109 -- as sockets
-        confirmed: bool,
-    ) -> None:
-        """Wait until the broker takes messages, without holding up the loop.
-
-        `PublisherBlocked` when it does not within `timeout` seconds.
-        """
-        while self._gate.blocked and (blocked := self._blocked()) is not None:
+        timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
+        confirming: bool,
+    ) -> float:
+        """Wait while the broker blocks publishers; see `Shell.ready`."""
+        while self._flow_control.blocked and (reason := self._watch_flow_control()) is not None:
             assert self._unblocked is not None
             try:
                 async with asyncio.timeout(timeout):
                     await asyncio.wait([self._unblocked])
             except TimeoutError:
-                text = f"the broker is blocking publishers: {blocked}"
+                text = f"the broker is blocking publishers: {reason}"
                 raise PublisherBlocked(text) from None
             if self._ended:
                 raise RecoverableConnectionError("the connection is closed", "basic.publish")
+        return 0
 
-    def _blocked(self) -> str | None:
-        """Why the broker takes no messages; `_unblocked` is done when it does."""
+    def _watch_flow_control(self) -> str | None:
+        """Return the reason for blocking, if any, and make sure that `_unblocked` is pending."""
         if self._unblocked is not None and not self._unblocked.done():
-            still: str | None = self._inner.blocked
-            return still
+            return self._inner.blocked
         unblocked = self._loop.create_future()
-        blocked: str | None = self._inner.when_unblocked(partial(self._on_unblocked, unblocked))
-        self._unblocked = None if blocked is None else unblocked
-        return blocked
+        reason = self._inner.when_unblocked(partial(self._on_unblocked, unblocked))
+        self._unblocked = None if reason is None else unblocked
+        return reason
 
     def _on_unblocked(self, unblocked: asyncio.Future[None]) -> None:
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(_finish, unblocked)
+            self._loop.call_soon_threadsafe(_complete, unblocked)
 
-    async def confirmed(self, raw: Any, number: int) -> bool:
-        """Whether a publish was acked, once that is known. Raises what ended the channel."""
-        ok: bool | None = raw.answer(number)
-        if ok is None and not raw.closed:
-            answered = self._loop.create_future()
-            raw.confirms.when_confirmed(number, lambda _: _finish(answered))
-            self._confirming.add(raw)
-            self._on_event()  # the answer may be there already
-            await answered
-            ok = raw.answer(number)
-        if ok is None:
+    async def sent(self, stall_timeout: float | None = None) -> None:
+        """Return immediately, because `publish` passes the message directly to the broker."""
+
+    async def confirmed(
+        self, channel: MemoryChannel, number: int, stall_timeout: float | None = None
+    ) -> bool:
+        """Wait for the confirm of a publish; see `Shell.confirmed`."""
+        acked = channel.answer(number)
+        if acked is None and not channel.closed:
+            arrived = self._loop.create_future()
+            channel.confirms.when_confirmed(number, lambda _: _complete(arrived))
+            self._confirming.add(channel)
+            self._on_event()  # the confirm may already be queued
+            await arrived
+            acked = channel.answer(number)
+        if acked is None:
             raise RecoverableConnectionError("the channel is closed", "basic.publish")
-        return ok
+        return acked
 
-    def hold(self, held: bool) -> None:
-        """Take no more than the outbox has room for, or go on."""
-        if self._held and not held:
-            self.wake()
-        self._held = held
+    def _abandon_confirms(self) -> None:
+        """Wake the tasks that are waiting for a confirm on a closed channel."""
+        for channel in list(self._confirming):
+            if channel.closed or not channel.unconfirmed:
+                self._confirming.remove(channel)
+                channel.confirms.abandon()
+
+    # -- Closing
 
     async def close(self) -> None:
-        """connection.close."""
+        """Close the connection."""
         try:
             self._inner.close()
         finally:
@@ -161,11 +169,11 @@ class LocalShell:
     def _end(self) -> None:
         if not self._ended:
             self._ended = True
-            _finish(self._unblocked)
-            self._give_up_confirms()
+            _complete(self._unblocked)
+            self._abandon_confirms()
             self._on_lost()
 
 
-def _finish(future: asyncio.Future[None] | None) -> None:
+def _complete(future: asyncio.Future[None] | None) -> None:
     if future is not None and not future.done():
         future.set_result(None)

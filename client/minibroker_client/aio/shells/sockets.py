@@ -11,70 +11,73 @@ from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ... import exceptions
+from ...lifecycle.steps import MaybeAwaitable
+from ...protocol.deliveries import SocketDelivery
 from ...protocol.shell import PendingAnswer
 from ...transport.base import Address, Listener
 from ...transport.dialling import masked_url, server_name, tls_context, with_context
 from ...transport.nonblocking import readable
 from ...transport.password_calls import token_refresh_for
+from .base import Shell
+from .stalls import unless_stalled
 
 if TYPE_CHECKING:
-    from ...protocol.core import ProtocolConnection
+    from ...protocol.core import ProtocolChannel, ProtocolConnection
 
-SILENT = 2
-"""Intervals of heartbeats without a byte after which the broker is taken for gone."""
-PATIENCE = 5.0
-"""Seconds that the broker has to answer `connection.close`."""
-CHUNK = 48 << 10
-"""Bytes that are read and dealt with in one turn of the loop: a few hundred messages, mostly."""
-MOST = 300
-"""Events that are dealt with in one turn. Only frames that hold many messages bring more."""
-LOOKS = 5
-"""Turns that the loop has at most to read what has come, before something is published."""
+MAX_MISSED_HEARTBEATS = 2
+"""The number of heartbeat intervals without data after which the connection counts as lost."""
+CLOSE_TIMEOUT = 5.0
+"""Seconds to wait for the reply to `connection.close`, and then for the socket to close."""
+READ_SIZE = 48 << 10
+"""Bytes read in one event-loop iteration, which is typically a few hundred messages."""
+EVENTS_PER_ITERATION = 300
+"""The maximum number of events dispatched in one event-loop iteration."""
+MAX_READS_BEFORE_PUBLISH = 5
+"""The maximum number of event-loop iterations spent reading before an unconfirmed publish."""
 
 
 class ReadingSwitch:
-    """Stops reading from a socket while the application has enough to do.
+    """Pauses reading from a socket while the application is behind with its deliveries.
 
-    It reads on as long as somebody waits for an answer, which comes behind the deliveries that are
-    on their way. `time` is the loop's.
+    Reading continues while any task awaits a reply, because the reply arrives after the deliveries
+    that are already in flight. `time` is the event loop's clock.
     """
 
     def __init__(self, time: Callable[[], float]) -> None:
         self.transport: asyncio.ReadTransport | None = None
-        self.on = True
-        self.since = 0.0
-        """When reading was last resumed."""
+        self.is_reading = True
+        self.resumed_at = 0.0
         self._time = time
         self._held = False
-        self._behind = False
-        self._asked = 0
+        self._undispatched = False
+        self._waiters = 0
 
     def hold(self, held: bool) -> None:
-        """Read nothing for now, or go on."""
+        """Request or release a pause for backpressure."""
         self._held = held
-        self._decide()
+        self._update()
 
-    def behind(self, behind: bool) -> None:
-        """What was read is still to be dealt with, or not any more."""
-        self._behind = behind
-        self._decide()
+    def set_undispatched(self, undispatched: bool) -> None:
+        """Record whether events that were already read still await dispatch."""
+        self._undispatched = undispatched
+        self._update()
 
-    def ask(self, change: int) -> None:
-        """A task begins to wait for an answer (1), or stops (-1)."""
-        self._asked += change
-        if self._held or self._behind:
-            self._decide()
+    def add_waiters(self, change: int) -> None:
+        """Record that a task has started (1) or stopped (-1) waiting for a reply."""
+        self._waiters += change
+        if self._held or self._undispatched:
+            self._update()
 
-    def _decide(self) -> None:
-        on = not (self._held or self._behind) or self._asked > 0
-        if on == self.on or self.transport is None or self.transport.is_closing():
+    def _update(self) -> None:
+        should_read = not (self._held or self._undispatched) or self._waiters > 0
+        if should_read == self.is_reading or self.transport is None or self.transport.is_closing():
             return
-        self.on = on
-        if on:
-            self.since = self._time()
+        self.is_reading = should_read
+        if should_read:
+            self.resumed_at = self._time()
             self.transport.resume_reading()
         else:
             self.transport.pause_reading()
@@ -82,7 +85,7 @@ class ReadingSwitch:
 
 @dataclass(slots=True, eq=False)
 class Answer:
-    """Makes a `PendingAnswer` awaitable. A task that stops waiting does not disturb others."""
+    """An awaitable for a `PendingAnswer`. Cancelling the wait does not affect the reply."""
 
     pending: PendingAnswer
     timeout: float | None
@@ -101,7 +104,7 @@ class Answer:
                 future.set_result(None)
 
         self.pending.callback = done
-        self.reading.ask(1)
+        self.reading.add_waiters(1)
         try:
             async with asyncio.timeout(self.timeout):
                 await future
@@ -110,35 +113,32 @@ class Answer:
                 f"{self.pending.method}: no answer within {self.timeout:g} seconds"
             ) from None
         finally:
-            self.reading.ask(-1)
+            self.reading.add_waiters(-1)
 
 
-class SocketShell(asyncio.BufferedProtocol):
-    """One connection over a socket, in one event loop."""
+class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
+    """A connection over a socket, in one event loop."""
 
-    at_once = False
+    is_synchronous = False
 
-    transport: asyncio.Transport
-
-    def __init__(
-        self, address: Address, make: Callable[[Address, Any], ProtocolConnection]
-    ) -> None:
-        self.guard: AbstractContextManager[Any] = nullcontext()
+    def __init__(self, address: Address, protocol_type: type[ProtocolConnection]) -> None:
+        self.transport: asyncio.Transport | None = None
+        """The socket's asyncio transport, or `None` until the socket is connected."""
+        self.guard: AbstractContextManager[None] = nullcontext()
         self._loop = asyncio.get_running_loop()
-        self._where = masked_url(address)
+        self._url = masked_url(address)
         self._on_event: Callable[[], None] = _ignore
         self._on_lost: Callable[[], None] = _ignore
-        self._flushing = False
+        self._flush_scheduled = False
         self._writable = asyncio.Event()
         self._writable.set()
-        self._heard = self._sent = self._loop.time()
-        self._timer: asyncio.TimerHandle | None = None
+        self._last_received = self._last_sent = self._loop.time()
+        self._heartbeat_timer: asyncio.TimerHandle | None = None
         self._reading = ReadingSwitch(self._loop.time)
-        self._gone = self._loop.create_future()
-        self._buffer = memoryview(bytearray(CHUNK))
-        self._left = MOST
-        """Events that are left of this turn of the loop."""
-        self.protocol = make(address, self)
+        self._socket_closed = self._loop.create_future()
+        self._buffer = memoryview(bytearray(READ_SIZE))
+        self._events_left = EVENTS_PER_ITERATION
+        self.protocol = protocol_type(address, self)
         self._token_refresh = token_refresh_for(self.protocol, self._on_password_call_done)
         self._refresh_timer: asyncio.TimerHandle | None = None
 
@@ -148,41 +148,41 @@ class SocketShell(asyncio.BufferedProtocol):
         address: Address,
         default_port: int,
         tls: bool,
-        make: Callable[[Address, Any], ProtocolConnection],
+        protocol_type: type[ProtocolConnection],
         on_event: Callable[[], None],
         on_lost: Callable[[], None],
     ) -> SocketShell:
-        """Connect, log in, and open the virtual host. Raises as the blocking `connect`."""
-        shell = cls(address, make)
+        """Connect, log in and open the virtual host. Raises the same errors as the blocking API."""
+        shell = cls(address, protocol_type)
         try:
             await shell._open(address, default_port, tls)
         except BaseException:
             shell._end(None)
             raise
-        shell.protocol.ensure_open()  # or it ended with the same bytes
+        shell.protocol.ensure_open()  # the read that completed the handshake may have closed it
         shell._on_event, shell._on_lost = on_event, on_lost
         if shell.protocol.urgent:
             shell._loop.call_soon(on_event)
-        shell._watch()
+        shell._check_heartbeats()
         shell._refresh_token()
         return shell
 
     async def _open(self, address: Address, default_port: int, tls: bool) -> None:
         try:
             async with asyncio.timeout(address.connect_timeout):
-                await self._dial(address, default_port, tls)
+                await self._connect_socket(address, default_port, tls)
                 await self.perform(self.protocol.opened)
         except TimeoutError:
             raise TimeoutError(
-                f"{self._where} did not answer within {address.connect_timeout:g} seconds"
+                f"{self._url} did not answer within {address.connect_timeout:g} seconds"
             ) from None
         except OSError as error:
-            raise with_context(error, f"cannot connect to {self._where}") from error
+            raise with_context(error, f"cannot connect to {self._url}") from error
         except exceptions.AMQPError as error:
-            error.reply_text = f"{error.reply_text} ({self._where})"
+            error.reply_text = f"{error.reply_text} ({self._url})"
             raise
 
-    async def _dial(self, address: Address, default_port: int, tls: bool) -> None:
+    async def _connect_socket(self, address: Address, default_port: int, tls: bool) -> None:
         context = tls_context(address.ssl) if tls or address.ssl else None
         name = server_name(address) if context is not None else None
         host = address.hostname or "localhost"
@@ -195,63 +195,63 @@ class SocketShell(asyncio.BufferedProtocol):
                 lambda: self, host, address.port or default_port, ssl=context, server_hostname=name
             )
 
-    # -- what the connection calls
+    # -- `Shell`
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
+        """Whether either side has closed the connection."""
         return self.protocol.closed
 
     @property
     def reason(self) -> Exception | None:
-        """Why it was closed from the other side, if that is known."""
+        """The error that ended the connection, if there was one."""
         return self.protocol.reason
 
-    def channel(self, listener: Listener) -> Any:
-        """channel.open, to be awaited."""
+    def channel(self, listener: Listener) -> MaybeAwaitable[ProtocolChannel]:
+        """Open a channel. The result must be awaited."""
         return self.protocol.channel(listener)
 
     def dispatch(self) -> bool:
-        """Deal with one event that came; False when there is none, or others have their turn."""
+        """Dispatch one delivery or event; see `Shell.dispatch`."""
         protocol = self.protocol
-        if protocol.urgent:  # never put off: a return is heard before its confirm wakes anybody
+        if protocol.urgent:  # never deferred: a return must be handled before its confirm
             protocol.urgent.popleft()()
             return True
-        self._left -= 1
-        if self._left < 0:
-            if self._left == -1:
-                self._reading.behind(True)
-                self._loop.call_soon(self._go_on)
+        self._events_left -= 1
+        if self._events_left < 0:
+            if self._events_left == -1:
+                self._reading.set_undispatched(True)
+                self._loop.call_soon(self._resume_dispatch)
             return False
         if not protocol.inbox:
             return False
-        item: Any = protocol.inbox.popleft()
-        if hasattr(item, "consumer"):
+        item = protocol.inbox.popleft()
+        if isinstance(item, SocketDelivery):
             protocol.on_consumed(len(item.body))
-            item.consumer.callback(item)
+            item.consumer.callback(item)  # type: ignore[union-attr]  # consume() gave it one
         else:
             item()
         return True
 
-    def _go_on(self) -> None:
-        self._left = MOST
+    def _resume_dispatch(self) -> None:
+        self._events_left = EVENTS_PER_ITERATION
         self._on_event()
-        if self._left >= 0:
-            self._reading.behind(False)
+        if self._events_left >= 0:
+            self._reading.set_undispatched(False)
 
     async def ready(
         self,
-        timeout: float | None,  # noqa: ASYNC109 -- see Channel
-        confirmed: bool,
-    ) -> None:
-        """Wait until the broker takes messages, and the socket bytes.
+        timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
+        confirming: bool,
+    ) -> float:
+        """Wait until the broker accepts publishes and the socket is writable; see `Shell.ready`.
 
-        A publish that is not `confirmed` must not go to a broker that has left, so the loop first
-        reads what has come. `PublisherBlocked` when the broker takes none within `timeout` seconds.
+        Without confirms, a message sent to a broker that has disconnected would be lost silently,
+        so the event loop first reads any available input.
         """
-        if not confirmed:
-            for _ in range(LOOKS):
-                if self.protocol.closed or not self._reading.on or not readable(self._file):
+        if not confirming:
+            for _ in range(MAX_READS_BEFORE_PUBLISH):
+                if self.protocol.closed or not (self._reading.is_reading and readable(self._fd)):
                     break
                 await asyncio.sleep(0)
         if self.protocol.blocked is not None:
@@ -262,10 +262,17 @@ class SocketShell(asyncio.BufferedProtocol):
                 text = f"the broker is blocking publishers: {self.protocol.blocked}"
                 raise exceptions.PublisherBlocked(text) from None
         if not self._writable.is_set():
-            await self._writable.wait()
+            assert self.transport is not None
+            writable = self._writable.wait()
+            await (unless_stalled(writable, self.transport, timeout, None) if timeout else writable)
+        return 0
 
-    async def sent(self) -> None:
-        """Wait until the system has everything."""
+    async def sent(self, stall_timeout: float | None = None) -> None:
+        """Wait until all output has been passed to the operating system."""
+        assert self.transport is not None
+        if stall_timeout and self.transport.get_write_buffer_size():
+            await unless_stalled(self.sent(None), self.transport, stall_timeout, 0)
+            return
         while not self.protocol.closed and self.transport.get_write_buffer_size():
             if self._writable.is_set():
                 await asyncio.sleep(0)
@@ -273,127 +280,150 @@ class SocketShell(asyncio.BufferedProtocol):
                 await self._writable.wait()
         self.protocol.ensure_open()
 
-    async def confirmed(self, raw: Any, number: int) -> bool:
-        """Whether a publish was acked, once that is known. Raises what ended the channel."""
-        ok: bool = await raw.confirmed(number)
-        return ok
+    async def confirmed(
+        self, channel: ProtocolChannel, number: int, stall_timeout: float | None = None
+    ) -> bool:
+        """Wait for the confirm of a publish; see `Shell.confirmed`."""
+        confirm = channel.confirmed(number)
+        if stall_timeout:
+            assert self.transport is not None
+            confirm = unless_stalled(confirm, self.transport, stall_timeout, number)
+        acked: bool = await confirm
+        return acked
 
     def hold(self, held: bool) -> None:
-        """Read nothing for now, or go on: the application has enough to do."""
+        """Stop or resume reading from the socket."""
         self._reading.hold(held)
 
     async def close(self) -> None:
-        """connection.close; what was published before is sent first."""
+        """Send any pending publishes, then close the connection with `connection.close`."""
+        assert self.transport is not None
         answered = self.protocol.closed
         try:
             if not answered:
                 self.hold(False)
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(CLOSE_TIMEOUT):
                     await self.perform(self.protocol.close())
                 answered = True
         except (OSError, exceptions.AMQPError):
-            pass  # it is gone, which is what was wanted
+            pass  # the connection has ended anyway
         finally:
             if not answered:
-                self.transport.abort()  # which does not wait for a broker that reads nothing
+                self.transport.abort()  # `close` would wait for a broker that has stopped reading
             self._end(None)
-        _, open_still = await asyncio.wait([self._gone], timeout=PATIENCE)
-        if open_still:  # for what the broker was to read, after it had closed
+        _, still_open = await asyncio.wait([self._socket_closed], timeout=CLOSE_TIMEOUT)
+        if still_open:  # the broker has closed the connection without reading the remaining output
             self.transport.abort()
-            await asyncio.wait([self._gone])
+            await asyncio.wait([self._socket_closed])
 
-    # -- what the protocol calls
+    # -- `protocol.shell.Shell`
 
-    def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
-        """An answer, to be awaited."""
+    def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Answer:
+        """Schedule a write of the pending output, and return an awaitable for the reply."""
         self.push(confirmed=True)
         return Answer(pending, timeout, self._reading)
 
     def read_available(self) -> None:
-        """Nothing: the loop reads. See `ready`."""
+        """Do nothing, because `ready` has already let the event loop read."""
 
     def push(self, confirmed: bool = False) -> bool:
-        """There is something to send: see `Shell`."""
+        """Write the pending output now or, if `confirmed`, at the end of the loop iteration."""
         if not confirmed:
             self._flush()
-        elif not self._flushing:
-            self._flushing = True
+        elif not self._flush_scheduled:
+            self._flush_scheduled = True
             self._loop.call_soon(self._flush)
         return True
 
     def wait_until_sent(self) -> None:
-        """The system has all that it takes without waiting. See `sent` for the rest."""
+        """Write the pending output without blocking. `sent` waits for any that was buffered."""
         self._flush()
 
+    @property
+    def congested(self) -> bool:
+        """Whether output is waiting for space in the socket's send buffer."""
+        return not self._writable.is_set()
+
+    def send_unless_stalled(self, timeout: float) -> bool:
+        """Write the pending output without blocking. `ready` enforces the timeout instead."""
+        self._flush()
+        return True
+
     def _flush(self) -> None:
-        self._flushing = False
-        if self.protocol.size and hasattr(self, "transport") and not self.transport.is_closing():
+        self._flush_scheduled = False
+        if self.protocol.size and self.transport is not None and not self.transport.is_closing():
             for piece in self.protocol.take_pieces():
                 self.transport.write(piece)
-            self._sent = self._loop.time()
+            self._last_sent = self._loop.time()
 
-    # -- what asyncio calls
+    # -- `asyncio.BufferedProtocol`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The socket is connected."""
-        self.transport = transport  # type: ignore[assignment]  # uvloop has its own
-        self.transport.set_write_buffer_limits(0)  # what is written is the system's, or waited for
-        self._file = transport.get_extra_info("socket").fileno()
+        """Store the transport of the connected socket, and start the handshake."""
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
+        # Any buffered output makes publishers wait. A TLS transport pauses on reaching the limit
+        # instead of on exceeding it, so a limit of 0 would pause it with an empty buffer.
+        is_tls = transport.get_extra_info("sslcontext") is not None
+        self.transport.set_write_buffer_limits(1 if is_tls else 0, 0)
+        self._fd = transport.get_extra_info("socket").fileno()
         self._reading.transport = self.transport
         self.wait_until_sent()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where bytes are to be put."""
+        """Return the buffer for the next read."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes came."""
-        self._heard = self._loop.time()
+        """Parse the bytes that were read, and dispatch the resulting events."""
+        self._last_received = self._loop.time()
         self.protocol.receive(bytes(self._buffer[:nbytes]))
         if self.protocol.closed:
             self._flush()
+            if self.protocol.urgent:  # a confirm in the same read must not hide its return
+                self._on_event()
             self._end(None)
             return
         self.protocol.in_doubt = 0
         if self.protocol.size:
             self._flush()
         if self.protocol.inbox or self.protocol.urgent:
-            if self._left >= 0:
-                self._left = MOST
+            if self._events_left >= 0:
+                self._events_left = EVENTS_PER_ITERATION
             self._on_event()
 
     def pause_writing(self) -> None:
-        """The broker does not take more at present."""
+        """Make publishers wait, because the socket's send buffer is full."""
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        """The broker takes more."""
+        """Wake the publishers that are waiting for the socket."""
         self._writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is gone."""
-        self._lost(str(exc) if exc is not None else "the broker closed it")
-        if not self._gone.done():
-            self._gone.set_result(None)
+        """End the connection, because its socket has closed."""
+        self._end_as_lost(str(exc) if exc is not None else "the broker closed it")
+        if not self._socket_closed.done():
+            self._socket_closed.set_result(None)
 
-    # -- heartbeats
+    # -- Heartbeats
 
-    def _watch(self) -> None:
-        beat = self.protocol.heartbeat
-        if not beat or self.protocol.closed:
+    def _check_heartbeats(self) -> None:
+        interval = self.protocol.heartbeat
+        if not interval or self.protocol.closed:
             return
-        now = self._loop.time()
-        silent = now - max(self._heard, self._reading.since) >= beat * SILENT
-        if silent and self._reading.on:
+        assert self.transport is not None
+        now, limit = self._loop.time(), interval * MAX_MISSED_HEARTBEATS
+        silent = now - max(self._last_received, self._reading.resumed_at) >= limit
+        if silent and self._reading.is_reading:
             self.transport.abort()
-            self._lost(f"no data received for {beat * SILENT:g} seconds, heartbeats were missed")
+            self._end_as_lost(f"no data received for {limit:g} seconds, heartbeats were missed")
             return
-        if now - self._sent >= beat / 2:
+        if now - self._last_sent >= interval / 2:
             self.protocol.send_heartbeat()
             self._flush()
-        self._timer = self._loop.call_later(beat / 4, self._watch)
+        self._heartbeat_timer = self._loop.call_later(interval / 4, self._check_heartbeats)
 
-    # -- token refresh
+    # -- Token refresh
 
     def _refresh_token(self) -> None:
         if self._token_refresh is None:
@@ -409,26 +439,26 @@ class SocketShell(asyncio.BufferedProtocol):
         with suppress(RuntimeError):  # the loop was closed during the call
             self._loop.call_soon_threadsafe(self._refresh_token)
 
-    # -- closing
+    # -- Closing
 
-    def _lost(self, reason: str) -> None:
-        self._end(exceptions.ConnectionLost(f"the connection to {self._where} was lost: {reason}"))
+    def _end_as_lost(self, reason: str) -> None:
+        self._end(exceptions.ConnectionLost(f"the connection to {self._url} was lost: {reason}"))
 
     def _end(self, error: Exception | None) -> None:
-        for timer in (self._timer, self._refresh_timer):
+        for timer in (self._heartbeat_timer, self._refresh_timer):
             if timer is not None:
                 timer.cancel()
         self._writable.set()
-        if hasattr(self, "transport"):
+        if self.transport is not None:
             self.transport.close()
-        elif not self._gone.done():
-            self._gone.set_result(None)
-        already = self.protocol.closed and self._on_lost is _ignore
+        elif not self._socket_closed.done():
+            self._socket_closed.set_result(None)
+        is_reported = self.protocol.closed and self._on_lost is _ignore
         self.protocol.end(error)
-        if not already:
+        if not is_reported:
             on_lost, self._on_lost = self._on_lost, _ignore
-            while self.protocol.inbox:  # deliveries without acks exist only here
-                self._go_on()
+            while self.protocol.inbox:  # the broker has already deleted these auto-ack deliveries
+                self._resume_dispatch()
             on_lost()
 
 

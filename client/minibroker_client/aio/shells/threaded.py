@@ -9,161 +9,87 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from itertools import groupby
-from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+
+from minibroker.wire.amqp import spec
 
 from ...exceptions import MiniBrokerClientError, RecoverableConnectionError
-from ...remote.batched_gets import BatchedGets
+from ...lifecycle.publishes import PublishTracker
+from ...lifecycle.steps import MaybeAwaitable
 from ...remote.deadlines import NO_RESPONSE
-from ...transport.base import Address, Listener, Transport
+from ...transport.base import Address, Arguments, Delivery, Fetched, Listener, PropertyValues
+from .base import Shell
+from .call_queue import CALL, GET, SEND, CallQueue
 
 if TYPE_CHECKING:
-    from ...remote.remote_connection import RemoteConnection
+    from ...remote.remote_channel import RemoteChannel, RemoteTransportConnection
+    from ...remote.transport import RemoteTransport
 
-CALL, SEND, GET = "call", "send", "get"
-"""Kinds of calls: made alone; sent together with its neighbours; `basic.get`, asked together."""
-KNOWN = frozenset(
-    {"channel_id", "closed", "confirms", "highest_tag", "lost", "properties", "unconfirmed"}
-)
-"""Attributes of a channel that need no call to the system."""
-SETTLING = frozenset({"ack", "nack", "reject"})
-"""Calls that nobody awaits: what goes wrong with them is reported to the loop."""
-ENDING = frozenset({"cancel", "close"})
-"""Calls that work also when the connection is lost, and need no thread then."""
-LOOK = 1.0
-"""Seconds that a request for messages waits: closing waits for it, and each may cost money."""
-Outcome: TypeAlias = "tuple[asyncio.Future[Any] | None, Any, Exception | None]"
-"""Of a call: its `answer`, and its result or its error."""
-
-
-class Call(NamedTuple):
-    """A call that waits for its turn."""
-
-    kind: str
-    queue: str
-    """Of a `get`."""
-    call: Callable[[], Any]
-    answer: asyncio.Future[Any] | None
-    """Gets its result; None if nobody awaits that."""
-
-
-class CallQueue:
-    """The calls of one connection that wait for its thread, in one event loop."""
-
-    def __init__(
-        self,
-        remote: RemoteConnection,
-        submit: Callable[[Callable[[], None]], object],
-        on_turn: Callable[[list[Exception]], None],
-    ) -> None:
-        """`submit` runs a function on the thread. `on_turn` is called in the loop when calls were
-        made, with the errors of those that nobody awaits.
-        """
-        self._loop = asyncio.get_running_loop()
-        self._remote = remote
-        self._submit = submit
-        self._on_turn = on_turn
-        self._waiting: list[Call] = []
-        self._lock = threading.Lock()
-        """For `_waiting`, which the thread empties."""
-
-    def ask(self, kind: str, call: Callable[[], Any], queue: str = "") -> asyncio.Future[Any]:
-        """Call it in the next turn. One that is cancelled before is not made."""
-        answer = self._loop.create_future()
-        self._add(Call(kind, queue, call, answer))
-        return answer
-
-    def tell(self, call: Callable[[], Any]) -> None:
-        """Call something that settles deliveries in the next turn; nobody waits for it."""
-        self._add(Call(SEND, "", call, None))
-
-    def _add(self, call: Call) -> None:
-        with self._lock:
-            self._waiting.append(call)
-            if len(self._waiting) == 1:
-                self._submit(self._take)
-
-    # -- on the thread
-
-    def _take(self) -> None:
-        with self._lock:
-            taken, self._waiting = self._waiting, []
-        for kind, run in groupby(taken, attrgetter("kind")):
-            wanted = [each for each in run if each.answer is None or not each.answer.cancelled()]
-            if kind == SEND:
-                self._send(wanted)
-            elif kind == GET:
-                with BatchedGets(self._remote, [each.queue for each in wanted]):
-                    self._make(wanted)
-            else:
-                for each in wanted:
-                    self._make([each])
-            self._remote.notify_credit()  # or begun to consume
-
-    def _send(self, run: Sequence[Call]) -> None:
-        """Make calls that wait for the last of them to be sent."""
-        remote = self._remote
-        last = len(run) - 1
-        try:
-            failed = self._make(run, lambda place: setattr(remote, "more_follows", place < last))
-        finally:
-            remote.more_follows = None
-        if failed and remote.has_pending:  # the last one, with which the others would have gone
-            remote.renewer.flush_soon()
-
-    def _make(self, run: Sequence[Call], begin: Callable[[int], None] = lambda _: None) -> bool:
-        """Make calls, then tell the loop what came of them; whether any of them failed."""
-        answers: list[Outcome] = []
-        for place, each in enumerate(run):
-            begin(place)
-            try:
-                answers.append((each.answer, each.call(), None))
-            except Exception as error:  # noqa: BLE001 -- raised to the caller
-                answers.append((each.answer, None, error))
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._made, answers)
-        return any(error is not None for _, _, error in answers)
-
-    # -- in the loop
-
-    def _made(self, answers: list[Outcome]) -> None:
-        errors: list[Exception] = []
-        for future, answer, error in answers:
-            if future is None:
-                if error is not None:
-                    errors.append(error)
-            elif future.done():  # cancelled
-                continue
-            elif error is None:
-                future.set_result(answer)
-            else:
-                future.set_exception(error)
-        # The callers get their answers first: an event may be about one of them.
-        self._loop.call_soon(self._on_turn, errors)
+T = TypeVar("T")
+FETCH_TIMEOUT = 1.0
+"""Seconds that a request for messages may wait. A longer wait can delay `close`, and a shorter one
+means more requests, which some backends charge for.
+"""
 
 
 class ThreadedChannel:
-    """A transport's channel whose calls are made on the thread, and awaited."""
+    """A `ChannelIO` that makes a backend channel's calls on the shell's thread."""
 
-    def __init__(self, shell: ThreadedShell, raw: Any) -> None:
+    def __init__(self, shell: ThreadedShell, raw: RemoteChannel) -> None:
         self._shell = shell
         self.raw = raw
 
-    def continue_delivery_tags(self, lost: Any) -> Any:
-        """Stand for a lost one. What it had leased is given back meanwhile."""
-        return self._shell.call(self.raw.continue_delivery_tags, lost.raw)
+    # -- Members that do not call the backend
+
+    @property
+    def channel_id(self) -> int:
+        """The channel number."""
+        return self.raw.channel_id
+
+    @property
+    def closed(self) -> bool:
+        """Whether either side has closed the channel."""
+        return self.raw.closed
+
+    @property
+    def lost(self) -> bool:
+        """Whether the channel was still open when its connection ended."""
+        return self.raw.lost
+
+    @property
+    def unconfirmed(self) -> int:
+        """The number of publishes whose confirm has not been read."""
+        return self.raw.unconfirmed
+
+    @property
+    def confirms(self) -> PublishTracker:
+        """The tracker of the channel's publishes."""
+        return self.raw.confirms
+
+    def properties(self, values: Mapping[str, Any]) -> PropertyValues:
+        """Build a properties record for `publish`."""
+        return self.raw.properties(values)
+
+    # -- Calls that are awaited
+
+    def continue_delivery_tags(self, lost: Self) -> Awaitable[None]:
+        """Continue the delivery tags of a lost channel, and requeue its leased messages."""
+        return self._shell.call(partial(self.raw.continue_delivery_tags, lost.raw))
+
+    def call(self, method: spec.MethodRecord) -> Awaitable[Any]:
+        """Execute an AMQP method and return the record of its reply."""
+        return self._shell.call(partial(self.raw.call, method))
 
     def publish(
         self,
         exchange: str,
         routing_key: str,
         body: bytes,
-        properties: Any,
+        properties: PropertyValues,
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> Awaitable[int]:
@@ -172,44 +98,81 @@ class ThreadedChannel:
         A positive `timeout` limits the wait for the backend, and so for the confirm. After a
         `TimeoutError`, the message is still stored if the thread had already started to send it.
         """
-        message = exchange, routing_key, body, properties, mandatory
+        publish = partial(self.raw.publish, exchange, routing_key, body, properties, mandatory)
         if timeout:
-            return self._publish_within(timeout, message)
-        return self._shell.call(self.raw.publish, *message, kind=SEND)
+            return self._publish_within(timeout, publish)
+        return self._shell.call(publish, SEND)
 
-    async def _publish_within(self, seconds: float, message: tuple[Any, ...]) -> int:
+    async def _publish_within(self, seconds: float, publish: Callable[[], int]) -> int:
         try:
             async with asyncio.timeout(seconds):
-                number: int = await self._shell.call(self.raw.publish, *message, kind=SEND)
-                if self._shell.is_unsent(self.raw, number):
-                    await self._shell.call(self.raw.flush, "basic.publish")
+                number = await self._shell.call(publish, SEND)
+                if self._shell.is_unsent(self.raw.confirms, number):
+                    await self._shell.call(partial(self.raw.flush, "basic.publish"))
         except TimeoutError:
             raise TimeoutError(NO_RESPONSE) from None
         return number
 
-    def get(self, queue: str, no_ack: bool = False) -> Any:
-        """Fetch a message; all `get`s of one turn are one request."""
+    def consume(
+        self,
+        queue: str,
+        callback: Callable[[Delivery], None],
+        *,
+        tag: str = "",
+        no_ack: bool = False,
+        exclusive: bool = False,
+        arguments: Arguments = None,
+    ) -> Awaitable[str]:
+        """Start a consumer and return its tag."""
+        consume = partial(
+            self.raw.consume, queue, callback,
+            tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments,
+        )  # fmt: skip
+        return self._shell.call(consume)
+
+    def requeue_unseen(self, tags: Sequence[int]) -> Awaitable[None]:
+        """Requeue deliveries that the application has not seen."""
+        return self._shell.call(partial(self.raw.requeue_unseen, tags))
+
+    def get(self, queue: str, no_ack: bool = False) -> Awaitable[Fetched | None]:
+        """Fetch a message, in one request with the other `get` calls that wait for the thread."""
         return self._shell.get(self.raw, queue, no_ack)
 
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(self.raw, name)
-        if name in KNOWN:
-            return found
-        if name in ENDING and self._shell.closed:
-            return found
-        return partial(self._shell.later if name in SETTLING else self._shell.call, found)
+    # -- Calls that also work after the connection has ended. They need no thread then.
+
+    def cancel(self, tag: str) -> MaybeAwaitable[Sequence[Delivery]]:
+        """Cancel a consumer and return the deliveries that its callback has not received."""
+        cancel = partial(self.raw.cancel, tag)
+        return cancel() if self._shell.closed else self._shell.call(cancel)
+
+    def close(self) -> MaybeAwaitable[None]:
+        """Close the channel."""
+        close = self.raw.close
+        return close() if self._shell.closed else self._shell.call(close)
+
+    # -- Calls that are not awaited. `ThreadedShell.dispatch` raises their errors.
+
+    def ack(self, tag: int, multiple: bool = False) -> None:
+        """Acknowledge deliveries."""
+        self._shell.send_nowait(partial(self.raw.ack, tag, multiple))
+
+    def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
+        """Reject deliveries."""
+        self._shell.send_nowait(partial(self.raw.nack, tag, multiple, requeue))
+
+    def reject(self, tag: int, requeue: bool = True) -> None:
+        """Reject one delivery."""
+        self._shell.send_nowait(partial(self.raw.reject, tag, requeue))
 
 
-class ThreadedShell:
-    """One connection, in one event loop."""
+class ThreadedShell(Shell[ThreadedChannel]):
+    """A connection to a backend, in one event loop."""
 
-    at_once = False
-    reason: Exception | None = None
-    """Why it was closed from the other side: that is not known here."""
+    is_synchronous = False
 
     def __init__(
         self,
-        inner: Any,
+        inner: RemoteTransportConnection,
         thread: ThreadPoolExecutor,
         on_event: Callable[[], None],
         on_lost: Callable[[], None],
@@ -221,161 +184,159 @@ class ThreadedShell:
         self._ended = False
         self._closing = False
         self._thread = thread
-        self._queue = CallQueue(inner.remote, thread.submit, self._made)
+        self._queue = CallQueue(inner.remote, thread.submit, self._on_calls_finished)
         self._failures: deque[Exception] = deque()
-        """Errors of acks and rejects, which nobody awaits."""
-        self._fetching: threading.Thread | None = None
+        """The errors of acks, nacks and rejects that `dispatch` has not raised yet."""
+        self._fetch_thread: threading.Thread | None = None
         self._may_lease = threading.Event()
         self._may_lease.set()
 
     @classmethod
     async def connect(
         cls,
-        transport: Transport,
+        transport: RemoteTransport,
         address: Address,
         on_event: Callable[[], None],
         on_lost: Callable[[], None],
     ) -> ThreadedShell:
-        """Connect. Raises as the transport's `connect`."""
+        """Connect on a new thread. Raises the errors of the transport's `connect`."""
         thread = ThreadPoolExecutor(1, "minibroker-calls")
         connecting = thread.submit(transport.connect, address)
         try:
             return cls(await asyncio.wrap_future(connecting), thread, on_event, on_lost)
         except BaseException:
-            connecting.add_done_callback(_close_unwanted)
+            connecting.add_done_callback(_close_abandoned)
             thread.shutdown(wait=False)
             raise
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
-        closed: bool = self._inner.closed
-        return closed
+        """Whether either side has closed the connection."""
+        return self._inner.closed
 
     async def channel(self, listener: Listener) -> ThreadedChannel:
-        """channel.open."""
-        return ThreadedChannel(self, await self.call(self._inner.channel, listener))
+        """Open a channel."""
+        return ThreadedChannel(self, await self.call(partial(self._inner.channel, listener)))
 
-    # -- calls
+    # -- Calls
 
-    async def call(
-        self, function: Callable[..., Any], *args: Any, kind: str = CALL, **kwargs: Any
-    ) -> Any:
-        """Call on the thread, after all that was called before."""
-        self._check()
-        result = await self._queue.ask(kind, partial(function, *args, **kwargs))
-        self._fetch()
+    async def call(self, function: Callable[[], T], kind: str = CALL) -> T:
+        """Run a function on the thread, after all earlier calls, and return its result."""
+        self._ensure_open()
+        result = await self._queue.request(kind, function)
+        self._start_fetching()
         return result
 
-    async def get(self, raw: Any, queue: str, no_ack: bool) -> Any:
-        """Fetch a message in the next turn."""
-        self._check()
-        return await self._queue.ask(GET, partial(raw.get, queue, no_ack), queue)
+    async def get(self, raw: RemoteChannel, queue: str, no_ack: bool) -> Fetched | None:
+        """Fetch a message on the thread, after all earlier calls."""
+        self._ensure_open()
+        return await self._queue.request(GET, partial(raw.get, queue, no_ack), queue)
 
-    def later(self, function: Callable[..., Any], *args: Any) -> None:
-        """Settle without waiting; an error is reported to the loop."""
-        self._check()
-        self._queue.tell(partial(function, *args))
+    def send_nowait(self, function: Callable[[], None]) -> None:
+        """Run an ack, nack or reject on the thread. If it fails, `dispatch` raises the error."""
+        self._ensure_open()
+        self._queue.send_nowait(function)
 
-    def _check(self) -> None:
+    def _ensure_open(self) -> None:
         if self._ended:
             raise RecoverableConnectionError("the connection is closed")
 
-    def _made(self, errors: list[Exception]) -> None:
-        """In the loop: calls were made."""
+    def _on_calls_finished(self, errors: list[Exception]) -> None:
         if not self._inner.closed:
             self._failures += errors
-        self._look()
+        self._poll()
 
-    # -- what comes
+    # -- Events
 
-    def _fetch(self) -> None:
-        if self._fetching is None and self._inner.has_consumers:
-            self._fetching = threading.Thread(
-                target=self._fetch_on, name="minibroker-leasing", daemon=True
+    def _start_fetching(self) -> None:
+        if self._fetch_thread is None and self._inner.has_consumers:
+            self._fetch_thread = threading.Thread(
+                target=self._fetch_until_closed, name="minibroker-leasing", daemon=True
             )
-            self._fetching.start()
+            self._fetch_thread.start()
 
-    def _fetch_on(self) -> None:
+    def _fetch_until_closed(self) -> None:
         remote = self._inner.remote
         remote.has_fetch_thread = True
-        wait = min(LOOK, remote.driver.features.longest_wait / 2)
+        wait = min(FETCH_TIMEOUT, remote.driver.features.longest_wait / 2)
         while not self._closing and not self._inner.closed:
             self._may_lease.wait()
-            with suppress(MiniBrokerClientError):  # it is closed by that
+            with suppress(MiniBrokerClientError):  # the error has closed the connection
                 self._inner.fetch(wait)
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._look)
+                self._loop.call_soon_threadsafe(self._poll)
 
-    def _look(self) -> None:
-        """In the loop: something may have come, or it was lost."""
+    def _poll(self) -> None:
+        """Dispatch any queued events, or report that the connection has ended."""
         if self._inner.closed:
             self._end()
         else:
             self._on_event()
 
     def dispatch(self) -> bool:
-        """Deal with one event that came; False when there is none. Raises why an ack failed."""
+        """Dispatch one delivery or event, or raise the error of an ack, nack or reject."""
         if self._failures:
             raise self._failures.popleft()
-        found: bool = self._inner.dispatch_one()
-        return found
-
-    async def ready(
-        self,
-        timeout: float | None,  # noqa: ASYNC109 -- as the others
-        confirmed: bool,
-    ) -> None:
-        """It always takes messages."""
-
-    async def sent(self) -> None:
-        """Nothing to wait for: a publish returns when it is sent."""
-
-    async def confirmed(self, raw: Any, number: int) -> bool:
-        """Whether a publish was acked: it is sent, with all others that wait, and answered."""
-        channel = raw.raw
-        if self.is_unsent(channel, number):
-            await self.call(channel.flush, "basic.publish")
-            self._look()
-        if channel.confirms.is_pending(number):
-            raise RecoverableConnectionError("the connection is closed", "basic.publish")
-        ok: bool = channel.confirms.take(number)
-        return ok
-
-    def is_unsent(self, channel: Any, number: int) -> bool:
-        """Return whether a publish in confirm mode is still waiting in a batch."""
-        if channel.confirms.is_pending(number):
-            self._look()  # it may have been sent with the publish
-        pending: bool = channel.confirms.is_pending(number)
-        return pending
+        return self._inner.dispatch_one()
 
     def hold(self, held: bool) -> None:
-        """Lease nothing for now, or go on."""
+        """Stop or resume leasing messages."""
         if held:
             self._may_lease.clear()
         else:
             self._may_lease.set()
 
-    # -- the end
+    # -- Publishing
+
+    async def ready(
+        self,
+        timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
+        confirming: bool,
+    ) -> float | None:
+        """Return `timeout` for the channel's `publish`. A backend never blocks publishers."""
+        return timeout
+
+    async def sent(self, stall_timeout: float | None = None) -> None:
+        """Return immediately, because an unconfirmed `publish` completes only once it is sent."""
+
+    async def confirmed(
+        self, channel: ThreadedChannel, number: int, stall_timeout: float | None = None
+    ) -> bool:
+        """Send the batch that holds a publish, and return its confirm; see `Shell.confirmed`."""
+        confirms = channel.raw.confirms
+        if self.is_unsent(confirms, number):
+            await self.call(partial(channel.raw.flush, "basic.publish"))
+            self._poll()
+        if confirms.is_pending(number):
+            raise RecoverableConnectionError("the connection is closed", "basic.publish")
+        return confirms.take(number)
+
+    def is_unsent(self, confirms: PublishTracker, number: int) -> bool:
+        """Return whether a publish in confirm mode is still waiting in a batch."""
+        if confirms.is_pending(number):
+            self._poll()  # the confirm may already be queued
+        return confirms.is_pending(number)
+
+    # -- Closing
 
     async def close(self) -> None:
-        """connection.close."""
+        """Close the connection, after all queued calls."""
         self._closing = True
         self._may_lease.set()
         try:
             if not self._ended:
-                await self._queue.ask(CALL, self._close)
+                await self._queue.request(CALL, self._close)
         finally:
             self._end()
 
     def _close(self) -> None:
-        """On the thread: in one go, as the task that waits for it may be cancelled."""
-        if self._fetching is not None:
-            with suppress(MiniBrokerClientError):  # it is closed by that
+        """Stop fetching and close. This is one call, because the awaiting task may be cancelled."""
+        if self._fetch_thread is not None:
+            with suppress(MiniBrokerClientError):  # the error has closed the connection
                 self._inner.remote.interrupt()
-            while self._fetching.is_alive():  # it may have looked a moment before `_closing`
+            while self._fetch_thread.is_alive():  # it may have read `_closing` just too early
                 self._inner.remote.notify_credit()
-                self._fetching.join(0.05)
+                self._fetch_thread.join(0.05)
         if not self._inner.closed:
             self._inner.close()
 
@@ -388,7 +349,7 @@ class ThreadedShell:
         self._on_lost()
 
 
-def _close_unwanted(connecting: Future[Any]) -> None:
-    """A connection was made for nobody."""
+def _close_abandoned(connecting: Future[RemoteTransportConnection]) -> None:
+    """Close a connection that was established after its caller stopped waiting."""
     if not connecting.cancelled() and connecting.exception() is None:
         connecting.result().close()

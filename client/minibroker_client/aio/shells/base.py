@@ -1,0 +1,87 @@
+"""The interface between the asyncio client and a transport connection."""
+
+from __future__ import annotations
+
+from typing import ClassVar, Protocol, TypeVar
+
+from ...lifecycle.steps import ChannelIO, ConnectionIO, MaybeAwaitable
+from ...transport.base import Listener
+
+C = TypeVar("C", bound=ChannelIO)
+
+
+class Shell(ConnectionIO, Protocol[C]):
+    """One transport connection, adapted to one event loop. `C` is the type of its channels.
+
+    A publish awaits `ready`, calls the channel's `publish`, and then awaits `confirmed` in confirm
+    mode or `sent` otherwise.
+    """
+
+    is_synchronous: ClassVar[bool]
+    """Whether calls on the shell's channels return their results instead of awaitables."""
+
+    @property
+    def reason(self) -> Exception | None:
+        """The error that ended the connection, if the transport reports it."""
+        return None
+
+    def channel(self, listener: Listener) -> MaybeAwaitable[C]:
+        """Open a channel."""
+        ...
+
+    def on_channel_closed(self) -> None:
+        """Fail the waits for confirms on a channel that the application has closed.
+
+        The default does nothing, for transports that end these waits themselves.
+        """
+
+    def dispatch(self) -> bool:
+        """Dispatch one received delivery or event.
+
+        Returns `False` if there is none, or if other tasks must run first. The shell then calls its
+        `on_event` callback when there is more to dispatch.
+        """
+        ...
+
+    def hold(self, held: bool) -> None:
+        """Stop or resume taking deliveries from the broker, for backpressure."""
+        ...
+
+    async def ready(
+        self,
+        timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
+        confirming: bool,
+    ) -> float | None:
+        """Wait until a message can be published without blocking the event loop.
+
+        Args:
+            timeout: Maximum time to wait while the broker blocks publishers, in seconds.
+            confirming: Whether the channel is in confirm mode.
+
+        Returns:
+            The timeout to pass to the channel's `publish`. It is 0 if that method runs in the event
+            loop and so must not wait.
+
+        Raises:
+            PublisherBlocked: The timeout expired first.
+        """
+        ...
+
+    async def sent(self, stall_timeout: float | None = None) -> None:
+        """Wait until earlier publishes have left the client's buffers.
+
+        Raises `TimeoutError` if a socket accepts no data for `stall_timeout` seconds, unless that
+        is 0.
+        """
+        ...
+
+    async def confirmed(self, channel: C, number: int, stall_timeout: float | None = None) -> bool:
+        """Wait until the channel's `PublishTracker` has a publish's confirm; `True` is an ack.
+
+        Raises an error if the channel closes first. `stall_timeout` applies as in `sent`.
+        """
+        ...
+
+    async def close(self) -> None:
+        """Close the connection, after sending any pending publishes."""
+        ...
