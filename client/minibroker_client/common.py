@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from functools import cache
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 from uuid import NAMESPACE_OID, uuid4, uuid5
 
 from .channel import Channel
@@ -343,8 +343,16 @@ def collect_replies(
         yield body
 
 
+class _ErrorClasses(Protocol):
+    @property
+    def connection_errors(self) -> Iterable[type[BaseException]]: ...
+
+    @property
+    def channel_errors(self) -> Iterable[type[BaseException]]: ...
+
+
 def ignore_errors(
-    conn: Any, fun: Callable[..., Any] | None = None, *args: Any, **kwargs: Any
+    conn: _ErrorClasses, fun: Callable[..., Any] | None = None, *args: Any, **kwargs: Any
 ) -> AbstractContextManager[None] | Any:
     """Suppress connection and channel errors, typically during cleanup.
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import ItemsView, Iterator, MutableMapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar, cast
 
 from .connection import Connection
 from .connection_pool import ConnectionPool
@@ -198,9 +198,10 @@ class PoolGroup(MutableMapping[PoolKey, PoolT]):
             self._pools.clear()
 
 
-def _key(connection: Any) -> Any:
-    """Return the identity of a connection. Any other value is already a key."""
-    return connection.identity() if hasattr(connection, "identity") else connection
+def _key(connection: object) -> PoolKey:
+    """Return the identity of a connection or of a proxy for one. Any other value is a key."""
+    get_identity = getattr(connection, "identity", None)
+    return cast("PoolKey", connection if get_identity is None else get_identity())
 
 
 _groups: list[PoolGroup[Any]] = []

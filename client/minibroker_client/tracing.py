@@ -59,7 +59,7 @@ def _ids(message_id: str | None, correlation_id: str | None) -> dict[str, str]:
     return {name: value for name, value in ids.items() if value}
 
 
-def _start_span(kind: str, delivery: Delivery, channel: Any) -> Span:
+def _start_span(kind: str, delivery: Delivery, channel: Channel | AsyncChannel) -> Span:
     """Start a span for a delivery, in the publisher's trace."""
     message = delivery.message
     properties = message.properties

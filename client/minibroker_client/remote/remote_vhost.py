@@ -10,7 +10,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Hashable, Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.errors import ResourceLocked
 from minibroker.model.arguments import (
@@ -163,7 +163,7 @@ class RemoteVHost(VHost):
                 self.add_exchange(decode_exchange(parsed[1], value))
         elif parsed[1] not in self.queues:
             declaration = decode_queue(parsed[1], value, self.name)
-            owner: Any = OtherConnection() if declaration.exclusive else None
+            owner = cast("Connection", OtherConnection()) if declaration.exclusive else None
             self._register_levels(declaration)
             settings = parse_queue(declaration, self.profile)
             self.install_queue(declaration, settings, owner, None)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from ..protocol.amqp_client import AMQPConnection
 from ..protocol.core import ProtocolConnection
@@ -41,7 +41,7 @@ class SocketTransport:
         return SocketConnection(address, self._protocol, *self._port_and_tls(address))
 
     async def connect_async(
-        self, address: Address, connect_shell: Callable[..., Awaitable[T]], *shell_args: Any
+        self, address: Address, connect_shell: Callable[..., Awaitable[T]], *shell_args: object
     ) -> T:
         """Connect from an event loop by calling `connect_shell`, which `aio` provides.
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from functools import cache
 from importlib import import_module
-from typing import Any, ClassVar, NoReturn, Self
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
 from minibroker.version import __version__
 
@@ -21,6 +21,10 @@ from ..exceptions import (
 )
 from ..settings.options import family_of
 from .base import Capabilities
+
+if TYPE_CHECKING:
+    from ..channel import Channel
+    from ..connection import Connection
 
 __all__ = ["Implements", "KombuTransport", "transport_class"]
 
@@ -71,7 +75,7 @@ class KombuTransport:
     polling_interval: float | None = None
     """Unused, and present for Kombu compatibility. A connection blocks until an event arrives."""
 
-    def __init__(self, client: Any, **_: Any) -> None:
+    def __init__(self, client: Connection, **_: Any) -> None:
         """Create the transport object for the connection `client`."""
         self.client = client
 
@@ -99,40 +103,39 @@ class KombuTransport:
 
     # -- Calls forwarded to the connection
 
-    def establish_connection(self) -> Any:
+    def establish_connection(self) -> Connection:
         """Connect, and return the connection."""
         return self.client.connect()
 
-    def verify_connection(self, connection: Any) -> bool:
+    def verify_connection(self, connection: Connection) -> bool:
         """Return whether `connection` is connected."""
-        return bool(connection.connected)
+        return connection.connected
 
-    def close_connection(self, connection: Any) -> None:
+    def close_connection(self, connection: Connection) -> None:
         """Close `connection`."""
         connection.close()
 
-    def create_channel(self, connection: Any) -> Any:
+    def create_channel(self, connection: Connection) -> Channel:
         """Open and return a new channel on `connection`."""
         return connection.channel()
 
-    def drain_events(self, connection: Any, **kwargs: Any) -> None:
+    def drain_events(self, connection: Connection, **kwargs: Any) -> None:
         """Wait for one event on `connection` and dispatch it."""
         connection.drain_events(**kwargs)
 
-    def heartbeat_check(self, connection: Any, rate: int = 2) -> None:
+    def heartbeat_check(self, connection: Connection, rate: int = 2) -> None:
         """Raise an error if `connection` was lost."""
         connection.heartbeat_check(rate=rate)
 
-    def get_heartbeat_interval(self, connection: Any) -> float:
+    def get_heartbeat_interval(self, connection: Connection) -> float:
         """Return the negotiated heartbeat interval in seconds, or 0 if heartbeats are disabled."""
-        interval: float = connection.get_heartbeat_interval()
-        return interval
+        return connection.get_heartbeat_interval()
 
-    def qos_semantics_matches_spec(self, connection: Any) -> bool:
+    def qos_semantics_matches_spec(self, connection: Connection) -> bool:
         """Return whether a prefetch count without `global` is shared by a channel's consumers."""
-        return bool(connection.qos_semantics_matches_spec)
+        return connection.qos_semantics_matches_spec
 
-    def register_with_event_loop(self, connection: Any, loop: Any) -> NoReturn:
+    def register_with_event_loop(self, connection: Connection, loop: Any) -> NoReturn:
         """Raise `NotImplementedError`. Use `minibroker_client.aio` with an event loop."""
         raise NotImplementedError(
             "Kombu's event loop is not supported: use minibroker_client.aio with asyncio, or "

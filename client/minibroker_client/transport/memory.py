@@ -14,7 +14,7 @@ import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 from minibroker import Broker
 from minibroker.broker.delivery_reader import DeliveryReader
@@ -544,14 +544,14 @@ class LocalTransport:
         """
         broker, release = self._acquire(address)
         try:
-            inner: LocalConnection = broker.connect(address.virtual_host, address.userid or "guest")
+            inner = broker.connect(address.virtual_host, address.userid or "guest")
         except AMQPError as error:
             if release is not None:
                 release()
             raise to_client_error(error, "connection.open") from error
         on_disk = getattr(broker, "directory", None) is not None
         write_out = getattr(broker, "write_out", None) if on_disk else None
-        return MemoryConnection(inner, address, release, write_out)
+        return MemoryConnection(cast("LocalConnection", inner), address, release, write_out)
 
 
 def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:

@@ -7,13 +7,13 @@ delegate to them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partialmethod
-from typing import Any
+from typing import Any, cast
 
 from minibroker.wire.amqp import spec
 
-from .base import Address, Delivery, Listener, answer_to
+from .base import Address, Connection, Delivery, Listener, Transport, TransportChannel, answer_to
 from .property_records import to_field_table
 from .renamed import CHANNEL_NAMES, Proxy, with_both_names, with_old_names
 
@@ -43,7 +43,7 @@ _METHODS: dict[type, tuple[str, str, str]] = {
 """For each method record: the old method name, its positional fields and its keyword fields."""
 
 
-class ReleasedTransport(Proxy):
+class ReleasedTransport(Proxy[Transport]):
     """A wrapper for a third-party transport that adapts its channels to the current interface."""
 
     def connect(self, address: Address) -> _Connection:
@@ -51,19 +51,19 @@ class ReleasedTransport(Proxy):
         return _Connection(self._inner.connect(address))
 
 
-class _Connection(Proxy):
-    def channel(self, listener: Listener) -> Any:
+class _Connection(Proxy[Connection]):
+    def channel(self, listener: Listener) -> TransportChannel:
         """Open a channel, and adapt it if it implements an older interface."""
         raw = self._inner.channel(listener)
         # Check the class: a proxy may reach a built-in `call` through `__getattr__` while it
         # overrides `declare_queue`.
         has_call = hasattr(type(raw), "call")
         channel = with_both_names(raw)
-        return channel if has_call else _Channel(channel)
+        return channel if has_call else cast("TransportChannel", _Channel(channel))
 
 
 @with_old_names(CHANNEL_NAMES)
-class _Channel(Proxy):
+class _Channel(Proxy[TransportChannel]):
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
         """Execute an AMQP method by calling the channel's method of the old interface."""
         name, positional, names = _METHODS[type(method)]
@@ -85,8 +85,9 @@ class _Channel(Proxy):
 
 
 def _call_by_name(
-    channel: Any, record: Any, positional: list[str], *args: Any, **named: Any
-) -> Any:
+    channel: TransportChannel, record: Callable[..., spec.MethodRecord], positional: list[str],
+    *args: Any, **named: Any,
+) -> Any:  # fmt: skip
     values = {**dict(zip(positional, args, strict=False)), **named}
     if "name" in values:
         values[positional[0]] = values.pop("name")

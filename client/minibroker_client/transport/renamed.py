@@ -13,9 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from inspect import getattr_static, isfunction
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 C = TypeVar("C", bound=type)
+T = TypeVar("T")
 
 CHANNEL_NAMES = {"continue_delivery_tags": "go_on_from", "requeue_unseen": "give_back"}
 """The former name of each renamed `TransportChannel` method."""
@@ -24,10 +25,10 @@ DRIVER_NAMES = {"register_queue": "know", "topology": "facts"}
 _OLD_NAMES = CHANNEL_NAMES | DRIVER_NAMES
 
 
-class Proxy:
+class Proxy(Generic[T]):
     """An object that forwards unknown attributes to the object that it wraps."""
 
-    def __init__(self, inner: Any) -> None:
+    def __init__(self, inner: T) -> None:
         self._inner = inner
 
     def __getattr__(self, name: str) -> Any:
@@ -69,7 +70,7 @@ def implemented_name(target: object, name: str) -> str:
     return old_name if hasattr(target, old_name) and not hasattr(target, name) else name
 
 
-def with_both_names(channel: Any) -> Any:
+def with_both_names(channel: T) -> T:
     """Make a third-party channel's renamed methods available under both names, and return it.
 
     The missing name is set on the instance, so that other calls pay for no proxy. Only a channel
@@ -84,7 +85,7 @@ def with_both_names(channel: Any) -> Any:
         try:
             object.__setattr__(channel, other, method)  # a proxy's own `__setattr__` may forward
         except AttributeError:
-            channel = Proxy(channel)
+            channel = cast("T", Proxy(channel))
             setattr(channel, other, method)
     return channel
 

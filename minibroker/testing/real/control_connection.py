@@ -16,7 +16,7 @@ from minibroker_client.exceptions import (
     NotFound,
     ResourceLocked,
 )
-from minibroker_client.transport.base import Listener, TransportChannel
+from minibroker_client.transport.base import Delivery, Listener, TransportChannel
 
 from ...model.access import ResourceKind
 from ...model.message import Message
@@ -69,8 +69,7 @@ class ControlConnection:
     def product(self) -> str:
         """Return the broker's product name and version."""
         with self._locked_channel():
-            link: Any = self._connection.transport_connection
-            properties = link.protocol.server_properties
+            properties = self._connection.server_properties
             return (
                 f"{properties.get('product', 'a broker')} {properties.get('version', '')}".strip()
             )
@@ -173,7 +172,7 @@ class ControlConnection:
             self._connection.close()
 
 
-def _queued(delivery: Any) -> QueuedMessage:
+def _queued(delivery: Delivery) -> QueuedMessage:
     message = delivery.message
     copy = Message(message.exchange, message.routing_key, message.properties, bytes(message.body))
     return FetchedMessage(copy, delivery.redelivered)
