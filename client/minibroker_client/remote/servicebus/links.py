@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 from ..driver import DriverError, Refused
@@ -84,9 +85,11 @@ class Link:
         self._opening: Any = None
         self._transport: Any = None
         """The library's transport. Its socket must be closed here if the connection breaks."""
-        self._deadline = float("inf")
+        self._deadline = inf
         """The deadline for the current reply. The library ignores some replies and would hang."""
         self.last_used = time.monotonic()
+        self.connect_timeout: float | None = None
+        """The time limit for opening the link next, in seconds. It applies only once."""
 
     def _ensure_open(self) -> Any:
         """Return the library's sender or receiver, reopening it if it was idle or is broken."""
@@ -104,7 +107,8 @@ class Link:
         endpoint = self._make()
         self._patch_for_fast_open(endpoint)
         # The library waits forever for a server that accepts the connection and stays silent.
-        timer = threading.Timer(REQUEST_TIMEOUT, _shutdown_socket, [endpoint])
+        timeout, self.connect_timeout = min(self.connect_timeout or inf, REQUEST_TIMEOUT), None
+        timer = threading.Timer(timeout, _shutdown_socket, [endpoint])
         timer.daemon = True
         timer.start()
         try:

@@ -97,6 +97,7 @@ class ServiceBusDriver:
         self.topology: Any = LocalTopology.for_endpoint((address.hostname, address.port, prefix))
         if creates:
             self.namespace.create(TOPOLOGY_QUEUE, dead_letter_expired=True)
+            self.namespace.receiver(TOPOLOGY_QUEUE).connect_timeout = address.connect_timeout
             self.topology = TopologyLog(self.namespace, TOPOLOGY_QUEUE)
 
     # -- Queues

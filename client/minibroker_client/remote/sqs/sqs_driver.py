@@ -6,14 +6,24 @@ import secrets
 import ssl
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cached_property, partial
 from typing import Any
 
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..deduplication import deduplication_id, record_leased_ids
-from ..driver import MIB, Features, Leased, Outgoing, Put, QueueInfo, Refused, TopologyStore
+from ..driver import (
+    MIB,
+    DriverError,
+    Features,
+    Leased,
+    Outgoing,
+    Put,
+    QueueInfo,
+    Refused,
+    TopologyStore,
+)
 from ..shared import (
     group_by,
     group_by_queue,
@@ -131,6 +141,19 @@ class SQSDriver:
         self.topology: TopologyStore = TopologyTags(self._requests, self.client, prefix)
         if not self.creates:
             self.topology = LocalTopology.for_endpoint((endpoint, address.userid, self.prefix))
+        elif address.connect_timeout:
+            self._probe(errors, prefix, address.connect_timeout)
+
+    def _probe(self, errors: Any, prefix: str, timeout: float) -> None:
+        """Raise `DriverError` if the server accepts a connection but does not reply in time."""
+        once = type(self._config)(read_timeout=timeout, retries={"total_max_attempts": 1})
+        try:
+            with closing(self._new_client(config=self._config.merge(once))) as client:
+                client.list_queues(QueueNamePrefix=prefix, MaxResults=1)
+        except (errors.ReadTimeoutError, errors.ConnectTimeoutError) as error:
+            raise DriverError(f"SQS: {error}") from error
+        except (errors.BotoCoreError, errors.ClientError):
+            pass  # loading the topology retries the request, and reports a lasting error
 
     @cached_property
     def _polling(self) -> Any:
