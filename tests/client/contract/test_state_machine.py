@@ -591,3 +591,12 @@ def test_opening_a_channel_waits_for_a_loss_that_is_not_yet_noticed(scheme):
     machine.cut(pace=None, again=None)
     assert len(machine.channels) == 2
     machine.teardown()
+
+
+@pytest.mark.parametrize("scheme", WIRES)
+def test_a_return_that_arrives_with_the_end_of_the_connection_is_raised(scheme):
+    machine = ClientMachine(AsyncioClient, scheme)
+    machine.start(recover=True)
+    machine.close_or_replace_connection(pace=(0, False), is_chosen=True, recover=True)
+    machine.publish(0, "nowhere", mandatory=True, pace=FINISH)
+    machine.teardown()

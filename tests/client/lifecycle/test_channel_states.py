@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import count, product
+from unittest import mock
 
 import pytest
 
@@ -14,7 +15,7 @@ from minibroker_client.lifecycle.connection import ConnectionLifecycle
 from minibroker_client.lifecycle.policy import ASYNCIO, BLOCKING
 from minibroker_client.lifecycle.steps import run
 
-from .fakes import FakeConnection, FakeFacade, open_channel, run_interrupted
+from .fakes import FakeChannel, FakeConnection, FakeFacade, open_channel, run_interrupted
 
 # The state after each event. A dash marks an illegal pair.
 HEADER, *ROWS = map(str.split, """\
@@ -142,6 +143,20 @@ def test_a_rejected_consumer_does_not_prevent_restoring_the_others(policy):
     assert channel.transport.consumers == set(channel.consumers.active) == {"a", "b"}
     assert list(channel.consumers.missing) == ([] if policy is BLOCKING else ["gone"])
     connection._check()
+
+
+@pytest.mark.parametrize("cancelled", ["a", "b"])
+def test_a_consumer_that_is_cancelled_during_a_restoration_is_not_left_running(policy, cancelled):
+    connection = connected(policy)
+    channel = open_channel(connection)
+    channel.record(spec.BasicQos(0, 1, False))
+    channel.facade.consume("a")
+    channel.facade.consume("b")
+    connection.disconnect().close()
+    # The cancel happens while the prefetch limit of the first consumer is being set.
+    with mock.patch.object(FakeChannel, "call", side_effect=lambda _: channel.cancel(cancelled)):
+        run(connection.establish(FakeConnection(), 0))
+    assert channel.transport.consumers == set(channel.consumers.active) == {"a", "b"} - {cancelled}
 
 
 def test_lost_publishes_add_up_across_transport_channels(policy):
