@@ -262,8 +262,8 @@ INTERNAL = {
     "minibroker_client.aio.async_message.IncomingMessage": "left",
     "minibroker_client.aio.async_queue.QueueIterator": "abandon interrupt",
     "minibroker_client.bridge.health.Health": "copy record_error set_state",
-    "minibroker_client.bridge.link.BridgeLink": "burst_size retry_policy source_connection "
-    "target_connection",
+    "minibroker_client.bridge.link.BridgeLink": "backoff burst_size retry_policy "
+    "source_connection target_connection",
     "minibroker_client.channel.Channel": "begin_batch client confirming consumers current "
     "dispatch_return has_return_callbacks in_callback lifecycle pool publish_record raw send "
     "stop_consumer stop_consumers transactional",

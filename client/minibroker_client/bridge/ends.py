@@ -12,19 +12,22 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from minibroker.wire.amqp.spec import BasicQos, ConfirmSelect, ExchangeDeclare, QueueDeclare
 
 from ..connection import Connection
 from ..exceptions import MiniBrokerClientError, PublisherBlocked
+from ..lifecycle.publishes import PublishTracker
+from ..lifecycle.steps import as_socket_channel
 from ..transport import is_end
 from ..transport.base import Connection as TransportConnection
-from ..transport.base import Delivery, Listener, Returned, TransportChannel
+from ..transport.base import Delivery, Listener, PropertyValues, Returned, TransportChannel
 from ..transport.property_records import to_field_table
 from .declaring import declare
+from .extensions import Abortable, NackReasons, SendBudget, extension_of
 from .link import BridgeLink
 from .loops import reject_self_loop
 from .transforms import OutgoingMessage
@@ -44,7 +47,11 @@ PROBE_INTERVAL = 4.0
 TIMEOUT_PATTERN = re.compile(
     r"time[sd]?[ -]?out|did not answer|no reply within|no data received", re.IGNORECASE
 )
-"""Matches the error messages with which the transports and backends report a timeout."""
+"""Matches the error messages with which the transports and backends report a timeout.
+
+Types are not enough: missed heartbeats and several backends raise a plain connection error that
+has no `TimeoutError` as its cause.
+"""
 MAX_PREFETCH = 0xFFFF
 """The highest prefetch count that AMQP can encode."""
 ATTEMPTED = -1
@@ -112,6 +119,10 @@ class EndFailed(Exception):
         self.end = end
 
 
+class EndUnreachable(EndFailed):
+    """A connection attempt failed. The next attempt uses the end's next failover URL."""
+
+
 class TargetBusy(Exception):
     """The target is blocked or has nacked a message. The connection is still usable."""
 
@@ -133,6 +144,8 @@ class End(ABC):
         """The connection URL, without the password."""
         self.raw: TransportChannel | None = None
         self._transport: TransportConnection | None = None
+        self.backoff = link.backoff()
+        """The delays between consecutive failed connection attempts."""
 
     @property
     def is_open(self) -> bool:
@@ -143,10 +156,11 @@ class End(ABC):
         """Make one connection attempt, declare missing topology and open the channel.
 
         Raises:
-            EndFailed: Any of these steps failed.
+            EndUnreachable: The current URL could not be reached.
+            EndFailed: Any other step failed.
         """
         try:
-            self.connection.reconnect_once()
+            self._connect()
             if not is_end(self.connection.parameters.transport):
                 declare(self.connection.transport_connection, self._link, self.side)
                 reject_self_loop(self.connection.transport_connection, self._link, self.side)
@@ -157,6 +171,13 @@ class End(ABC):
         except (*ERRORS, ValueError, ImportError) as error:
             self.close()
             raise EndFailed(self, error) from error
+
+    def _connect(self) -> None:
+        try:
+            self.connection.reconnect_once()
+        except self.connection.recoverable_connection_errors as error:
+            raise EndUnreachable(self, error) from error
+        self.backoff.reset()
 
     @abstractmethod
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
@@ -186,19 +207,19 @@ class End(ABC):
 
     def abort(self) -> None:
         """Abort the connection, so that calls blocked on it raise an error. Thread-safe."""
-        abort = getattr(self._transport, "abort", None)
-        if abort is not None:
+        transport = extension_of(self._transport, Abortable)
+        if transport is not None:
             with suppress(*ERRORS):
-                abort()
+                transport.abort()
 
-    def _call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def _call(self, function: Callable[..., T], *arguments: object) -> T:
         """Call a connection or channel method, converting its errors to `EndFailed`."""
         try:
             return function(*arguments)
         except ERRORS as error:
             raise EndFailed(self, error) from error
 
-    def _call_ignoring_timeout(self, function: Callable[..., object], *arguments: Any) -> None:
+    def _call_ignoring_timeout(self, function: Callable[..., object], *arguments: object) -> None:
         """Call a method that waits, ignoring `TimeoutError`. Other errors become `EndFailed`."""
         try:
             function(*arguments)
@@ -232,6 +253,7 @@ class SourceEnd(End):
         self.inbox: deque[Delivery] = deque()
         """Deliveries that have been received but not processed yet."""
         self._query_channel: TransportChannel | None = None
+        self._send_budget: SendBudget | None = None
         self._cancelled = False
         self._consumer: str | None = None
         self._acks = AckTracker()
@@ -247,12 +269,13 @@ class SourceEnd(End):
     @property
     def _is_backed_up(self) -> bool:
         """Whether unread deliveries may be in the socket, ahead of the reply to any request."""
-        return self._unread and not hasattr(self._transport, "refill_send_budget")
+        return self._unread and self._send_budget is None
 
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
         self.inbox.clear()
         self._cancelled = self._unread = False
         self._consumer = None
+        self._send_budget = extension_of(transport, SendBudget)
         capabilities = self.connection.capabilities
         # Queries use a separate channel, because an error closes the channel.
         self._query_channel = transport.channel(Listener())
@@ -287,9 +310,8 @@ class SourceEnd(End):
 
         Other transports have no such limit. Their excess deliveries wait in the socket.
         """
-        relieve = getattr(self._transport, "refill_send_budget", None)
-        if relieve is not None:
-            relieve(room)
+        if self._send_budget is not None:
+            self._send_budget.refill_send_budget(room)
 
     def pause(self) -> None:
         """Cancel the consumer until `consume` is called again. Does nothing for an MQTT source.
@@ -410,11 +432,11 @@ class TargetEnd(End):
 
     side = "to"
 
-    def __init__(self, link: BridgeLink, returned: Callable[[Returned], None]) -> None:
-        """Create the target. `returned` is called for an unroutable message, before its confirm."""
+    def __init__(self, link: BridgeLink) -> None:
         super().__init__(link, link.target_connection())
         self._exchange = link.exchange
-        self._returned = returned
+        self._returns: deque[Returned] = deque()
+        """The returned messages that are not matched yet. Any reading thread may append to it."""
         self._mandatory = self.connection.capabilities.returns
         self._probed_at = 0.0
         self.round_trip_time = 0.0
@@ -423,7 +445,8 @@ class TargetEnd(End):
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
         # Report returns immediately: a confirm that has been read is acted on even if the
         # connection is never drained again.
-        channel = transport.channel(Listener(self._returned, at_once=True))
+        self._returns = deque()
+        channel = transport.channel(Listener(self._returns.append, at_once=True))
         if self._exchange:
             channel.call(ExchangeDeclare(self._exchange, passive=True))
         started = time.monotonic()
@@ -463,14 +486,38 @@ class TargetEnd(End):
         except ERRORS:
             return None
 
+    def mark_returned(self, published: Iterable[OutgoingMessage]) -> None:
+        """Set `returned` on each published message that the target has returned as unroutable.
+
+        Call this after `answer`, because a return arrives before its confirm. The messages are
+        registered with the tracker only when there is a return, because that hashes their bodies.
+        """
+        if not self._returns or self.raw is None:
+            return
+        tracker = PublishTracker.of(self.raw)
+        tracker.expect_unawaited_return()  # the link forgets its publishes if the source is lost
+        expected = {
+            each: tracker.expect_return(
+                self._exchange, each.routing_key, each.body, PropertyValues(**each.values)
+            )
+            for each in published
+            if each.returned is None
+        }
+        while self._returns:
+            tracker.record_return(self._returns.popleft())
+        for outgoing, publishes in expected.items():
+            returned = tracker.finish(publishes)
+            if returned is not None:
+                where = f"exchange {self._exchange!r}, routing key {outgoing.routing_key!r}"
+                outgoing.returned = f"the message is unroutable ({returned.reply_text}; {where})"
+
     def refusal(self, number: int) -> str | None:
         """Return the reason why a nack is permanent, or `None` if it is not known to be permanent.
 
-        This calls the channel's optional `refusal` method. Call it once per nack, after `answer`.
+        Call this once per nack, after `answer`.
         """
-        get_reason = getattr(self.raw, "refusal", None)
-        reason: str | None = None if get_reason is None else get_reason(number)
-        return reason
+        channel = extension_of(self.raw, NackReasons)
+        return None if channel is None else channel.refusal(number)
 
     def publish(self, outgoing: OutgoingMessage) -> None:
         """Publish a message and store its publish sequence number in `outgoing.number`.
@@ -484,10 +531,15 @@ class TargetEnd(End):
         outgoing.number = ATTEMPTED
         try:
             properties = channel.properties(outgoing.values)
-            outgoing.number = channel.publish(
-                self._exchange, outgoing.routing_key, outgoing.body, properties,
-                self._mandatory, 0 if self.uses_driver_timeout else BLOCKED_TIMEOUT,
+            message = (
+                self._exchange, outgoing.routing_key, outgoing.body, properties, self._mandatory,
             )  # fmt: skip
+            try:
+                outgoing.number = channel.publish(*message, 0)
+            except PublisherBlocked:
+                if self.uses_driver_timeout:
+                    raise
+                outgoing.number = self._publish_when_unblocked(message)
         except PublisherBlocked as error:
             outgoing.number = 0
             raise TargetBusy(f"{self.side} {self.url}: {error}") from error
@@ -496,6 +548,14 @@ class TargetEnd(End):
         except (TypeError, ValueError, OverflowError) as error:
             outgoing.number = 0
             raise UnfitMessage(str(error)) from error
+
+    def _publish_when_unblocked(self, message: tuple[str, str, bytes, PropertyValues, bool]) -> int:
+        socket = as_socket_channel(self.channel)
+        if socket is None:
+            return self.channel.publish(*message, BLOCKED_TIMEOUT)
+        # A timeout for `publish` would also apply to a slow link, which may stall for much longer.
+        socket.wait_while_blocked(BLOCKED_TIMEOUT)
+        return self.channel.publish(*message, 0)
 
     def read_confirms(self) -> None:
         """Process the pending confirms and returns without blocking. May raise `EndFailed`."""

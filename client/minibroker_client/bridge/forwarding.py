@@ -11,9 +11,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import chain
+from operator import itemgetter
 from typing import Literal
 
-from .ends import EndFailed, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
+from .ends import EndFailed, EndUnreachable, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
 from .health import Health
 from .link import BridgeLink, Policy
 from .transforms import (
@@ -70,12 +72,13 @@ class Forwarder:
         self._source = SourceEnd(link)
         self._held = UnsettledMessages(in_order=link.confirm_window == 1)
         self._suspect = PoisonMessageDetector()
-        self._target = TargetEnd(link, self._held.on_return)
+        self._target = TargetEnd(link)
         self._window = SendWindow()
         self._source_queue = SourceQueue(link.queue_arguments)
         self._transforms = Transforms(link)
         self._bucket = TokenBucket(link.rate, link.burst_size(), clock())
-        self._retry_delays = link.retry_policy().intervals()
+        self._backoff = link.backoff()
+        """The delays after all failures other than failed connection attempts."""
         self._measured_at = NEVER
         self._last_iteration_at = clock()
         self._confirmed_count = 0
@@ -176,7 +179,6 @@ class Forwarder:
             self._check_confirms()
             self._report_health()
             if not self._publish() and not settled:
-                self._report_health()
                 self._wait_for_work()
 
     # -- Forwarding
@@ -274,7 +276,7 @@ class Forwarder:
         nacked: list[OutgoingMessage] = []
         if held.sent:
             now = self._clock()
-            for outgoing, ok in held.pop_answered(target.answer, target.unconfirmed):
+            for outgoing, ok in self._pop_answered(target.unconfirmed):
                 self._window.on_answer(outgoing, now)
                 if ok and outgoing.returned is None:
                     self._on_confirmed(outgoing)
@@ -290,6 +292,12 @@ class Forwarder:
         if nacked:
             self._retry_nacked(nacked)
         return found
+
+    def _pop_answered(self, unanswered: int) -> list[tuple[OutgoingMessage, bool]]:
+        """Remove the acked and nacked messages from `sent`, with the returned ones marked."""
+        answered = self._held.pop_answered(self._target.answer, unanswered)
+        self._target.mark_returned(chain(map(itemgetter(0), answered), self._held.sent))
+        return answered
 
     def _on_confirmed(self, outgoing: OutgoingMessage) -> None:
         """Settle a confirmed message, and treat any suspected poison message as unfit."""
@@ -308,7 +316,7 @@ class Forwarder:
             health = self._health
             health.forwarded += confirmed
             health.set_state("running")
-            self._retry_delays = self.link.retry_policy().intervals()
+            self._backoff.reset()
             if self._logged != "forwarding":
                 self._logged = "forwarding"
                 logger.info("bridge %s: forwarding to %s", self.link.name, self._target.url)
@@ -353,6 +361,8 @@ class Forwarder:
         else:
             self._target.check_alive()
             self._source.wait(POLL_INTERVAL)
+            if not self._source.inbox:  # both ends work, although there is nothing to confirm
+                self._backoff.reset()
 
     def _measure(self) -> None:
         """Update `health.aside`, and `health.lag` if a measurement is due."""
@@ -435,7 +445,17 @@ class Forwarder:
         if self._logged != "failure" and not idle:
             self._logged = "failure"
             logger.warning("bridge %s: %s; retrying", self.link.name, error)
-        self._pause(next(self._retry_delays))
+        self._pause(self._next_delay(error))
+
+    def _next_delay(self, error: Exception) -> float:
+        """Return the delay before the next attempt. It is 0 while failover may still help."""
+        if isinstance(error, EndFailed):
+            connection = error.end.connection
+            if isinstance(error.__cause__, connection.recoverable_connection_errors):
+                # A lost connection is retried at the same URL, so it is not part of the round.
+                backoff = error.end.backoff if isinstance(error, EndUnreachable) else self._backoff
+                return backoff.next_delay(connection.url_count)
+        return self._backoff.next_delay()
 
     def _close_end(self, failed: EndFailed) -> bool:
         """Close a failed end, so that its unsettled messages are delivered or published again.
@@ -486,7 +506,7 @@ class Forwarder:
         """Ack the messages that the target has already confirmed, without waiting for recovery."""
         held = self._held
         others = []
-        for outgoing, ok in held.pop_answered(self._target.answer, 0):
+        for outgoing, ok in self._pop_answered(0):
             if ok and outgoing.returned is None:
                 self._on_confirmed(outgoing)
             else:
@@ -497,18 +517,18 @@ class Forwarder:
 
     def _pause(self, seconds: float) -> None:
         """Wait for `seconds` or until the link is stopped, while keeping the lag up to date."""
-        self._report_health()
-        while seconds > 0 and not self._stopping.is_set():
+        while seconds > 0:
+            self._report_health()
+            step = min(seconds, self.link.lag_interval)
+            if self._stopping.wait(step):
+                return
+            seconds -= step
             if self._source.is_open:
                 try:
                     self._measure()
                 except EndFailed as error:
                     self._health.record_error(str(error))
                     self._close_end(error)
-                self._report_health()
-            step = min(seconds, self.link.lag_interval)
-            self._stopping.wait(step)
-            seconds -= step
 
     def _finish(self) -> None:
         """Wait briefly for outstanding confirms, ack the confirmed messages, requeue the rest."""

@@ -11,7 +11,7 @@ from datetime import date, time
 from hashlib import blake2b
 from math import inf
 from os import PathLike
-from typing import Any, Literal, get_args
+from typing import Any, Literal, cast, get_args
 
 from minibroker.common.advice import closest_match, did_you_mean
 from minibroker.common.safe_text import safe_message
@@ -23,6 +23,7 @@ from minibroker.model.profile import get_profile
 from minibroker.wire.amqp import encode_table
 
 from ..connection import Connection
+from ..lifecycle.reconnect import Backoff
 from ..resilience.retry import RetryPolicy
 from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, family_of
 from ..settings.spelling import suggest_keywords
@@ -30,6 +31,7 @@ from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
 from ..transport.dialling import TLS_OPTIONS
 from ..transport.property_records import to_field_table
+from .extensions import BridgeOnlyTransport
 from .locations import EndConnection, locations_of, parameters_of
 
 SIDES = "from", "to"
@@ -307,7 +309,7 @@ class BridgeLink:
             if is_end(endpoint.transport):
                 connection.transport_options[END_OPTION] = self, side
                 connection.transport_options.setdefault(NOTES_OPTION, {})
-                transport: Any = get_end(endpoint.transport)
+                transport = cast("BridgeOnlyTransport", get_end(endpoint.transport))
                 transport.check(
                     replace(endpoint, password=None).address(connection.transport_options)
                 )
@@ -318,6 +320,10 @@ class BridgeLink:
         return RetryPolicy(
             None, self.interval_start, self.interval_step, self.interval_max, jitter=self.jitter
         )
+
+    def backoff(self) -> Backoff:
+        """Create the back-off that the `interval_*` and `jitter` settings describe."""
+        return Backoff(self.interval_start, self.interval_step, self.interval_max, self.jitter)
 
     def burst_size(self) -> float:
         """Return `burst`, or its default if it is unset."""

@@ -12,6 +12,7 @@ from fnmatch import translate
 from hashlib import blake2b
 from typing import Any
 
+from minibroker.model.queues import Entry, Queue
 from minibroker.wire.properties import FIELDS, STREAM_OFFSET
 
 from ..exceptions import MiniBrokerClientError
@@ -49,16 +50,15 @@ class SourceQueue:
     def annotate(self, outgoing: OutgoingMessage, delivery: Delivery, now: float) -> None:
         """Set the priority level and expiry times of a message that was received at `now`."""
         priority = outgoing.values.get("priority")
-        queue: Any = getattr(delivery, "queue", None)
-        level_of = getattr(getattr(queue, "ready", None), "level_of", None)
-        if level_of is not None:
-            outgoing.level = level_of(priority)
+        entry = delivery if isinstance(delivery, Entry) else None  # in process, or from a backend
+        if entry is not None and isinstance(entry.queue, Queue):
+            outgoing.level = entry.queue.ready.level_of(priority)
         elif priority:
             outgoing.level = self._level(priority)
-        expires: int | None = getattr(delivery, "expires", None)
         own = outgoing.values.get("expiration")
-        if expires is not None:
-            left = (expires - queue.vhost.now()) / 1000
+        if entry is not None and entry.expires is not None:
+            queue = entry.queue
+            left = (entry.expires - queue.vhost.now()) / 1000
             outgoing.expires = now + left
             if own is not None:
                 outgoing.target_expires = now + max(

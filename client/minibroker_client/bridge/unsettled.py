@@ -16,7 +16,6 @@ from ..exceptions import (
     PreconditionFailed,
     SyntaxInvalid,
 )
-from ..transport.base import Returned
 from .transforms import OutgoingMessage
 
 _tag = attrgetter("tag")
@@ -121,17 +120,6 @@ class UnsettledMessages:
             )
 
     # -- Replies from the target
-
-    def on_return(self, returned: Returned) -> None:
-        """Mark the matching sent message as unroutable. The target still confirms it afterwards."""
-        message = returned.message
-        identity = message.properties.message_id, message.routing_key, message.body
-        for outgoing in tuple(self.sent):  # a copy, because any thread that reads may call this
-            candidate = outgoing.values.get("message_id"), outgoing.routing_key, outgoing.body
-            if outgoing.returned is None and candidate == identity:
-                where = f"exchange {message.exchange!r}, routing key {message.routing_key!r}"
-                outgoing.returned = f"the message is unroutable ({returned.reply_text}; {where})"
-                return
 
     def pop_answered(
         self, answer: Callable[[int], bool | None], unanswered: int

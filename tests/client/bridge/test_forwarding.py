@@ -26,9 +26,9 @@ NUMBERS = [b"%d" % number for number in range(300)]
 
 
 @contextmanager
-def running(link: BridgeLink, **more: Any) -> Iterator[Forwarder]:
-    """A forwarder in a thread of its own."""
-    forwarder = Forwarder(link, **more)
+def running(link: BridgeLink, kind: type[Forwarder] = Forwarder, **more: Any) -> Iterator[Any]:
+    """Run a forwarder of the given class in its own thread."""
+    forwarder = kind(link, **more)
     thread = threading.Thread(target=forwarder.run)
     thread.start()
     try:

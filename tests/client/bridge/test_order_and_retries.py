@@ -7,11 +7,8 @@ from itertools import repeat
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.model.message import Message
-from minibroker.wire.properties import Properties
 from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.bridge.unsettled import UnsettledMessages
-from minibroker_client.transport.base import Returned
 
 
 def message(tag: int, key: str = "k", level: int = 0) -> OutgoingMessage:
@@ -62,36 +59,10 @@ def test_a_message_overtakes_messages_of_a_lower_priority() -> None:
     assert tags(state.unsent) == [5, 3, 6, 1, 2, 4]
 
 
-def returned(message_id: str) -> Returned:
-    return Returned(Message("e", "k", Properties(message_id=message_id), b""), 312, "NO_ROUTE")
-
-
-def test_a_returned_message_is_matched_by_its_id_and_republished() -> None:
-    state = held(3, 0)
-    state.on_return(returned("2"))
-    state.on_return(returned("unknown"))
-    assert [each.returned is not None for each in state.sent] == [False, True, False]
-    assert state.sent[1].returned == (
-        "the message is unroutable (NO_ROUTE; exchange 'e', routing key 'k')"
-    )
-    assert [each.returned for each in state.reset_sent()] == [None, None, None]
-
-
-def test_two_messages_with_the_same_id_are_each_matched_to_one_return() -> None:
+def test_a_republished_message_is_no_longer_marked_as_returned() -> None:
     state = held(2, 0)
-    state.sent[1].values = state.sent[0].values
-    state.on_return(returned("1"))
-    assert state.sent[1].returned is None
-    state.on_return(returned("1"))
-    assert state.sent[1].returned is not None
-
-
-def test_a_return_is_matched_by_body_if_two_messages_have_the_same_id() -> None:
-    state = held(2, 0)
-    state.sent[1].values = state.sent[0].values
-    state.sent[0].body = b"routed"
-    state.on_return(returned("1"))
-    assert [each.returned is not None for each in state.sent] == [False, True]
+    state.sent[1].returned = "unroutable"
+    assert [each.returned for each in state.reset_sent()] == [None, None]
 
 
 def test_the_in_flight_limit_ramps_up_after_a_connection_loss() -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,6 +10,7 @@ from minibroker.testing import TestBroker
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge.transforms import OutgoingMessage, SourceQueue
+from minibroker_client.remote.remote_queue import RemoteEntry, RemoteQueue
 
 
 def noted(delivery: Any, arguments: dict[str, Any] | None = None, **values: Any) -> OutgoingMessage:
@@ -39,7 +38,8 @@ def test_over_tcp_the_queue_arguments_determine_the_priority_level(
 
 
 def test_on_a_backend_the_queue_arguments_determine_the_priority_level() -> None:
-    leased = SimpleNamespace(queue=SimpleNamespace(ready=deque()), expires=None)
+    leased = RemoteEntry.__new__(RemoteEntry)
+    leased.queue, leased.expires = RemoteQueue.__new__(RemoteQueue), None
     assert noted(leased, {"x-max-priority": 9}, priority=5).level == 5
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.model.flow_control import MEMORY
-from minibroker.wire.amqp.spec import QueueDelete
+from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDelete
 from minibroker_client.bridge.ends import (
     AckTracker,
     EndFailed,
@@ -18,8 +18,9 @@ from minibroker_client.bridge.ends import (
     TargetEnd,
     UnfitMessage,
 )
+from minibroker_client.bridge.extensions import Abortable, NackReasons, SendBudget, extension_of
 from minibroker_client.bridge.transforms import OutgoingMessage
-from minibroker_client.transport.base import Returned
+from minibroker_client.transport.renamed import Proxy
 
 from .conftest import MakeLink, Side, until
 
@@ -139,15 +140,18 @@ def test_a_source_counts_unsettled_messages(near: Side, link: MakeLink) -> None:
 
 
 def test_a_target_confirms_and_returns(far: Side, link: MakeLink) -> None:
-    returned: list[Returned] = []
-    target = TargetEnd(link(), returned.append)
+    target = TargetEnd(link())
     target.open()
     taken, lost = outgoing(), outgoing("nowhere")
     for each in (taken, lost):
         target.publish(each)
     target.wait(0, 10)
     assert [target.channel.answer(each.number) for each in (taken, lost)] == [True, True]
-    assert [each.message.routing_key for each in returned] == ["nowhere"]
+    target.mark_returned([taken, lost])
+    assert taken.returned is None
+    assert lost.returned == (
+        "the message is unroutable (NO_ROUTE; exchange '', routing key 'nowhere')"
+    )
     assert target.unconfirmed == 0
     target.read_confirms()
     target.close()
@@ -162,7 +166,7 @@ def test_a_target_confirms_and_returns(far: Side, link: MakeLink) -> None:
 
 def test_a_target_without_its_exchange_fails(link: MakeLink) -> None:
     with pytest.raises(EndFailed, match=r"to memory://.*no exchange 'none'"):
-        TargetEnd(link(exchange="none"), lambda _: None).open()
+        TargetEnd(link(exchange="none")).open()
 
 
 def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) -> None:
@@ -172,7 +176,7 @@ def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) 
 
 
 def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> None:
-    target = TargetEnd(link(), lambda _: None)
+    target = TargetEnd(link())
     target.open()
     with far.where.model.lock:
         far.where.model.flow_control.block(MEMORY, lambda: "")
@@ -189,7 +193,7 @@ def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> 
 
 def test_a_message_that_amqp_cannot_encode_is_unfit(far: Side, link: MakeLink) -> None:
     with far.where.listen() as server:
-        target = TargetEnd(link(target=server.url), lambda _: None)
+        target = TargetEnd(link(target=server.url))
         target.open()
         with pytest.raises(UnfitMessage, match="not an AMQP field value"):
             target.publish(outgoing(headers={"x": object()}))
@@ -251,15 +255,56 @@ def test_a_window_may_be_larger_than_any_prefetch(near: Side, link: MakeLink) ->
 
 
 def test_a_return_is_known_as_soon_as_its_confirm_is(far: Side, link: MakeLink) -> None:
-    returned: list[Returned] = []
     with far.where.listen("127.0.0.1", 0) as server:
-        target = TargetEnd(link(target=server.url), returned.append)
+        target = TargetEnd(link(target=server.url))
         target.open()
         try:
             lost = outgoing("nowhere")
             target.publish(lost)
             # It reads as the next publish does, after which the connection may be lost.
             until(lambda: target.transport.heartbeat_check() or target.answer(lost.number))
-            assert len(returned) == 1
+            target.mark_returned([lost])
+            assert lost.returned is not None
         finally:
             target.close()
+
+
+def returned_of(far: Side, link: MakeLink, messages: list[OutgoingMessage], skip: int = 0):
+    """Publish to an exchange that routes by header, and report which messages were returned."""
+    far.raw.call(ExchangeDeclare("h", "headers"))
+    far.raw.call(QueueBind("q", "h", arguments={"routed": True}))
+    target = TargetEnd(link(exchange="h"))
+    target.open()
+    try:
+        for each in messages:
+            target.publish(each)
+        target.wait(0, 10)
+        target.mark_returned(messages[skip:])
+    finally:
+        target.close()
+    return [each.returned is not None for each in messages[skip:]]
+
+
+@pytest.mark.parametrize(
+    ("message_id", "body"), [("other", b"x"), ("m", b"other"), ("m", b"x")], ids=str
+)
+def test_a_return_is_matched_by_id_body_and_headers(far, link, message_id, body):
+    routed = OutgoingMessage(1, "q", body, {"message_id": message_id, "headers": {"routed": True}})
+    assert returned_of(far, link, [routed, outgoing(message_id="m")]) == [False, True]
+
+
+def test_identical_messages_are_each_matched_to_one_return(far, link):
+    assert returned_of(far, link, [outgoing(message_id="m") for _ in range(2)]) == [True, True]
+
+
+def test_the_return_of_a_forgotten_message_is_ignored(far, link):
+    messages = [outgoing("forgotten"), outgoing(headers={"routed": True})]
+    assert returned_of(far, link, messages, skip=1) == [False]
+
+
+@pytest.mark.parametrize("wrap", [lambda inner: inner, Proxy], ids=["built-in", "third-party"])
+def test_optional_operations_are_found_through_wrappers(near, wrap):
+    connection = wrap(near.connection.transport_connection)
+    assert extension_of(connection, SendBudget) is connection
+    assert extension_of(connection, Abortable) is None
+    assert extension_of(wrap(near.raw), NackReasons) is None

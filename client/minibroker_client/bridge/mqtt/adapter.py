@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from math import inf
-from typing import Any, cast
+from typing import Any, NoReturn
 
 from minibroker.model.message import Message
 from minibroker.wire.amqp import spec
@@ -49,10 +49,27 @@ class Delivery:
     consumer: None = None
 
 
+def _unsupported_method(name: str) -> Callable[..., NoReturn]:
+    def method(channel: MqttChannel, *_: object, **__: object) -> NoReturn:
+        raise channel.unsupported(name)
+
+    return method
+
+
 class MqttChannel:
     """The channel operations that a link's source or target needs. Acks are sent in order."""
 
     channel_id = 1
+    lost = False
+    """Always false: a link opens a new channel instead of restoring this one."""
+    cancel = _unsupported_method("cancel")
+    confirmed = _unsupported_method("confirmed")
+    continue_delivery_tags = _unsupported_method("continue_delivery_tags")
+    get = _unsupported_method("get")
+    nack = _unsupported_method("nack")
+    reject = _unsupported_method("reject")
+    requeue_unseen = _unsupported_method("requeue_unseen")
+    wait_for_confirms = _unsupported_method("wait_for_confirms")
 
     def __init__(self, client: MqttClient, settings: Settings, timeout: float | None) -> None:
         self._client = client
@@ -84,18 +101,14 @@ class MqttChannel:
         if isinstance(method, (spec.BasicQos, spec.ConfirmSelect, spec.ExchangeDeclare)):
             return answer_to(method)
         if not isinstance(method, spec.QueueDeclare):
-            raise self._unsupported(name_of(method))
+            raise self.unsupported(name_of(method))
         if not method.passive:
             raise exceptions.NotSupported(f"{self._client.where}: MQTT has no queues to declare")
         self._client.keep_alive()
         return spec.QueueDeclareOk(method.queue)
 
-    def __getattr__(self, name: str) -> Any:
-        if not hasattr(TransportChannel, name):
-            raise AttributeError(name)
-        raise self._unsupported(name)
-
-    def _unsupported(self, operation: str) -> exceptions.NotSupported:
+    def unsupported(self, operation: str) -> exceptions.NotSupported:
+        """Build the error for a channel operation that MQTT does not have."""
         return exceptions.NotSupported(
             f"{self._client.where}: {operation} is not supported: mqtt:// {BRIDGE_ONLY}"
         )
@@ -140,7 +153,7 @@ class MqttChannel:
     @property
     def unconfirmed(self) -> int:
         """The number of publishes whose PUBACK has not been read yet."""
-        return len(self._client.unanswered)
+        return len(self._client.confirms)
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
         """Build the properties for `publish`. Raises `TypeError` for an unknown property name."""
@@ -169,9 +182,10 @@ class MqttChannel:
     def answer(self, number: int) -> bool | None:
         """Return whether the server accepted a publish, or `None` if it has not replied yet.
 
-        Each result is returned only once.
+        A rejection is returned only once.
         """
-        return self._client.answers.pop(number, None)
+        confirms = self._client.confirms
+        return None if confirms.is_pending(number) else confirms.take(number)
 
     def refusal(self, number: int) -> str | None:
         """Return the reason why a publish was rejected permanently, or `None` if it was not.
@@ -269,7 +283,7 @@ class MqttConnection:
 
     def channel(self, listener: Listener) -> TransportChannel:
         """Return the connection's only channel."""
-        return cast("TransportChannel", self._channel)
+        return self._channel
 
     def drain(self, timeout: float | None = None) -> None:
         """Wait for a packet and dispatch all received messages, or raise `TimeoutError`."""

@@ -18,6 +18,7 @@ from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MAX_PACKET_SIZE, Reason
 
 from ... import exceptions
+from ...lifecycle.publishes import PublishTracker
 from ...transport.base import Address
 from ...transport.dialling import dial, masked_url
 from ...transport.nonblocking import WOULD_BLOCK, NonBlockingSocket
@@ -132,10 +133,7 @@ class MqttClient:
         """The received messages that have not been dispatched yet."""
         self._backlog_size = 0
         """The estimated bytes received since `messages` was last empty."""
-        self.answers: dict[int, bool] = {}
-        """Whether the server accepted each publish, by sequence number. The reader
-        removes entries.
-        """
+        self.confirms = PublishTracker()
         self.refusals: dict[int, str] = {}
         """The reason for each permanent rejection, by sequence number."""
         self.unanswered: dict[int, tuple[int, str]] = {}
@@ -152,7 +150,6 @@ class MqttClient:
         """A description of the most recent reason code."""
         self._events = 0
         """The number of packets received, not counting ping responses."""
-        self._number = 0
         self._identifier = 0
         self._waiting: deque[bytes] = deque()
         """PUBLISH packets that are held back by the window or the server's Receive Maximum."""
@@ -339,7 +336,7 @@ class MqttClient:
                 number, topic = self.unanswered.pop(packet.number(), (0, ""))
                 reason = self._reason(packet)
                 if number:  # otherwise it matches no outstanding publish
-                    self.answers[number] = reason < FAILURE
+                    self.confirms.record_confirm(number, False, reason < FAILURE)
                     if reason in PERMANENT_FAILURES:
                         self.refusals[number] = f"topic {topic!r}: {self._last_reason}"
             case mqtt.CONNACK:
@@ -426,7 +423,7 @@ class MqttClient:
                 return self._identifier
 
     def publish(self, topic: str, body: bytes, retain: bool, fields: mqtt.PropertyValues) -> int:
-        """Publish with QoS 1 and return the sequence number, which is the key in `answers`.
+        """Publish with QoS 1 and return the sequence number, which `confirms` tracks.
 
         Raises:
             ValueError: The packet exceeds the server's maximum packet size.
@@ -442,11 +439,12 @@ class MqttClient:
                 f"a packet of {len(packet)} bytes is too large: the server's limit is "
                 f"{max_size} bytes"
             )
-        self._number += 1
-        self.unanswered[identifier] = self._number, topic
+        number = self.confirms.last + 1
+        self.confirms.published(number)
+        self.unanswered[identifier] = number, topic
         self._waiting.append(packet)
         self._publish_waiting()
-        return self._number
+        return number
 
     def _publish_waiting(self) -> None:
         """Send held-back publishes, as far as the window and the server's Receive Maximum allow."""

@@ -96,7 +96,7 @@ def test_a_publish_is_acked_or_nacked_by_sequence_number() -> None:
         numbers = [channel.publish("", key, b"x", properties) for key in ("a.b", "full", "c")]
         assert (numbers, channel.unconfirmed) == ([1, 2, 3], 3)
         channel.wait_for_answers(0, SECONDS)
-        assert [channel.answer(number) for number in (1, 2, 3, 1)] == [True, False, True, None]
+        assert [channel.answer(number) for number in (1, 2, 3)] == [True, False, True]
     first = server.came[0]
     assert (first.topic, first.body, first.retain) == ("p/a/b", b"x", False)
     assert first.properties == b"\3\0\1t"  # the content type
@@ -142,7 +142,7 @@ def test_an_unsupported_operation_is_named_in_the_error() -> None:
     channel, _, _ = source()
     for name in ("get", "nack"):
         with pytest.raises(exceptions.NotSupported, match=f"{name} is not supported: mqtt:// can"):
-            getattr(channel, name)
+            getattr(channel, name)(1)
     with pytest.raises(AttributeError):
         _ = channel.colour
     with pytest.raises(TypeError):

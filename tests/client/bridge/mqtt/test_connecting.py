@@ -41,7 +41,8 @@ def opened(mosquitto: Roomy) -> Iterator[Callable[..., MqttClient]]:
 
 
 def answered(wire: MqttClient, number: int) -> None:
-    wire.pump_until(lambda: len(wire.answers) == number, SECONDS)
+    wire.pump_until(lambda: not wire.confirms.outstanding, SECONDS)
+    assert (wire.confirms.last, wire.confirms.take_nacked()) == (number, [])
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
@@ -54,7 +55,6 @@ def test_unacked_messages_are_redelivered_after_a_reconnect(
     for number in (1, 2):
         target.publish("a/b", b"%d" % number, False, {})
     answered(target, 2)
-    assert list(target.answers) == [1, 2]
     source.pump_until(lambda: len(source.messages) == 2, SECONDS)
     source.ack(source.messages[0].identifier)
     source.close()
@@ -75,7 +75,6 @@ def test_publishes_beyond_the_receive_maximum_are_held_back(
     for number in range(1, 101):  # Mosquitto takes 20
         target.publish("a", b"%d" % number, False, {})
     answered(target, 100)
-    assert list(target.answers) == list(range(1, 101))
     source.pump_until(lambda: len(source.messages) == 100, SECONDS)
     assert [int(each.body) for each in source.messages] == list(range(1, 101))
 

@@ -1,0 +1,53 @@
+"""The operations beyond the transport interface that a bridge uses if a transport provides them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol, TypeVar, cast, runtime_checkable
+
+from ..transport.base import Address, Transport
+from ..transport.renamed import Proxy
+
+T = TypeVar("T")
+
+
+class BridgeOnlyTransport(Transport, Protocol):
+    """A transport that only a link can use, such as MQTT."""
+
+    def check(self, address: Address) -> None:
+        """Validate the address and its options without connecting. Raises `ValueError`."""
+
+
+@runtime_checkable
+class Abortable(Protocol):
+    """A connection whose blocking calls another thread can interrupt."""
+
+    def abort(self) -> None:
+        """Abort the connection, so that calls blocked on it raise an error. Thread-safe."""
+
+
+@runtime_checkable
+class SendBudget(Protocol):
+    """A connection to an in-process broker, which can limit the bytes that it delivers."""
+
+    def refill_send_budget(self, room: int) -> None:
+        """Allow `room` more bytes of deliveries."""
+
+
+@runtime_checkable
+class NackReasons(Protocol):
+    """A channel that can distinguish a permanent nack from a temporary one."""
+
+    def refusal(self, number: int) -> str | None:
+        """Return the reason why a publish was rejected permanently, or `None` if it was not."""
+        ...
+
+
+def extension_of(target: object, protocol: Callable[[], T]) -> T | None:
+    """Return a connection or channel as one of the protocols above, or `None` if it is not one."""
+    kind = cast("type[T]", protocol)  # mypy does not accept a protocol as a `type[T]` argument
+    if isinstance(target, Proxy):
+        # A third-party object is wrapped, and since Python 3.12 `isinstance` ignores `__getattr__`.
+        methods = [name for name in vars(kind) if not name.startswith("_")]
+        return cast("T", target) if all(hasattr(target, name) for name in methods) else None
+    return target if isinstance(target, kind) else None
