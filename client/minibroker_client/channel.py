@@ -199,9 +199,7 @@ class Channel:
     ) -> Callable[[str, str, bytes, Any, bool, float | None], object]:
         buffer = self.client.buffer
         if buffer is not None and not self.transactional:
-            if state in {ChannelState.RESTORING, ChannelState.OPEN}:
-                buffer.channel = self
-            return buffer.send
+            return partial(buffer.send, self, self._connection_lifecycle)
         if state is _FAILED:
             return partial(self._reopen_and_call, "send")
         if self.transactional:
@@ -577,7 +575,8 @@ class Channel:
             TimeoutError: The timeout expired first.
         """
         if self.client.buffer is not None:
-            self.client.buffer.flush(timeout)
+            flush = partial(self.client.buffer.flush, timeout)
+            self.client.call_in_scope(flush, lifecycle=self._connection_lifecycle)
             return
         raw, publishes = self.raw, self.lifecycle.publishes
         publishes.raise_if_lost()

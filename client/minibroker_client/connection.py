@@ -363,7 +363,7 @@ class Connection:
             default = self._default_channel
             if default is not None and not default.lifecycle.needs_reopening():
                 self._default_channel = None
-            resume = None if self.buffer is None else self.buffer.connected
+            resume = None if self.buffer is None else partial(self.buffer.on_connected, lifecycle)
             run(lifecycle.establish(transport, self.monotonic(), resume))
 
     def _address(self, timeout: float | None) -> Address:
@@ -537,7 +537,7 @@ class Connection:
         if channel is not None and channel.is_open and self.connected:
             return channel
         if not self.connected:
-            if self.buffer is not None and not self.buffer.try_to_send(passing=True):
+            if self.buffer is not None and not self.buffer.try_to_send(opportunistic=True):
                 with self.lock:
                     return self._offline_channel()
             self.ensure_connection(**self._failover_options())

@@ -403,6 +403,7 @@ class Producer:
                 if (
                     connection.buffer is None
                     or connection.connected
+                    or connection.is_closed
                     or losses >= MAX_DECLARE_RECONNECTS
                 ):
                     raise

@@ -11,7 +11,7 @@ import pytest
 from minibroker.model.flow_control import DISK, MEMORY
 from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.exceptions import BufferFull, MessageNacked, MessageReturned, NotFound
-from minibroker_client.resilience.buffering.buffer import A_WHILE
+from minibroker_client.resilience.buffering.buffer import BLOCKED_TIMEOUT
 
 from ...proxy import Proxy
 
@@ -224,7 +224,7 @@ def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) 
         connection.Producer().publish(b"1", routing_key="q")
         assert slept == [0]
         connection.wait_for_confirms(timeout=SECONDS)
-    assert slept == [0, A_WHILE, A_WHILE]
+    assert slept == [0, BLOCKED_TIMEOUT, BLOCKED_TIMEOUT]
     assert [body for _, body in arrived(durable)] == [b"1"]
 
 

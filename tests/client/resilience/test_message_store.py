@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client.exceptions import OperationalError
-from minibroker_client.resilience.buffering.spool import KeptMessage
+from minibroker_client.resilience.buffering.spool import StoredMessage
 from minibroker_client.resilience.buffering.store import MessageStore
 
 if TYPE_CHECKING:
@@ -22,10 +22,10 @@ VALUES = {
 
 def test_memory_keeps_the_order_and_counts() -> None:
     store = MessageStore()
-    keys = [store.add(KeptMessage("e", "k", body, VALUES, False)) for body in (b"12", b"345")]
+    keys = [store.add(StoredMessage("e", "k", body, VALUES, False)) for body in (b"12", b"345")]
     assert (len(store), store.size) == (2, 5)
     assert [key for key, _ in store.pending()] == keys
-    store.done(keys[0])
+    store.remove(keys[0])
     assert (len(store), store.size) == (1, 3)
     store.close()
 
@@ -34,10 +34,10 @@ def test_pending_messages_survive_reopening_and_finished_ones_do_not(tmp_path: P
     directory = str(tmp_path / "spool")
     store = MessageStore(directory)
     messages = [
-        KeptMessage("e", "k", b"%d" % number, VALUES, mandatory=True) for number in range(4)
+        StoredMessage("e", "k", b"%d" % number, VALUES, mandatory=True) for number in range(4)
     ]
     keys = [store.add(each) for each in messages]
-    store.done(keys[1])
+    store.remove(keys[1])
     assert (len(store), store.size) == (3, 3)
     store.close()
     again = MessageStore(directory)

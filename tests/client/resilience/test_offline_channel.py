@@ -50,7 +50,7 @@ def test_acks_of_lost_deliveries_raise_lease_lost() -> None:
     lost = OfflineChannel()
     lost.highest_tag = 5
     channel = OfflineChannel()
-    channel.continue_delivery_tags(lost)  # type: ignore[arg-type]  # as much of one as is asked for
+    channel.continue_delivery_tags(lost)
     with pytest.raises(LeaseLost):
         channel.ack(5)
     with pytest.raises(RecoverableConnectionError):

@@ -10,7 +10,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections import deque
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,8 +17,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker.model.message import Message
-from minibroker.wire.properties import Properties
 from minibroker_client import Connection, Exchange, Queue, pools
 from minibroker_client.common import maybe_declare
 from minibroker_client.exceptions import (
@@ -30,9 +27,8 @@ from minibroker_client.exceptions import (
     OperationalError,
     PreconditionFailed,
 )
-from minibroker_client.resilience.buffering.buffer import Buffer, _take_returned
-from minibroker_client.resilience.buffering.spool import DECLARATIONS, KeptMessage
-from minibroker_client.transport.base import Returned
+from minibroker_client.resilience.buffering.sender import Sender
+from minibroker_client.resilience.buffering.spool import DECLARATIONS
 from minibroker_client.transport.memory import MemoryChannel
 
 from ...counting import calls
@@ -262,13 +258,13 @@ def test_time_in_the_outbox_counts_toward_expiration_if_clocks_were_right(
     device.proxy.refusing = True
     with device.starts() as connection:
         assert connection.buffer is not None
-        connection.buffer.time = lambda: then
+        connection.buffer.clock.time = lambda: then
         connection.Producer().publish(b"1", routing_key="q", expiration=60)
         connection.Producer().publish(b"2", routing_key="q")
     device.proxy.refusing = False
     with device.starts() as connection:
         assert connection.buffer is not None
-        connection.buffer.time = lambda: now
+        connection.buffer.clock.time = lambda: now
         assert waited(connection) == 0
     assert bodies(real_broker) == ([b"1", b"2"] if arrives else [b"2"])
 
@@ -307,18 +303,18 @@ def test_an_unroutable_message_stays_blocks_nothing_and_is_reported_once(
 def test_refused_messages_keep_their_order_when_confirms_are_read_out_of_order(
     device, real_broker, monkeypatch
 ):
-    settle = Buffer._settle
+    settle = Sender._settle
 
-    def settle_in_reverse(buffer, flight):
-        flight.keys = dict(sorted(flight.keys.items(), reverse=True))
-        settle(buffer, flight)
+    def settle_in_reverse(sender, channel):
+        channel.attempts = dict(sorted(channel.attempts.items(), reverse=True))
+        settle(sender, channel)
 
     def publish(producer):
         for body in (b"0", b"1", b"2"):
             producer.publish(body, routing_key="later")
 
     device.publishes_offline(publish)
-    monkeypatch.setattr(Buffer, "_settle", settle_in_reverse)
+    monkeypatch.setattr(Sender, "_settle", settle_in_reverse)
     with device.starts() as connection:
         assert waited(connection) == 3
         assert [each.body for each in connection.buffer.refused] == [b"0", b"1", b"2"]
@@ -343,8 +339,8 @@ def test_a_rejected_message_is_retried_when_its_queue_is_declared(
         declare(real_broker, "p")  # somebody else does
         assert waited(connection) == 1
         assert connection.buffer is not None
-        now = connection.buffer.monotonic()
-        connection.buffer.monotonic = lambda: now + 11
+        now = connection.buffer.clock.monotonic()
+        connection.buffer.clock.monotonic = lambda: now + 11
         assert waited(connection) == 0
         assert bodies(real_broker, "p") == [b"other"]
 
@@ -381,12 +377,14 @@ def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones
     device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch, away: bool
 ) -> None:
     opened: list[None] = []
-    new_flight = Buffer._new_flight
-    monkeypatch.setattr(Buffer, "monotonic", staticmethod(lambda: 0.0))
-    monkeypatch.setattr(Buffer, "_new_flight", lambda own: opened.append(None) or new_flight(own))  # type: ignore[func-returns-value]  # it is None
+    open_channel = Sender._open_channel
+    monkeypatch.setattr(
+        Sender, "_open_channel", lambda sender: opened.append(None) or open_channel(sender)
+    )
     declare(real_broker)
     device.proxy.refusing = away
     with device.starts() as connection:
+        connection.buffer.clock.monotonic = lambda: 0.0
         for _ in range(30):
             connection.Producer().publish(b"", routing_key="q", user_id="another")
         device.proxy.refusing = False
@@ -468,7 +466,7 @@ import resource, signal, sys
 from minibroker_client import Connection
 from minibroker_client.exceptions import BufferFull
 from minibroker_client.resilience.buffering import spool
-spool.PATIENCE = 0.05
+spool.DISK_FULL_TIMEOUT = 0.05
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 options = {"buffer": {"directory": sys.argv[2]}}
 connection = Connection(sys.argv[1], transport_options=options)
@@ -708,14 +706,7 @@ def test_a_rejection_is_removed_with_its_message(device: Device) -> None:
         buffer = connection.buffer
         until(lambda: len(buffer.refused) == 2)
         connection.Producer().publish(b"3", routing_key="r", declare=[Queue("r")])
-        until(lambda: not buffer._expects_confirms())
+        until(lambda: not buffer._sender.expects_confirms)
         for refused in buffer.refused:
             buffer.discard(refused)
         connection.wait_for_confirms(timeout=SECONDS)
-
-
-def test_of_two_messages_with_one_id_the_returned_one_stays() -> None:
-    values = {"message_id": "m"}
-    back = deque([Returned(Message("e", "k", Properties(**values), b"2"), 312, "NO_ROUTE")])
-    assert _take_returned(back, KeptMessage("e", "k", b"1", values, False, 0.0)) is None
-    assert _take_returned(back, KeptMessage("e", "k", b"2", values, False, 0.0)) is not None

@@ -1,3 +1,11 @@
-"""Publish buffering: stores messages until they are confirmed and resends them after
-a reconnect.
+"""Publish buffering: stores messages until they are confirmed, and resends them after a reconnect.
+
+buffer    `Connection.buffer`: the options, the limits, and when to reconnect
+sender    publishing and resending the stored messages on a confirm channel
+outcomes  what happens to a confirmed, rejected or returned message
+refusals  the messages that stay in an outbox for a retry
+expiry    the remaining TTL of a stored message
+store     the stored messages of one connection
+spool     an outbox directory and its format
+offline   a stand-in channel for the time when the broker is unreachable
 """

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Mapping
-from typing import Any, cast
+from typing import Any, NoReturn
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import Properties
@@ -17,11 +17,11 @@ from ...exceptions import LeaseLost, RecoverableConnectionError
 from ...transport.base import Listener, TransportChannel, answer_to, name_of
 from ...transport.property_records import checked_record
 
-_LATER = frozenset({
+_DEFERRED = frozenset({
     spec.BasicQos, spec.ConfirmSelect, spec.ExchangeBind, spec.ExchangeDeclare, spec.ExchangeUnbind,
     spec.QueueBind, spec.QueueDeclare, spec.QueueUnbind, spec.TxSelect,
 })  # fmt: skip
-"""What takes effect with the connection."""
+"""The methods that are accepted offline, and take effect once the client connects."""
 
 
 class OfflineChannel:
@@ -34,54 +34,61 @@ class OfflineChannel:
     highest_tag = 0
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
-        """Take over from a lost channel."""
+        """Continue the delivery tags of a lost channel."""
         self.highest_tag = lost.highest_tag
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
-        """A record that any transport takes."""
+        """Build a properties record that every transport accepts."""
         return checked_record(values)
 
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
-        """Taken for later, unless the answer matters."""
-        record: Any = method
-        if type(method) not in _LATER or getattr(record, "passive", False):
-            raise _away(name_of(method), record[0] if record else "")
+        """Accept a method for later, unless it needs a reply from the broker."""
+        is_passive = isinstance(method, spec.ExchangeDeclare | spec.QueueDeclare) and method.passive
+        if type(method) not in _DEFERRED or is_passive:
+            raise _unreachable(name_of(method), next(iter(method), ""))
         if isinstance(method, spec.QueueDeclare):
             if not method.queue:
-                raise _away("queue.declare", "")
+                raise _unreachable("queue.declare", "")
             return spec.QueueDeclareOk(method.queue)
         return answer_to(method)
 
     def requeue_unseen(self, tags: object) -> None:
-        """They went back with the connection."""
+        """Do nothing, because the broker requeued the messages when the connection was lost."""
 
-    def cancel(self, _: str) -> tuple[()]:
-        """Taken for later; nothing came."""
+    def cancel(self, tag: str) -> tuple[()]:
+        """Accept the cancellation. There are no prefetched messages."""
         return ()
 
     def consume(
         self, queue: str, callback: Callable[[Any], None], *, tag: str = "", **_: Any
     ) -> str:
-        """Taken for later. Without a tag it gets one from here."""
+        """Accept a consumer for later, and return its tag, which is generated if it is empty."""
         return tag or f"ctag-{uuid.uuid4().hex}"
 
-    def _refused(self, tag: Any = 0, *_: Any, **__: Any) -> None:
-        if type(tag) is int and 0 < tag <= self.highest_tag:
+    def _settle(self, tag: int = 0, *_: Any, **__: Any) -> NoReturn:
+        if 0 < tag <= self.highest_tag:
             raise LeaseLost.of(tag)
-        raise _away("the operation", "")
+        self._require_broker()
 
-    ack = nack = reject = get = publish = confirmed = _refused
+    def _require_broker(self, *_: Any, **__: Any) -> NoReturn:
+        raise _unreachable("the operation", "")
+
+    ack = nack = reject = _settle
+    get = publish = confirmed = _require_broker
 
     def answer(self, number: int) -> bool | None:
-        """Nothing was published here."""
+        """Return `None`, because nothing is published on this channel."""
         return None
 
+    def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
+        """Return immediately, because nothing is published on this channel."""
+
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> list[int]:
-        """Nothing was published here."""
+        """Return no nacks, because nothing is published on this channel."""
         return []
 
     def close(self) -> None:
-        """Nothing to close."""
+        """Do nothing."""
 
 
 class OfflineConnection:
@@ -89,13 +96,13 @@ class OfflineConnection:
 
     def channel(self, listener: Listener) -> TransportChannel:
         """Open an offline channel."""
-        return cast("TransportChannel", OfflineChannel())
+        return OfflineChannel()
 
 
 OFFLINE = OfflineConnection()
 
 
-def _away(what: str, name: str) -> RecoverableConnectionError:
+def _unreachable(operation: str, name: object) -> RecoverableConnectionError:
     return RecoverableConnectionError(
-        f"{what} {name!r} requires a connection, but the broker is unreachable"
+        f"{operation} {name!r} requires a connection, but the broker is unreachable"
     )

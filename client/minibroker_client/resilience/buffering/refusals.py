@@ -6,13 +6,13 @@ import logging
 from dataclasses import dataclass
 from typing import Any
 
-from .spool import KeptMessage
+from .spool import StoredMessage
 
 logger = logging.getLogger(__name__)
-AGAIN = 10.0
-"""Seconds after which they are tried again, for somebody else may have declared their queue."""
-MOST_LOGGED = 1000
-"""Different reasons that are remembered as logged."""
+RETRY_INTERVAL = 10.0
+"""Seconds between retries, because another client may have declared the missing queue."""
+MAX_LOGGED = 1000
+"""The number of distinct warnings that are remembered, so that each is logged only once."""
 
 
 @dataclass(slots=True, eq=False)
@@ -42,13 +42,13 @@ class RefusedMessage:
 
 
 class Refusals:
-    """The refused messages, in the order in which they were found. One thread at a time."""
+    """The refused messages of an outbox, in the order of their first refusal. Not thread-safe."""
 
     def __init__(self) -> None:
         self.by_key: dict[int, RefusedMessage] = {}
         self._logged: set[tuple[str, str, str]] = set()
         self._changes = 0
-        self._next = 0.0
+        self._next_retry = 0.0
 
     def __len__(self) -> int:
         return len(self.by_key)
@@ -57,20 +57,20 @@ class Refusals:
         return key in self.by_key
 
     def add(  # noqa: PLR0913 -- the fields of the record
-        self, key: int, kept: KeptMessage, reason: str, changes: int, now: float, *,
+        self, key: int, message: StoredMessage, reason: str, changes: int, now: float, *,
         closes: bool = False, quiet: bool = False,
     ) -> None:  # fmt: skip
-        """The broker does not take it. Logged once for each place and reason, unless `quiet`."""
+        """Record a refusal. Unless `quiet`, log it once per destination and reason."""
         if not self.by_key:
-            self._next = now + AGAIN
+            self._next_retry = now + RETRY_INTERVAL
         self.by_key[key] = RefusedMessage(
-            key, kept.exchange, kept.routing_key, kept.values, kept.body, reason, closes,
-            bool(kept.exchange) and not kept.mandatory and not closes, changes,
+            key, message.exchange, message.routing_key, message.properties, message.body, reason,
+            closes, bool(message.exchange) and not message.mandatory and not closes, changes,
         )  # fmt: skip
         self._changes = min(self._changes, changes)
-        kind = kept.exchange, kept.routing_key, reason
+        kind = message.exchange, message.routing_key, reason
         if kind not in self._logged and not quiet:
-            if len(self._logged) >= MOST_LOGGED:
+            if len(self._logged) >= MAX_LOGGED:
                 self._logged.clear()
             self._logged.add(kind)
             logger.warning(
@@ -78,8 +78,8 @@ class Refusals:
                 "in the outbox: %s", *kind,
             )  # fmt: skip
 
-    def forget(self, key: int) -> None:
-        """It is not in the outbox any more."""
+    def remove(self, key: int) -> None:
+        """Remove the record of a message that has left the outbox, if there is one."""
         self.by_key.pop(key, None)
 
     def in_publish_order(self) -> list[RefusedMessage]:
@@ -87,18 +87,18 @@ class Refusals:
         return [self.by_key[key] for key in sorted(self.by_key)]
 
     def due(self, changes: int, now: float) -> list[RefusedMessage]:
-        """Those to be tried again: after something was declared here, and now and then."""
-        if not self.by_key or (changes == self._changes and now < self._next):
+        """Return the messages to retry now: after a topology change, and periodically."""
+        if not self.by_key or (changes == self._changes and now < self._next_retry):
             return []
-        in_time = now >= self._next
+        is_periodic = now >= self._next_retry
         self._changes = changes
-        if in_time:
-            self._next = now + AGAIN
-        found = [each for each in self.in_publish_order() if in_time or each.changes < changes]
+        if is_periodic:
+            self._next_retry = now + RETRY_INTERVAL
+        found = [each for each in self.in_publish_order() if is_periodic or each.changes < changes]
         for each in found:
             each.changes = changes
         return found
 
     def oldest_optional(self) -> RefusedMessage | None:
-        """The one to give up first when there is no room."""
+        """Return the message that a full outbox drops first, if it may drop any."""
         return next((each for each in self.by_key.values() if each.optional), None)
