@@ -1,20 +1,21 @@
-"""Reopening a channel after an error: consumers are restored and unacked messages redelivered."""
+"""The blocking client's pools, batches and confirm windows on a channel that an error has closed.
+
+The behaviour that both clients share is in `contract/test_channel_errors.py`.
+"""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker import Broker
-from minibroker_client import Connection, Message, Producer, Queue
+from minibroker_client import Connection, Producer, Queue
 from minibroker_client.common import drain_consumer
 from minibroker_client.exceptions import (
-    LeaseLost,
     NotFound,
     OperationalError,
-    PreconditionFailed,
     RecoverableConnectionError,
 )
 
@@ -59,95 +60,6 @@ def break_it(channel: Channel) -> None:
         channel.declare_queue("nowhere", passive=True)
 
 
-def drain_until(connection: Connection, got: list[Any], count: int) -> None:
-    while len(got) < count:
-        connection.drain_events(timeout=SECONDS)
-
-
-def test_a_channel_accepts_calls_after_an_error(channel: Channel) -> None:
-    for _ in range(3):
-        break_it(channel)
-        assert channel.is_open
-        assert JOBS(channel).queue_declare(passive=True).queue == JOBS.name
-
-
-def test_a_producer_publishes_after_an_error(channel: Channel) -> None:
-    producer = Producer(channel, serializer="json")
-    producer.publish(1, routing_key=JOBS.name)
-    break_it(channel)
-    producer.publish(2, routing_key=JOBS.name)
-    assert [JOBS(channel).get(no_ack=True).payload for _ in range(2)] == [1, 2]
-
-
-def test_a_publish_error_is_raised_once_and_later_messages_arrive(
-    connection: Connection, channel: Channel
-) -> None:
-    raised = []
-    for exchange in ("nowhere", "", ""):
-        try:
-            channel.publish(exchange, JOBS.name, b"1")
-            channel.declare_queue(JOBS.name, passive=True)
-        except NotFound as error:
-            raised.append(error.method)
-    assert raised == ["basic.publish"]
-    assert JOBS(channel).queue_declare(passive=True).message_count == 2
-
-
-def test_consumers_resume_after_an_error(connection: Connection, channel: Channel) -> None:
-    got: list[Any] = []
-
-    def take(body: Any, message: Message) -> None:
-        got.append(body)
-        message.ack()
-
-    with connection.Consumer([JOBS], channel, callbacks=[take], prefetch_count=1):
-        Producer(channel).publish(1, routing_key=JOBS.name)
-        drain_until(connection, got, 1)
-        break_it(channel)
-        with connection.channel() as other:
-            Producer(other).publish(2, routing_key=JOBS.name)
-        drain_until(connection, got, 2)
-    assert got == [1, 2]
-    assert not channel.consumers
-
-
-def test_unacked_messages_are_redelivered_and_old_deliveries_invalid(
-    connection: Connection, channel: Channel
-) -> None:
-    got: list[Message] = []
-    with connection.Consumer([JOBS], channel, on_message=got.append):
-        Producer(channel).publish(1, routing_key=JOBS.name)
-        drain_until(connection, got, 1)
-        break_it(channel)
-        with pytest.raises(LeaseLost):
-            got[0].ack()
-        drain_until(connection, got, 2)
-        again = got[1]
-        assert (again.payload, again.delivery_info["redelivered"]) == (1, True)
-        again.ack()
-    assert JOBS(channel).get() is None
-
-
-def test_a_consumer_can_be_cancelled_after_an_error(
-    connection: Connection, channel: Channel
-) -> None:
-    consumer = connection.Consumer([JOBS], channel, callbacks=[print])
-    consumer.consume()
-    break_it(channel)
-    consumer.cancel()
-    assert JOBS(channel).queue_declare(passive=True).consumer_count == 0
-
-
-def test_confirms_are_on_after_an_error(channel: Channel) -> None:
-    channel.confirm_select()
-    with pytest.raises(NotFound):
-        channel.publish("nowhere", "", b"1")
-    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
-    name = channel.declare_queue(exclusive=True, arguments=full).queue
-    with pytest.raises(channel.connection.recoverable_channel_errors):
-        channel.publish("", name, b"1")
-
-
 @pytest.mark.parametrize("answer_was_read", [False, True])
 def test_messages_unconfirmed_when_the_channel_closed_are_reported(
     connection: Connection, answer_was_read: bool
@@ -172,8 +84,12 @@ def test_messages_unconfirmed_when_the_channel_closed_are_reported(
 def test_the_default_channel_stays_the_same(connection: Connection) -> None:
     channel = connection.default_channel
     break_it(channel)
+    assert channel.is_open
     assert connection.default_channel is channel
     channel.declare_queue(exclusive=True)
+    break_it(channel)
+    channel.close()
+    assert not channel.is_open
 
 
 def test_a_pooled_channel_stays_usable_after_an_error(connection: Connection) -> None:
@@ -198,38 +114,6 @@ def test_a_pooled_connection_does_not_raise_its_previous_users_error(
         again.default_channel.declare_queue(exclusive=True)
 
 
-def test_an_explicitly_closed_channel_stays_closed(channel: Channel) -> None:
-    break_it(channel)
-    channel.close()
-    channel.close()
-    assert channel.closed
-    assert not channel.is_open
-    with pytest.raises(RecoverableConnectionError, match="closed"):
-        channel.declare_queue("q")
-
-
-def test_an_unknown_delivery_tag_raises_but_the_channel_reopens(
-    connection: Connection, channel: Channel
-) -> None:
-    raised = []
-    for call in (lambda: channel.ack(99), lambda: channel.declare_queue(JOBS.name, passive=True)):
-        try:
-            call()
-        except PreconditionFailed as error:
-            raised.append(error)
-    assert len(raised) == 1
-    assert channel.declare_queue(JOBS.name, passive=True).queue == JOBS.name
-
-
-def test_closing_a_failed_channel_makes_later_calls_raise(channel: Channel) -> None:
-    break_it(channel)
-    channel.close()
-    with pytest.raises(RecoverableConnectionError, match="closed"):
-        channel.publish("", JOBS.name, b"x")
-    with pytest.raises(RecoverableConnectionError, match="closed"):
-        channel.ack(1)
-
-
 def test_a_channel_reopens_after_an_error_in_a_batch(channel: Channel) -> None:
     channel.confirm_select()
     producer = Producer(channel, routing_key=JOBS.name)
@@ -237,7 +121,7 @@ def test_a_channel_reopens_after_an_error_in_a_batch(channel: Channel) -> None:
     with pytest.raises(NotFound), producer.batch():
         producer.publish(2, exchange="nowhere")
     producer.publish(3)
-    with producer.batch():  # which hears nothing of the one before
+    with producer.batch():  # the earlier error is not raised again
         producer.publish(4)
     assert JOBS(channel).queue_declare(passive=True).message_count == 3
 

@@ -1,7 +1,8 @@
 """Every delivered message has exactly one owner, however the application stops consuming.
 
 Of five messages, each is either handled or found in the queue immediately afterwards, exactly once
-and in order. This is tested for each way of stopping and each kind of URL.
+and in order. This is tested for each way of stopping and each kind of URL. The ways that both
+clients have are in `contract/test_message_ownership.py`.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ WAYS: list[Callable[[Connection, list[int]], object]] = []
 
 
 def way(function: Callable[[Connection, list[int]], object]) -> Any:
-    """One way of leaving: it puts into the list what it has handled."""
+    """Register a way to stop consuming. It appends the bodies that it has handled to the list."""
     WAYS.append(function)
     return function
 
@@ -73,7 +74,7 @@ def fill(connection: Connection, queue: Queue = JOBS, bodies: Sequence[Any] = AL
 
 
 def left(url: str) -> list[int]:
-    """What somebody else finds."""
+    """Remove and return the bodies that another connection finds in the queue."""
     found = []
     with Connection(url) as other:
         queue = JOBS(other.channel())
@@ -227,22 +228,6 @@ def a_prefetch_limit_holds_some(connection: Connection, handled: list[int]) -> N
 
 
 @way
-def a_simple_queue_is_left(connection: Connection, handled: list[int]) -> None:
-    with connection.SimpleQueue(JOBS) as queue:
-        for _ in range(2):
-            message = queue.get(timeout=5)
-            handling(handled)(message.payload, message)
-
-
-@way
-def a_simple_queue_without_acks_is_left(connection: Connection, handled: list[int]) -> None:
-    with connection.SimpleQueue(JOBS, no_ack=True) as queue:
-        message = queue.get(timeout=5)
-        assert message.acknowledged
-        handling(handled)(message.payload, message)
-
-
-@way
 def a_simple_queue_has_messages_in_its_buffer(connection: Connection, handled: list[int]) -> None:
     with suppress(Wrong), connection.SimpleQueue(JOBS) as queue:
         message = queue.get(timeout=5)
@@ -260,14 +245,6 @@ def simple_queues_are_forgotten(connection: Connection, handled: list[int]) -> N
     for _ in range(3):
         message = connection.SimpleQueue(JOBS).get(timeout=5)
         handling(handled)(message.payload, message)
-
-
-@way
-def a_loop_over_messages_breaks(connection: Connection, handled: list[int]) -> None:
-    for body, message in itermessages(connection, None, JOBS, limit=None, timeout=5):
-        handling(handled)(body, message)
-        if body == 1:
-            break
 
 
 @way
@@ -316,16 +293,6 @@ def a_worker_fails(connection: Connection, handled: list[int]) -> None:
     with pytest.raises(Wrong):
         Worker(connection, handled, error=True).run()
     assert handled == [0, 1]
-
-
-@way
-def the_channel_is_closed(connection: Connection, handled: list[int]) -> None:
-    channel = connection.channel()
-    connection.Consumer(JOBS, channel, callbacks=[handling(handled)]).consume()
-    connection.drain_events(timeout=5)
-    channel.close()
-    with suppress(TimeoutError):
-        connection.drain_events(timeout=0)
 
 
 @way
@@ -498,69 +465,6 @@ def test_workers_that_stop_do_not_use_up_the_deliveries_of_the_next_message(
     for channel in workers:
         channel.stop_consumer("t", dispatch=not seen)
     assert unseen in left(url)
-
-
-@pytest.mark.parametrize("client", ["blocking", "asyncio"])
-@pytest.mark.parametrize("single", [False, True])
-def test_loops_that_ack_and_break_get_a_quorum_queue_in_its_order(
-    url: str, connection: Connection, client: str, single: bool
-) -> None:
-    arguments = {
-        "x-queue-type": "quorum", "x-delivery-limit": 20, "x-single-active-consumer": single,
-    }  # fmt: skip
-    queue = Queue("jobs", queue_arguments=arguments)
-    fill(connection, queue, range(16))
-    handled: list[int] = []
-
-    async def loops() -> None:
-        async with asyncio.timeout(100), aio.connect(url) as other:
-            jobs = await (await other.channel()).declare_queue(
-                "jobs", durable=True, arguments=arguments
-            )
-            for _ in ALL:
-                async for message in jobs:
-                    handling(handled)(message.payload, message)
-                    break
-
-    if client == "asyncio":
-        asyncio.run(loops())
-    else:
-        for _ in ALL:
-            for body, message in itermessages(connection, None, queue, limit=None, timeout=5):
-                handling(handled)(body, message)
-                break
-    assert handled == ALL
-
-
-@pytest.mark.parametrize("client", ["blocking", "asyncio"])
-def test_the_last_acks_reach_a_quorum_queue_before_the_connection_is_closed(
-    url: str, client: str
-) -> None:
-    arguments = {"x-queue-type": "quorum"}
-    queue, handled = Queue("jobs", queue_arguments=arguments), list[int]()
-
-    async def loop() -> None:
-        async with asyncio.timeout(100), aio.connect(url) as other:
-            channel = await other.channel()
-            await channel.qos(300)
-            async for message in await channel.declare_queue(
-                "jobs", durable=True, arguments=arguments
-            ):
-                handling(handled)(message.payload, message)
-                if len(handled) == 300:
-                    break
-
-    with Connection(url, transport_options={"confirm_publish": True}) as connection:
-        producer = connection.Producer()
-        with producer.batch():
-            for number in range(300):
-                producer.publish(number, routing_key="jobs", declare=[queue])
-        if client == "blocking":
-            with connection.Consumer(queue, callbacks=[handling(handled)]):
-                connection.drain_events(timeout=100)
-    if client == "asyncio":
-        asyncio.run(loop())
-    assert not set(handled) & set(left(url))
 
 
 def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None:

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import pickle
 import warnings
 from array import array
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from minibroker import Broker
 from minibroker.common.advice import UsageWarning
-from minibroker_client import Channel, Connection, Exchange, Message, Producer, Queue, aio, producer
+from minibroker_client import Channel, Connection, Exchange, Message, Producer, Queue, producer
 from minibroker_client.exceptions import (
     MessageNacked,
     MessageReturned,
@@ -45,89 +44,12 @@ def only(queue: Queue) -> Message:
     return message
 
 
-@pytest.mark.semantics(129)
-def test_the_body_is_serialized_according_to_its_type(channel: Channel, queue: Queue) -> None:
-    publisher = Producer(channel, Exchange("e"), "k")
-    for body, content_type, payload in (
-        ({"a": 1}, "application/json", {"a": 1}),
-        ("text", "text/plain", "text"),
-        (b"raw", "application/data", b"raw"),
-    ):
-        publisher.publish(body)
-        message = only(queue)
-        assert (message.content_type, message.payload) == (content_type, payload)
-        assert message.properties == {"delivery_mode": 2, "priority": 0}
-
-
-def test_the_serializer_can_be_set_per_message_or_per_producer(
-    channel: Channel, queue: Queue
-) -> None:
-    Producer(channel, "e", "k").publish([1], serializer="msgpack")
-    assert only(queue).content_type == "application/x-msgpack"
-    Producer(channel, "e", "k", serializer="msgpack").publish("text")
-    assert only(queue).content_type == "application/x-msgpack"
-
-
-def test_a_body_with_a_content_type_is_not_serialized(channel: Channel, queue: Queue) -> None:
-    publisher = Producer(channel, "e", "k")
-    for body, encoding, sent in (
-        (b"\xff", None, (b"\xff", "binary")),
-        ("é", None, ("é".encode(), "utf-8")),
-        ("é", "latin-1", (b"\xe9", "latin-1")),
-        (bytearray(b"x"), None, (b"x", "binary")),
-    ):
-        publisher.publish(body, content_type="a/b", content_encoding=encoding)
-        message = only(queue)
-        assert (message.body, message.content_encoding) == sent
-
-
-def test_all_properties_of_amqp_can_be_given(channel: Channel, queue: Queue) -> None:
-    when = datetime(2026, 11, 24, tzinfo=UTC)
-    Producer(channel, "e", "k").publish(
-        b"x", delivery_mode="transient", priority=3, headers={"h": 1}, expiration=1.5,
-        correlation_id="c", reply_to=Queue("r"), message_id="m", timestamp=int(when.timestamp()),
-        type="t", user_id="guest", app_id="a", cluster_id="cl",
-    )  # fmt: skip
-    message = only(queue)
-    assert message.headers == {"h": 1}
-    assert message.properties == {
-        "delivery_mode": 1, "priority": 3, "expiration": "1500", "correlation_id": "c",
-        "reply_to": "r", "message_id": "m", "timestamp": when, "type": "t", "user_id": "guest",
-        "app_id": "a", "cluster_id": "cl",
-    }  # fmt: skip
-
-
-def test_an_unknown_argument_is_rejected(channel: Channel) -> None:
-    with pytest.raises(TypeError, match="colour"):
-        Producer(channel).publish(b"", colour="red")  # type: ignore[call-arg]  # on purpose
-
-
-def test_an_expiration_is_a_number_of_seconds_or_a_timedelta(channel: Channel) -> None:
-    producer = Producer(channel)
-    channel.declare_queue("q")
-    producer.publish(b"x", routing_key="q", expiration=timedelta(minutes=1))
-    assert channel.get("q").properties["expiration"] == "60000"
-    for wrong in ("60000", float("inf"), [1]):
-        with pytest.raises(TypeError, match="expected a number of seconds or a timedelta, got"):
-            producer.publish(b"x", routing_key="q", expiration=wrong)
-
-
 def test_expiration_is_seconds(channel: Channel, queue: Queue, clock: ManualClock) -> None:
     Producer(channel, "e", "k").publish(b"x", expiration=0.25)
     clock.advance("249ms")
     assert queue.queue_declare(passive=True).message_count == 1
     clock.advance("1ms")
     assert queue.get() is None
-
-
-def test_the_message_does_not_change_with_the_publishers_headers(
-    channel: Channel, queue: Queue
-) -> None:
-    headers: dict[str, Any] = {"list": [1]}
-    Producer(channel, "e", "k", compression="zlib").publish(b"x", headers=headers)
-    assert headers == {"list": [1]}
-    headers["list"].append(2)
-    assert only(queue).headers == {"list": [1], "compression": "application/x-gzip"}
 
 
 @pytest.mark.semantics(129)
@@ -424,12 +346,3 @@ def test_repeated_publishes_reuse_declarations_policy_and_properties(
     publish()
     again = {"Entity.bind", "RetryPolicy.__post_init__", "Properties.__init__"}
     assert not again & {*calls(publish)}
-
-
-def test_the_asyncio_producer_publishes_a_cluster_id(broker: Broker, queue: Queue) -> None:
-    async def publish() -> None:
-        async with await aio.connect(broker) as other:
-            await aio.Producer(await other.channel(), "e", "k").publish(1, cluster_id="east")
-
-    asyncio.run(publish())
-    assert only(queue).properties["cluster_id"] == "east"

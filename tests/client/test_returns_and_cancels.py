@@ -8,7 +8,7 @@ import pytest
 
 from minibroker_client import Channel, Connection, Message
 from minibroker_client.channel import maybe_channel
-from minibroker_client.exceptions import MessageNacked, MessageReturned, NotFound
+from minibroker_client.exceptions import MessageNacked, MessageReturned
 
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Delivery
@@ -46,23 +46,6 @@ def test_consume_passes_deliveries_to_the_callback(
     channel.cancel(tag)
 
 
-def test_on_cancel_is_called_when_the_broker_cancels_a_consumer(
-    connection: Connection, channel: Channel
-) -> None:
-    told: list[str] = []
-    for name in ("a", "b", "c"):
-        channel.declare_queue(name)
-    channel.consume("a", print, tag="a", on_cancel=told.append)
-    channel.consume("b", print, tag="b")
-    channel.consume("c", print, tag="c", on_cancel=told.append)
-    channel.cancel("c")
-    for name in ("a", "b", "c"):
-        channel.delete_queue(name)
-    connection.drain_events(timeout=0)
-    connection.drain_events(timeout=0)
-    assert told == ["a"]
-
-
 def test_a_returned_message_goes_to_the_callbacks(connection: Connection, channel: Channel) -> None:
     told: list[tuple[Exception, str, str, Message]] = []
     channel.events["basic_return"].add(lambda *args: told.append(args))
@@ -90,30 +73,6 @@ def test_an_unhandled_return_is_raised_by_drain_events(
     assert not channel.closed
 
 
-def test_in_confirm_mode_a_returned_message_is_raised_by_publish(channel: Channel) -> None:
-    channel.confirm_select()
-    with pytest.raises(MessageReturned, match="nowhere"):
-        channel.publish("", "nowhere", b"1", mandatory=True)
-    channel.declare_queue("q")
-    channel.publish("", "q", b"1", mandatory=True)
-
-
-def test_in_confirm_mode_return_callbacks_run_before_publish_returns(channel: Channel) -> None:
-    channel.confirm_select()
-    told: list[object] = []
-    channel.events["basic_return"].add(lambda *args: told.append(args))
-    channel.publish("", "nowhere", b"1", mandatory=True)
-    assert len(told) == 1
-
-
-def test_in_confirm_mode_a_nack_is_raised_by_publish(channel: Channel) -> None:
-    channel.confirm_select()
-    channel.declare_queue("q", arguments=FULL)
-    with pytest.raises(MessageNacked, match="routing key 'q'") as caught:
-        channel.publish("", "q", b"1")
-    assert caught.value.delivery_tag == 1
-
-
 def test_all_channels_of_a_connection_can_be_in_confirm_mode(connection: Connection) -> None:
     connection.transport_options["confirm_publish"] = True
     channel = connection.channel()
@@ -121,14 +80,6 @@ def test_all_channels_of_a_connection_can_be_in_confirm_mode(connection: Connect
     channel.declare_queue("q", arguments=FULL)
     with pytest.raises(MessageNacked):
         channel.publish("", "q", b"1", confirm_timeout=1)
-
-
-def test_an_error_closes_the_channel(channel: Channel) -> None:
-    assert not channel.closed
-    with pytest.raises(NotFound):
-        channel.get("nowhere")
-    assert channel.closed
-    channel.close()
 
 
 def test_a_channel_without_a_pool_closes_when_it_is_released(channel: Channel) -> None:

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from minibroker_client import aio
 from minibroker_client.aio import Connection
 from minibroker_client.exceptions import (
     ChannelException,
@@ -16,11 +15,10 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from ...proxy import Proxy
-from .running import Run, within
+from .running import Run
 
 
-def test_an_error_closes_the_channel_but_not_the_connection(run: Run) -> None:
+def test_without_recover_a_failed_channel_stays_closed(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         with pytest.raises(NotFound, match="nowhere"):
@@ -84,14 +82,3 @@ def test_a_value_of_the_wrong_type_fails_only_its_own_call(run: Run) -> None:
         assert await queue.purge() == 2 * len(WRONG)
 
     run(test)
-
-
-def test_channels_that_the_broker_closed_are_forgotten(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        async with aio.connect(proxy.url(scheme)) as connection:
-            for _ in range(3):
-                with pytest.raises(NotFound):
-                    await (await connection.channel()).get("nowhere")
-            assert not connection.channels
-
-    within(test)

@@ -84,66 +84,6 @@ def test_a_coroutine_error_goes_to_the_loop_and_consuming_continues(run: Run) ->
     run(test)
 
 
-def test_a_callback_gets_messages_until_it_is_cancelled(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        await channel.qos(1)
-        await channel.declare_queue("q")
-        got: list[bytes] = []
-        arrived = asyncio.Event()
-
-        def take(message: Any) -> None:
-            got.append(message.body)
-            message.ack()
-            if len(got) == 3:
-                arrived.set()
-
-        tag = await channel.consume("q", take)
-        for body in (b"1", b"2", b"3"):
-            await channel.publish("", "q", body)
-        await arrived.wait()
-        await channel.cancel(tag)
-        await channel.publish("", "q", b"4")
-        assert got == [b"1", b"2", b"3"]
-        assert await channel.get("q") is not None
-
-    run(test)
-
-
-def test_the_broker_may_cancel_a_consumer(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        cancelled: list[str] = []
-        tag = await channel.consume("q", print, on_cancel=cancelled.append)
-        other = await connection.channel()
-        await other.delete_queue(queue.name)
-        while not cancelled:
-            await asyncio.sleep(0)
-        assert cancelled == [tag]
-
-    run(test)
-
-
-def test_an_error_in_a_callback_goes_to_the_loop(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        told: list[dict[str, Any]] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
-        channel = await connection.channel()
-        await channel.declare_queue("q")
-
-        def fail(_: object) -> None:
-            raise KeyError("broken")
-
-        await channel.consume("q", fail, no_ack=True)
-        await channel.publish("", "q", b"x")
-        while not told:
-            await asyncio.sleep(0)
-        assert isinstance(told[0]["exception"], KeyError)
-
-    run(test)
-
-
 def test_a_callback_that_starts_no_task_does_not_stall_waiting_messages(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()

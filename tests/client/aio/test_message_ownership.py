@@ -1,14 +1,13 @@
 """Every message delivered to an asyncio program has exactly one owner, however it stops.
 
-As in `tests/client/test_message_ownership.py`, each of five messages is either handled or found in
-the queue afterwards, exactly once and in order.
+As in `../contract/test_message_ownership.py`, each of five messages is either handled or found in
+the queue afterwards, exactly once and in order. These ways to stop exist only in asyncio.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 import pytest
 
@@ -23,7 +22,7 @@ WAYS: list[Way] = []
 
 
 def way(function: Way) -> Way:
-    """One way of leaving: it puts into the list what it has handled."""
+    """Register a way to stop consuming. It appends the bodies that it has handled to the list."""
     WAYS.append(function)
     return function
 
@@ -34,37 +33,12 @@ def handle(handled: list[bytes], message: Message) -> None:
 
 
 @way
-async def a_loop_over_a_queue_breaks(queue: Queue, handled: list[bytes]) -> None:
-    async for message in queue:
-        handle(handled, message)
-        if len(handled) == 2:
-            break
-
-
-@way
-async def a_loop_over_a_queue_fails(queue: Queue, handled: list[bytes]) -> None:
-    with suppress(ZeroDivisionError):
-        async for message in queue:
-            handle(handled, message)
-            _ = 1 / 0
-
-
-@way
 async def a_loop_in_a_block_breaks(queue: Queue, handled: list[bytes]) -> None:
     async with queue.iterator() as messages:
         async for message in messages:
             handle(handled, message)
             if len(handled) == 2:
                 break
-
-
-@way
-async def a_loop_without_acks_breaks(queue: Queue, handled: list[bytes]) -> None:
-    async with queue.iterator(no_ack=True) as messages:
-        async for message in messages:
-            assert message.acknowledged
-            handled.append(message.body)
-            break
 
 
 @way
@@ -118,26 +92,6 @@ async def a_start_is_cancelled(queue: Queue, _: list[bytes]) -> None:
 
 
 @way
-async def a_consumer_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
-    tag = await queue.channel.consume("q", lambda message: handle(handled, message))
-    await queue.channel.cancel(tag)
-
-
-@way
-async def a_consumer_fails_as_it_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
-    def fail(message: Message) -> None:
-        handle(handled, message)
-        if len(handled) > 1:
-            raise ZeroDivisionError
-
-    loop = asyncio.get_running_loop()
-    loop.set_exception_handler(lambda *_: None)
-    tag = await queue.channel.consume("q", fail)
-    with suppress(ZeroDivisionError):
-        await queue.channel.cancel(tag)
-
-
-@way
 async def a_get_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
     for no_ack in (False, True):
         for steps in range(6):
@@ -148,15 +102,6 @@ async def a_get_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
             await asyncio.wait([task])
             if not task.cancelled() and (message := task.result()) is not None:
                 handle(handled, message)
-
-
-@way
-async def the_channel_is_closed(queue: Queue, handled: list[bytes]) -> None:
-    channel = await queue.channel.connection.channel()
-    await channel.qos(2)
-    messages = await (await channel.declare_queue("q")).iterator().__aenter__()
-    handle(handled, await anext(messages))
-    await channel.close()
 
 
 @pytest.mark.parametrize("where", ["memory", "file", "amqp", "minibroker"], indirect=True)

@@ -1,4 +1,7 @@
-"""Connection loss with asyncio: it is raised or, with `recover`, all state is restored."""
+"""Calls of the asyncio client that are in flight, or are made, while it reconnects.
+
+The behaviour that both clients share is in `../contract/test_reconnecting.py`.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +14,8 @@ import pytest
 from minibroker import Broker
 from minibroker_client import aio
 from minibroker_client.exceptions import (
-    ConnectionLost,
     MessageNacked,
     NotFound,
-    PreconditionFailed,
-    RecoverableConnectionError,
 )
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
@@ -29,25 +29,7 @@ def recovering(proxy: Proxy, scheme: str) -> Any:
     return aio.connect(proxy.url(scheme), recover=True, transport_options=QUICK)
 
 
-def test_a_lost_connection_is_raised_in_waiting_tasks(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        connection = await aio.connect(proxy.url(scheme))
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        async with queue.iterator() as messages:
-            waiting = asyncio.ensure_future(anext(messages))
-            await asyncio.sleep(0)
-            proxy.cut()
-            with pytest.raises(ConnectionLost):
-                await waiting
-        with pytest.raises(ConnectionLost.__mro__[1]):
-            await channel.publish("", "q", b"x")
-        await connection.close()
-
-    within(test)
-
-
-def test_recover_restores_the_connection_automatically(
+def test_a_publish_and_an_iterator_continue_through_each_loss(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     async def test() -> None:
@@ -98,83 +80,6 @@ def test_publishes_in_flight_are_published_again_with_the_same_id(
     assert proxy.accepted > 1
 
 
-def test_reconnecting_stops_after_max_retries(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        options = {**QUICK, "max_retries": 2}
-        connection = await aio.connect(proxy.url(scheme), recover=True, transport_options=options)
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        async with queue.iterator() as messages:
-            proxy.refusing = True
-            proxy.cut()
-            with pytest.raises(ConnectionLost):
-                await anext(messages)
-        with pytest.raises((ConnectionLost, OSError)):
-            await channel.publish("", "q", b"x")
-        await connection.close()
-
-    within(test)
-
-
-def test_closing_ends_attempts_to_connect(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        connection = await recovering(proxy, scheme)
-        proxy.refusing = True
-        proxy.cut()
-        while connection.connected:
-            await asyncio.sleep(0)
-        await connection.close()
-
-    within(test)
-
-
-def test_an_iterator_waits_for_a_missing_queue_after_a_reconnect(
-    proxy: Proxy, scheme: str, real_broker: Broker
-) -> None:
-    inside = real_broker.connect().channel()
-    inside.declare_queue("others")
-    inside.declare_queue("beside")
-
-    async def test() -> None:
-        async with recovering(proxy, scheme) as connection:
-            channel = await connection.channel()
-            queue = await channel.declare_queue("others", passive=True)
-            beside = await channel.declare_queue("beside", passive=True)
-            async with queue.iterator() as messages, beside.iterator() as others:
-                proxy.refusing = True
-                proxy.cut()
-                inside.delete_queue("others")
-                proxy.refusing = False
-                inside.publish("", "beside", b"0")
-                assert (await anext(others)).body == b"0"
-                waiting = asyncio.create_task(anext(messages))
-                await asyncio.sleep(0.1)
-                inside.declare_queue("others")
-                inside.publish("", "others", b"1")
-                assert (await waiting).body == b"1"
-
-    within(test)
-
-
-def test_an_auto_delete_queue_is_restored_while_it_has_a_consumer(
-    proxy: Proxy, scheme: str
-) -> None:
-    async def test() -> None:
-        async with recovering(proxy, scheme) as connection:
-            channel, other = await connection.channel(), await connection.channel()
-            queue = await channel.declare_queue("q", auto_delete=True)
-            got: asyncio.Queue[Any] = asyncio.Queue()
-            tag = await queue.consume(got.put_nowait)
-            await other.cancel(await other.consume("q", print))
-            proxy.cut()
-            await channel.publish("", "q", b"x", mandatory=True)
-            assert (await got.get()).body == b"x"
-            await queue.cancel(tag)
-            assert not connection.topology.queues
-
-    within(test)
-
-
 def test_an_iterators_prefetch_does_not_affect_others_after_a_reconnect(
     proxy: Proxy, scheme: str
 ) -> None:
@@ -218,27 +123,6 @@ def test_calls_wait_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -
             assert (await asyncio.wait(calls, timeout=0.1))[0] == set()
             proxy.refusing = False
             await asyncio.gather(*calls)
-
-    within(test)
-
-
-def test_calls_waiting_for_a_reconnect_fail_on_close(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        connection = await recovering(proxy, scheme)
-        channel = await connection.channel()
-        proxy.refusing = True
-        proxy.cut()
-        while connection.connected:
-            await asyncio.sleep(0)
-        calls = [
-            asyncio.create_task(call)
-            for call in (connection.channel(), channel.get("q"), channel.publish("", "q", b"x"))
-        ]
-        await asyncio.sleep(0)
-        await connection.close()
-        for call in calls:
-            with pytest.raises(RecoverableConnectionError, match="closed"):
-                await call
 
     within(test)
 
@@ -334,41 +218,5 @@ def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, schem
             await closing
             await connection.available()
             assert channel.closed
-
-    within(test)
-
-
-def test_a_transaction_that_was_lost_is_not_committed(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        async with recovering(proxy, scheme) as connection:
-            channel = await connection.channel(confirm=False)
-            queue = await channel.declare_queue("q")
-            await channel.tx_select()
-            await channel.publish("", "q", b"lost")
-            proxy.cut()
-            await channel.declare_queue("q")  # it is back
-            await channel.publish("", "q", b"half of it")
-            with pytest.raises(ConnectionLost, match="transaction"):
-                await channel.tx_commit()
-            await channel.publish("", "q", b"the next")
-            await channel.tx_commit()
-            assert await queue.purge() == 1
-
-    within(test)
-
-
-def test_a_transaction_that_an_error_has_ended_is_not_committed(proxy: Proxy) -> None:
-    async def test() -> None:
-        async with recovering(proxy, "amqp") as connection:
-            channel = await connection.channel(confirm=False)
-            queue = await channel.declare_queue("q")
-            await channel.tx_select()
-            await channel.publish("", "q", b"lost")
-            with pytest.raises(NotFound):
-                await channel.get("nothing")
-            await channel.publish("", "q", b"half of it")
-            with pytest.raises(PreconditionFailed, match="transaction"):
-                await channel.tx_commit()
-            assert await queue.purge() == 0
 
     within(test)

@@ -93,38 +93,3 @@ def test_settling_is_done_when_it_returns_and_may_be_awaited(run: Run) -> None:
         assert await settled.ack() is None
 
     run(test)
-
-
-def test_settling_in_every_way(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        for body in (b"1", b"2", b"3"):
-            await channel.publish("", "q", body)
-        first, second, third = [await queue.get() for _ in range(3)]
-        assert first is not None
-        assert second is not None
-        assert third is not None
-        channel.nack(first.delivery_tag or 0, requeue=True)
-        second.reject()
-        third.requeue()
-        again = await queue.get()
-        assert again is not None
-        assert (again.body, again.delivery_info["redelivered"]) == (b"1", True)
-        assert (await queue.purge()) == 1
-
-    run(test)
-
-
-def test_recover_requeues_unacked_messages(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        await channel.publish("", "q", b"x")
-        assert await queue.get() is not None
-        await channel.recover()
-        again = await queue.get(no_ack=True)
-        assert again is not None
-        assert again.delivery_info["redelivered"]
-
-    run(test)

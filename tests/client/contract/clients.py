@@ -13,15 +13,17 @@ import time
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from minibroker_client import Connection, Producer, Queue, aio
+from minibroker_client.common import itermessages
+from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.lifecycle import policy
 from minibroker_client.lifecycle.connection import ConnectionState
 from minibroker_client.simple import SimpleQueue
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sized
 
     from minibroker_client import Message
 
@@ -37,9 +39,13 @@ class Client:
     """Opens connections of one kind of client, and closes the remaining ones in `close`."""
 
     policy: policy.RecoveryPolicy
+    reopens_channels: bool
+    """Whether a channel reopens after an error even without `recover`."""
 
     def __init__(self) -> None:
         self.connections: list[ConnectionAdapter] = []
+        self.loop_errors: list[BaseException] = []
+        """Errors that reached the event loop's exception handler, and that no wait has raised."""
 
     def connect(
         self,
@@ -104,6 +110,10 @@ class ConnectionAdapter:
         """Dispatch events until a condition holds. An error from a callback is raised."""
         raise NotImplementedError
 
+    def settle(self, function: Callable[..., object], *args: Any) -> None:
+        """Call `ack` or a similar method, and raise its error even if the client defers it."""
+        self.client.call(function, *args)
+
     def wait_for_loss(self) -> None:
         """Wait until the client has noticed a cut, without dispatching to a blocking consumer."""
         raise NotImplementedError
@@ -157,6 +167,14 @@ class ChannelAdapter:
         """Return a `SimpleQueue` or an iterator for a queue that has these `x-` arguments."""
         raise NotImplementedError
 
+    def start_waiting(self, queue: str) -> Any:
+        """Start a consumer, and wait for one message in another thread or task. See `result`."""
+        raise NotImplementedError
+
+    def iterate(self, queue: str, handle: Callable[[Message], bool], arguments: Any = None) -> None:
+        """Run a `for` loop over a queue's messages, and `break` when `handle` returns true."""
+        raise NotImplementedError
+
     def on_return(self, callback: Callable[[Exception], object]) -> None:
         """Pass the `MessageReturned` error of each returned message to a callback."""
         raise NotImplementedError
@@ -169,14 +187,31 @@ class ChannelAdapter:
 class Reader:
     """Pull-style consuming. The consumer starts at the first `read`, and ends with a `with`."""
 
-    def __init__(self, read: Callable[[], Message], close: Callable[[], None]) -> None:
-        self.read, self.close = read, close
+    def __init__(self, client: Client, read: Any, close: Any, buffer: Sized) -> None:
+        self.read, self.close = partial(client.call, read), partial(client.call, close)
+        self.buffer = buffer
+        """The prefetched messages."""
 
-    def __enter__(self) -> Reader:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def acking(bodies: list[bytes]) -> Callable[[Message], None]:
+    """Return a consumer callback that appends each body to a list and acks the message."""
+
+    def callback(message: Message) -> None:
+        bodies.append(message.body)
+        message.ack()
+
+    return callback
+
+
+def poll(condition: Callable[[], object]) -> None:
+    """Wait until a condition holds, without letting either client handle events."""
+    _poll(condition, partial(time.sleep, POLL))
 
 
 def _poll(condition: Callable[[], object], step: Callable[[], object]) -> None:
@@ -191,6 +226,7 @@ def _poll(condition: Callable[[], object], step: Callable[[], object]) -> None:
 
 class BlockingClient(Client):
     policy = policy.BLOCKING
+    reopens_channels = True
 
     def _connect(self, endpoint, url, recover, password, options):
         options = {**options, "recover": recover}
@@ -213,7 +249,7 @@ class BlockingClient(Client):
         return future
 
     def wait_until(self, condition):
-        _poll(condition, partial(time.sleep, POLL))
+        poll(condition)
 
 
 class BlockingConnection(ConnectionAdapter):
@@ -248,7 +284,19 @@ class BlockingChannel(ChannelAdapter):
     def reader(self, queue, no_ack=False, arguments=None):
         entity = Queue(queue, queue_arguments=arguments, no_declare=True)
         simple = SimpleQueue(self.real, entity, no_ack)
-        return Reader(partial(simple.get, timeout=TIMEOUT), simple.close)
+        return Reader(
+            self.client, partial(simple.get, timeout=TIMEOUT), simple.close, simple.buffer
+        )
+
+    def start_waiting(self, queue):
+        self.consume(queue, lambda _: None)
+        return self.client.start(self.real.client.drain_events)
+
+    def iterate(self, queue, handle, arguments=None):
+        entity = Queue(queue, queue_arguments=arguments, no_declare=True)
+        for _, message in itermessages(self.real.client, self.real, entity, None, TIMEOUT):
+            if handle(message):
+                break
 
     def on_return(self, callback):
         self.real.events["basic_return"].add(lambda error, *_: callback(error))
@@ -262,13 +310,12 @@ class BlockingChannel(ChannelAdapter):
 
 class AsyncioClient(Client):
     policy = policy.ASYNCIO
+    reopens_channels = False
 
     def __init__(self) -> None:
         super().__init__()
         self._runner = asyncio.Runner()
         self.loop = self._runner.get_loop()
-        self.loop_errors: list[BaseException] = []
-        """Errors that reached the loop's exception handler and that no wait has raised yet."""
         self.loop.set_exception_handler(self._on_loop_error)
 
     def _on_loop_error(self, _loop, context):
@@ -315,7 +362,20 @@ class AsyncioConnection(ConnectionAdapter):
     def wait_until(self, condition):
         self.client.wait_until(condition)
 
+    def settle(self, function, *args):
+        super().settle(function, *args)
+        if self.endpoint.capabilities.lease:  # the error comes from the backend's thread
+            self._wait_for_backend_thread()
+            if self.client.loop_errors:
+                raise self.client.loop_errors.pop()
+
+    def _wait_for_backend_thread(self):
+        with suppress(RecoverableConnectionError):
+            self.client.call(self.real.shell.call, lambda: None)
+
     def wait_for_loss(self):
+        if self.endpoint.capabilities.lease:  # only a call notices that a backend is lost
+            self._wait_for_backend_thread()
         self.wait_until(lambda: self.lifecycle.state is not ConnectionState.OPEN)
 
 
@@ -330,9 +390,21 @@ class AsyncioChannel(ChannelAdapter):
         return self.client.call(self.real.consume, queue, receive, **options)
 
     def reader(self, queue, no_ack=False, arguments=None):
-        call = self.client.call
-        iterator = call(self.real.declare_queue, queue, passive=True).iterator(no_ack=no_ack)
-        return Reader(partial(call, anext, iterator), partial(call, iterator.close))
+        declared = self.client.call(self.real.declare_queue, queue, passive=True)
+        iterator = declared.iterator(no_ack=no_ack)
+        return Reader(self.client, partial(anext, iterator), iterator.close, iterator._messages)
+
+    def start_waiting(self, queue):
+        declared = self.client.call(self.real.declare_queue, queue, passive=True)
+        return self.client.start(anext, self.client.call(declared.iterator().__aenter__))
+
+    def iterate(self, queue, handle, arguments=None):
+        async def loop():
+            async for message in await self.real.declare_queue(queue, passive=True):
+                if handle(message):
+                    break
+
+        self.client.call(loop)
 
     def on_return(self, callback):
         self.real.on_return = callback

@@ -1,9 +1,12 @@
 """Runs each contract test with both clients on each transport.
 
 `@pytest.mark.needs("transactions")` limits a test to the transports with these `Capabilities`, and
-`needs(lease=False)` to those without. Starting and reaching the backends' servers is slow, so only
-tests marked `core` run on them. The driver of docs/howto-transport.md shares their client code and
-runs every test.
+`needs(lease=False)` to those without.
+
+`make test` runs every test on `QUICK_TRANSPORTS`, and the tests marked `core` on all transports
+that need no server. `make test-all` adds the other rows. The backends' servers are slow, so they
+only run the `core` tests and those that name them in `also_on`. The driver of
+docs/howto-transport.md shares their client code and runs every test.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import pytest
 
 from ..remote.places import KINDS
 from .clients import CLIENTS
-from .endpoints import TRANSPORTS, open_endpoint
+from .endpoints import QUICK_TRANSPORTS, TRANSPORTS, open_endpoint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -22,17 +25,28 @@ if TYPE_CHECKING:
     from .clients import ChannelAdapter, Client, ConnectionAdapter
     from .endpoints import Endpoint
 
+SLOW = pytest.mark.integration
+
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "needs(*flags, **values): the required `Capabilities`")
-    config.addinivalue_line("markers", "core: the contract test also runs on the backends' servers")
+    config.addinivalue_line("markers", "core: the contract test runs on every transport")
+    config.addinivalue_line("markers", "also_on(*kinds): backends that also run the contract test")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "endpoint" in metafunc.fixturenames:
+    chosen = [mark.args[0] for mark in metafunc.definition.iter_markers("parametrize")]
+    if "endpoint" in metafunc.fixturenames and "endpoint" not in chosen:
         is_core = metafunc.definition.get_closest_marker("core") is not None
-        names = [name for name in TRANSPORTS if is_core or name not in KINDS]
-        metafunc.parametrize("endpoint", names, indirect=True)
+        also_on = {
+            kind for mark in metafunc.definition.iter_markers("also_on") for kind in mark.args
+        }
+        rows = [
+            pytest.param(name, marks=() if is_core or name in QUICK_TRANSPORTS else SLOW)
+            for name in TRANSPORTS
+            if is_core or name in also_on or name not in KINDS
+        ]
+        metafunc.parametrize("endpoint", rows, indirect=True)
 
 
 @pytest.fixture
@@ -63,6 +77,12 @@ def connection(client: Client, endpoint: Endpoint) -> ConnectionAdapter:
 def recovering(client: Client, endpoint: Endpoint) -> ConnectionAdapter:
     """A connection with `recover`."""
     return client.connect(endpoint, recover=True)
+
+
+@pytest.fixture
+def reopening(client: Client, endpoint: Endpoint) -> ConnectionAdapter:
+    """A connection whose channels reopen after an error."""
+    return client.connect(endpoint, recover=not client.reopens_channels)
 
 
 @pytest.fixture

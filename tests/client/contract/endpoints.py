@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 from minibroker import Broker
 from minibroker.errors import ConnectionForced
-from minibroker_client import Connection
-from minibroker_client.exceptions import ResourceLocked
+from minibroker_client import Connection, Producer
+from minibroker_client.exceptions import NotFound, ResourceLocked
 from minibroker_client.transport import get_transport, register
 
 from ...proxy import Proxy
@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
     from ..transport.rows import Servers
 
-OWN_TRANSPORTS = ["memory", "file", "amqp", "minibroker", "released", HOWTO_KIND]
+QUICK_TRANSPORTS = ["memory", "amqp"]
+OWN_TRANSPORTS = [*QUICK_TRANSPORTS, "minibroker", "file", "released", HOWTO_KIND]
 """The transports that need no other program."""
 TRANSPORTS = [*OWN_TRANSPORTS, "rabbitmq", *KINDS]
 QUEUES, EXCHANGES = ("q", "other", "mine"), ("e", "f")
@@ -42,7 +43,7 @@ class Endpoint:
     def __init__(self, stack: ExitStack, url: str, options: dict[str, Any] | None = None) -> None:
         self.url, self.options = url, options or {}
         options = {**self.options, "confirm_publish": True}
-        self._observer = stack.enter_context(Connection(url, transport_options=options)).connect()
+        self._observer = stack.enter_context(Connection(url, transport_options=options))
         self.capabilities = self._observer.capabilities
 
     @property
@@ -51,8 +52,10 @@ class Endpoint:
         return self._observer.default_channel
 
     def fill(self, queue: str, bodies: list[bytes]) -> None:
-        for body in bodies:
-            self.observer.publish("", queue, body)
+        producer = Producer(self.observer, routing_key=queue)
+        with producer.batch():
+            for body in bodies:
+                producer.publish(body)
 
     def take_all(self, queue: str) -> list[bytes]:
         """Remove the ready messages from a queue, and return their bodies."""
@@ -61,6 +64,16 @@ class Endpoint:
             bodies.append(message.body)
             message.ack()
         return bodies
+
+    def message_count(self, queue: str) -> int:
+        return self.observer.declare_queue(queue, passive=True).message_count
+
+    def has_queue(self, queue: str) -> bool:
+        try:
+            self.observer.declare_queue(queue, passive=True)
+        except (NotFound, ResourceLocked) as error:
+            return isinstance(error, ResourceLocked)
+        return True
 
     def consumer_count(self, queue: str) -> int:
         return self.observer.declare_queue(queue, passive=True).consumer_count
@@ -115,7 +128,9 @@ class InterceptedEndpoint(Endpoint):
 
     def __init__(self, stack: ExitStack, url: str, options: dict[str, Any] | None = None) -> None:
         super().__init__(stack, url, options)
-        self._stack, self._opened, self._is_down = stack, [], False
+        self._observer.connect()  # before `connect` is intercepted
+        self._opened, self._is_down = [], False
+        stack.callback(self.cut)
         scheme = self._observer.parameters.transport
         # `get_transport` wraps a third-party transport anew on each call.
         transport = released.transport if scheme == "released" else get_transport(scheme)
@@ -128,7 +143,6 @@ class InterceptedEndpoint(Endpoint):
             raise ConnectionRefusedError("the broker is down")
         connection = connect(address)
         self._opened.append(connection)
-        self._stack.callback(connection.close)
         return connection
 
     def cut(self) -> None:
@@ -138,6 +152,7 @@ class InterceptedEndpoint(Endpoint):
                 connection.remote.on_backend_lost(OSError("the connection was cut"))
             else:
                 connection.inner.close(ConnectionForced("the connection was cut"))
+                connection.close()  # releases the shared broker
 
     def go_down(self) -> None:
         self._is_down = True

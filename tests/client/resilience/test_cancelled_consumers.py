@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from minibroker import Broker
-from minibroker_client import Connection, Queue, aio
+from minibroker_client import Connection, Queue
 
 if TYPE_CHECKING:
     from minibroker_client import Message
@@ -28,23 +27,6 @@ def lose(connection: Connection, proxy: Proxy) -> None:
     proxy.cut()
     while True:
         connection.drain_events(timeout=SECONDS)
-
-
-def test_a_closed_simple_queue_is_not_restored(
-    proxy: Proxy, scheme: str, real_broker: Broker
-) -> None:
-    with Connection(proxy.url(scheme)) as connection:
-        jobs = connection.SimpleQueue("jobs")
-        jobs.put("first")
-        jobs.get(timeout=SECONDS).ack()
-        assert jobs.qsize() == 0  # the ack has arrived
-        with pytest.raises(connection.connection_errors), jobs:
-            lose(connection, proxy)
-        connection.ensure_connection(max_retries=3)
-        assert count(real_broker) == 0
-        with connection.SimpleQueue("jobs") as jobs:
-            jobs.put("second")
-            assert jobs.get(timeout=SECONDS).payload == "second"
 
 
 def test_a_consumer_whose_block_ended_is_not_restored(
@@ -99,51 +81,6 @@ def test_no_ack_deliveries_are_dispatched_although_the_connection_is_lost(
             with pytest.raises(connection.connection_errors):
                 connection.default_channel.declare_queue("jobs", passive=True)
         assert got == [0, 1, 2, 3, 4]
-
-
-def test_a_simple_queues_prefetched_messages_arrive_once_after_a_reconnect(
-    proxy: Proxy, scheme: str
-) -> None:
-    with Connection(proxy.url(scheme)) as connection:
-        jobs = connection.SimpleQueue("jobs")
-        for number in range(3):
-            jobs.put(number)
-        jobs.get(timeout=SECONDS).ack()
-        connection.drain_events(timeout=SECONDS)
-        assert len(jobs.buffer) == 1
-        connection.default_channel.declare_queue("jobs", passive=True)
-        with pytest.raises(connection.connection_errors):
-            lose(connection, proxy)
-        connection.ensure_connection(max_retries=3)
-        got = []
-        for _ in range(2):
-            message = jobs.get(timeout=SECONDS)
-            got.append(message.payload)
-            message.ack()
-        assert got == [1, 2]
-        jobs.close()
-
-
-def test_an_iterator_closed_during_an_outage_is_not_restored(
-    proxy: Proxy, scheme: str, real_broker: Broker
-) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(SECONDS), aio.connect(proxy.url(scheme), recover=True) as c:
-            channel = await c.channel()
-            queue = await channel.declare_queue("jobs")
-            await channel.publish("", "jobs", b"1")
-            async with queue.iterator() as messages:
-                assert (await anext(messages)).body == b"1"
-                proxy.cut()
-                while c.connected:
-                    await asyncio.sleep(0.001)
-            await c.available()
-            assert count(real_broker) == 0
-            message = await queue.get()
-            assert message is not None
-            assert message.body == b"1"
-
-    asyncio.run(main())
 
 
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])

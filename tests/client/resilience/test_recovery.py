@@ -1,4 +1,7 @@
-"""Recovery after a connection loss, as the application sees it."""
+"""Recovery through the blocking client's own API, such as `ensure_connection` and `retry=True`.
+
+The behaviour that both clients share is in `../contract/test_reconnecting.py`.
+"""
 
 from __future__ import annotations
 
@@ -13,16 +16,12 @@ from minibroker_client import Connection, Consumer, Exchange, Queue
 from minibroker_client.exceptions import (
     LeaseLost,
     NotAllowed,
-    NotFound,
-    PreconditionFailed,
     RecoverableConnectionError,
 )
 from minibroker_client.mixins import ConsumerMixin
 from minibroker_client.protocol.core import ProtocolChannel
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from minibroker import Broker
     from minibroker_client import Channel, Message
 
@@ -34,16 +33,6 @@ SECONDS = 100.0
 def drain_until(connection: Connection, is_done: Any) -> None:
     while not is_done():
         connection.drain_events(timeout=SECONDS)
-
-
-def acking(got: list[Any]) -> Callable[[Any, Message], None]:
-    """A callback that acks what it gets."""
-
-    def callback(body: Any, message: Message) -> None:
-        got.append(body)
-        message.ack()
-
-    return callback
 
 
 def test_a_lost_connection_is_raised_once_and_can_be_reopened(proxy: Proxy, scheme: str) -> None:
@@ -101,21 +90,6 @@ def test_everything_is_restored_after_a_reconnect(
             assert len(model.channels[0].consumers) == 1
 
 
-def test_drain_events_reconnects_with_recover(proxy: Proxy, scheme: str) -> None:
-    got: list[Any] = []
-    options = {"recover": True, "interval_start": 0, "interval_step": 0.1, "interval_max": 0.1}
-    with Connection(proxy.url(scheme), transport_options=options) as connection:
-        queue = Queue("q", durable=False)
-        with connection.Consumer(queue, callbacks=[acking(got)]):
-            for number in range(5):
-                proxy.cut()
-                with Connection(proxy.url(scheme)) as other:
-                    queue.bind(other).declare()
-                    other.Producer().publish(number, routing_key="q")
-                drain_until(connection, lambda number=number: number in got)
-    assert set(got) == set(range(5))
-
-
 def test_drain_events_times_out_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -> None:
     options = {"recover": True, "interval_start": 0, "interval_step": 0, "interval_max": 0}
     with Connection(proxy.url(scheme), transport_options=options) as connection:
@@ -156,29 +130,6 @@ def test_a_consumer_mixin_survives_connection_losses(proxy: Proxy, scheme: str) 
     assert set(program.got) >= {0, 1} or len(program.got) >= 3
 
 
-def test_a_queue_redeclared_with_other_arguments_is_skipped(
-    proxy: Proxy, scheme: str, real_broker: Broker, caplog: pytest.LogCaptureFixture
-) -> None:
-    with Connection(proxy.url(scheme)) as connection:
-        channel = connection.channel()
-        channel.declare_queue("changed")
-        channel.declare_queue("kept", auto_delete=True)
-        channel.declare_exchange("e", "fanout")
-        channel.bind_queue("kept", "e")
-        channel.consume("kept", print, tag="t")
-        inside = real_broker.connect().channel()
-        inside.delete_queue("changed")
-        inside.declare_queue("changed", durable=True)
-        inside.delete_exchange("e")
-        inside.declare_exchange("e", "topic")
-        proxy.cut()
-        connection.collect()
-        connection.ensure_connection(max_retries=3)
-        assert "queue.declare 'changed' failed during recovery" in caplog.text
-        assert "exchange.declare 'e' failed during recovery" in caplog.text
-        assert channel.declare_queue("kept", passive=True).consumer_count == 1
-
-
 @pytest.mark.parametrize("held", [10, 1000])
 def test_an_exclusive_queue_that_the_lost_connection_still_has_is_waited_for(broker, held):
     def sleep(seconds: float) -> None:
@@ -195,117 +146,6 @@ def test_an_exclusive_queue_that_the_lost_connection_still_has_is_waited_for(bro
         lingering.channel().declare_queue("mine", exclusive=True)
         connection.ensure_connection(interval_max=1)
         assert (sum(waited), len(channel.consumers)) == ((10, 1) if held == 10 else (180, 0))
-
-
-def test_a_shared_queue_that_became_exclusive_elsewhere_is_not_waited_for(broker):
-    with Connection(broker) as connection, Connection(broker) as other:
-        connection.default_channel.declare_queue("q")
-        connection.collect()
-        other.default_channel.delete_queue("q")
-        other.default_channel.declare_queue("q", exclusive=True)
-        assert connection.connect().connected
-
-
-def test_a_consumer_whose_queue_is_gone_is_cancelled(
-    proxy: Proxy, scheme: str, real_broker: Broker
-) -> None:
-    cancelled: list[str] = []
-    inside = real_broker.connect().channel()
-    inside.declare_queue("elsewhere", durable=True)
-    inside.declare_queue("stays", durable=True)
-    with Connection(proxy.url(scheme)) as connection:
-        channel = connection.channel()
-        channel.consume("elsewhere", print, tag="lost", on_cancel=cancelled.append)
-        channel.qos(7)
-        channel.consume("stays", print, tag="kept")
-        channel.qos(9)
-        proxy.cut()
-        connection.collect()
-        inside.delete_queue("elsewhere")
-        connection.ensure_connection(max_retries=3)
-        assert cancelled == ["lost"]
-        assert list(channel.consumers) == ["kept"]
-        assert channel.declare_queue("stays", passive=True).consumer_count == 1
-
-
-def test_a_server_named_queue_gets_a_new_name_and_keeps_its_consumer(
-    proxy: Proxy, scheme: str
-) -> None:
-    with Connection(proxy.url(scheme)) as connection:
-        channel = connection.channel()
-        name = channel.declare_queue(exclusive=True).queue
-        channel.bind_queue(name, "amq.fanout")
-        got: list[bytes] = []
-        channel.consume(name, lambda delivery: got.append(delivery.message.body), tag="t")
-        proxy.cut()
-        connection.collect()
-        connection.ensure_connection(max_retries=3)
-        [new] = connection.topology.queues
-        assert new != name
-        assert channel.consumers["t"].queue == new
-        channel.publish("amq.fanout", "", b"x")
-        drain_until(connection, lambda: got)
-
-
-@pytest.mark.parametrize("is_new", [False, True])
-def test_a_stream_consumer_resumes_unless_the_stream_was_recreated(broker, is_new):
-    queue = Queue(
-        "q", queue_arguments={"x-queue-type": "stream"},
-        consumer_arguments={"x-stream-offset": "first"},
-    )  # fmt: skip
-    got: list[Any] = []
-    with Connection(broker) as connection:
-        connection.Consumer(queue, callbacks=[acking(got)], prefetch_count=1).consume()
-        producer = connection.Producer(routing_key="q")
-        for number in range(3):
-            producer.publish(number)
-            connection.drain_events(timeout=0)
-        connection.collect()
-        if is_new:
-            broker.connect().channel().delete_queue("q")
-        connection.connect()
-        producer.publish(3)
-        while got[-1] != 3:
-            connection.drain_events(timeout=0)
-    assert got[3:] == ([3] if is_new else [2, 3])
-
-
-def test_transaction_mode_is_restored(proxy: Proxy, scheme: str) -> None:
-    with Connection(proxy.url(scheme)) as connection:
-        channel = connection.channel()
-        channel.declare_queue("q")
-        channel.tx_select()
-        proxy.cut()
-        connection.collect()
-        connection.ensure_connection(max_retries=3)
-        channel.publish("", "q", b"x")
-        assert channel.declare_queue("q", passive=True).message_count == 0
-        channel.tx_commit()
-        assert channel.declare_queue("q", passive=True).message_count == 1
-
-
-@pytest.mark.parametrize("held", [0, 1])
-def test_a_commit_fails_if_publishes_were_lost_in_a_silent_reconnect(
-    proxy, scheme, real_broker, held
-):
-    with Connection(proxy.url(scheme), transport_options={"recover": True}) as connection:
-        channel = connection.channel()
-        channel.declare_queue("q")
-        channel.tx_select()
-        for _ in range(held):
-            channel.publish("", "q", b"lost")
-        with Consumer(connection.channel(), Queue("other"), callbacks=[acking([])]):
-            proxy.cut()
-            real_broker.connect().channel().publish("", "other", b"")
-            connection.drain_events(timeout=SECONDS)
-        channel.publish("", "q", b"second")
-        if held:
-            with pytest.raises(RecoverableConnectionError, match="during the transaction"):
-                channel.tx_commit()
-            assert channel.declare_queue("q", passive=True).message_count == 0
-            channel.publish("", "q", b"anew")
-        channel.tx_commit()
-        assert channel.declare_queue("q", passive=True).message_count == 1
 
 
 @pytest.mark.parametrize("held", [0, 1])
@@ -344,46 +184,6 @@ def test_a_new_transaction_starts_after_a_reported_connection_loss(proxy, option
         assert channel.purge_queue("q") == 1
 
 
-@pytest.mark.parametrize("more", [False, True])
-@pytest.mark.parametrize("kind", ["memory", "amqp", "minibroker"])
-def test_a_commit_fails_if_an_error_has_closed_the_channel_of_its_publishes(
-    real_broker, proxy, kind, more
-):
-    with Connection(real_broker if kind == "memory" else proxy.url(kind)) as connection:
-        channel = connection.channel()
-        channel.declare_queue("q")
-        channel.tx_select()
-        channel.publish("", "q", b"lost")
-        with pytest.raises(NotFound):
-            channel.get("nothing")
-        if more:
-            channel.publish("", "q", b"half of it")
-        with pytest.raises(PreconditionFailed, match="during the transaction"):
-            channel.tx_commit()
-        channel.publish("", "q", b"the next")
-        channel.tx_commit()
-        assert channel.purge_queue("q") == 1
-
-
-@pytest.mark.parametrize(
-    ("calls", "ready"),
-    [([(3, False), (4, True)], [2, 4]), ([(4, True), (3, False)], [2, 2]), ([(4, True)], [1, 5])],
-)
-def test_consumer_and_channel_prefetch_limits_are_both_restored(broker, calls, ready):
-    with Connection(broker) as connection:
-        channel = connection.channel()
-        for call in calls:
-            channel.qos(*call)
-        for name in "ab":
-            channel.declare_queue(name)
-            for _ in range(5):
-                channel.publish("", name, b"")
-            channel.consume(name, print)
-        connection.collect()
-        connection.connect()
-        assert [channel.declare_queue(name).message_count for name in "ab"] == ready
-
-
 def test_any_number_of_consumers_may_be_missing(broker, caplog):
     caplog.set_level("ERROR")
     inside = broker.connect().channel()
@@ -414,17 +214,6 @@ def test_on_cancel_may_start_another_consumer_during_recovery(broker):
         assert len(channel.consumers) == channel.declare_queue("q").consumer_count == 1
 
 
-def test_explicitly_closed_objects_are_not_restored(proxy: Proxy, scheme: str) -> None:
-    with Connection(proxy.url(scheme)) as connection:
-        kept, closed = connection.channel(), connection.channel()
-        closed.close()
-        proxy.cut()
-        connection.collect()
-        connection.ensure_connection(max_retries=3)
-        kept.declare_queue("q")
-        assert closed.closed
-
-
 def test_the_client_fails_over_between_urls(proxy: Proxy, scheme: str) -> None:
     dead = f"{scheme}://127.0.0.1:1/"
     for strategy in ("round-robin", "shuffle"):
@@ -432,24 +221,6 @@ def test_the_client_fails_over_between_urls(proxy: Proxy, scheme: str) -> None:
             connection.ensure_connection(max_retries=20, interval_start=0, interval_step=0)
             assert connection.parameters.port == proxy.port
             connection.default_channel.declare_queue("q")
-
-
-def test_a_consumer_resumes_at_the_failover_url(proxy: Proxy, scheme: str) -> None:
-    from ...proxy import Proxy as Another  # noqa: PLC0415 -- a second one
-
-    with Another(proxy.target) as second:
-        urls = f"{proxy.url(scheme)};{second.url(scheme)}"
-        with Connection(urls, transport_options={"recover": True}) as connection:
-            got: list[Any] = []
-            queue = Queue("q", durable=False)
-            with connection.Consumer(queue, callbacks=[acking(got)]):
-                proxy.refusing = True
-                proxy.cut()
-                with Connection(second.url(scheme)) as other:
-                    queue.bind(other).declare()
-                    other.Producer().publish("x", routing_key="q")
-                drain_until(connection, lambda: got)
-                assert connection.parameters.port == second.port
 
 
 def test_a_virtual_host_that_is_missing_is_not_tried_again(proxy: Proxy, scheme: str) -> None:
@@ -532,52 +303,3 @@ def test_a_lost_connection_that_has_all_its_confirms_has_nothing_to_wait_for(
         with pytest.raises(connection.recoverable_connection_errors):
             connection.drain_events()
         connection.wait_for_confirms()
-
-
-def test_a_callback_error_is_not_mistaken_for_a_lost_connection(real_broker: Broker) -> None:
-    def fail(_: object) -> None:
-        raise FileNotFoundError("a.avi")
-
-    with Connection(real_broker, transport_options={"recover": True}) as connection:
-        channel = connection.default_channel
-        channel.declare_queue("q")
-        channel.publish("", "q", b"x")
-        channel.consume("q", fail)
-        with pytest.raises(FileNotFoundError):
-            connection.drain_events(timeout=1)
-
-
-def test_closing_ends_the_attempts_of_a_drain_that_recovers(proxy: Proxy, scheme: str) -> None:
-    told: list[object] = []
-
-    def errback(error: object, _: float) -> None:
-        told.append(error)
-        connection.close()
-
-    options = {"recover": True, "errback": errback, "max_retries": 3}
-    with Connection(proxy.url(scheme), transport_options=options) as connection:
-        connection.sleep = lambda _: None
-        connection.connect()
-        proxy.refusing = True
-        proxy.cut()
-        with pytest.raises(connection.recoverable_connection_errors):
-            connection.drain_events()
-        assert len(told) == 1
-
-
-def test_closing_ends_a_drain_that_has_recovered(proxy: Proxy, scheme: str) -> None:
-    def password() -> str:
-        logins.append(None)
-        assert len(logins) <= 2
-        if len(logins) == 2:
-            connection.close()
-        return "guest"
-
-    logins: list[None] = []
-    with Connection(proxy.url(scheme), transport_options={"recover": True}) as connection:
-        connection.password = password
-        connection.connect()
-        proxy.cut()
-        with pytest.raises(RecoverableConnectionError):
-            connection.drain_events(timeout=5)
-        assert not connection.connected
