@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 from functools import partial
+from math import inf
 
 import pytest
 
@@ -72,13 +73,7 @@ def drain_events(connection, retry):
 
 
 def wait_for_confirms(connection, retry):
-    producer = connection.Producer()
-
-    def call():
-        producer.publish(1, "q")
-        connection.wait_for_confirms()
-
-    return call
+    return connection.wait_for_confirms
 
 
 OPTIONS = {drain_events: {"recover": True}, wait_for_confirms: {"buffer": True}}
@@ -101,7 +96,7 @@ CALLS = [
 )
 def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
     def close_from(source):
-        if source == closer and endpoint.attempts >= 2 and not closes:
+        if source == closer and endpoint.attempts > earlier_attempts and not closes:
             closes.append(source)
             endpoint.come_up()  # a further attempt would succeed
             connection.close()
@@ -110,7 +105,7 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         close_from("password")
         return "guest"
 
-    closes = []
+    closes, earlier_attempts = [], inf
     retry = {**QUICK_RETRIES, "errback": lambda *_: close_from("errback")}
     options = {**retry, "connect_retries_timeout": 2 * TIMEOUT, **OPTIONS.get(prepare, {})}
     template = Connection(endpoint.url, password=password, transport_options=options)
@@ -120,9 +115,12 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         call = prepare(connection, retry)
         endpoint.go_down()
         poll(lambda: connection.notice_loss() or not connection.connected)
+        if prepare is wait_for_confirms:
+            connection.Producer().publish(1, "q")
+        earlier_attempts = endpoint.attempts
         retrying = client.start(call)
         if closer in {"thread", "pool"}:
-            poll(lambda: endpoint.attempts >= 3)
+            poll(lambda: endpoint.attempts >= earlier_attempts + 3)
             pool.force_close_all() if closer == "pool" else connection.close()
         with pytest.raises(RecoverableConnectionError, match="closed"):
             client.result(retrying)
