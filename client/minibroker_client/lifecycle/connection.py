@@ -63,6 +63,7 @@ TRANSITIONS: dict[tuple[ConnectionState, ConnectionEvent], ConnectionState] = {
     (_State.OPEN, _Event.LOST): _State.DISCONNECTED,
     (_State.DISCONNECTED, _Event.CONNECTED): _State.RESTORING,
     # Another thread dropped the transport just as recovery finished.
+    (_State.NEW, _Event.RESTORED): _State.NEW,
     (_State.DISCONNECTED, _Event.RESTORED): _State.DISCONNECTED,
     (_State.DISCONNECTED, _Event.LOST): _State.DISCONNECTED,
     (_State.DISCONNECTED, _Event.GAVE_UP): _State.FAILED,

@@ -23,7 +23,7 @@ from .fakes import FakeConnection, open_channel, run_interrupted
 # The state after each event. A dash marks an illegal pair.
 HEADER, *ROWS = map(str.split, """\
                   CONNECTED  RESTORED      LOST          GAVE_UP  CLOSE
-    NEW           RESTORING  -             NEW           -        CLOSED
+    NEW           RESTORING  NEW           NEW           -        CLOSED
     RESTORING     -          OPEN          DISCONNECTED  -        CLOSED
     OPEN          -          -             DISCONNECTED  -        CLOSED
     DISCONNECTED  RESTORING  DISCONNECTED  DISCONNECTED  FAILED   CLOSED
