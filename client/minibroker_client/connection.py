@@ -1073,18 +1073,25 @@ class Connection:
             self._default_channel = None
             self.declared_entities.clear()
             try:
+                self._close_transport(transport)  # first, to wake a publisher that has the lock
+            finally:
                 if self.buffer is not None:
                     self.buffer.close()
-            finally:
-                self._close_transport(transport)
 
     def _flush_buffer(self) -> None:
         """Wait up to `connect_timeout` for the confirms of buffered messages."""
-        if self.buffer is not None and self.connected:
-            try:
-                self.buffer.flush(self.parameters.connect_timeout)
-            except (MiniBrokerClientError, OSError, TypeError, ValueError) as error:
-                logger.warning("closing the connection with unconfirmed messages: %s", error)
+        if self.buffer is None or not self.connected:
+            return
+        timeout, lock = self.parameters.connect_timeout, self.lock
+        if not lock.acquire(timeout=-1 if timeout is None else timeout):
+            logger.warning("closing the connection while a publish is waiting for the broker")
+            return
+        try:
+            self.buffer.flush(timeout)
+        except (MiniBrokerClientError, OSError, TypeError, ValueError) as error:
+            logger.warning("closing the connection with unconfirmed messages: %s", error)
+        finally:
+            lock.release()
 
     def clone(self, **kwargs: Any) -> Connection:
         """Create a new, unconnected connection with the same settings.

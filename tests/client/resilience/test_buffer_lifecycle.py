@@ -9,8 +9,10 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import MessageReturned, RecoverableConnectionError
+from minibroker_client.protocol.amqp_client import AMQPChannel
 
 from ...proxy import Proxy
+from ..bridge.conftest import until
 from .test_outbox import SECONDS, bodies, declare
 
 LONG_DELAYS = {"interval_start": 1000, "interval_step": 1000, "interval_max": 9000}
@@ -178,3 +180,50 @@ def test_of_two_messages_with_one_id_the_returned_one_stays(
         connection.wait_for_confirms(SECONDS)
         [refused] = connection.buffer.refused
         assert (refused.body, refused.properties) == (returned_body, {"message_id": "m"})
+
+
+def test_closing_ends_a_publish_that_waits_for_a_silent_broker(real_broker, proxy, options):
+    declare(real_broker)
+    options = {**options, "confirm_window": 1}
+    connection = Connection(proxy.url(), connect_timeout=SECONDS, transport_options=options)
+    channel = connection.channel()
+    channel.publish("", "q", b"0")  # opens the confirm channel
+    connection.connect_timeout = 0.01  # how long `close` waits for confirms
+    proxy.deaf = True
+    publisher = threading.Thread(target=channel.publish, args=("", "q", b"1"), daemon=True)
+    closer = threading.Thread(target=connection.close, daemon=True)
+    lifecycle = connection.lifecycle
+    publisher.start()
+    until(lambda: connection.buffer._sender.in_flight)
+    closer.start()
+    until(lambda: lifecycle.closed)
+    proxy.cut_and_hear()  # only to shorten the wait for `connection.close-ok`
+    for thread in (closer, publisher):
+        thread.join(SECONDS)
+        assert not thread.is_alive()
+    assert connection.is_closed
+
+
+def test_a_full_confirm_window_does_not_extend_the_timeout_of_a_wait(
+    real_broker, proxy, options, monkeypatch
+):
+    declare(real_broker)
+    options = {**options, "confirm_window": 2, "interval_max": 0}
+    with Connection(proxy.url(), transport_options=options) as connection:
+        proxy.refusing = True
+        for number in range(5):
+            connection.Producer().publish(b"%d" % number, routing_key="q")
+        proxy.refusing = False
+        publish = AMQPChannel.publish
+
+        def publish_to_a_silent_broker(*arguments):
+            proxy.deaf = True
+            return publish(*arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(AMQPChannel, "publish", publish_to_a_silent_broker)
+            with pytest.raises(TimeoutError, match="5 messages"):
+                connection.wait_for_confirms(0.3)
+        proxy.cut_and_hear()
+        connection.wait_for_confirms(SECONDS)
+    assert bodies(real_broker) == [b"0", b"1", b"2", b"3", b"4"]

@@ -249,7 +249,7 @@ class Buffer:
             ChannelException: A message made the broker close the channel.
             TimeoutError: The timeout expired first. The unconfirmed messages stay in the buffer.
         """
-        self._connection.call_in_scope(partial(self._flush, timeout))
+        self._connection.call_in_scope(partial(self._flush, timeout), timeout)
 
     def _flush(self, timeout: float | None) -> None:
         connection, clock = self._connection, self.clock

@@ -169,6 +169,8 @@ class Sender:
             )
             self.outcomes.remove(key)
             return
+        if len(channel.attempts) >= self._window and not self._wait_for_window(channel):
+            raise PublisherBlocked("the confirm window is full")
         raw, tracker = channel.raw, channel.tracker
         content = message.exchange, message.routing_key, message.body, raw.properties(values)
         mandatory = tracker.expect_return(*content) if self._is_mandatory(message) else None
@@ -184,8 +186,16 @@ class Sender:
             raise
         channel.attempts[number] = attempt
         if len(channel.attempts) >= self._window:
-            raw.wait_for_answers(self._window // 2, None)
-            self.settle()
+            self._wait_for_window(channel)
+
+    def _wait_for_window(self, channel: ConfirmChannel) -> bool:
+        """Wait for half of the confirm window. Return `False` if the call's deadline has passed."""
+        try:
+            channel.raw.wait_for_answers(self._window // 2, self._connection.time_left())
+        except TimeoutError:
+            return False
+        self.settle()
+        return True
 
     def _is_mandatory(self, message: StoredMessage) -> bool:
         """Return whether to set `mandatory`. An outbox needs it to detect unroutable messages."""
