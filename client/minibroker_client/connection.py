@@ -417,16 +417,16 @@ class Connection:
             lifecycle: The lifecycle that the call belongs to, if it began earlier.
         """
         scope = self._scope
-        before = scope.lifecycle, scope.policy, scope.end
+        outer_lifecycle, outer_policy, outer_end = scope.lifecycle, scope.policy, scope.end
         try:
-            scope.lifecycle = lifecycle or scope.lifecycle or self.lifecycle
-            scope.policy = policy or scope.policy
+            scope.lifecycle = lifecycle or outer_lifecycle or self.lifecycle
+            scope.policy = policy or outer_policy
             if timeout is not None:
                 end = self.monotonic() + timeout
-                scope.end = end if scope.end is None else min(end, scope.end)
+                scope.end = end if outer_end is None else min(end, outer_end)
             return call()
         finally:
-            scope.lifecycle, scope.policy, scope.end = before
+            scope.lifecycle, scope.policy, scope.end = outer_lifecycle, outer_policy, outer_end
 
     def call_lifecycle(self) -> Lifecycle:
         """Return the lifecycle in which this thread's current call began. It may be closed."""

@@ -100,7 +100,7 @@ class ProtocolChannel(ReleasedMethods):
     @property
     def unconfirmed(self) -> int:
         """The number of publishes that the broker has not confirmed yet."""
-        return len(self.confirms)
+        return len(self.confirms.outstanding)
 
     @property
     def highest_tag(self) -> int:

@@ -21,7 +21,6 @@ def call_with_retries(
 
     `obj.revive(channel)` is called before each retry.
     """
-    lifecycle = connection.call_lifecycle()
     delays: Iterator[float] | None = None
     end = inf if policy.timeout is None else connection.monotonic() + policy.timeout
     max_retries = inf if policy.max_retries is None else policy.max_retries
@@ -38,7 +37,7 @@ def call_with_retries(
             *connection.recoverable_connection_errors,
             *connection.recoverable_channel_errors,
         ) as error:
-            lifecycle.raise_if_closed()
+            connection.call_lifecycle().raise_if_closed()
             if retries >= max_retries or connection.monotonic() >= end:
                 if isinstance(error, policy.retry_errors):
                     raise

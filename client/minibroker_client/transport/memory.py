@@ -294,7 +294,7 @@ class MemoryChannel(ReleasedMethods):
     @property
     def unconfirmed(self) -> int:
         """The number of publishes whose confirm has not been read yet."""
-        return len(self.confirms)
+        return len(self.confirms.outstanding)
 
     @property
     def highest_tag(self) -> int:
