@@ -70,6 +70,7 @@ class Channel:
         self.client = connection
         """The connection that owns the channel, even while `connection` is falsy."""
         self.lifecycle = ChannelLifecycle(self, connection.lifecycle, confirm)
+        """The channel's state, modes and consumers."""
         self.on_return: Callable[[MessageReturned], object] | None = None
         """A callback for unroutable mandatory messages. If it is set, it receives the
         `MessageReturned` error and `publish` does not raise it.

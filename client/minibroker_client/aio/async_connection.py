@@ -74,6 +74,7 @@ class Connection:
         self.accept: set[str] | None = prepare_accept_content(accept)
         """The content types that messages may decode, or `None` for the safe ones."""
         self.lifecycle: ConnectionLifecycle[Shell[ChannelIO]] = ConnectionLifecycle(ASYNCIO)
+        """The connection's state."""
         self.undoing = UndoTasks()
         self.retry_lock = asyncio.Lock()
         """Held by a publish that is retried on a channel of its own."""
