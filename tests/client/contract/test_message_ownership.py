@@ -121,7 +121,13 @@ def test_loops_that_ack_and_break_get_a_quorum_queue_in_order(endpoint, connecti
 
 
 @pytest.mark.needs(lease=False)
-@pytest.mark.parametrize("way", ["loop", "callback"])
+@pytest.mark.parametrize(
+    ("client", "way"),
+    # A cancel waits for the acks of the messages that it dispatches itself. An asyncio callback has
+    # usually received all of them earlier.
+    [("blocking", "loop"), ("blocking", "callback"), ("asyncio", "loop")],
+    indirect=["client"],
+)
 def test_the_last_acks_reach_a_quorum_queue_before_the_connection_closes(endpoint, connection, way):
     channel, handled = connection.channel(), []
     channel.declare_queue("q", durable=True, arguments=QUORUM)
