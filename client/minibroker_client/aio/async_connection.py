@@ -340,7 +340,7 @@ class Connection:
         if self._reconnecting is not None:
             self._reconnecting.cancel()
             await asyncio.wait([self._reconnecting])
-            # The lost shell has already reported its end, and will not do so again.
+        if self.shell.closed:  # a lost shell reports its end only once
             self._interrupt(ConnectionLost("the connection is closed"))
         await self.undoing.before_closing()
         await self.shell.close()

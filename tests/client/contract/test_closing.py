@@ -44,6 +44,26 @@ def test_closing_ends_a_wait_in_another_thread_or_task(client, endpoint, recover
     assert not recovering.connected
 
 
+@pytest.mark.parametrize("client", ["asyncio"], indirect=True)
+def test_closing_ends_a_wait_if_the_reconnect_loop_stops_first(client, endpoint, recovering):
+    channel, real = recovering.channel(), recovering.real
+    channel.declare_queue("q", durable=True)
+    waiting = channel.start_waiting("q")
+    endpoint.go_down()
+    client.wait_until(lambda: endpoint.attempts >= 3)
+    close = real._close
+
+    async def close_after_the_loop():
+        if real._reconnecting is not None:
+            await asyncio.wait([real._reconnecting])
+        await close()
+
+    real._close = close_after_the_loop
+    recovering.close()
+    with pytest.raises(RecoverableConnectionError, match="closed"):
+        client.result(waiting)
+
+
 # -- calls of the blocking client that retry
 
 
