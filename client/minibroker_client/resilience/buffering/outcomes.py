@@ -1,4 +1,4 @@
-"""What happens to a buffered message once the broker has confirmed, rejected or returned it.
+"""The handling of buffered messages that the broker has confirmed, rejected or returned.
 
 An in-memory buffer reports a rejected message to the application and discards it. An outbox is
 responsible for a message until it reaches a queue, so a rejected or unroutable message stays in it
