@@ -30,7 +30,7 @@ from ..segments.lock import DirectoryLock
 from ..segments.space import DiskReserve, Sizes, capacity_of
 from ..segments.windows import disk_file_system
 from .committer import Committer
-from .options import DurabilityOptions
+from .options import DurabilityOptions, SyncPolicy
 from .writer import NO_PROCESS
 
 
@@ -97,6 +97,21 @@ class Durability:
                     model.on_error("running an overdue timer at startup (will be retried)", error)
                 self.committer.commit_if_backlogged()
             on_failure.pop_all()
+
+    def require_fsync(self, policy: str) -> None:
+        """Switch to the fsync policy `policy` if it is stronger than the current one. Thread-safe.
+
+        "always" is the strongest policy, followed by the intervals from short to long, and "never".
+
+        Raises:
+            ValueError: `policy` is not a valid value of the `fsync` option.
+        """
+        required, writer = SyncPolicy.parse(policy), self._writer
+        with writer.lock:
+            if required.max_delay < writer.policy.max_delay:
+                writer.policy = required
+                if self.committer.worker is not None:  # Data may be overdue under the new policy.
+                    self.committer.worker.commit_now()
 
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
         """Copy the current state of the log into an empty or new directory.

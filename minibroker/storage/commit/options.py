@@ -10,6 +10,7 @@ The `fsync` option has three forms:
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 
 from ...clock import parse_duration
 from ..segments.log import SEGMENT_SIZE
@@ -43,6 +44,11 @@ class SyncPolicy:
             if seconds > 0:
                 return cls(always=False, interval=seconds)
         raise ValueError(f"fsync must be 'always', 'interval:100ms' or 'never', not {text!r}")
+
+    @property
+    def max_delay(self) -> float:
+        """The longest time, in seconds, that the policy leaves a confirmed message unsynced."""
+        return 0 if self.always else self.interval or inf
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,14 @@
-"""Parsing of the `fsync` option."""
+"""The `fsync` option: parsing it, and raising it on a running broker."""
 
 from __future__ import annotations
 
 import pytest
 
+from minibroker import ManualClock
 from minibroker.storage.commit.options import SyncPolicy
+
+from ...broker.restarts import Restarts
+from .confirming import confirming, publish
 
 
 @pytest.mark.parametrize(
@@ -27,3 +31,32 @@ def test_fsync_accepts_always_never_or_an_interval(text: str, policy: SyncPolicy
 def test_invalid_fsync_value_is_rejected_and_named(text: str) -> None:
     with pytest.raises(ValueError, match=f"fsync must be 'always'.*, not {text!r}"):
         SyncPolicy.parse(text)
+
+
+WEAKEST_FIRST = ["never", "interval:1m", "interval:100ms", "always"]
+
+
+@pytest.mark.parametrize("opened", WEAKEST_FIRST)
+@pytest.mark.parametrize("required", WEAKEST_FIRST)
+def test_require_fsync_keeps_the_stronger_policy(
+    clock: ManualClock, opened: str, required: str
+) -> None:
+    world = Restarts(clock, fsync=opened)
+    world.broker._durability.require_fsync(required)
+    assert world.writer.policy == SyncPolicy.parse(max(opened, required, key=WEAKEST_FIRST.index))
+    world.close()
+
+
+def test_confirms_wait_for_the_disk_once_always_is_required(clock: ManualClock) -> None:
+    world = Restarts(clock, fsync="never")
+    channel = confirming(world)
+    world.broker._durability.require_fsync("always")
+    publish(channel, "a")
+    assert channel.connection.drain(0).ok
+    assert world.committer.log.unsynced == 0
+    world.close()
+
+
+def test_require_fsync_rejects_an_invalid_policy(world: Restarts) -> None:
+    with pytest.raises(ValueError, match="fsync must be"):
+        world.broker._durability.require_fsync("sometimes")
