@@ -11,6 +11,7 @@ from ...errors import LogError
 from ..journal.checkpoint import is_checkpoint
 from ..segments.filesystem import DiskFileSystem, copy_file
 from ..segments.lock import LOCK_FILE, DirectoryLock
+from ..segments.ownership import adopt_folder
 from ..segments.segment import is_segment
 from ..segments.windows import disk_file_system
 
@@ -66,6 +67,7 @@ class DiskArchive:
             path = self._parent / (self._stem if number == 1 else f"{self._stem}-{number}")
             with suppress(FileExistsError):
                 path.mkdir(mode=0o700)
+                adopt_folder(path, self._parent)
                 self._path = path
             number += 1
         return self._path

@@ -5,6 +5,7 @@
 - `log` appends and reads records, and `recovery` opens an existing log.
 - `rewrite` reclaims disk space, and `space` sizes the segments and the disk reserve.
 - `lock` gives one process exclusive use of the directory.
+- `ownership` keeps new files accessible to the directory's owner and group.
 - `windows` handles systems on which open files cannot be renamed.
 """
 

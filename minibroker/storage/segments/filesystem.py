@@ -5,6 +5,7 @@ All names are plain file names within that directory.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from contextlib import closing, suppress
@@ -12,6 +13,12 @@ from pathlib import Path
 from typing import Protocol
 
 from ...common.userfiles import absolute_path
+from .ownership import adopt_directory_owner, no_follow_flag
+
+try:
+    import fcntl
+except ImportError:  # pragma: no cover -- Windows
+    fcntl = None  # type: ignore[assignment]  # only used if it has `F_FULLFSYNC`
 
 CHUNK_SIZE = 1 << 20
 """The number of bytes copied or written at a time for a large file."""
@@ -20,7 +27,12 @@ TEMP_SUFFIX = ".tmp"
 is_temporary = re.compile(r"([0-9]+\.(segment|checkpoint)|reserve)(\.tmp|\.[0-9]+)*\.tmp").fullmatch
 """Matches the names of the log's own temporary files, but not other programs' `.tmp` files."""
 OPEN_FLAGS = os.O_RDWR | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
-_sync_data = getattr(os, "fdatasync", os.fsync)
+_UNSUPPORTED = frozenset(
+    {errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.ENOTTY, errno.EOPNOTSUPP}
+)
+"""The error numbers with which file systems reject an operation that they do not implement."""
+_FULL_FSYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+"""The macOS command that also flushes the drive's write cache, which `fsync` does not do there."""
 
 
 class File(Protocol):
@@ -111,11 +123,7 @@ class DiskFile:
     def resize(self, size: int) -> None:
         """Truncate the file, or extend it with zeros, to `size` bytes."""
         current = os.fstat(self._descriptor).st_size
-        if size > current and hasattr(os, "posix_fallocate"):
-            # Preallocation makes fdatasync 1.3 times as fast as appending does (on ext4). It also
-            # detects a full disk before any data is written.
-            os.posix_fallocate(self._descriptor, current, size - current)
-        elif size != current:
+        if size < current or (size > current and not _preallocate(self._descriptor, current, size)):
             os.ftruncate(self._descriptor, size)
 
     def close(self) -> None:
@@ -152,17 +160,18 @@ class DiskFileSystem:
 
     def open(self, name: str) -> DiskFile:
         """Open an existing file for reading and writing."""
-        return DiskFile(os.open(self.directory / name, OPEN_FLAGS), name)
+        flags = OPEN_FLAGS | no_follow_flag(self.directory)
+        return DiskFile(os.open(self.directory / name, flags), name)
 
     def create(self, name: str) -> DiskFile:
         """Create and open an empty file, replacing any file with the same name."""
         # Delete instead of truncating: no part of a file may be reused after a failed fsync.
         with suppress(FileNotFoundError):
             (self.directory / name).unlink()
-        file = DiskFile(
-            os.open(self.directory / name, OPEN_FLAGS | os.O_CREAT | os.O_EXCL, 0o600), name
-        )
+        descriptor = os.open(self.directory / name, OPEN_FLAGS | os.O_CREAT | os.O_EXCL, 0o600)
+        file = DiskFile(descriptor, name)
         try:
+            adopt_directory_owner(descriptor, self.directory)
             sync_directory(self.directory)
         except BaseException:
             file.close()
@@ -197,6 +206,43 @@ def sync_directory(directory: Path) -> None:
         return  # Windows cannot open a directory, and it journals directory changes.
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        if not _flush_drive(descriptor):
+            os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def _sync_data(descriptor: int) -> None:
+    if not _flush_drive(descriptor):
+        getattr(os, "fdatasync", os.fsync)(descriptor)
+
+
+def _flush_drive(descriptor: int) -> bool:
+    """Sync a file with `F_FULLFSYNC`. Return `False` if that is not supported, as on SMB."""
+    if _FULL_FSYNC is None:
+        return False
+    try:
+        fcntl.fcntl(descriptor, _FULL_FSYNC)
+    except OSError as error:
+        # After an I/O error, a second sync could succeed although the data is lost.
+        if error.errno not in _UNSUPPORTED:
+            raise
+        return False
+    return True
+
+
+def _preallocate(descriptor: int, start: int, end: int) -> bool:
+    """Allocate disk space for a range of a file. Return `False` if that is not supported.
+
+    Preallocation makes fdatasync 1.3 times as fast as appending does (on ext4). It also detects a
+    full disk before any data is written.
+    """
+    if not hasattr(os, "posix_fallocate"):
+        return False
+    try:
+        os.posix_fallocate(descriptor, start, end - start)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+        return False
+    return True

@@ -15,6 +15,7 @@ from typing import Any, Self
 
 from ...common.forks import on_fork
 from ...errors import LogLocked
+from .ownership import adopt_directory_owner, no_follow_flag
 
 try:
     import fcntl
@@ -44,18 +45,24 @@ _parents: set[bytes] = set()
 class DirectoryLock:
     """An exclusive lock on a data directory, acquired by the constructor.
 
+    Args:
+        directory: The data directory, which must exist.
+        name: The name of the lock file. Locks with different names are independent.
+
     Raises:
         LogLocked: The directory is already locked. The message includes the owner's process ID.
         OSError: The lock file cannot be opened.
     """
 
-    def __init__(self, directory: str | os.PathLike[str]) -> None:
-        path = Path(directory) / LOCK_FILE
+    def __init__(self, directory: str | os.PathLike[str], name: str = LOCK_FILE) -> None:
+        path = Path(directory)
         flags = os.O_RDWR | os.O_CREAT | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
-        self._descriptor: int | None = os.open(path, flags, 0o600)
+        self._descriptor: int | None = os.open(path / name, flags | no_follow_flag(path), 0o600)
         on_fork(self)
         try:
-            self._acquire(self._descriptor, Path(directory))
+            if not os.fstat(self._descriptor).st_size:  # Only a new lock file is empty.
+                adopt_directory_owner(self._descriptor, path)
+            self._acquire(self._descriptor, path)
         except BaseException:
             self.release()
             raise
