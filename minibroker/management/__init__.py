@@ -3,7 +3,8 @@
 `app` can be mounted in another ASGI application; `serve` runs it on its own port and thread. Both
 need the `management` extra, which is imported on first use.
 
-A request passes from `hosted_app` through `application` and `login` to a module in `routes`.
+A request passes from `hosted_app` through `application`, `login` and `dispatch` to a module in
+`routes`. Requests to a data directory arrive through `directory_api`, which needs no extra.
 """
 
 from __future__ import annotations

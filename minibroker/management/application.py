@@ -23,43 +23,27 @@ from starlette.routing import BaseRoute, Match, Mount, Route, WebSocketRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
-from ..errors import AMQPError, MiniBrokerError
-from .errors import ApiError, api_error_of, bad_request, not_found
+from .dispatch import (
+    READ_METHODS,
+    RESOURCES,
+    error_response,
+    method_not_allowed,
+    report_bug,
+    run_handler,
+)
+from .errors import ApiError, not_found
 from .http_connections import mark_logged_in
 from .login import Login, credentials, ensure_allowed_origin, is_local_request, log_in
 from .node import Node
-from .request import ApiRequest, Handler, Resource, json_response
+from .request import ApiRequest, ApiResponse, Handler, Resource
 from .request_body import MAX_ANONYMOUS_BODY, BodyReader, has_body, read_body
-from .routes import (
-    cluster,
-    connections,
-    definitions,
-    exchanges,
-    health,
-    messages,
-    metrics,
-    nodes,
-    overview,
-    parameters,
-    policies,
-    queues,
-    users,
-    vhosts,
-)
+from .routes import metrics, queues
 from .routes.event_stream import event_stream
 from .routes.mqtt_websocket import MQTTWebSocket, subprotocol_of
 from .routes.ui_files import allows_auto_login, reference, ui_routes
 
-MODULES = (
-    overview, health, vhosts, queues, exchanges, messages, connections, users, policies,
-    parameters, nodes, cluster, definitions,
-)  # fmt: skip
-"""The modules whose `RESOURCES` are served under `/api`. The first matching path wins."""
 COMPRESSION_LEVEL = 1
 """The fastest gzip level, because responses are compressed in the event loop."""
-MAX_REASON = 2000
-"""The length at which an error's reason is cut. It may quote a value from the request."""
-READ_METHODS = {"GET", "HEAD"}
 
 Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
 """Handles a test kit control request, given its method, path and fields. Raises `ApiError`."""
@@ -74,7 +58,7 @@ def make(
     """
     named = [origins] if isinstance(origins, str) else origins
     origins = [each.rstrip("/").lower() for each in named]  # normalized as browsers send them
-    resources: list[Resource] = [each for module in MODULES for each in module.RESOURCES]
+    resources = list(RESOURCES)
     if control is not None:
         resources += _test_control_resources(control)
     endpoint = partial(Endpoint, node, origins, BodyReader())
@@ -197,11 +181,9 @@ class Endpoint:
 
     def response_to(self, error: Exception, method: str) -> Response:
         """Return the response for an exception. Any other than `ApiError` is reported as a bug."""
-        if isinstance(error, ApiError):
-            return _error_response(error)
-        self.node.broker.model.on_error(f"handling {method} {self.resource.path}", error)
-        reason = "internal error; see the broker's log"
-        return _error_response(ApiError(500, "internal_error", reason))
+        if not isinstance(error, ApiError):
+            error = report_bug(self.node, f"{method} {self.resource.path}", error)
+        return _error_response(error)
 
     async def _answer(self, request: Request) -> Response:
         handlers = {"OPTIONS": None, **self.resource.methods}
@@ -209,8 +191,7 @@ class Endpoint:
             handlers["HEAD"] = handlers["GET"]
         allow = {"allow": ", ".join(sorted(handlers))}
         if request.method not in handlers:
-            reason = f"{self.resource.path} does not support {request.method}"
-            response = _error_response(ApiError(405, "method_not_allowed", reason))
+            response = _error_response(method_not_allowed(self.resource, request.method))
             response.headers.update(allow)
             return response
         ensure_allowed_origin(request.headers, self.origins)
@@ -253,31 +234,14 @@ class Endpoint:
         headers, from_here = request.headers, is_local_request(request)
         login = login or self._log_in(request)
         names = {name: unquote(value) for name, value in request.path_params.items()}
-        if names.get("node", self.node.name) != self.node.name:
-            raise not_found()
-        query = request.query_params
-        try:
-            found = handler(ApiRequest(self.node, login, names, query, headers, content, from_here))
-            if isinstance(found, Response):
-                return found
-            return Response(status_code=204) if found is None else json_response(200, found)
-        except AMQPError as error:
-            raise api_error_of(error) from None
-        except (KeyError, MiniBrokerError, TypeError, ValueError) as error:
-            if request.method in READ_METHODS:
-                raise  # a read request has no input that could be at fault
-            # A KeyError means that an object was deleted after its lookup. Its `str` adds quotes.
-            raise bad_request(
-                str(error.args[0] if isinstance(error, KeyError) else error)
-            ) from None
+        query = request.scope["query_string"].decode("latin-1")
+        asked = ApiRequest(self.node, login, names, query, headers, content, from_here)
+        return _to_starlette(run_handler(handler, request.method, asked))
 
 
 def _error_response(refused: ApiError) -> Response:
-    if refused.error:
-        content = {"error": refused.error, "reason": refused.reason[:MAX_REASON]}
-        response = json_response(refused.status, content)
-    else:
-        response = Response(status_code=refused.status)
-    if refused.status == 401:
-        response.headers["www-authenticate"] = 'Basic realm="RabbitMQ Management"'
-    return response
+    return _to_starlette(error_response(refused))
+
+
+def _to_starlette(response: ApiResponse) -> Response:
+    return Response(response.body, response.status, response.headers, response.media_type)

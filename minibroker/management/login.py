@@ -17,14 +17,15 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
-from typing import Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal, TypeAlias
 from urllib.parse import urlsplit
-
-from starlette.requests import HTTPConnection
 
 from ..server.served_broker import ServedBroker
 from ..server.sockets import is_loopback
 from .errors import ApiError, bad_request, not_authorised
+
+if TYPE_CHECKING:
+    from starlette.requests import HTTPConnection
 
 Tag: TypeAlias = Literal["management", "policymaker", "monitoring", "administrator"]
 

@@ -241,6 +241,9 @@ class ManagedBroker(ServedBroker, UserAdministration, VHostAdministration, Proto
         """List the open client connections."""
         ...
 
+    def write_out(self) -> None:
+        """Write all durable changes to the operating system."""
+
     def dry_run_copy(self) -> AbstractContextManager[ManagedBroker]:
         """Return an in-memory broker with the same definitions, which closes on exit."""
         ...

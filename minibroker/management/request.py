@@ -1,16 +1,14 @@
-"""The building blocks of a route: `Resource`, `ApiRequest` and response helpers."""
+"""The building blocks of a route: `Resource`, `ApiRequest` and `ApiResponse`."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TypeAlias
-
-from starlette.datastructures import Headers, QueryParams
-from starlette.responses import Response
+from urllib.parse import parse_qsl
 
 from ..common.json_size import parse_json
 from ..errors import NotAllowed
@@ -42,8 +40,9 @@ class ApiRequest:
     login: Login
     names: Mapping[str, str]
     """The decoded path parameters."""
-    query: QueryParams
-    headers: Headers
+    query_string: str
+    headers: Mapping[str, str]
+    """The headers, by lowercase name."""
     content: bytes
     is_local: bool
     """Whether the request comes from this machine and addresses it by a local name."""
@@ -52,6 +51,11 @@ class ApiRequest:
     def broker(self) -> ManagedBroker:
         """The broker that the request is for."""
         return self.node.broker
+
+    @cached_property
+    def query(self) -> dict[str, str]:
+        """The query parameters. A repeated parameter has its last value."""
+        return dict(parse_qsl(self.query_string, keep_blank_values=True))
 
     @cached_property
     def body(self) -> JsonObject:
@@ -128,8 +132,18 @@ class ApiRequest:
         return True
 
 
+@dataclass(slots=True)
+class ApiResponse:
+    """An HTTP response with a complete body."""
+
+    status: int
+    body: bytes = b""
+    media_type: str | None = None
+    headers: dict[str, str] = field(default_factory=dict)
+
+
 Handler: TypeAlias = Callable[[ApiRequest], object]
-"""Handles a request. Returns a JSON value, `None` for 204 No Content, or a `Response`.
+"""Handles a request. Returns a JSON value, `None` for 204 No Content, or an `ApiResponse`.
 
 May raise `ApiError`, `ValueError` for an invalid body, or any broker error.
 """
@@ -149,12 +163,12 @@ class Resource:
     """The user tag that is required; `None` if no login is required."""
 
 
-def json_response(status: int, found: object) -> Response:
+def json_response(status: int, found: object) -> ApiResponse:
     """Return a JSON response with the given status."""
     headers = {"cache-control": "no-cache", "vary": "accept, accept-encoding, origin"}
-    return Response(encode_json(found), status, headers, "application/json")
+    return ApiResponse(status, encode_json(found), "application/json", headers)
 
 
-def put_response(existed: bool) -> Response:
+def put_response(existed: bool) -> ApiResponse:
     """Return the response to a PUT: 201 if the object is new, 204 if it existed."""
-    return Response(status_code=204 if existed else 201)
+    return ApiResponse(204 if existed else 201)

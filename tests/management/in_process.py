@@ -12,13 +12,14 @@ from urllib.parse import quote
 from starlette.requests import Request
 
 from minibroker import Broker, ManualClock, Properties
-from minibroker.management.application import MODULES, Endpoint
+from minibroker.management import dispatch
+from minibroker.management.application import Endpoint
 from minibroker.management.login import ensure_allowed_origin
 from minibroker.management.node import Node
 from minibroker.management.request_body import BodyReader
 from minibroker.management.routes import metrics
 
-RESOURCES = {each.path: each for module in MODULES for each in module.RESOURCES}
+RESOURCES = {each.path: each for each in dispatch.RESOURCES}
 OPERATIONS = [
     *((method, path) for path, each in RESOURCES.items() for method in each.methods),
     *(("GET", path) for path in metrics.PATHS),

@@ -4,11 +4,9 @@ without plugins.
 
 from __future__ import annotations
 
-from starlette.responses import Response
-
 from ...model.queues import KINDS
 from ..errors import ApiError, bad_request, or_not_found
-from ..request import ApiRequest, Resource
+from ..request import ApiRequest, ApiResponse, Resource
 
 PLUGIN_LISTS = (
     "/shovels",
@@ -93,7 +91,7 @@ def _delete_replica(request: ApiRequest) -> None:
 
 
 def _shrink(_: ApiRequest) -> object:
-    return Response(status_code=202)
+    return ApiResponse(202)
 
 
 def _ets(_: ApiRequest) -> object:

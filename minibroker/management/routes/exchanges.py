@@ -10,8 +10,6 @@ from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote, quote_plus
 
-from starlette.responses import Response
-
 from ...model.exchanges import Binding, Exchange
 from ...model.statistics import exchange_counts
 from ...model.vhost import VHost
@@ -19,7 +17,7 @@ from ...wire.fields import Table
 from ..errors import not_found
 from ..lists import detailed, listed, paged
 from ..node import Node
-from ..request import ApiRequest, Resource, put_response
+from ..request import ApiRequest, ApiResponse, Resource, put_response
 from ..to_json import OMITTED, Fields, Row, as_json, binding_row
 
 
@@ -175,7 +173,7 @@ def _bind(request: ApiRequest) -> object:
         bind = channel.bind_queue if kind == "queue" else channel.bind_exchange
         bind(destination, source, key, arguments)
     location = f"{quote(destination, '')}/{quote(_properties_key(key, arguments), '')}"
-    return Response(status_code=201, headers={"location": location})
+    return ApiResponse(201, headers={"location": location})
 
 
 def _unbind(request: ApiRequest) -> None:

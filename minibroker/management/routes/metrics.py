@@ -28,7 +28,7 @@ from ...model.vhost import VHost
 from ..lists import map_under_lock
 from ..managed_broker import ManagedBroker
 from ..node import Node
-from ..request import ApiRequest, Resource
+from ..request import ApiRequest, ApiResponse, Resource
 from ..to_json import Fields, row_of
 from .connections import (
     channel_fields,
@@ -469,8 +469,8 @@ PATHS: dict[str, Callable[[Metrics, QueryParams], str]] = {
 }
 
 
-def _response(metrics: Metrics, path: str, query: QueryParams) -> Response:
-    return Response(PATHS[path](metrics, query).encode(errors="replace"), media_type=CONTENT_TYPE)
+def _render(metrics: Metrics, path: str, query: QueryParams) -> bytes:
+    return PATHS[path](metrics, query).encode(errors="replace")
 
 
 def app(broker: ManagedBroker) -> Starlette:
@@ -482,7 +482,8 @@ def app(broker: ManagedBroker) -> Starlette:
         async with rendering:
             if await request.is_disconnected():
                 return Response(status_code=400)
-            return await run_in_threadpool(_response, metrics, path, request.query_params)
+            body = await run_in_threadpool(_render, metrics, path, request.query_params)
+            return Response(body, media_type=CONTENT_TYPE)
 
     return Starlette(routes=[Route(path, partial(answer, path)) for path in PATHS])
 
@@ -491,7 +492,8 @@ def resources(node: Node) -> list[Resource]:
     """Return the metrics paths for the HTTP API's port, where the `monitoring` tag is required."""
     metrics = Metrics(node)
 
-    def answer(path: str, request: ApiRequest) -> Response:
-        return _response(metrics, path, request.query)
+    def answer(path: str, request: ApiRequest) -> ApiResponse:
+        body = _render(metrics, path, QueryParams(request.query_string))
+        return ApiResponse(200, body, CONTENT_TYPE)
 
     return [Resource(path, {"GET": partial(answer, path)}, "monitoring") for path in PATHS]

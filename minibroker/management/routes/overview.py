@@ -8,15 +8,13 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from urllib.parse import parse_qs
 
-from starlette.responses import Response
-
 from ...model.statistics import sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
 from ..lists import detailed
 from ..login import log_in
 from ..rates import message_totals
-from ..request import ApiRequest, Resource
+from ..request import ApiRequest, ApiResponse, Resource
 from ..to_json import Row
 from .connections import channels_of, connections_of
 from .nodes import exchange_types
@@ -102,7 +100,7 @@ def _check_login(request: ApiRequest) -> object:
     return "ok"
 
 
-def _effective_config(request: ApiRequest) -> Response:
+def _effective_config(request: ApiRequest) -> ApiResponse:
     """Return the configuration in `rabbitmq.conf` format, where RabbitMQ returns Erlang terms."""
     broker = request.broker
     settings: dict[str, object] = {}
@@ -122,7 +120,7 @@ def _effective_config(request: ApiRequest) -> Response:
     loopback = {f"loopback_users.{name}": "true" for name in sorted(broker.users.loopback)}
     settings |= loopback or {"loopback_users": "none"}
     text = "".join(f"{key} = {value}\n" for key, value in settings.items())
-    return Response(text, media_type="text/plain")
+    return ApiResponse(200, text.encode(), "text/plain")
 
 
 def _reset(request: ApiRequest) -> None:

@@ -1,0 +1,105 @@
+"""The HTTP API for clients of a data directory, such as `minibroker peek --url file:///dir`.
+
+A client has already proved that it can write the directory, so it needs no login, and none of the
+limits that protect an HTTP port apply. Only the standard library is used. Request bodies must have
+a `Content-Length`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from contextlib import closing, suppress
+from http import HTTPStatus
+from urllib.parse import unquote
+
+from ..model.users import DIRECTORY_USER
+from .dispatch import RESOURCES, error_response, method_not_allowed, report_bug, run_handler
+from .errors import ApiError, not_found
+from .login import Login
+from .managed_broker import ManagedBroker
+from .node import Node
+from .request import ApiRequest, ApiResponse, Resource
+
+LOGIN = Login(DIRECTORY_USER, frozenset({"administrator"}))
+PATTERNS = [
+    (re.compile("/api" + re.sub(r"{(\w+)}", r"(?P<\1>[^/]+)", each.path) + "/?"), each)
+    for each in RESOURCES
+]
+
+
+class DirectoryApi:
+    """Serves a broker's HTTP API on connected sockets. Use it from a single event loop."""
+
+    def __init__(self, broker: ManagedBroker) -> None:
+        self._node = Node(broker)
+        self._clients: dict[asyncio.StreamWriter, asyncio.Event] = {}
+        """For each client, an event that is set once its connection has ended."""
+
+    async def serve(self, sock: socket.socket) -> None:
+        """Answer requests on an authenticated socket until the client closes it, then close it."""
+        reader, writer = await asyncio.open_connection(sock=sock)
+        self._clients[writer] = asyncio.Event()
+        try:
+            # ValueError and LimitOverrunError mean that the input is not HTTP.
+            with suppress(EOFError, OSError, ValueError, asyncio.LimitOverrunError):
+                with closing(writer):
+                    while True:
+                        request = await _read_request(reader)
+                        writer.write(_encode(await asyncio.to_thread(self._respond, *request)))
+                        await writer.drain()
+        finally:
+            self._clients.pop(writer).set()
+
+    async def close(self) -> None:
+        """Disconnect all clients, and wait for the requests in progress to finish."""
+        for writer in self._clients:
+            writer.transport.abort()
+        for ended in list(self._clients.values()):
+            await ended.wait()
+
+    def _respond(
+        self, method: str, target: str, headers: dict[str, str], content: bytes
+    ) -> ApiResponse:
+        path, _, query = target.partition("?")
+        try:
+            resource, names = _match(path)
+            if method not in resource.methods:
+                raise method_not_allowed(resource, method)
+            request = ApiRequest(self._node, LOGIN, names, query, headers, content, is_local=True)
+            response = run_handler(resource.methods[method], method, request)
+            if method != "GET":
+                self._node.broker.write_out()  # a reported change must survive a kill
+            return response
+        except ApiError as refused:
+            return error_response(refused)
+        except Exception as error:  # noqa: BLE001 -- reported
+            return error_response(report_bug(self._node, f"{method} {path}", error))
+
+
+def _match(path: str) -> tuple[Resource, dict[str, str]]:
+    """Return the resource for a raw path, and the decoded path parameters. Raises `ApiError`."""
+    for pattern, resource in PATTERNS:
+        if found := pattern.fullmatch(path):
+            return resource, {name: unquote(value) for name, value in found.groupdict().items()}
+    raise not_found()
+
+
+async def _read_request(reader: asyncio.StreamReader) -> tuple[str, str, dict[str, str], bytes]:
+    """Read a request, and return its method, target, headers and body."""
+    head = await reader.readuntil(b"\r\n\r\n")
+    first, *lines = head.decode("latin-1").rstrip("\r\n").split("\r\n")
+    method, target, _ = first.split(" ")
+    fields = (line.partition(":") for line in lines)
+    headers = {name.lower(): value.strip() for name, _, value in fields}
+    return method, target, headers, await reader.readexactly(int(headers.get("content-length", 0)))
+
+
+def _encode(response: ApiResponse) -> bytes:
+    headers = {**response.headers, "content-length": len(response.body)}
+    if response.media_type is not None:
+        headers["content-type"] = response.media_type
+    lines = [f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}"]
+    lines += [f"{name}: {value}" for name, value in headers.items()]
+    return "\r\n".join([*lines, "", ""]).encode("latin-1") + response.body

@@ -1,0 +1,78 @@
+"""The table of API resources, and the conversion of a handler's outcome to a response.
+
+Neither this module nor the handlers import Starlette, so `directory_api` works without the
+`management` extra.
+"""
+
+from __future__ import annotations
+
+from ..errors import AMQPError, MiniBrokerError
+from .errors import ApiError, api_error_of, bad_request, not_found
+from .node import Node
+from .request import ApiRequest, ApiResponse, Handler, Resource, json_response
+from .routes import (
+    cluster,
+    connections,
+    definitions,
+    exchanges,
+    health,
+    messages,
+    nodes,
+    overview,
+    parameters,
+    policies,
+    queues,
+    users,
+    vhosts,
+)
+
+MODULES = (
+    overview, health, vhosts, queues, exchanges, messages, connections, users, policies,
+    parameters, nodes, cluster, definitions,
+)  # fmt: skip
+RESOURCES: tuple[Resource, ...] = tuple(each for module in MODULES for each in module.RESOURCES)
+"""The resources under `/api`. The first matching path wins."""
+MAX_REASON = 2000
+"""The length at which an error's reason is cut. It may quote a value from the request."""
+READ_METHODS = {"GET", "HEAD"}
+
+
+def run_handler(handler: Handler, method: str, request: ApiRequest) -> ApiResponse:
+    """Run a handler in the calling thread, which may block on the broker. Raises `ApiError`."""
+    if request.names.get("node", request.node.name) != request.node.name:
+        raise not_found()
+    try:
+        found = handler(request)
+        if isinstance(found, ApiResponse):
+            return found
+        return ApiResponse(204) if found is None else json_response(200, found)
+    except AMQPError as error:
+        raise api_error_of(error) from None
+    except (KeyError, MiniBrokerError, TypeError, ValueError) as error:
+        if method in READ_METHODS:
+            raise  # a read request has no input that could be at fault
+        # A KeyError means that an object was deleted after its lookup. Its `str` adds quotes.
+        raise bad_request(str(error.args[0] if isinstance(error, KeyError) else error)) from None
+
+
+def method_not_allowed(resource: Resource, method: str) -> ApiError:
+    """Return the 405 error for a method that a resource lacks."""
+    return ApiError(405, "method_not_allowed", f"{resource.path} does not support {method}")
+
+
+def report_bug(node: Node, operation: str, error: Exception) -> ApiError:
+    """Report an unexpected exception to the broker, and return the 500 error for the client."""
+    node.broker.model.on_error(f"handling {operation}", error)
+    return ApiError(500, "internal_error", "internal error; see the broker's log")
+
+
+def error_response(refused: ApiError) -> ApiResponse:
+    """Return the response for an error, in RabbitMQ's format."""
+    if refused.error:
+        content = {"error": refused.error, "reason": refused.reason[:MAX_REASON]}
+        response = json_response(refused.status, content)
+    else:
+        response = ApiResponse(refused.status)
+    if refused.status == 401:
+        response.headers["www-authenticate"] = 'Basic realm="RabbitMQ Management"'
+    return response
