@@ -11,11 +11,11 @@ import socket
 import ssl
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from ..common.forks import on_fork
 from ..common.unix_sockets import AF_UNIX
@@ -60,7 +60,23 @@ WRITE_BUFFER = 256 << 10
 """Write buffer size in bytes above which a client counts as slow. Also the maximum size of one
 write, because the transport copies any part that the kernel does not accept.
 """
+OWN_CLIENT = "MiniBroker client"
+"""The `product` property of `minibroker_client`."""
+IDLE_INTERVAL = 0.1
+"""Seconds without input after which a closing server stops waiting for `minibroker_client`."""
 Received = TypeVar("Received")
+
+
+class Accepting(Protocol):
+    """An object that accepts clients for a `Server`, and is closed with it."""
+
+    @property
+    def sockets(self) -> Sequence[Any]:
+        """The listening sockets."""
+        ...
+
+    def close(self) -> None:
+        """Stop accepting clients."""
 
 
 class Server:
@@ -97,7 +113,7 @@ class Server:
         self.buffer = memoryview(bytearray(READ_SIZE))
         """The shared read buffer. Each read is fully handled before the next one starts."""
         self._thread = threading.get_ident()
-        self._servers: list[Acceptor | asyncio.Server] = []
+        self._servers: list[Accepting] = []
         self._accept_outage = new_accept_outage(self.loop.time)
         self._pending_logins = PendingLogins(self.loop.time)
         self._endpoints: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
@@ -197,10 +213,18 @@ class Server:
             )
         self._servers.append(server)
 
-    def _new_socket(self, mqtt: bool) -> _Socket:
+    def _new_socket(self, mqtt: bool, via_directory: bool = False) -> _Socket:
         sock = self.broker.new_socket(self) or _Socket(self)
-        sock.is_mqtt = mqtt
+        sock.is_mqtt, sock.via_directory = mqtt, via_directory
         return sock
+
+    def add_acceptor(self, acceptor: Accepting) -> None:
+        """Close an acceptor when the server closes."""
+        self._servers.append(acceptor)
+
+    async def serve_directory_client(self, sock: socket.socket) -> None:
+        """Serve a client that has proved its write access to the broker's data directory."""
+        await self.loop.connect_accepted_socket(partial(self._new_socket, False, True), sock)
 
     def abort_all(self) -> None:
         """Stop listening and abort all connections without notice.
@@ -265,7 +289,8 @@ class Server:
     ) -> None:
         """Stop listening and close all client connections.
 
-        Each client is notified and given time to acknowledge. Calling this again has no effect.
+        Each client is notified and given time to acknowledge, except that the server does not wait
+        for an idle `minibroker_client`. Calling this again has no effect.
 
         Args:
             timeout: Time in seconds that clients have to acknowledge the close before they are
@@ -282,14 +307,31 @@ class Server:
         for listener in self._listeners:
             self.broker.listeners.remove(listener)
         self._fail_all(ConnectionForced(f"broker forced connection closure with reason '{reason}'"))
-        if self.connections:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self.empty.wait(), timeout)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self._wait_for_close_replies()
         for each in list(self.connections):
             each.transport.abort()
         # This takes an iteration or two: a transport calls `connection_lost` one iteration later.
         while self.connections or any(getattr(each, "setup_tasks", ()) for each in self._servers):  # noqa: ASYNC110 -- see above
             await asyncio.sleep(0)
+
+    async def _wait_for_close_replies(self) -> None:
+        """Wait until all clients have disconnected, and disconnect our own once they are idle.
+
+        The blocking client reads its socket only during a call, and the asyncio client's loop may
+        be blocked in `Broker.close`. Both find `connection.close` in the socket at their next call.
+        """
+        while self.connections:
+            received = {each: each.protocol.peer.received for each in self.connections}
+            with suppress(TimeoutError):
+                async with asyncio.timeout(IDLE_INTERVAL):
+                    await self.empty.wait()
+            for each in list(self.connections):
+                protocol = each.protocol
+                is_own = protocol.client_properties.get("product") == OWN_CLIENT
+                if is_own and protocol.peer.received == received.get(each) and each.is_flushed:
+                    protocol.abort("")
 
     def _fail_all(self, error: ConnectionForced) -> None:
         opened = (each.protocol.model for each in self.connections)
@@ -342,6 +384,12 @@ class _Socket(asyncio.BufferedProtocol):
         self.dirty = False
         self.is_mqtt = False
         """Whether the client connected to an MQTT listener."""
+        self.via_directory = False
+        """Whether the client connected through the shared data directory.
+
+        Such a client needs no password. It receives nothing until the changes that precede it have
+        been written to the operating system, so any reply shows that they survive a kill.
+        """
         self.name = ""
         self._unwritten: deque[Piece] = deque()
         """Output that has not been passed to the transport yet."""
@@ -378,6 +426,7 @@ class _Socket(asyncio.BufferedProtocol):
             peer[:2] if isinstance(peer, tuple) else None,
             own[:2] if isinstance(own, tuple) else None,
             transport.get_extra_info("cipher"),
+            via_directory=self.via_directory,
         )
         self._first_bytes = None if self.is_mqtt else b""
         protocol = MQTTConnection if self.is_mqtt else AMQPConnection
@@ -495,6 +544,11 @@ class _Socket(asyncio.BufferedProtocol):
 
     # -- Writing
 
+    @property
+    def is_flushed(self) -> bool:
+        """Whether all output has been passed to the operating system."""
+        return not (self.protocol.out or self._unwritten or self.transport.get_write_buffer_size())
+
     def flush(self) -> None:
         """Write pending output, then close the socket, or pause or resume reading as needed."""
         protocol = self.protocol
@@ -514,6 +568,8 @@ class _Socket(asyncio.BufferedProtocol):
             protocol.poll()
         else:
             pieces = protocol.take()
+            if pieces and self.via_directory:
+                self.server.broker.write_out()
             if protocol.has_large_pieces:
                 protocol.has_large_pieces = False
                 self._unwritten += pieces

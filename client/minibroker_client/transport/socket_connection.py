@@ -320,7 +320,11 @@ class SocketConnection:
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """Send pending data, wait for the reply to a request, and return its result."""
         end = FOREVER if timeout is None else monotonic() + timeout
-        self._send_until(end)
+        try:
+            self._send_until(end)
+        except exceptions.RecoverableConnectionError:
+            if pending.error is None:  # otherwise that error, which has the reason, is raised below
+                raise
         while True:
             seen = self._reader_lock.releases
             if pending.done:
@@ -390,7 +394,7 @@ class SocketConnection:
                     if self._sender.push():
                         return True
             except OSError as error:
-                self._on_lost(error)
+                self._on_send_failed(error)
             self.protocol.ensure_open()
             if self._reader_lock.try_acquire():
                 try:  # the broker may have stopped reading until this side reads
@@ -612,6 +616,13 @@ class SocketConnection:
         )
 
     # -- Closing
+
+    def _on_send_failed(self, error: OSError) -> None:
+        """End the connection, with the broker's reason if `connection.close` is still unread."""
+        with self.guard:
+            while not (self._reading or self.protocol.closed) and self._wire.peek():
+                self._read()
+            self._on_lost(error)
 
     def _on_lost(self, error: OSError | None) -> None:
         reason = self._failure or exceptions.ConnectionLost(

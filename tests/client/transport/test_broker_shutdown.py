@@ -1,0 +1,85 @@
+"""A broker that shuts down while a client of ours is connected but not reading its socket."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker import Broker
+from minibroker_client import Connection, aio
+from minibroker_client.exceptions import ConnectionForced
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from minibroker.server import HostedServer
+
+NEVER = 3600
+"""A close timeout that the test would not survive."""
+REASON = "broker forced connection closure with reason 'shutdown'"
+CALLS = {
+    "request": lambda channel: channel.declare_queue("other"),
+    "publish": lambda channel: channel.publish("", "q", b"late"),
+    "drain": lambda channel: channel.client.drain_events(timeout=10),
+}
+
+
+@pytest.fixture(params=["tcp", "unix"])
+def server(request: Any, tmp_path: Any) -> Iterator[HostedServer]:
+    if request.param == "unix" and not hasattr(socket, "AF_UNIX"):
+        pytest.skip("no Unix sockets on this system")
+    path = str(tmp_path.parent / f"{id(request):x}") if request.param == "unix" else None
+    with Broker() as broker:
+        yield broker.listen(unix=path)
+
+
+@pytest.fixture(params=["url", "native_url"])
+def url(request: Any, server: HostedServer) -> str:
+    return str(getattr(server, request.param))
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_an_idle_client_does_not_delay_the_close_and_gets_the_reason(
+    server: HostedServer, url: str, call: str
+) -> None:
+    with Connection(url) as connection:
+        channel = connection.channel()
+        channel.declare_queue("q")
+        server.close(timeout=NEVER)
+        with pytest.raises(ConnectionForced, match=REASON):
+            CALLS[call](channel)
+
+
+def test_the_reason_is_reported_after_a_heartbeat_went_to_the_closed_socket(
+    server: HostedServer, url: str
+) -> None:
+    with Connection(url) as connection:
+        channel = connection.channel()
+        server.close(timeout=NEVER)
+        transport: Any = connection.transport_connection
+        for _ in range(2):  # over TCP, only the second write fails
+            transport.protocol.send_heartbeat()
+            with transport.guard:
+                transport.push()
+        with pytest.raises(ConnectionForced, match=REASON):
+            channel.declare_queue("q")
+
+
+@pytest.mark.parametrize("call", ["request", "publish"])
+def test_a_blocked_event_loop_does_not_delay_the_close_and_gets_the_reason(
+    server: HostedServer, url: str, call: str
+) -> None:
+    if "%2F" in url:
+        pytest.skip("on a Unix socket, the failed write is reported instead of the reason")
+
+    async def main() -> None:
+        async with aio.connect(url, recover=False) as connection:
+            channel = await connection.channel()
+            server.close(timeout=NEVER)
+            with pytest.raises(ConnectionForced, match=REASON):
+                await CALLS[call](channel)
+
+    asyncio.run(main())
