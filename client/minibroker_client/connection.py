@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from types import SimpleNamespace
-from typing import Any, Self, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common import forks
 from minibroker.common.real_time import monotonic
@@ -54,13 +54,15 @@ from .transport.base import Address, Capabilities, EmbeddedBroker, Transport
 from .transport.base import Connection as TransportConnection
 from .transport.kombu import KombuTransport, transport_class
 
+if TYPE_CHECKING:
+    from .watcher import Watcher
+
 __all__ = [
     "BrokerConnection", "ChannelPool", "Connection", "ConnectionPool", "is_connection",
     "maybe_channel", "roundrobin_failover",
 ]  # fmt: skip
 
 logger = logging.getLogger(__name__)
-Lifecycle: TypeAlias = ConnectionLifecycle[TransportConnection]
 SLEEP_SLICE = 0.1
 """Seconds between checks for `close` during a delay. Polling, unlike a lock, is safe if a signal
 handler closes the connection.
@@ -76,6 +78,28 @@ meaning for classic queues. Source: its documentation of consumer prefetch."""
 def roundrobin_failover(urls: list[str]) -> Iterator[str]:
     """Yield the URLs in turn, indefinitely. This is the `"round-robin"` failover strategy."""
     return FAILOVER_STRATEGIES["round-robin"](urls)
+
+
+class Lifecycle(ConnectionLifecycle[TransportConnection]):
+    """The state of a blocking connection, which wakes a `Watcher` when it has work to do."""
+
+    watcher: Watcher | None = None
+
+    def wake_watcher(self) -> None:
+        """Have the watcher, if there is one, check the state in its event loop."""
+        if (watcher := self.watcher) is not None:
+            watcher._wake()
+
+    def on_consumers_interrupted(self) -> None:
+        """Record that consumers are to be restarted, which the watcher then does."""
+        super().on_consumers_interrupted()
+        self.wake_watcher()
+
+    def close(self) -> TransportConnection | None:
+        """End the lifecycle and its watcher, and return the transport for the caller to close."""
+        if (watcher := self.watcher) is not None:
+            watcher._stop()
+        return super().close()
 
 
 class _CallScope(threading.local):
@@ -211,7 +235,7 @@ class Connection:
         forks.on_fork(self)
         self.declared_entities: set[int] = set()
         """The hashes of the entities that `maybe_declare` has declared since the last connect."""
-        self.lifecycle: Lifecycle = ConnectionLifecycle(BLOCKING)
+        self.lifecycle = Lifecycle(BLOCKING)
         """The connection's state. `close` ends it, and creates another for any later use."""
         if options.get("buffer"):
             self.buffer = Buffer(self, options["buffer"])
@@ -359,12 +383,28 @@ class Connection:
             if not (self.recovers or self.buffer is not None or self._is_retrying()):
                 lifecycle.discard_transactions()
             self.declared_entities.clear()
-            transport = self._transport.connect(self._address(timeout))
-            default = self._default_channel
-            if default is not None and not default.lifecycle.needs_reopening():
-                self._default_channel = None
-            resume = None if self.buffer is None else partial(self.buffer.on_connected, lifecycle)
-            run(lifecycle.establish(transport, self.monotonic(), resume))
+            self._establish(lifecycle, self._dial(timeout))
+
+    def _dial(self, timeout: float | None = None) -> TransportConnection:
+        """Open a transport connection to the current URL. Changes no state, so it needs no lock."""
+        return self._transport.connect(self._address(timeout))
+
+    def _adopt(self, lifecycle: Lifecycle, transport: TransportConnection) -> None:
+        """Restore all state on a transport from `_dial`, unless another call has reconnected."""
+        with self.lock:
+            if lifecycle.connected or lifecycle.closed:
+                self._close_transport(transport)
+            else:
+                self._drop()
+                self._establish(lifecycle, transport)
+
+    def _establish(self, lifecycle: Lifecycle, transport: TransportConnection) -> None:
+        default = self._default_channel
+        if default is not None and not default.lifecycle.needs_reopening():
+            self._default_channel = None
+        resume = None if self.buffer is None else partial(self.buffer.on_connected, lifecycle)
+        run(lifecycle.establish(transport, self.monotonic(), resume))
+        lifecycle.wake_watcher()
 
     def _address(self, timeout: float | None) -> Address:
         """Build the address of the current URL, with a connect timeout of at most `timeout`."""
@@ -470,6 +510,47 @@ class Connection:
             if not self.recovers or lifecycle.closed or _is_open(transport or lifecycle.transport):
                 raise
             self._recover_and_drain(lifecycle, error, timeout)
+
+    def watch(self, schedule: Callable[[Callable[[], None]], object] | None = None) -> Watcher:
+        """Let an event loop, such as a GUI's, receive this connection's events without polling.
+
+        Use this instead of `drain_events`. Callbacks run in the thread that calls
+        `Watcher.dispatch`. With the transport option `recover`, the watcher reconnects in the
+        background. Closing the connection stops the watcher. See docs/embedding.md for Qt and Tk.
+
+        Args:
+            schedule: A thread-safe function that makes the event loop call its argument soon, such
+                as Tk's `after_idle`. It is called in a background thread with `Watcher.dispatch`.
+                Without it, call `dispatch` whenever `Watcher.fileno()` is readable.
+
+        Returns:
+            The new watcher. The connection is opened first if necessary.
+
+        Raises:
+            NotImplementedError: The connection uses a backend such as Redis or SQS.
+            RuntimeError: The connection already has a watcher.
+
+        Example:
+            ```python
+            import select
+            from minibroker_client import Connection
+
+            with Connection("memory://") as connection, connection.watch() as watcher:
+                channel, received = connection.channel(), []
+                channel.declare_queue("jobs")
+                channel.consume("jobs", received.append, no_ack=True)
+                channel.publish("", "jobs", b"hello")
+                select.select([watcher], [], [])
+                watcher.dispatch()
+                assert received[0].message.body == b"hello"
+            ```
+        """
+        from .watcher import Watcher  # noqa: PLC0415 -- most programs never need it
+
+        with self.lock:
+            if self.lifecycle.watcher is not None:
+                raise RuntimeError("the connection already has a watcher: close that one first")
+            return Watcher(self.connect(), schedule)
 
     def _prepare_to_drain(self, lifecycle: Lifecycle) -> TransportConnection:
         """Connect if there is no transport, and restart the consumers of failed channels."""
@@ -1068,7 +1149,7 @@ class Connection:
             self._flush_buffer()
         finally:
             self._was_closed = True
-            ended, self.lifecycle = self.lifecycle, ConnectionLifecycle(BLOCKING)
+            ended, self.lifecycle = self.lifecycle, Lifecycle(BLOCKING)
             transport = ended.close()
             self._default_channel = None
             self.declared_entities.clear()

@@ -95,6 +95,16 @@ def readable(file: int) -> bool:
     return _waiter(file).is_readable()
 
 
+def _wait_for_any(*files: int) -> None:
+    if not hasattr(select, "poll"):
+        select.select(files, [], [])
+        return
+    poll = select.poll()
+    for file in files:
+        poll.register(file, select.POLLIN)
+    poll.poll()
+
+
 class _TLSCalls:
     """A wrapper that detects interrupted sends and receives on a TLS socket.
 
@@ -184,6 +194,20 @@ class NonBlockingSocket:
                 return True
             ready = _waiter(self._socket, writing=writing)
             return ready.wait(MAX_WAIT if seconds is None or seconds > MAX_WAIT else seconds)
+        finally:
+            self._waiting.pop()
+            if self._closing and not self._waiting:
+                self._socket.close()
+
+    def wait_for_input(self, interrupt: int) -> None:
+        """Wait until the socket or the descriptor `interrupt` is readable, without a time limit.
+
+        Not for the main thread; see `MAX_WAIT`.
+        """
+        self._waiting.append(None)
+        try:
+            if not self._closing:
+                _wait_for_any(self._socket.fileno(), interrupt)
         finally:
             self._waiting.pop()
             if self._closing and not self._waiting:

@@ -182,6 +182,8 @@ class SocketConnection:
         self._failure: Exception | None = None
         """The reason why this side aborted the connection."""
         self._reading = False
+        self.on_events: Callable[[], None] | None = None
+        """Called, with the guard held, after any thread has queued events or seen a close."""
         buffer_option = address.options.get("buffer")
         self._buffers_publishes = bool(buffer_option)
         """Whether publishes are buffered for resending until their confirms are read."""
@@ -314,6 +316,22 @@ class SocketConnection:
             f"the connection to {self._url} was aborted"
         )
         self._wire.interrupt()
+
+    # -- Called by `event_sources.SocketSource`
+
+    def has_events(self) -> bool:
+        """Return whether `drain` has an event to dispatch or an error to raise."""
+        if self._inbox:
+            return True
+        with self.guard:  # another thread may have emptied the inbox to search it
+            return bool(self._inbox or self._urgent or self.protocol.closed)
+
+    def read_when_ready(self, interrupt: int) -> None:
+        """Wait for data and read it, or return when the descriptor `interrupt` is readable."""
+        self._wire.wait_for_input(interrupt)
+        seen = self._reader_lock.releases
+        if not self._read_in_background() and self._wire.peek():
+            self._reader_lock.wait(seen, 1)  # another thread is about to read the data
 
     # -- Called by the protocol
 
@@ -484,6 +502,8 @@ class SocketConnection:
                 raise
             finally:
                 self._reading = False
+            if (on_events := self.on_events) is not None and (self._inbox or self._urgent):
+                on_events()
 
     def _on_data(self, data: bytes) -> None:
         if not data:
@@ -642,6 +662,8 @@ class SocketConnection:
             self._wire.close()
             self._sender.discard()
             self.protocol.end(error)
+            if (on_events := self.on_events) is not None:
+                on_events()
 
 
 class _Interrupted(RuntimeError):

@@ -1,0 +1,201 @@
+"""Consuming from a GUI's event loop, without polling. See `Connection.watch`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Self
+
+from minibroker.common import forks
+from minibroker.common.real_time import monotonic
+
+from .exceptions import ConnectionLost
+from .resilience.redialling import Redialler
+from .transport.event_sources import LocalSource, SocketSource, event_source
+from .transport.wakeups import CallbackWakeup, SocketWakeup
+
+if TYPE_CHECKING:
+    from .connection import Connection
+    from .transport.base import Connection as TransportConnection
+
+__all__ = ["Watcher"]
+
+logger = logging.getLogger(__name__)
+TIME_SLICE = 0.01
+"""Seconds after which `dispatch` returns to the event loop, even if more events are pending."""
+_NOTHING_ARRIVED = ("nothing arrived within 0 seconds",)
+"""The arguments of the `TimeoutError` from `drain(0)`, as opposed to one from a callback."""
+
+
+class Watcher:
+    """Wakes an event loop when a connection has deliveries or other events to dispatch.
+
+    `Connection.watch` creates it. Call its methods in the event loop's thread, and use it as a
+    context manager or call `close`.
+
+    Args:
+        connection: The connection to watch. It must be open.
+        schedule: See `Connection.watch`.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        schedule: Callable[[Callable[[], None]], object] | None = None,
+    ) -> None:
+        self._connection = connection
+        self._lifecycle = connection.lifecycle
+        self._source: LocalSource | SocketSource | None = None
+        """`None` while the connection is lost."""
+        self._redialler: Redialler | None = None
+        self._dispatching = self._stopped = False
+        self._wakeup = (
+            SocketWakeup() if schedule is None else CallbackWakeup(partial(schedule, self.dispatch))
+        )
+        try:
+            self._attach(self._lifecycle.open_transport())
+        except BaseException:
+            self._wakeup.close()
+            raise
+        self._lifecycle.watcher = self
+        forks.on_fork(self)
+        self._wake()  # events may be pending already
+
+    def fileno(self) -> int:
+        """Return a socket descriptor that is readable whenever `dispatch` should be called.
+
+        It stays valid until `close`, even if the connection is lost, recovered or closed. Do not
+        read from it.
+
+        Raises:
+            ValueError: The watcher is closed, or it was created with `schedule`.
+        """
+        if not isinstance(self._wakeup, SocketWakeup):
+            raise ValueError("the watcher has no descriptor: call watch() without `schedule`")
+        if (descriptor := self._wakeup.fileno()) < 0:
+            raise ValueError("the watcher is closed")
+        return descriptor
+
+    def dispatch(self) -> None:
+        """Pass pending deliveries and events to their callbacks, without waiting for more.
+
+        After 10 ms, or after an exception, it returns and wakes the event loop again for the rest.
+        It does nothing if the watcher or the connection is closed, or if it is called from a nested
+        event loop in a callback, such as a modal dialog. Exceptions from callbacks propagate.
+
+        Raises:
+            ChannelException: The broker closed a channel. Its consumers are restarted.
+            ConnectionException: The connection was lost, and `recover` is off or cannot help. This
+                is raised once. The watcher resumes if the application reconnects.
+            OperationalError: Reconnecting has reached `max_retries`.
+        """
+        self._wakeup.clear()
+        if self._dispatching:
+            return
+        self._dispatching = unfinished = True
+        try:
+            end = monotonic() + TIME_SLICE
+            while (unfinished := not self._stopped and self._step()) and monotonic() < end:
+                pass
+        finally:
+            self._dispatching = False
+            if unfinished and not self._stopped:
+                self._wakeup.set()
+
+    def close(self) -> None:
+        """Stop watching and close the descriptor. The connection stays open.
+
+        Remove the descriptor from the event loop first. Closing again has no effect.
+        """
+        self._stop()
+        self._wakeup.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def forked(self, parent: int) -> None:
+        """Stop watching in a forked child, which has none of the watcher's threads."""
+        self._stopped = True
+        self._source = self._redialler = self._lifecycle.watcher = None
+
+    # -- Called by the connection, from any thread
+
+    def _wake(self) -> None:
+        if not self._stopped:
+            self._wakeup.set()
+
+    def _stop(self) -> None:
+        """End the threads, but keep the descriptor, which the event loop may be waiting on."""
+        if self._stopped:
+            return
+        self._stopped = True
+        self._lifecycle.watcher = None
+        self._detach()
+        if isinstance(self._wakeup, CallbackWakeup):
+            self._wakeup.close()
+
+    # -- Dispatching
+
+    def _step(self) -> bool:
+        """Do one unit of work, and return whether there was any."""
+        source, transport = self._source, self._lifecycle.transport
+        if source is not None and source.transport is transport:
+            return self._dispatch_one(source)
+        if transport is not None and not transport.closed:
+            self._attach(transport)
+        elif source is not None:
+            self._on_lost(ConnectionLost("the connection was lost"))
+        else:
+            return self._redialler is not None and self._redialler.step()
+        return True
+
+    def _dispatch_one(self, source: LocalSource | SocketSource) -> bool:
+        try:
+            if self._lifecycle.has_interrupted_consumers and not source.transport.closed:
+                self._connection._prepare_to_drain(self._lifecycle)
+            if not source.pending():
+                return False
+            source.transport.drain(0)
+        except self._connection.connection_errors as error:
+            if source.transport.closed:
+                self._on_lost(error)
+            elif error.args != _NOTHING_ARRIVED:  # otherwise another thread took the event
+                raise
+        return True
+
+    def _on_lost(self, error: Exception) -> None:
+        connection = self._connection
+        self._detach()
+        if self._stopped:
+            return
+        if connection.recovers:
+            logger.warning("the connection was lost, reconnecting: %s", error)
+            adopt = partial(connection._adopt, self._lifecycle)
+            self._redialler = Redialler(connection, connection._dial, adopt, self._wake)
+        if not (
+            connection.recovers and isinstance(error, connection.recoverable_connection_errors)
+        ):
+            raise error
+
+    def _attach(self, transport: TransportConnection) -> None:
+        self._detach()
+        self._source = event_source(transport, self._wake)
+        if self._source is None:
+            raise NotImplementedError(
+                f"cannot watch a {self._connection.transport_cls}:// connection: only memory://, "
+                "file://, amqp:// and minibroker:// can wake an event loop. Call drain_events in a "
+                "worker thread instead"
+            )
+        if self._stopped:  # another thread has closed the connection meanwhile
+            self._detach()
+
+    def _detach(self) -> None:
+        helpers = self._source, self._redialler
+        self._source = self._redialler = None
+        for each in helpers:
+            if each is not None:
+                each.close()
