@@ -17,9 +17,9 @@ from minibroker.common.real_time import monotonic
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exchange import Exchange
-from .lifecycle.consumers import has_delivery_limit
 from .message import Message, ReceivedMessage
 from .producer import Producer
+from .pulling import Puller, can_pull
 from .queue import Queue
 from .settings.spelling import suggest_keywords
 
@@ -47,6 +47,7 @@ class SimpleBase:
     """
 
     Empty = Empty
+    _puller: Puller | None = None
 
     def __init__(
         self,
@@ -63,8 +64,8 @@ class SimpleBase:
         self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
         self._consuming = False
-        single = (self.queue.queue_arguments or {}).get("x-single-active-consumer")
-        self._one_by_one = has_delivery_limit(self.queue.queue_arguments) and not single
+        if can_pull(self.queue, self.channel.client.parameters.transport):
+            self._puller = Puller(consumer, self.queue)
         me = ref(self)
 
         def receive(_: Any, message: Any) -> None:
@@ -81,7 +82,8 @@ class SimpleBase:
 
     def __del__(self) -> None:
         """Close the queue object, because its prefetched messages can no longer be read."""
-        if not getattr(self, "_consuming", False):
+        puller = self._puller
+        if not (getattr(self, "_consuming", False) or (puller and puller.holds_undecodable)):
             return
         with suppress(Exception):  # The connection may be lost or the interpreter exiting.
             if next(reversed(_gc_phases)) == "start":
@@ -98,6 +100,9 @@ class SimpleBase:
     def get(self, block: bool = True, timeout: float | None = None) -> Message:
         """Return the next message, waiting for one if necessary.
 
+        On `memory://`, `file://` and `minibroker://`, only the returned message leaves the queue,
+        unless the channel has a prefetch limit. Other transports prefetch, as Kombu does.
+
         Args:
             block: Wait for a message. If false, this is equivalent to `get_nowait`.
             timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
@@ -113,30 +118,17 @@ class SimpleBase:
             return self.get_nowait()
         if self.buffer:
             self.buffer.discard_stale(self.channel.current)
-        if not self._consuming:
-            if self._one_by_one:
-                return self._get_one(timeout)
-            if not self.buffer:
-                self.consumer._start_prefetching(self.no_ack)
-                self._consuming = True
+        if not (self._consuming or self.buffer):
+            if self._puller is not None:
+                pulled = self._puller.pull(self.no_ack, timeout)
+                if pulled is not None:
+                    return pulled
+            self.consumer._start_prefetching(self.no_ack)
+            self._consuming = True
         message = self._wait(timeout)
         return self.consumer._hand_out(message) if self.consumer._ack_on_read_tags else message
 
-    def _get_one(self, timeout: float | None) -> Message:
-        """Get one message without prefetching more, since requeues count toward a
-        delivery limit.
-        """
-        try:
-            return self.get_nowait()
-        except Empty:
-            self.consumer._start_prefetching(self.no_ack, max_messages=1)
-        try:
-            message = self._wait(timeout, max_messages=1)
-        finally:
-            self.consumer._stop_consuming()
-        return self.consumer._hand_out(message)
-
-    def _wait(self, timeout: float | None, max_messages: int | None = None) -> ReceivedMessage:
+    def _wait(self, timeout: float | None) -> ReceivedMessage:
         consumer, buffer = self.consumer, self.buffer
         end = None if timeout is None else monotonic() + timeout
         while not buffer:
@@ -144,7 +136,7 @@ class SimpleBase:
                 # The broker cancelled the consumer. Restarting it raises `NotFound` if the queue
                 # was deleted and not declared again.
                 consumer._stop_consuming()
-                consumer._start_prefetching(self.no_ack, max_messages)
+                consumer._start_prefetching(self.no_ack)
             try:
                 self.channel.client.drain_events(timeout)
             except TimeoutError:
@@ -212,6 +204,8 @@ class SimpleBase:
         """
         self._consuming = False
         self.consumer._stop_consuming()
+        if self._puller is not None:
+            self._puller.close()
 
     def __len__(self) -> int:
         return self.qsize()

@@ -157,11 +157,11 @@ def _get_async(method: Method) -> Method:
     return get
 
 
-def _start_prefetching(method: Method) -> Method:
-    def consume(*args: Any, **options: Any) -> None:
+def _pull_style(method: Method) -> Method:
+    def consume(*args: Any, **options: Any) -> Any:
         _thread_state.one_by_one = True
         try:
-            method(*args, **options)
+            return method(*args, **options)
         finally:
             _thread_state.one_by_one = False
 
@@ -212,7 +212,8 @@ async def _awaited(span: Span, result: Awaitable[object]) -> object:
 METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (Producer, "publish", _publish),
     (Consumer, "_receiver", _receiver),
-    (Consumer, "_start_prefetching", _start_prefetching),
+    (Consumer, "_start_prefetching", _pull_style),
+    (Consumer, "_pull_receiver", _pull_style),
     (Consumer, "_hand_out", _get),
     (Channel, "get", _get),
     (SimpleBase, "get", _get),

@@ -230,6 +230,7 @@ def a_prefetch_limit_holds_some(connection: Connection, handled: list[int]) -> N
 @way
 def a_simple_queue_has_messages_in_its_buffer(connection: Connection, handled: list[int]) -> None:
     with suppress(Wrong), connection.SimpleQueue(JOBS) as queue:
+        queue.consumer.qos(prefetch_count=100)
         message = queue.get(timeout=5)
         handling(handled)(message.payload, message)
         for _ in range(2):

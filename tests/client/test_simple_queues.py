@@ -96,6 +96,7 @@ def test_an_empty_queue_raises_empty(connection: Connection) -> None:
 
 def test_a_prefetched_message_is_returned_without_waiting(connection: Connection) -> None:
     queue = connection.SimpleQueue("s")
+    queue.consumer.qos(prefetch_count=10)
     with pytest.raises(queue.Empty):
         queue.get(timeout=0)
     queue.put(1)
@@ -158,8 +159,12 @@ def test_a_buffer_lives_as_long_as_its_connection(broker: Broker) -> None:
         connection.channel().declare_queue("b", passive=True)
 
 
-def test_no_ack_emulation_survives_revive_on_another_channel(connection: Connection) -> None:
+@pytest.mark.parametrize("prefetch", [0, 10])
+def test_no_ack_emulation_survives_revive_on_another_channel(
+    connection: Connection, prefetch: int
+) -> None:
     queue = connection.SimpleQueue("s", no_ack=True)
+    queue.consumer.qos(prefetch_count=prefetch)
     for number in range(3):
         queue.put(number)
     assert queue.get(timeout=0).payload == 0
@@ -198,6 +203,7 @@ def test_a_blocked_get_raises_when_the_queue_is_deleted(
 def test_a_garbage_collected_queue_closes_without_blocking_the_collector() -> None:
     with Broker() as broker, Connection(broker) as connection, ThreadPoolExecutor(1) as another:
         queue = connection.SimpleQueue("s")
+        queue.consumer.qos(prefetch_count=10)
         for number in range(3):
             queue.put(number)
         assert queue.get(timeout=0).payload == 0
