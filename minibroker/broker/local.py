@@ -86,11 +86,13 @@ class LocalConnection(Connection):
     def wait(self, timeout: float | None = None) -> None:
         """Block until a delivery or event is available, without removing it.
 
+        With a timeout, a pending commit is left to the commit thread, because the disk may stall.
+
         Raises:
             TimeoutError: The timeout expired first.
             ConnectionForced: The connection is closed.
         """
-        self._commit_pending_confirms()
+        self._commit_pending_confirms(in_this_thread=timeout is None)
         if not self.delivery_queue:
             self._wait(timeout)
 

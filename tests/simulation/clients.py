@@ -58,6 +58,7 @@ class Client:
             (1, self.declare_again),
             (1, self.rule),
             (2, self.sync),
+            (10, self.write_out),
             (1, self.reconnect),
             (3, self.rest),
         ]
@@ -288,6 +289,17 @@ class Client:
         newest = model.next_batch - (not broker._durability.committer.journal.has_work)
         if self._ask("sync", broker.sync):
             model.confirmed(newest)
+
+    def write_out(self) -> None:
+        """Write the pending changes, which must then survive a kill unless the disk failed."""
+        world = self.world
+        committer = world.broker._durability.committer
+        journal, progress = committer.journal, committer.writer.progress
+        newest = world.model.next_batch - (not (journal.items or journal.dirty_stores))
+        failed, failures = committer.failed, progress.failures
+        self._ask("write out", world.broker.write_out)
+        if not failed and progress.failures == failures:
+            world.written_out = max(world.written_out, newest)
 
     def rest(self) -> None:
         self.world.turns.sleep(self.random.choice((0.001, 0.05, 0.3, 2)))

@@ -87,8 +87,10 @@ class World:
         self._values: dict[tuple[str, int], tuple[Any, ...]] = {}
         self._looked = self._opened = self.turns.time
         self._ill_until = 0.0
-        self.writing: list[Thread] = []
-        """Who writes the log just now."""
+        self.appending: list[Thread] = []
+        self.syncing: list[Thread] = []
+        self.written_out = 0
+        """The newest batch that `write_out` has passed to the operating system."""
         self.how = ""
         """How the last life ended."""
         self.broker: Broker | None = None
@@ -273,22 +275,23 @@ class World:
     def watch(self, broker: Broker) -> None:
         """Look also when a batch is taken, as after each thing that fell due."""
         journal = broker._durability.committer.journal
-        take = journal.take_batch
-        self.writing = []
+        self.appending, self.syncing, self.written_out = [], [], 0
 
-        def taking() -> object:
+        def batching(take: Callable[[], object]) -> object:
             self.look_on()
             self.model.batch()
             return take()
 
-        journal.take_batch = taking
+        for name in ("take_batch", "write_pending"):
+            setattr(journal, name, partial(batching, getattr(journal, name)))
         log = journal.log
-        for part, name in ((journal, "encode"), (log, "append"), (log, "sync"), (log, "roll")):
-            setattr(part, name, self.alone(getattr(part, name)))
+        for part, name in ((journal, "encode"), (journal, "write_pending"), (log, "append")):
+            setattr(part, name, self.alone(getattr(part, name), self.appending))
+        for name in ("sync", "roll"):
+            setattr(log, name, self.alone(getattr(log, name), self.syncing))
 
-    def alone(self, work: Callable[..., Any]) -> Callable[..., Any]:
-        """The same, for one thread at a time: another one that comes meanwhile ends the run."""
-        busy = self.writing
+    def alone(self, work: Callable[..., Any], busy: list[Thread]) -> Callable[..., Any]:
+        """Wrap `work` so that the run fails if two threads are in `busy` at once."""
 
         def working(*args: Any) -> Any:
             me = self.turns.current
@@ -355,6 +358,8 @@ class World:
     def crash(self, how: str) -> None:
         """The process is gone, or the power."""
         power = how == "power"
+        if not power and not self.broker._durability.committer.log.broken:
+            self.model.confirmed(self.written_out)
         left = (
             self.files.after_power_cut(self.random.getrandbits(32))
             if power

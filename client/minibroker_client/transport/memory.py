@@ -497,6 +497,35 @@ class PersistentChannel(MemoryChannel):
             self._write_out()
         return number
 
+    def consume(
+        self,
+        queue: str,
+        callback: Callable[[Entry], None],
+        *,
+        tag: str = "",
+        no_ack: bool = False,
+        exclusive: bool = False,
+        arguments: Arguments = None,
+    ) -> str:
+        """Start a consumer. With `no_ack`, a message's removal is written before the callback."""
+        write_out = self._write_out
+
+        def write_out_first(entry: Entry) -> None:
+            write_out()
+            callback(entry)
+
+        receive = write_out_first if no_ack else callback
+        return super().consume(
+            queue, receive, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
+        )
+
+    def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
+        """Fetch one message. With `no_ack`, write its removal to the operating system."""
+        fetched = super().get(queue, no_ack)
+        if no_ack:
+            self._write_out()
+        return fetched
+
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Acknowledge deliveries, and write the change to the operating system."""
         super().ack(tag, multiple)

@@ -102,17 +102,25 @@ class Committer(AbstractCommitter):
     def write_out(self) -> None:
         """Write the pending changes to the operating system, so that they survive a process crash.
 
-        The next commit does the fsync and handles any write error: see `commit`.
+        With a worker thread, this waits for an fsync only after a disk error. The error is not
+        raised: see `commit`.
         """
-        writer = self.writer
-        if not (writer.busy or self.journal.has_work):
+        journal, writer = self.journal, self.writer
+        # A change moves from the first two to the batch and then to the log, so this order of
+        # checks needs no lock.
+        if not (
+            journal.items
+            or journal.dirty_stores
+            or journal.current_batch is not None
+            or (self.log.broken and writer.error is None)
+        ):
             return
-        if self.worker is None:
-            self.commit()
-            return
+        with self.lock:
+            if writer.write_direct():
+                return
         with writer.exclusive_commit() as acquired:
-            if acquired:
-                writer.write(defer_sync=True)
+            if acquired and writer.retry_failed_write():
+                (self.compactor.commit if self.worker is None else writer.write)()
 
     # -- The worker thread
 
@@ -122,17 +130,19 @@ class Committer(AbstractCommitter):
         Raises:
             RuntimeError: The system cannot start another thread.
         """
+        self.log.allow_concurrent_appends()
         self.worker = CommitWorker(self.writer, self.compactor, self.writer.now)
 
     def stop(self) -> None:
         """Stop the background commit thread, if any. Must be called without the broker lock."""
         if self.worker is not None:
             self.worker.stop()
-        self.worker = None
+        with self.lock:
+            self.worker, self.log.concurrent = None, False
 
     def forked(self) -> None:
         """Discard the worker in a forked child, which does not inherit the thread."""
-        self.worker = None
+        self.worker, self.log.concurrent = None, False
 
     def notify_work(self) -> None:
         """Notify the worker of new data to write, or of the first entry in `Journal.confirms`."""
@@ -167,10 +177,15 @@ class Committer(AbstractCommitter):
         """Commit in this thread if confirms are pending and no other thread is committing.
 
         Called by a thread that is about to wait for a confirm. Committing here avoids two thread
-        switches (90 us out of a measured 380 us).
+        switches (90 us out of a measured 380 us). If confirms need no fsync, any fsync is left to
+        the worker.
         """
         if not self.journal.confirms:
             return
+        if self.worker is not None and not self.writer.policy.always:
+            with self.lock:
+                if self.writer.write_direct():
+                    return
         if (self.writer.busy or not self.commit()) and self.worker is None:
             # The thread that is committing now will not commit again.
             with self.writer.exclusive_commit() as acquired:
@@ -215,7 +230,7 @@ class Committer(AbstractCommitter):
             if self.failed:
                 raise InternalError(writer.failure_reason())
             writer.sync_requested = writer.sync_requested or sync
-            needs_commit = self.journal.has_work or writer.sync_deferred
+            needs_commit = self.journal.has_work or writer.commit_deferred
             needs_commit = needs_commit or (sync and (writer.busy or bool(self.log.unsynced)))
             target, failures = (
                 writer.progress.commits + writer.busy + needs_commit,

@@ -90,6 +90,11 @@ class Compactor:
             self.log.end >= self._checkpoint_due or self._should_checkpoint_for_space()
         ):
             self.make_checkpoint()
+        elif self.log.needs_roll:
+            self.writer.write(sync=True)
+            if not self.writer.failed:
+                with suppress(OSError):  # The next commit starts a segment or reports the failure.
+                    self.log.roll()
         else:
             self.writer.write()
         if not self.writer.failed:
@@ -167,7 +172,7 @@ class Compactor:
             return None
         if errors:
             raise errors[0]
-        return self.log.end, [*chain(*records)]
+        return self.writer.commit_end, [*chain(*records)]
 
     def _postpone_checkpoint(self) -> None:
         """Delay the next checkpoint. The previous one and the records after it describe the same
@@ -197,7 +202,7 @@ class Compactor:
         """
         if self.writer.failed:
             return None
-        if self.log.end >= self._checkpoint_due:
+        if self.log.end >= self._checkpoint_due or self.log.needs_roll:
             return 0
         if self._rewrite is None and self._syncs_seen == self.writer.progress.syncs:
             return None
@@ -287,8 +292,7 @@ class Compactor:
         rewrite = self._rewrite
         assert rewrite is not None
         old, new = rewrite.old, rewrite.new
-        with self.writer.lock:
-            self.log.replace(old, new, rewrite.file_name)
+        self.log.replace(old, new, rewrite.file_name)
         self._rewrite = None
         self._delete(segment.name for segment in old[1:])
         return max(new.size, 1)

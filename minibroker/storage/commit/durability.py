@@ -174,6 +174,7 @@ class Durability:
             opened = [
                 (each.name, each.size, stack.enter_context(closing(log.files.open(each.name))))
                 for each in log.segments
+                if each.base < captured[0]  # Other threads may append to a later segment.
             ]
             return *captured, opened
 

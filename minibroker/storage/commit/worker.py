@@ -42,6 +42,8 @@ class CommitWorker:
         self._commit_requested = False
         self._last_work_at = now()
         """The time at which the thread last had work."""
+        self._log_end = writer.log.end
+        """The end of the log when the thread last checked. Other threads also append."""
         self._batch = -1
         self._due: float | None = None
         """The deadline for committing the pending changes."""
@@ -106,18 +108,18 @@ class CommitWorker:
         due = min(later, default=None)
         if self._commit_requested or (due is not None and due <= 0):
             return 0
-        if journal.has_work or writer.sync_deferred:
+        if journal.has_work or writer.commit_deferred:
             return (
                 self._time_left(CONFIRM_DELAY, AWAKE)
                 if journal.confirms
                 else self._time_left(BACKGROUND_DELAY, DOZING)
             )
-        if self._due is not None:
-            self._last_work_at, self._due = self.now(), None
+        if self._due is not None or self._log_end != writer.log.end:
+            self._last_work_at, self._due, self._log_end = self.now(), None, writer.log.end
         if self.now() - self._last_work_at < POLL_WINDOW:
             self._state = AWAKE  # Saves the next publisher the 50 us that waking the thread takes.
             return CONFIRM_DELAY
-        self._state = ASLEEP
+        self._state, journal.work_announced = ASLEEP, False
         return due
 
     def _time_left(self, seconds: float, state: int) -> float:

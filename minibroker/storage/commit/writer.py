@@ -1,7 +1,11 @@
 """The batch writer: appends the journal's pending changes to the log, syncs, and sends confirms.
 
-Only one thread writes at a time, and it releases the broker lock during disk I/O. Changes made in
-the meantime form the next batch. `Committer` decides which thread writes, and when.
+Only one thread commits at a time, and it releases the broker lock during disk I/O. Changes made in
+the meantime form the next batch. `Committer` decides which thread commits, and when.
+
+While the committing thread waits for the disk, other threads can append their changes with
+`LogWriter.write_direct`. A commit covers the log only up to its own batch, so the next commit syncs
+those frames and updates the accounting for them.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from ...model.commits import Commit
 from ...model.flow_control import DISK, LOG_BEHIND
 from ...model.queues import BaseQueue
 from ..journal.journal import Batch, Journal
+from ..journal.stores import QueueStore
 from ..segments.log import Log
 from ..segments.segment import Segment
 from ..segments.space import DiskReserve
@@ -39,13 +44,15 @@ MAX_UNSYNCED_BYTES = 8 << 20
 
 They are kept in memory so that they can be written again if the fsync fails.
 """
-MAX_UNSYNCED_BATCHES = 1000
-"""Maximum number of unsynced batches. A batch that was written for a single message is small."""
+UNSYNCED_BLOCK_FACTOR = 4
+"""Publishers are blocked while the disk lags behind by this multiple of `MAX_UNSYNCED_BYTES`."""
 MAX_DROPPED_BYTES = 32 << 20
 """Maximum size, in bytes, of settled messages that are kept in memory until the next fsync.
 
 When a backlog is drained, the messages are much larger than the records that settle them.
 """
+SIGNAL_POLL_INTERVAL = 0.01
+"""Seconds between checks of whether a signal handler has returned to `write_direct`."""
 NO_PROCESS = -1
 """The `owner_pid` of a log that is closed or aborted: no process may write it."""
 logger = logging.getLogger("minibroker.log")
@@ -82,7 +89,7 @@ class LogWriter:
         self.log = journal.log
         self.model = journal.clock.model
         self.flow_control = self.model.flow_control
-        self.lock = lock
+        self.lock = self.log.lock = lock
         self.policy = policy
         self.reserve = reserve
         """The disk reserve. While it is released, the disk is full: publishers are blocked, but
@@ -90,7 +97,7 @@ class LogWriter:
         """
         self.now = now
         self.changed = threading.Condition(lock)
-        """Notified when a commit ends, and when the log is aborted."""
+        """Notified when a commit appends its batch or ends, and when the log is aborted."""
         self.busy = False
         """Whether a thread is committing."""
         self.error: OSError | None = None
@@ -100,15 +107,14 @@ class LogWriter:
         self.synced_at = now()
         """The time of the last fsync, as returned by `now`."""
         self._unsynced: list[Batch] = []
-        self._dropped_bytes = 0
-        """The approximate size, in bytes, of the messages settled by the unsynced batches."""
-        self._confirmed_batches = 0
-        """The number of unsynced batches that are known to have no pending confirms."""
+        """The batches that are in the log, but whose accounting awaits an fsync."""
+        self.commit_end = self.log.end
+        """The log position up to which the running or latest commit covers the changes."""
+        self._append_waiters = 0
+        """The number of threads that are waiting until a commit has appended its batch."""
         self.progress = Progress()
         self.sync_requested = False
         """Whether a thread is waiting for an fsync, regardless of the sync policy."""
-        self.sync_deferred = False
-        """Whether data was written without the fsync that the policy requires."""
         self.owner_pid = os.getpid()
         """The ID of the only process that may write the log, or `NO_PROCESS`."""
         self.outage = Outage(
@@ -144,13 +150,59 @@ class LogWriter:
                 with self.lock:
                     self.changed.notify_all()
 
-    def write(
-        self,
-        sync: bool = False,
-        on_batch_taken: Callable[[], None] | None = None,
-        *,
-        defer_sync: bool = False,
-    ) -> None:
+    def write_direct(self) -> bool:
+        """Append the pending changes in this thread, even while another thread waits for an fsync.
+
+        Requires the broker lock. Confirms are sent if the policy does not require an fsync for them.
+
+        Returns:
+            False if the changes need a commit instead, because the log is not `concurrent`, a write
+            has failed, or this process may not write the log.
+        """
+        journal, log = self.journal, self.log
+        if journal.current_batch is not None or self.model.atomic_jobs.pending:
+            self._wait_until_appendable()
+        if log.broken or self.error or not log.concurrent or os.getpid() != self.owner_pid:
+            return False
+        if journal.writing:  # A signal handler has interrupted this method.
+            return True
+        try:
+            journal.write_pending()
+        except Exception as error:
+            if raised_by_signal_handler(error):
+                raise
+            if not isinstance(error, OSError):
+                self.abort(error)
+            return False
+        # These confirms must not overtake those of a running commit.
+        if journal.confirms and not (self.policy.always or any(b.confirms for b in self._unsynced)):
+            _send_confirms(journal.confirms, ok=True)
+        if self.flow_control.blocked or log.end - log.synced >= MAX_UNSYNCED_BYTES:
+            self._update_backpressure()
+        return True
+
+    def _wait_until_appendable(self) -> None:
+        """Wait until no batch is being appended, and finish any partly applied transaction."""
+        if not self.log.concurrent:
+            return
+        self._append_waiters += 1
+        try:
+            self.changed.wait_for(lambda: self.journal.current_batch is None or self.failed)
+        finally:
+            self._append_waiters -= 1
+        while self.model.atomic_jobs.step():
+            pass
+
+    def _update_backpressure(self) -> None:
+        unsynced = self.log.unsynced
+        if unsynced >= UNSYNCED_BLOCK_FACTOR * MAX_UNSYNCED_BYTES:
+            self.flow_control.block(
+                LOG_BEHIND, lambda: f"{unsynced} bytes are waiting to be synced to disk"
+            )
+        elif unsynced:  # Otherwise the cause is transient messages, which only a commit can spill.
+            self.flow_control.unblock(LOG_BEHIND)
+
+    def write(self, sync: bool = False, on_batch_taken: Callable[[], None] | None = None) -> None:
         """Write the next batch, and fsync if the policy requires it.
 
         Only the committing thread may call this. Any error other than a disk error aborts the log:
@@ -159,10 +211,9 @@ class LogWriter:
         Args:
             sync: Fsync regardless of the policy.
             on_batch_taken: Called with the broker lock held, at the moment the batch is taken.
-            defer_sync: Leave the fsync to the next commit, unless a thread is waiting for it.
         """
         try:
-            self._write(sync, on_batch_taken, defer_sync)
+            self._write(sync, on_batch_taken)
         except Exception as error:
             if raised_by_signal_handler(error):
                 raise
@@ -176,9 +227,7 @@ class LogWriter:
         elif self.outage.since is not None:
             self.outage.end()
 
-    def _write(
-        self, sync: bool, on_batch_taken: Callable[[], None] | None, defer_sync: bool
-    ) -> None:
+    def _write(self, sync: bool, on_batch_taken: Callable[[], None] | None) -> None:
         batch: Batch | None = None
         try:
             while (found := self._take_batch(sync, on_batch_taken)) is None:
@@ -186,9 +235,8 @@ class LogWriter:
             sync, batch = found
             if batch is not None:
                 self._append(batch)
-            defer_sync = defer_sync and not (sync or self._sync_is_urgent(batch))
-            if sync or (self._needs_sync() and not defer_sync):
-                self.log.sync()
+            if sync or self._needs_sync():
+                self.log.sync(self.commit_end)
         except BaseException as error:
             if not isinstance(error, OSError) or raised_by_signal_handler(error):
                 # For example a KeyboardInterrupt. The next commit repeats this one.
@@ -201,7 +249,7 @@ class LogWriter:
                 return
         self.reserve.allocate()
         with self.lock:
-            long_queues = self._on_written(batch, defer_sync)
+            long_queues = self._on_written()
         for queue in long_queues:
             run_in_slices(self.lock, partial(self._page_out, queue))
 
@@ -215,17 +263,24 @@ class LogWriter:
             applied, because a batch must contain all of a transaction or none of it.
         """
         with self.lock:
+            journal = self.journal
+            if journal.writing:  # A signal handler has released the lock during `write_direct`.
+                self.changed.wait_for(lambda: not journal.writing, SIGNAL_POLL_INTERVAL)
+                return None
             if self.model.atomic_jobs.pending:
                 return None
             # Later sync requests apply to the next commit: this batch may lack their changes.
             sync, self.sync_requested = sync or self.sync_requested, False
+            self.commit_end = self.log.end
+            if journal.written is not None:
+                self._unsynced += [journal.written]
+                journal.written = None
             # After a failure, take no new batch. A batch left by an interrupt is taken again.
-            if self.failed and self.journal.current_batch is None:
+            if self.failed and journal.current_batch is None:
                 return sync, None
             batch: Batch | None = None
-            if self.journal.has_work or self.journal.current_batch is not None:
-                self._dropped_bytes += self.journal.dropped_size
-                batch = self.journal.take_batch()
+            if journal.has_work or journal.current_batch is not None:
+                batch = journal.take_batch()
                 self.progress.batches += 1
             self.flow_control.unblock(LOG_BEHIND)
             if on_batch_taken is not None:
@@ -250,24 +305,27 @@ class LogWriter:
             # This block makes no calls, so a signal cannot interrupt it. An interrupt comes either
             # before it, and the batch is taken again, or after it.
             if not batch.parts or self.log.end != batch.position:
-                if batch.parts or batch.queues or batch.confirms:
+                if batch.parts or batch.stores or batch.confirms:
                     self._unsynced += [batch]
+                self.commit_end = self.log.end
                 self.journal.current_batch = None
-
-    def _sync_is_urgent(self, batch: Batch | None) -> bool:
-        """Return whether the fsync cannot be deferred: a thread waits for it, or the
-        log needs it.
-        """
-        if self.sync_requested or (batch is not None and batch.confirms):
-            return True
-        return self.failed or self.log.broken or self._too_much_unsynced()
+        if self._append_waiters:
+            with self.lock:
+                self.changed.notify_all()
 
     def _too_much_unsynced(self) -> bool:
         """Return whether the data held in memory until the next fsync has reached a limit."""
-        many = (
-            len(self._unsynced) >= MAX_UNSYNCED_BATCHES or self._dropped_bytes >= MAX_DROPPED_BYTES
-        )
-        return many or self.log.unsynced >= MAX_UNSYNCED_BYTES
+        written = self.journal.written
+        dropped = sum(each.dropped_size for each in self._unsynced)
+        dropped += 0 if written is None else written.dropped_size
+        return dropped >= MAX_DROPPED_BYTES or self.log.unsynced >= MAX_UNSYNCED_BYTES
+
+    @property
+    def commit_deferred(self) -> bool:
+        """Whether changes are in the log but still need a commit. Requires the broker lock."""
+        if not self.log.unsynced:
+            return self.journal.written is not None or self.log.broken
+        return self.policy.always or self.log.broken
 
     def _retry_with_reserve(self, error: OSError) -> bool:
         """If the disk is full, release the disk reserve and retry. Return whether
@@ -277,7 +335,7 @@ class LogWriter:
             return False
         try:
             self.reserve.release()
-            self.log.sync()
+            self.log.sync(self.commit_end)
         except OSError:
             return False
         self.reserve.error = error
@@ -293,54 +351,66 @@ class LogWriter:
         return not self.failed
 
     def _needs_sync(self) -> bool:
-        policy, log = self.policy, self.log
-        if self.failed or log.broken or self._too_much_unsynced():
+        if self.sync_requested or self.policy.always or self.failed or self.log.broken:
             return True
-        if not log.unsynced:
-            return False
-        if self.sync_requested or policy.always:
-            return True
-        return (policy.interval is not None or self.flow_control.blocked) and self.sync_due_in == 0
+        return self.sync_due_in == 0
 
     @property
     def sync_due_in(self) -> float | None:
-        """Seconds until the policy or a memory alarm requires an fsync, or `None` if
+        """Seconds until the sync interval or a memory limit requires an fsync, or `None` if
         neither does.
         """
+        if not self.log.unsynced:
+            return None
         alarm = self.model.alarm
-        if alarm is not None and alarm.active and self.log.unsynced:
-            return 0  # Messages can only be paged out once they are on disk.
-        if self.policy.interval is None or not self.log.unsynced:
+        if (alarm is not None and alarm.active) or self._too_much_unsynced():
+            return 0  # Messages can only leave memory once they are on disk.
+        if self.policy.interval is None:
             return None
         return max(0.0, self.synced_at + self.policy.interval - self.now())
 
-    def _on_written(self, batch: Batch | None, defer_sync: bool = False) -> list[BaseQueue]:
+    def _on_written(self) -> list[BaseQueue]:
         """Send confirms and update the accounting after a successful write.
 
         Returns:
             The queues that still have more entries to page out.
         """
-        self.sync_deferred = defer_sync and self._needs_sync()
-        if self.sync_deferred:
-            return []
         self.error = None
         self.progress.commits += 1
         self.update_disk_alarm()
-        if batch is not None:
+        done = self._unsynced
+        for batch in done:  # An earlier batch has confirms if its commit was interrupted.
             _send_confirms(batch.confirms, ok=True)
-        if not defer_sync:  # A deferred sync implies that no confirms are pending.
-            for each in self._unsynced[self._confirmed_batches :]:
-                _send_confirms(each.confirms, ok=True)  # Confirms whose commit was interrupted.
-            self._confirmed_batches = len(self._unsynced)
-        if self.log.unsynced:
+        if self.log.synced < self.commit_end:
+            self._merge_unsynced()
             return []
         self.synced_at = self.now()
         self.progress.syncs += 1
-        done = self._unsynced
-        for each in done:
-            _update_segment_usage(self.log, each)
-        self._confirmed_batches, self._dropped_bytes, self._unsynced = 0, 0, []
-        return [queue for each in done for queue in each.queues if self._page_out(queue)]
+        for batch in done:
+            _update_segment_usage(self.log, batch)
+        self._unsynced = []
+        return [
+            store.queue
+            for batch in done
+            for store in batch.stores
+            if isinstance(store, QueueStore) and self._page_out(store.queue)
+        ]
+
+    def _merge_unsynced(self) -> None:
+        """Merge the unsynced batches of the last segment, so that small commits use no memory."""
+        batches, base = self._unsynced, self.log.segments[-1].base
+        while len(batches) > 1 and batches[-2].position >= base:
+            earlier, later = batches[-2:]
+            if earlier.usage_changes is not None:  # Its accounting was interrupted.
+                return
+            # No calls follow, so a signal cannot interrupt the merge.
+            earlier.stores |= later.stores
+            earlier.dropped += later.dropped
+            earlier.dropped_pages += later.dropped_pages
+            earlier.dropped_size += later.dropped_size
+            earlier.entries += later.entries
+            earlier.size += later.size
+            del batches[-1]
 
     def _page_out(self, queue: BaseQueue) -> bool:
         return not queue.deleted and queue.page_out(self.log.synced)

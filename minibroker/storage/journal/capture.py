@@ -203,11 +203,14 @@ def _level_records(
 def live_positions(model: BrokerModel, journal: Journal, base: int, end: int) -> Iterator[int]:
     """Return the positions of the live message records from `base` up to `end`, in ascending order.
 
-    Messages that were settled since the last commit count as live, because a crash would restore
-    them.
+    Messages that were settled since the last commit count as live, because a power failure would
+    restore them.
     """
     messages = list(journal.dropped)
     pieces: list[PageOrEntry] = list(journal.dropped_pages)
+    if journal.written is not None:
+        messages += journal.written.dropped
+        pieces += journal.written.dropped_pages
     for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):

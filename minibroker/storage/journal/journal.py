@@ -1,7 +1,8 @@
 """The journal: buffers changes to durable state until the next commit.
 
 The model reports changes here with the broker lock held. The committing thread collects all changes
-since the last commit with `Journal.take_batch`.
+since the last commit with `Journal.take_batch`. Between commits, any thread can append the changes
+to the log with `Journal.write_pending`.
 """
 
 from __future__ import annotations
@@ -64,8 +65,8 @@ class Batch:
     """
     confirms: dict[Channel | Commit, int]
     """The publishes that await this commit: the last sequence number for each channel."""
-    queues: list[BaseQueue]
-    """The queues that changed."""
+    stores: dict[BaseStore, None]
+    """The stores that changed, as an ordered set."""
     dropped: list[Message]
     """The messages that a store no longer needs, once for each store."""
     dropped_pages: list[Page]
@@ -78,6 +79,8 @@ class Batch:
     """The number of store entries that refer to the new messages."""
     size: int = 0
     """The size of the new message records, in bytes."""
+    dropped_size: int = 0
+    """The approximate size of the `dropped` messages, in bytes."""
     usage_changes: list[tuple[Segment, int, int]] | None = None
     """The segment usage updates that remain to be applied after the batch is synced."""
 
@@ -128,9 +131,14 @@ class Journal(AbstractJournal):
         """
         self.current_batch: Batch | None = None
         """The batch that has been taken but not yet appended to the log."""
+        self.written: Batch | None = None
+        """The accounting for all frames that `write_pending` has appended since the last commit."""
+        self.writing = False
+        """Whether `write_pending` is running. Only a signal handler or finalizer can observe it."""
         self._outcomes: list[JournalRecord | Callable[[], JournalRecord]] = []
         """The records that stores have contributed to the next batch."""
-        self._work_announced = False
+        self.work_announced = False
+        """Whether the committer is aware of changes, so that further ones need no notification."""
         self._encoder = Encoder(compression_threshold)
 
     # -- Messages
@@ -177,17 +185,17 @@ class Journal(AbstractJournal):
     def append(self, journal_record: JournalRecord) -> None:
         """Add a record to the next batch."""
         self.items.append(journal_record)
-        if not self._work_announced:
+        if not self.work_announced:
             self._announce_work()
 
     def _announce_work(self) -> None:
-        self._work_announced = True
+        self.work_announced = True
         self.committer.notify_work()
 
     def mark_dirty(self, store: BaseStore) -> None:
         """Register a store that has changes to contribute to the next batch."""
         self.dirty_stores.append(store)
-        if not self._work_announced:
+        if not self.work_announced:
             self._announce_work()
 
     def exchange_added(self, vhost: str, exchange: Exchange) -> None:
@@ -255,12 +263,12 @@ class Journal(AbstractJournal):
 
     @property
     def has_work(self) -> bool:
-        """Whether anything has changed since the last commit."""
-        return bool(self.items or self.dirty_stores)
+        """Whether any change has yet to be written, or any publish to be confirmed."""
+        return bool(self.items or self.dirty_stores or self.confirms)
 
     def stop(self) -> None:
         """Discard all changes from now on, because no more batches will be taken."""
-        self.current_batch = None
+        self.current_batch = self.written = None
         for name in ("items", "dirty_stores", "dropped", "dropped_pages"):
             # Code that reports a change may read the last item.
             setattr(self, name, deque(maxlen=1))
@@ -274,18 +282,15 @@ class Journal(AbstractJournal):
         """
         if self.current_batch is not None:
             return self.current_batch
-        for store in self.dirty_stores:
-            store.flush_outcomes(self._outcomes)
-        timed = any(store.timed for store in self.dirty_stores)
-        if (self.items or self._outcomes) and self.clock.needs_record(timed):
-            self._outcomes.append(self.clock.time_record())
+        self._collect_outcomes()
         batch = Batch(
             self.items,
             self._outcomes,
             self.confirms,
-            [store.queue for store in self.dirty_stores if isinstance(store, QueueStore)],
+            dict.fromkeys(self.dirty_stores),
             self.dropped,
             self.dropped_pages,
+            dropped_size=self.dropped_size,
         )
         self.current_batch = batch
         self.items = []
@@ -295,8 +300,73 @@ class Journal(AbstractJournal):
         self.dropped = []
         self.dropped_pages = []
         self.bytes_left = self.max_bytes
-        self._work_announced = False
+        self.work_announced = False
         return batch
+
+    def _collect_outcomes(self) -> None:
+        """Move the stores' changes into `_outcomes`, followed by a time record if one is needed."""
+        outcomes, clock = self._outcomes, self.clock
+        timed = False
+        for store in self.dirty_stores:
+            store.flush_outcomes(outcomes)
+            timed = timed or store.timed
+        if (self.items or outcomes) and clock.needs_record(timed):
+            outcomes.append(clock.time_record())
+
+    def write_pending(self) -> None:
+        """Append the pending changes to the log as one frame, without a commit.
+
+        The accounting is added to `written`, and `confirms` stay pending. There must be no
+        `current_batch`. An interrupt loses nothing: the changes stay pending until the log has
+        their frame.
+
+        Raises:
+            OSError: The write failed. The log keeps the frame, and writes it on the next sync.
+        """
+        log, items, outcomes, stores = self.log, self.items, self._outcomes, self.dirty_stores
+        begin, written = log.end, self.written
+        if written is None:
+            written = self.written = Batch([], [], {}, {}, [], [], begin)
+        try:
+            self.writing = True
+            # A signal handler may add changes. Those are not counted here, and so stay pending.
+            item_count, store_count, drop_count = len(items), len(stores), len(self.dropped)
+            self._collect_outcomes()
+            for store in stores:
+                written.stores[store] = None
+            if items:
+                parts, entries, size = self._encoder.encode(
+                    items[:item_count], begin + FRAME_HEADER
+                )
+            else:
+                parts, entries, size = [], 0, 0
+            for each in outcomes:
+                parts.append(record.encode(*(each if type(each) is tuple else each())))  # type: ignore[operator]  # `callable` is slower
+            older: list[Message] = []
+            older_size = 0
+            for message in self.dropped[:drop_count]:
+                if message.position >= written.position:  # No need to keep it until the sync.
+                    entries -= 1
+                    size -= message.stored_size
+                else:
+                    older.append(message)
+                    older_size += len(message.body) + RECORD_OVERHEAD
+            try:
+                if parts:
+                    log.append(parts)
+            finally:
+                # This block makes no calls, so a signal cannot interrupt it.
+                if log.end != begin or not parts:
+                    written.entries += entries
+                    written.size += size
+                    written.dropped += older
+                    written.dropped_size += older_size
+                    written.dropped_pages += self.dropped_pages
+                    del items[:item_count], stores[:store_count], self.dropped[:drop_count]
+                    self._outcomes, self.dropped_pages = [], []
+                    self.bytes_left = self.max_bytes
+        finally:
+            self.writing = False
 
     def encode(self, batch: Batch) -> None:
         """Encode a batch as records positioned at the end of the log.

@@ -1,9 +1,9 @@
 """An append-only log of records, stored as a sequence of segments.
 
 A position is the number of bytes appended since the log was created. A record's position never
-changes, even if its file is rewritten. Only one thread appends and syncs at a time. Meanwhile,
-another thread may read records and update usage counts, provided that it holds the lock of the
-log's owner.
+changes, even if its file is rewritten. Only one thread appends at a time, and only one thread
+syncs, rolls or replaces segments. They are the same thread unless `Log.concurrent` is set.
+Meanwhile, another thread may read records and update usage counts while it holds `Log.lock`.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from operator import attrgetter
 
 from ...errors import LogCorrupt
 from . import frame, record
-from .filesystem import File, FileSystem
+from .filesystem import TEMP_SUFFIX, File, FileSystem
 from .segment import HEADER_SIZE, Segment, encode_header
 
 SEGMENT_SIZE = 64 << 20
@@ -135,9 +135,23 @@ class Log:
         """The position up to which all data is on disk."""
         self.broken = False
         """Whether a write has failed, so that the next `sync` must start a new segment."""
-        self._unsynced: list[tuple[int, bytes]] = []
+        self.lock: AbstractContextManager[object] = nullcontext()
+        """The lock of the log's owner. The log never holds it while it waits for an fsync."""
+        self.concurrent = False
+        """Whether a thread that holds `lock` may append while another thread syncs or rolls.
+
+        It must not append to a `broken` log. An append then never waits for an fsync, because it
+        does not roll: the last segment grows until the owner calls `roll`. See `needs_roll`.
+        """
+        self._unsynced: list[bytes] = []
+        """The frames from `synced` to `end`."""
         self._file: File | None = None
         self._allocated = 0
+        """The preallocated size of `_file` in bytes, or 0 if it is closed or unknown."""
+        self._next_file: File | None = None
+        """The segment that `_split` is starting at `synced`. It receives a copy of each frame."""
+        self._replaced: tuple[Segment, File] | None = None
+        """The segment whose file `replace` is replacing, with the old file for readers."""
         self._rolled = False
         """Whether the last segment is finished, so that the next frame starts a new one."""
         self._readers = OpenFileCache(files)
@@ -152,43 +166,88 @@ class Log:
         """
         position = self.end
         encoded = frame.encode(position, self.synced, b"".join(records))
-        end = position + len(encoded)
-        self._unsynced += [(position, encoded)]  # Not `append`: a call could be interrupted.
-        self.end = end
+        size = len(encoded)
+        self._unsynced += [encoded]  # Not `append`: a call could be interrupted.
+        self.end = position + size
         if self.broken:
             return
         try:
-            self._write(position, encoded)
+            file = self._file
+            if file is not None and self.segments[-1].size + size <= self._allocated:
+                segment = self.segments[-1]
+                file.write(segment.size, encoded)
+                segment.size += size
+                segment.end = position + size
+            else:
+                self._write(position, encoded)
+            if self._next_file is not None:
+                self._next_file.write(HEADER_SIZE + position - self.synced, encoded)
         except BaseException:  # After an interrupt, the file is as uncertain as after a disk error.
             self.broken = True
             raise
 
-    def sync(self) -> None:
-        """Flush all appended frames to disk. Raises `OSError` on failure."""
+    def sync(self, end: int | None = None) -> None:
+        """Flush the frames before position `end` to disk, by default all of them.
+
+        Later frames still count as unsynced, because the fsync may have started before their write.
+
+        Raises:
+            OSError: The write or the fsync failed.
+        """
+        with self.lock:  # Wait for a running append, which may fail.
+            broken = self.broken
+            if end is None:
+                end = self.end
         try:
-            if self.broken:
+            if broken:
                 self._rewrite_unsynced()
-            elif not self._unsynced:
+            elif end <= self.synced:
                 return
             assert self._file is not None
             self._file.sync()
         except BaseException:
             self.broken = True
             raise
-        self._unsynced.clear()
-        self.synced = self.end
-        self.broken = False
+        with self.lock:
+            self._set_synced(end)
+            if broken:  # Otherwise an append may have failed during the fsync.
+                self.broken = False
+
+    def _set_synced(self, position: int) -> None:
+        frames = self._unsynced
+        count, start = len(frames), self.end
+        while start > position:
+            count -= 1
+            start -= len(frames[count])
+        del frames[:count]
+        self.synced = position
 
     @property
     def unsynced(self) -> int:
         """The number of appended bytes that may not be on disk yet."""
         return self.end - self.synced
 
+    @property
+    def needs_roll(self) -> bool:
+        """Whether the last segment of a `concurrent` log is full."""
+        return self.concurrent and any(
+            each.size >= self.segment_size for each in self.segments[-1:]
+        )
+
+    def allow_concurrent_appends(self) -> None:
+        """Set `concurrent`, and create a segment if needed, because that syncs the directory."""
+        if self._needs_segment() and not self.broken:
+            with suppress(OSError):  # The first append tries again and reports the error.
+                self._create(self.end)
+        self.concurrent = True
+
+    def _needs_segment(self) -> bool:
+        return not self.segments or self.segments[-1].index is not None or self._rolled
+
     def _write(self, position: int, encoded: bytes) -> None:
-        segment = self.segments[-1] if self.segments else None
-        if segment is None or segment.index is not None or self._rolled:
-            segment = self._create(position)
-        elif segment.end > segment.base and segment.size + len(encoded) > self.segment_size:
+        segment = self._create(position) if self._needs_segment() else self.segments[-1]
+        full = segment.end > segment.base and segment.size + len(encoded) > self.segment_size
+        if full and not self.concurrent:
             self.roll()
             segment = self._create(position)
         self._extend(segment, encoded)
@@ -197,11 +256,16 @@ class Log:
     def roll(self) -> None:
         """Finish the last segment: release its preallocated space and sync it.
 
-        The next frame starts a new segment.
+        The next frame starts a new segment. A `concurrent` log finishes the segment at `synced`
+        instead, and moves any later frames into the new one.
 
         Raises:
-            OSError: The segment cannot be truncated or synced.
+            OSError: The segment cannot be finished.
         """
+        if self.concurrent:
+            if not self._needs_segment() and self.segments[-1].base < self.synced:
+                self._split()
+            return
         if self.broken:
             self.sync()
         if not self.segments or self.segments[-1].index is not None:
@@ -214,25 +278,58 @@ class Log:
         except BaseException:
             self.broken = True
             raise
-        self.synced = segment.end
+        self._set_synced(segment.end)
         self._rolled = segment.end > segment.base
-        self._unsynced = [kept for kept in self._unsynced if kept[0] >= segment.end]
         self._close_active_file()
+
+    def _split(self) -> None:
+        """Start a new segment at `synced`, while other threads continue to append.
+
+        Recovery reads later frames from the old file until the new file has its name, and from the
+        new file afterwards. Appends therefore write to both files during the rename.
+        """
+        old, new = self.segments[-1], Segment(self.synced, self.synced, HEADER_SIZE)
+        temporary = new.name + TEMP_SUFFIX
+        file: File | None = None
+        try:
+            file = self.files.create(temporary)
+            with self.lock:
+                file.write(0, b"".join((encode_header(new, self.identity), *self._unsynced)))
+                self._next_file = file
+            self.files.rename(temporary, new.name)
+            with self.lock:
+                old.end_at(new.base)
+                new.end_at(self.end)
+                self.segments += [new]
+                file, self._file, self._next_file, self._allocated = self._file, file, None, 0
+        except BaseException:
+            with self.lock:  # The rename may have happened, so the old file must not be used.
+                self.broken, self._next_file = True, None
+            with suppress(OSError):
+                self.files.delete(temporary)
+            raise
+        finally:
+            if file is not None:
+                with suppress(OSError):
+                    file.close()
+        truncate_segment(self.files, old)
 
     def _create(self, base: int) -> Segment:
         segment = Segment(base, base, HEADER_SIZE)
         self._close_active_file()
-        self._file = self.files.create(segment.name)
-        self._allocated = 0
-        self._file.write(0, encode_header(segment, self.identity))
-        self.segments.append(segment)
-        self._rolled = False
+        file = self.files.create(segment.name)
+        try:
+            file.write(0, encode_header(segment, self.identity))
+        except BaseException:
+            file.close()
+            raise
+        self.segments += [segment]
+        self._file, self._rolled = file, False
         return segment
 
     def _active_file(self, segment: Segment) -> File:
         if self._file is None:
             self._file = self.files.open(segment.name)
-            self._allocated = 0
         return self._file
 
     def _extend(self, segment: Segment, frames: bytes) -> None:
@@ -268,11 +365,11 @@ class Log:
             last.end_at(self.synced)
             truncate_segment(self.files, last)
         segment = self._create(self.synced)
-        self._extend(segment, b"".join(kept for _, kept in self._unsynced))
+        self._extend(segment, b"".join(self._unsynced))
         segment.end = self.end
 
     def _close_active_file(self) -> None:
-        file, self._file = self._file, None
+        file, self._file, self._allocated = self._file, None, 0
         if file is not None:
             with suppress(OSError):
                 file.close()
@@ -300,7 +397,10 @@ class Log:
         while start < len(positions):
             segment = self.find(positions[start])
             stop = bisect_left(positions, segment.end, start + 1)
-            file = self._readers.file(segment)
+            replaced = self._replaced
+            file = (
+                replaced[1] if replaced and replaced[0] is segment else self._readers.file(segment)
+            )
             records += read_records(file, segment, positions[start:stop])
             start = stop
         return records
@@ -348,27 +448,38 @@ class Log:
         `file_name`.
 
         The file is renamed over the first old segment, and the caller must delete the other old
-        files. No thread may read the log during this call.
+        files. Other threads may read the log in the meantime.
 
         Raises:
             OSError: The rename failed or may not be on disk. The caller must then keep all old
                 files, even if the log no longer uses them.
         """
         failed: OSError | None = None
-        try:
-            self.files.rename(file_name, new.name)
-        except OSError as error:
-            if file_name in self.files.list():
-                raise
-            failed = error  # The rename happened, but it may not be on disk.
+        with closing(self.files.open(old[0].name)) as file:
+            try:
+                with self.lock:
+                    self._replaced = old[0], file
+                try:
+                    self.files.rename(file_name, new.name)
+                except OSError as error:
+                    if file_name in self.files.list():
+                        raise
+                    failed = error  # The rename happened, but it may not be on disk.
+                with self.lock:
+                    self._swap(old, new)
+            finally:
+                with self.lock:
+                    self._replaced = None
+        if failed is not None:
+            raise failed
+
+    def _swap(self, old: list[Segment], new: Segment) -> None:
         new.live_entries = sum(segment.live_entries for segment in old)
         new.live_bytes = sum(segment.live_bytes for segment in old)
         for segment in old:
             self._readers.evict(segment)
         index = self.segments.index(old[0])
         self.segments[index : index + len(old)] = [new]
-        if failed is not None:
-            raise failed
 
     def close(self) -> None:
         """Close all files, without syncing. Unsynced data is left to the operating system."""

@@ -389,7 +389,7 @@ def test_worker_wakes_for_a_sync_and_for_compaction(
     world.channel().publish("", "q", b"m", PERSISTENT)
     world.committer.commit()
     now[0] += 2
-    worker._last_work_at = 0
+    worker._last_work_at, worker._log_end = 0, world.writer.log.end
     assert worker._delay() == pytest.approx(8)
     world.upkeep._checkpoint_due = 0
     assert worker._delay() == 0

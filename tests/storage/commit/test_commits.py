@@ -184,9 +184,9 @@ def test_sync_requested_during_a_sync_runs_afterwards(
 
     thread = threading.Thread(target=ask)
 
-    def sync() -> None:
+    def sync(end: int) -> None:
         monkeypatch.undo()
-        log.sync()
+        log.sync(end)
         publish(channel, "b")
         thread.start()
         assert asked.wait(60)

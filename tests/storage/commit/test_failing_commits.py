@@ -143,7 +143,7 @@ def test_retry_writes_only_the_failed_data(world: Restarts, channel: Channel) ->
 def test_interrupted_commit_is_repeated_and_then_confirmed(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupt() -> None:
+    def interrupt(_: int) -> None:
         raise KeyboardInterrupt
 
     publish(channel, "a")
@@ -175,7 +175,7 @@ def test_abort_nacks_pending_publishes_and_stops_committing(
 def test_abort_nacks_an_interrupted_batch_and_later_publishes(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupt() -> None:
+    def interrupt(_: int) -> None:
         raise KeyboardInterrupt
 
     publish(channel, "a")

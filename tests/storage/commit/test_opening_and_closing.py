@@ -272,7 +272,7 @@ def test_publishers_are_blocked_while_a_fork_waits_for_a_commit(
     gate, log = world.broker.model.flow_control, world.committer.log
     waited: list[bool] = []
     sync = log.sync
-    monkeypatch.setattr(log, "sync", lambda: (waited.append(gate.blocked), sync()))
+    monkeypatch.setattr(log, "sync", lambda end: (waited.append(gate.blocked), sync(end)))
     world.committer.wait_with_publishers_blocked()
     assert waited == [True]
     assert not gate.blocked

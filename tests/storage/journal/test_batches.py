@@ -172,7 +172,7 @@ def test_batch_contains_all_changes_since_the_previous_one(
     assert batch.position == world.committer.log.end
     assert (batch.confirms, batch.entries) == ({channel: 2}, 2)
     assert batch.size == len(b"".join(batch.parts))
-    assert batch.queues == [world.broker.vhosts["/"].queues["a"]]
+    assert list(batch.stores) == [world.broker.vhosts["/"].queues["a"].store]
     assert not journal.has_work
     assert not journal.confirms
     assert journal.take_batch() is batch  # until the log has it
