@@ -20,7 +20,7 @@ from minibroker_client.exceptions import (
     OperationalError,
     RecoverableConnectionError,
 )
-from minibroker_client.transport import event_sources
+from minibroker_client.transport import event_sources, wakeups
 
 from ..forking import FORKS, in_a_child
 
@@ -213,14 +213,14 @@ def test_a_scheduling_function_is_called_outside_all_locks(target: Any, broker: 
 
 
 def test_a_scheduling_function_that_fails_is_called_again(
-    connection: Connection, broker: Broker, caplog: pytest.LogCaptureFixture
+    connection: Connection, broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls = threading.Semaphore(0)
 
     def schedule(_: object) -> None:
         raise RuntimeError("main thread is not in main loop")
 
-    caplog.handler.addFilter(lambda _: calls.release() or True)
+    monkeypatch.setattr(wakeups.logger, "exception", lambda _: calls.release())
     channel = connection.channel()
     channel.declare_queue("q", durable=True)
     channel.consume("q", lambda _: None, no_ack=True)
@@ -370,7 +370,8 @@ def test_a_slow_connection_attempt_does_not_block_the_loop(
         del app.connection._dial
         dialling.set()
         assert proceed.wait(TIMEOUT)
-        return dialled.append(dial()) or dialled[0]
+        dialled.append(dial())
+        return dialled[0]
 
     dialled: list[Any] = []
     app.connection._dial = slow_dial

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from typing import TYPE_CHECKING, Any
 
 import pytest
+import trustme
 
 from minibroker import Broker
 from minibroker_client import Connection, aio
@@ -68,11 +70,25 @@ def test_the_reason_is_reported_after_a_heartbeat_went_to_the_closed_socket(
             channel.declare_queue("q")
 
 
+@pytest.mark.parametrize("call", CALLS)
+def test_an_idle_tls_client_does_not_delay_the_close(tmp_path: Any, call: str) -> None:
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    with Broker() as broker:
+        server = broker.listen("127.0.0.1", tls=context)
+        with Connection(server.url, ssl={"ca_certs": str(tmp_path / "ca.pem")}) as connection:
+            channel = connection.channel()
+            server.close(timeout=NEVER)
+            with pytest.raises(ConnectionForced, match=REASON):
+                CALLS[call](channel)
+
+
 @pytest.mark.parametrize("call", ["request", "publish"])
 def test_a_blocked_event_loop_does_not_delay_the_close_and_gets_the_reason(
     server: HostedServer, url: str, call: str
 ) -> None:
-    if "%2F" in url:
+    if "+unix" in url:
         pytest.skip("on a Unix socket, the failed write is reported instead of the reason")
 
     async def main() -> None:
