@@ -146,8 +146,14 @@ class DiskFileSystem:
 
     def list(self) -> dict[str, int]:
         """Return the size in bytes of each file, by name."""
+        sizes: dict[str, int] = {}
         with os.scandir(self.directory) as entries:
-            return {entry.name: entry.stat().st_size for entry in entries if entry.is_file()}
+            for entry in entries:
+                with suppress(FileNotFoundError):  # Another process has deleted the file.
+                    if entry.is_file():
+                        # Not `entry.stat()`: NTFS updates the size in a directory entry lazily.
+                        sizes[entry.name] = Path(entry).stat().st_size
+        return sizes
 
     def free(self) -> int | None:
         """Return the free disk space in bytes, or `None` if the system does not report it.
