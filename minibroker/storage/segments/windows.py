@@ -1,9 +1,7 @@
 """File access on Windows, where an open file cannot be renamed, replaced or deleted.
 
 These operations therefore close the file without its readers noticing, and reopen it at the new
-location of its contents. This module only uses `os` functions that exist on Windows, and the tests
-replace `os` with a double that enforces the same restrictions. It has not been tested on real
-Windows.
+location of its contents.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
-from threading import RLock
+from threading import Lock, RLock
 from typing import TypeVar
 
 from .filesystem import TEMP_SUFFIX, DiskFileSystem
@@ -40,20 +38,24 @@ def disk_file_system(directory: str | bytes | os.PathLike[str]) -> DiskFileSyste
 class WindowsFile:
     """A `File` that can be renamed or deleted while it is open. Thread-safe."""
 
-    __slots__ = ("_descriptor", "_files", "lock", "name", "path")
+    __slots__ = ("_descriptor", "_files", "_lock", "_sync_descriptor", "_sync_lock", "name", "path")
 
     def __init__(self, files: WindowsFileSystem, name: str, path: str, flags: int = 0) -> None:
-        self.lock = RLock()
+        self._lock = RLock()
         self.name = name
         self.path = path
         """The current path of the file's contents."""
         self._files = files
         self._descriptor = os.open(path, _FLAGS | flags, 0o600)
+        self._sync_descriptor = -1
+        """A second descriptor, because Windows makes a write wait for a sync of the same one."""
+        self._sync_lock = Lock()
+        """Held during a sync, and while the file is suspended. Acquire it before `_lock`."""
 
     def read(self, offset: int, size: int) -> bytes:
         """Read `size` bytes at `offset`. The result is shorter only at the end of the file."""
         parts: list[bytes] = []
-        with self.lock:
+        with self._lock:
             os.lseek(self._descriptor, offset, os.SEEK_SET)
             while size > 0:
                 part = os.read(self._descriptor, min(size, 1 << 30))
@@ -66,40 +68,53 @@ class WindowsFile:
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data` at `offset`."""
         rest = memoryview(data)
-        with self.lock:
+        with self._lock:
             os.lseek(self._descriptor, offset, os.SEEK_SET)
             while rest:
                 rest = rest[os.write(self._descriptor, rest[: 1 << 30]) :]
 
     def sync(self) -> None:
-        """Flush all written data to disk."""
-        with self.lock:
-            os.fsync(self._descriptor)
+        """Flush all written data to disk. Other threads can read and write in the meantime."""
+        with self._sync_lock:
+            if self._sync_descriptor < 0 <= self._descriptor:
+                self._sync_descriptor = _retry(lambda: os.open(self.path, _FLAGS))
+            os.fsync(self._sync_descriptor)
 
     def resize(self, size: int) -> None:
         """Truncate or extend the file. New space is allocated at once, because the file is not
         sparse.
         """
-        with self.lock:
+        with self._lock:
             if size != os.fstat(self._descriptor).st_size:
                 os.ftruncate(self._descriptor, size)
 
     def close(self) -> None:
         """Close the file. Closing it again has no effect."""
-        with self._files.lock, self.lock:  # The same lock order as in `rename`.
+        with self._files.lock, self._sync_lock, self._lock:  # The same lock order as in `rename`.
             if self._descriptor >= 0:
-                self.suspend()
+                self._close_descriptors()
                 self._files.on_file_closed(self)
 
     def suspend(self) -> None:
-        """Close the descriptor temporarily. The caller must hold `lock`."""
-        descriptor, self._descriptor = self._descriptor, -1
-        os.close(descriptor)
+        """Close the file temporarily. Its other methods block until `resume` is called."""
+        self._sync_lock.acquire()
+        self._lock.acquire()
+        self._close_descriptors()
 
     def resume(self, path: str) -> None:
-        """Reopen the file at the new path of its contents. The caller must hold `lock`."""
+        """Reopen a suspended file at the new path of its contents."""
         self.path = path
-        self._descriptor = _retry(lambda: os.open(path, _FLAGS))
+        with suppress(OSError):  # A later read fails because the file is closed.
+            self._descriptor = _retry(lambda: os.open(path, _FLAGS))
+        self._lock.release()
+        self._sync_lock.release()
+
+    def _close_descriptors(self) -> None:
+        descriptors = self._descriptor, self._sync_descriptor
+        self._descriptor = self._sync_descriptor = -1
+        for descriptor in descriptors:
+            if descriptor >= 0:
+                os.close(descriptor)
 
 
 class WindowsFileSystem(DiskFileSystem):
@@ -200,16 +215,13 @@ class WindowsFileSystem(DiskFileSystem):
         """Close every open file with this path, and keep each one locked until `_resume`."""
         found = [each for each in self._open if each.path == path]
         for each in found:
-            each.lock.acquire()
             each.suspend()
         return found
 
 
 def _resume(files: Sequence[WindowsFile], path: str) -> None:
     for each in files:
-        with suppress(OSError):  # A later read fails because the file is closed.
-            each.resume(path)
-        each.lock.release()
+        each.resume(path)
 
 
 def _discard(path: str) -> None:

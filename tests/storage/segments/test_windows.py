@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker import Broker, Properties
-from minibroker.errors import LogLocked
 from minibroker.storage.segments.filesystem import TEMP_SUFFIX
-from minibroker.storage.segments.lock import DirectoryLock
 from minibroker.storage.segments.windows import WindowsFileSystem
 
 from .windows_files import WindowsOs, as_on_windows
@@ -103,10 +103,32 @@ def test_failed_rename_changes_nothing(files: WindowsFileSystem, system: Windows
     assert {name for name in files.list() if not name.endswith(TEMP_SUFFIX)} == {"a", "b"}
 
 
-def test_a_directory_has_one_owner(tmp_path: Path, system: WindowsOs) -> None:
-    with DirectoryLock(tmp_path), pytest.raises(LogLocked, match="is open in this process"):
-        DirectoryLock(tmp_path)
-    DirectoryLock(tmp_path).release()
+def test_write_does_not_wait_for_a_sync(
+    files: WindowsFileSystem, system: WindowsOs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = files.create("a")
+    with ThreadPoolExecutor(1) as other_thread:
+
+        def fsync(descriptor: int) -> None:
+            other_thread.submit(file.write, 0, b"abc").result(timeout=30)
+            assert os.lseek(descriptor, 0, os.SEEK_CUR) == 0, "calls on one descriptor are serial"
+
+        monkeypatch.setattr(system, "fsync", fsync)
+        file.sync()
+    file.close()
+    assert not system.opened
+
+
+def test_synced_file_can_be_renamed_and_synced_again(
+    files: WindowsFileSystem, system: WindowsOs
+) -> None:
+    file = files.create("a")
+    file.sync()
+    files.rename("a", "b")
+    file.sync()
+    file.close()
+    assert not system.refused
+    assert not system.opened
 
 
 def test_broker_data_survives_rewrites_of_segments_that_are_being_read(

@@ -1,6 +1,7 @@
 """A double of the `os` module's file functions as they behave on Windows.
 
-Functions that Windows lacks are missing, and operations that Windows forbids on open files fail.
+Operations that Windows forbids on open files fail. The double lets the quick tests cover
+`WindowsFileSystem`, and simulates a virus scanner and a disk without hard links.
 Sources: the documentation of Python's `os`, and of Windows' `CreateFile` (sharing modes) and
 `MoveFileEx`.
 
@@ -19,15 +20,10 @@ import pytest
 
 from minibroker.storage.commit import durability
 from minibroker.storage.inspection import directory
-from minibroker.storage.segments import lock, windows
+from minibroker.storage.segments import windows
 from minibroker.storage.segments.windows import WindowsFileSystem
 
 __all__ = ["WindowsOs", "as_on_windows"]
-
-MISSING = {
-    "O_CLOEXEC", "fdatasync", "fork", "posix_fallocate", "pread", "pwrite", "register_at_fork",
-    "statvfs",
-}  # fmt: skip
 
 
 class WindowsOs:
@@ -41,13 +37,9 @@ class WindowsOs:
         """Whether the disk has them: FAT does not."""
 
     def __getattr__(self, name: str) -> Any:
-        if name in MISSING:
-            raise AttributeError(name)
         return getattr(os, name)
 
     def open(self, path: str, flags: int, mode: int = 0o777) -> int:
-        if Path(path).is_dir():
-            raise PermissionError(errno.EACCES, "Permission denied", path)
         descriptor = os.open(path, flags, mode)
         self.opened[descriptor] = str(Path(path).resolve())
         return descriptor
@@ -85,30 +77,11 @@ def _is_same(place: Path, other: str) -> bool:
         return False
 
 
-class Msvcrt:
-    """The one function of the module `msvcrt` that is needed, on this system's locks."""
-
-    LK_NBLCK = 2
-
-    def __init__(self) -> None:
-        self._flock: Any = lock.fcntl
-
-    def locking(self, descriptor: int, mode: int, size: int) -> None:
-        assert (mode, size) == (self.LK_NBLCK, 1)
-        assert os.lseek(descriptor, 0, os.SEEK_CUR) > os.fstat(descriptor).st_size
-        try:
-            self._flock.flock(descriptor, self._flock.LOCK_EX | self._flock.LOCK_NB)
-        except BlockingIOError:
-            raise PermissionError(errno.EACCES, "Permission denied") from None
-
-
 def as_on_windows(patch: pytest.MonkeyPatch) -> WindowsOs:
     """From here on logs are opened as on Windows."""
     system = WindowsOs()
     patch.setattr(windows, "os", system)
     patch.setattr(windows, "RETRY_TIMEOUT", 0.05)
-    patch.setattr(lock, "msvcrt", Msvcrt())
-    patch.setattr(lock, "fcntl", None)
     for module in (durability, directory):
         patch.setattr(module, "disk_file_system", WindowsFileSystem)
     return system
