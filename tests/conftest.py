@@ -17,6 +17,7 @@ import gc
 import logging
 import os
 import re
+import sys
 import uuid
 import warnings
 from functools import cache
@@ -69,9 +70,10 @@ def pytest_configure(config: pytest.Config) -> None:
         # tests that this process has had before.
         providers._get_local_constants = lambda: providers._local_constants
     if hasattr(config, "workerinput"):  # a process of pytest-xdist
-        Watch.current = Watch()
-        config.pluginmanager.register(Watch.current)
         config.pluginmanager.register(load_balancing)
+        if sys.platform != "win32":  # the watchdog requires signals and `select` on a pipe
+            Watch.current = Watch()
+            config.pluginmanager.register(Watch.current)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -12,6 +12,8 @@ from minibroker import Broker, Properties
 from minibroker.errors import PublisherBlocked
 from minibroker.events import Confirmed
 
+from ..platforms import requires
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
@@ -132,6 +134,7 @@ broker.close()
 """
 
 
+@requires("resource limits")
 def test_file_size_limit_is_treated_as_a_full_disk(tmp_path: Path) -> None:
     writer = [sys.executable, "-c", LIMITED, str(tmp_path)]
     done = subprocess.run(writer, capture_output=True, text=True, check=False)

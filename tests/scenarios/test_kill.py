@@ -17,8 +17,8 @@ import pytest
 
 from minibroker import Broker
 from minibroker.storage.journal import checkpoint
-from minibroker.storage.segments.filesystem import DiskFileSystem
 from minibroker.storage.segments.recovery import Recovery
+from minibroker.storage.segments.windows import disk_file_system
 
 pytestmark = pytest.mark.integration
 CYCLES = 10
@@ -62,12 +62,12 @@ def let_it_work_and_kill_it(directory: Path, promises: Promises, lines: int) -> 
         for line in writer.stdout.read().splitlines(keepends=True):
             if line.endswith("\n"):
                 promises.hear(line)
-    assert writer.returncode == -signal.SIGKILL
+    assert writer.returncode == (1 if sys.platform == "win32" else -signal.SIGKILL)
 
 
 def garble_the_end(directory: Path, chance: random.Random) -> None:
     """Write garbage behind the last frame, as a write that was cut short may leave it."""
-    files = DiskFileSystem(directory)
+    files = disk_file_system(directory)
     newest = checkpoint.find(files)
     since = checkpoint.read(files, newest[0]).position if newest else 0
     recovery = Recovery(files, since)

@@ -45,7 +45,7 @@ def interrupted_at(
     def handle(*_: object) -> None:
         raise raised
 
-    handler = signal.signal(signal.SIGALRM, handle)
+    handler = signal.signal(signal.SIGTERM, handle)
     before = sys.getprofile()
     sys.setprofile(look)
     try:
@@ -54,7 +54,7 @@ def interrupted_at(
         return True
     finally:
         sys.setprofile(before)
-        signal.signal(signal.SIGALRM, handler)
+        signal.signal(signal.SIGTERM, handler)
     return False
 
 

@@ -14,6 +14,7 @@ from minibroker.storage.journal.checkpoint import is_checkpoint
 
 from ...broker.described import described
 from ...broker.restarts import PERSISTENT, Restarts
+from ...platforms import requires
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -56,6 +57,7 @@ def test_snapshot_includes_uncommitted_changes(
         assert copy.vhosts["/"].queues["c"].message_count == 601
 
 
+@requires("symbolic links for unprivileged users")
 def test_target_may_be_a_symlink(world: Restarts, tmp_path: Path) -> None:
     (tmp_path / "other disk").mkdir()
     (tmp_path / "backup").symlink_to("other disk")

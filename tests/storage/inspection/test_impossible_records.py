@@ -8,8 +8,8 @@ from minibroker.cli import main
 from minibroker.errors import LogCorrupt
 from minibroker.storage.journal import kinds
 from minibroker.storage.segments import record
-from minibroker.storage.segments.filesystem import DiskFileSystem
 from minibroker.storage.segments.recovery import Recovery
+from minibroker.storage.segments.windows import disk_file_system
 
 EMPTY_TABLE = bytes(4)
 QUEUE = kinds.QUEUE_ADDED, [1, "/", "q", False, False, "classic", False, EMPTY_TABLE]
@@ -32,7 +32,7 @@ CASES = {
 
 @pytest.fixture(params=CASES)
 def directory(request, tmp_path):
-    recovery = Recovery(DiskFileSystem(tmp_path))
+    recovery = Recovery(disk_file_system(tmp_path))
     list(recovery.frames())
     log = recovery.finish(bytes(16), 4096)
     log.append([record.encode(kind, msgpack.packb(each)) for kind, each in CASES[request.param]])

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
-import resource
 import shutil
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +12,8 @@ import pytest
 
 from minibroker.errors import LogLocked
 from minibroker.storage.segments.lock import LOCK_FILE, DirectoryLock
+
+from ...platforms import resource_limit
 
 HOLDER = """
 import sys
@@ -75,7 +74,7 @@ def test_the_lock_of_a_process_that_was_killed_can_be_taken(tmp_path: Path) -> N
         assert holder.stdout.readline() == "taken\n"
         with pytest.raises(LogLocked, match=f"is open in process {holder.pid}$"):
             DirectoryLock(tmp_path)
-        holder.send_signal(signal.SIGKILL)
+        holder.kill()
         holder.wait()
         with DirectoryLock(tmp_path):
             assert (tmp_path / LOCK_FILE).read_text() == f"{os.getpid()}\n"
@@ -101,11 +100,10 @@ def test_releasing_twice_does_not_affect_the_next_owner(
 
 
 def test_owner_without_a_written_id_is_reported_as_another_process(tmp_path: Path) -> None:
-    descriptor = os.open(tmp_path / LOCK_FILE, os.O_RDWR | os.O_CREAT)
-    fcntl.flock(descriptor, fcntl.LOCK_EX)
-    with pytest.raises(LogLocked, match="is open in another process$"):
-        DirectoryLock(tmp_path)
-    os.close(descriptor)
+    with DirectoryLock(tmp_path):
+        os.truncate(tmp_path / LOCK_FILE, 0)
+        with pytest.raises(LogLocked, match="is open in another process$"):
+            DirectoryLock(tmp_path)
 
 
 def test_longer_process_id_of_the_previous_owner_is_overwritten(tmp_path: Path) -> None:
@@ -120,11 +118,6 @@ def test_missing_directory_raises_os_error(tmp_path: Path) -> None:
 
 
 def test_a_full_disk_leaves_the_directory_unlocked(tmp_path: Path) -> None:
-    before = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (0, before[1]))  # SIGXFSZ is ignored by Python
-    try:
-        with pytest.raises(OSError, match="File too large"):
-            DirectoryLock(tmp_path)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+    with resource_limit("RLIMIT_FSIZE", 0), pytest.raises(OSError, match="File too large"):
+        DirectoryLock(tmp_path)
     DirectoryLock(tmp_path).release()

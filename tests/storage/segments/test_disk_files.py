@@ -1,40 +1,30 @@
-"""`DiskFileSystem` and `DiskFile` provide the behaviour that the log relies on."""
+"""This platform's file system and files provide the behaviour that the log relies on."""
 
 from __future__ import annotations
 
 import os
-import resource
-from contextlib import contextmanager
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import pytest
 
 from faulty import FaultyFiles
 from minibroker.storage.segments.filesystem import DiskFileSystem, copy_file
+from minibroker.storage.segments.windows import disk_file_system
+
+from ...platforms import resource_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from pathlib import Path
 
 
 @pytest.fixture
 def files(tmp_path: Path) -> DiskFileSystem:
-    return DiskFileSystem(tmp_path / "deep" / "log")
-
-
-@contextmanager
-def limited(what: int, most: int) -> Iterator[None]:
-    """The system allows this process only so much; Python ignores SIGXFSZ."""
-    before = resource.getrlimit(what)
-    resource.setrlimit(what, (most, before[1]))
-    try:
-        yield
-    finally:
-        resource.setrlimit(what, before)
+    return disk_file_system(tmp_path / "deep" / "log")
 
 
 def next_descriptor() -> int:
-    descriptor = os.open("/", os.O_RDONLY)
+    descriptor = os.open(os.devnull, os.O_RDONLY)
     os.close(descriptor)
     return descriptor
 
@@ -42,7 +32,7 @@ def next_descriptor() -> int:
 def test_directory_is_created_with_its_parents(files: DiskFileSystem) -> None:
     assert files.directory.is_dir()
     assert files.list() == {}
-    DiskFileSystem(str(files.directory))
+    disk_file_system(str(files.directory))
 
 
 def test_files_are_listed_with_their_sizes_and_directories_are_not(files: DiskFileSystem) -> None:
@@ -50,6 +40,17 @@ def test_files_are_listed_with_their_sizes_and_directories_are_not(files: DiskFi
     files.create("b").close()
     (files.directory / "c").mkdir()
     assert files.list() == {"a": 5, "b": 0}
+
+
+def test_file_that_is_deleted_during_a_listing_is_omitted(
+    files: DiskFileSystem, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files.create("a").close()
+    entries = list(os.scandir(files.directory))
+    files.delete("a")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", lambda _: nullcontext(entries))
+        assert files.list() == {}
 
 
 def test_written_data_is_read_back_up_to_the_end_of_the_file(files: DiskFileSystem) -> None:
@@ -127,7 +128,7 @@ def test_partial_write_is_continued_and_raises_the_final_error(
     files: DiskFileSystem,
 ) -> None:
     file = files.create("a")
-    with limited(resource.RLIMIT_FSIZE, 10), pytest.raises(OSError, match="File too large"):
+    with resource_limit("RLIMIT_FSIZE", 10), pytest.raises(OSError, match="File too large"):
         file.write(4, b"x" * 20)
     assert file.read(0, 100) == bytes(4) + b"x" * 6
     file.close()
@@ -137,7 +138,7 @@ def test_allocation_fails_before_any_data_is_written(
     files: DiskFileSystem,
 ) -> None:
     file = files.create("a")
-    with limited(resource.RLIMIT_FSIZE, 10), pytest.raises(OSError, match="File too large"):
+    with resource_limit("RLIMIT_FSIZE", 10), pytest.raises(OSError, match="File too large"):
         file.resize(20)
     assert files.list() == {"a": 0}
     file.close()
@@ -145,7 +146,7 @@ def test_allocation_fails_before_any_data_is_written(
 
 def test_no_file_stays_open_when_its_directory_cannot_be_synced(files: DiskFileSystem) -> None:
     free = next_descriptor()
-    with limited(resource.RLIMIT_NOFILE, free + 1), pytest.raises(OSError, match="Too many open"):
+    with resource_limit("RLIMIT_NOFILE", free + 1), pytest.raises(OSError, match="Too many open"):
         files.create("a")
     assert next_descriptor() == free
     assert files.list() == {"a": 0}, "it was made, and may be gone after a power cut"
@@ -157,7 +158,7 @@ def test_directory_with_an_unreadable_parent_is_usable(tmp_path: Path) -> None:
     parent.mkdir()
     parent.chmod(0o300)
     try:
-        DiskFileSystem(parent / "log").create("a").close()
+        disk_file_system(parent / "log").create("a").close()
     finally:
         parent.chmod(0o700)
     assert (parent / "log" / "a").exists()

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.storage.segments.filesystem import DiskFileSystem
 from minibroker.storage.segments.log import SEGMENT_SIZE
 from minibroker.storage.segments.space import RESERVE_FILE, DiskReserve, Sizes, capacity_of
+from minibroker.storage.segments.windows import disk_file_system
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,7 +33,7 @@ def test_small_disk_fits_many_segments_and_one_rewrite(room: int) -> None:
 
 def test_capacity_is_free_space_plus_the_size_of_the_log(tmp_path: Path) -> None:
     assert capacity_of(FaultyFiles({"a": bytes(100)}, capacity=1000)) == 1000
-    files = DiskFileSystem(tmp_path)
+    files = disk_file_system(tmp_path)
     assert capacity_of(files) == pytest.approx(files.free(), rel=0.1)
 
 

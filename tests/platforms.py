@@ -1,0 +1,29 @@
+"""Marks and helpers for tests that use features which Windows does not have."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+WINDOWS = sys.platform == "win32"
+
+
+def requires(feature: str) -> pytest.MarkDecorator:
+    """Return a mark that skips a test on Windows, which lacks `feature`."""
+    return pytest.mark.skipif(WINDOWS, reason=f"Windows has no {feature}")
+
+
+@contextmanager
+def resource_limit(name: str, maximum: int) -> Iterator[None]:
+    """Lower a limit of this process, such as "RLIMIT_FSIZE". Skips the test on Windows."""
+    resource = pytest.importorskip("resource", reason="Windows has no resource limits")
+    limit = getattr(resource, name)
+    before = resource.getrlimit(limit)
+    resource.setrlimit(limit, (maximum, before[1]))  # Python ignores SIGXFSZ
+    try:
+        yield
+    finally:
+        resource.setrlimit(limit, before)
