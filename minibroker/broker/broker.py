@@ -9,9 +9,9 @@ cannot be stored is rejected before any state changes.
 from __future__ import annotations
 
 import os
-import secrets
 import sys
 import threading
+from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -26,7 +26,7 @@ from ..common.json_values import check_json
 from ..common.text_values import split_commas
 from ..common.time_slices import run_in_slices, yield_and_acquire
 from ..common.userfiles import absolute_path
-from ..errors import ConnectionForced, PreconditionFailed
+from ..errors import ConnectionForced, LogLocked, PreconditionFailed
 from ..model.access import Access, Permissions, TopicPermissions
 from ..model.arguments import QueueKind
 from ..model.broker_model import BrokerModel
@@ -59,6 +59,7 @@ if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not
     from ..server.listener import _Socket
     from ..server.mqtt.clients import VHostClients
     from ..server.sockets import Listener
+    from ..shared import ServingLock
 
 
 BLOCKED_TIMEOUT = 60.0
@@ -149,6 +150,7 @@ class Broker:
         self._on_close: list[Callable[[], None]] = []
         self._lock = threading.RLock()
         self._durability: Durability | None = None
+        self._serving_lock: ServingLock | None = None
         self._ticker: Ticker | None = None
         self._clock_offset = 0
         """The number of milliseconds by which the timers' time is ahead of `clock`."""
@@ -181,7 +183,7 @@ class Broker:
             )
         return BrokerModel(
             self.clock.now,
-            partial(secrets.token_urlsafe, 16),
+            _random_token,
             self._lock,
             self.profile,
             timers=timers,
@@ -204,7 +206,7 @@ class Broker:
     ) -> None:
         try:
             with self._lock:
-                durability = Durability(data, options, self.model, self._lock)
+                durability = self._open_storage(data, options)
                 self._clock_offset = durability.clock.ahead
                 durability.run_overdue_timers()
         except BaseException:
@@ -219,6 +221,18 @@ class Broker:
         except RuntimeError:  # The system cannot start another thread.
             self.close()  # Release the directory lock.
             raise
+
+    def _open_storage(
+        self, data: str | bytes | os.PathLike[str] | FileSystem, options: DurabilityOptions
+    ) -> Durability:
+        try:
+            return Durability(data, options, self.model, self._lock)
+        except LogLocked:  # The holder may be a broker process whose last client has just left.
+            from ..shared import stop_if_idle  # noqa: PLC0415 -- rarely needed
+
+            if self.directory is None or not stop_if_idle(self.directory):
+                raise
+        return Durability(data, options, self.model, self._lock)
 
     # -- Connections
 
@@ -376,6 +390,42 @@ class Broker:
 
         self._ensure_open()
         return Serving(self, Address(host, port, unix, tls, mqtt), settings)
+
+    def share(
+        self, settings: ServerSettings | None = None, *, lock: ServingLock | None = None
+    ) -> None:
+        """Let other processes use this broker through its data directory, until the broker closes.
+
+        They connect with `file:///directory?shared=true`, and need write access to the directory
+        instead of a password. A background thread serves them. Sharing again has no effect.
+
+        Args:
+            settings: Protocol limits and timeouts.
+            lock: The result of `minibroker.shared.take_over`, if it was called before the broker
+                was opened. The broker releases it when it closes.
+
+        Raises:
+            ValueError: The broker has no data directory.
+            OSError: The directory's socket cannot be created.
+            ConnectionForced: The broker is closed.
+        """
+        from ..server.hosting import HostedServer  # noqa: PLC0415 -- loads asyncio
+        from ..shared import take_over  # noqa: PLC0415 -- as above
+        from .sharing import new_listener  # noqa: PLC0415 -- as above
+
+        self._ensure_open()
+        if self.directory is None:
+            raise ValueError("only a broker with a data directory can be shared")
+        if self._serving_lock is not None:
+            return
+        lock = lock or take_over(self.directory)
+        try:
+            server = HostedServer(self, new_listener(self), settings)
+        except BaseException:
+            lock.release()
+            raise
+        self._serving_lock = lock
+        self.on_close(server.close)
 
     def on_close(self, callback: Callable[[], None]) -> None:
         """Register a callback to run once when the broker closes.
@@ -1050,6 +1100,21 @@ class Broker:
         if self._durability is not None:
             self._durability.committer.write_out()
 
+    def require_fsync(self, fsync: str) -> None:
+        """Switch to an fsync policy if it is stronger than the current one.
+
+        "always" is the strongest policy, followed by the intervals from short to long, and "never".
+        Does nothing without a data directory.
+
+        Args:
+            fsync: A value of the `fsync` argument.
+
+        Raises:
+            ValueError: The value is invalid.
+        """
+        if self._durability is not None:
+            self._durability.require_fsync(fsync)
+
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
         """Copy the data directory's current state to a directory from which a broker can be opened.
 
@@ -1107,8 +1172,12 @@ class Broker:
             self.model.flow_control.interrupt()
         self._run_close_callbacks()  # Run callbacks that another thread has added in the meantime.
         self._stop_clock()
-        if self._durability is not None:
-            self._durability.close()
+        try:
+            if self._durability is not None:
+                self._durability.close()
+        finally:
+            if self._serving_lock is not None:
+                self._serving_lock.release()
 
     def _run_close_callbacks(self) -> None:
         # Ends when the list is empty, even if other threads pop from it.
@@ -1125,13 +1194,12 @@ class Broker:
         reset_lock_after_fork(self._lock)  # Code that still uses the old lock must not deadlock.
         if self.closed:
             return
-        serve = "broker.listen()"
+        serve = "broker.listen() and connect to it with an amqp:// or minibroker:// URL"
         if self.directory is not None:
-            serve += f" or `minibroker serve --data {self.directory}`"
+            serve = "broker.share() and connect to it with a file: URL that has ?shared=true"
         lock = InheritedLock(
             f"the broker {self.location} belongs to the parent process {parent} and cannot be "
-            "used after a fork: open it after forking, or serve it from one process with "
-            f"{serve} and connect to it with an amqp:// or minibroker:// URL"
+            f"used after a fork: open it after forking, or serve it from one process with {serve}"
         )
         self.model.disable_after_fork(lock)
         self._lock = cast("threading.RLock", lock)
@@ -1204,7 +1272,12 @@ def _parse_tags(tags: Iterable[str]) -> tuple[str, ...]:
 
 
 def _hash_with_salt(password: str) -> str:
-    return hash_password(password, secrets.token_bytes(SALT_SIZE))
+    return hash_password(password, os.urandom(SALT_SIZE))
+
+
+def _random_token() -> str:
+    """Return `secrets.token_urlsafe(16)`, without that module's slow import of OpenSSL."""
+    return urlsafe_b64encode(os.urandom(16)).rstrip(b"=").decode()
 
 
 def _default_guest(vhosts: Iterable[str]) -> User:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 
 try:
     import resource
@@ -29,6 +30,19 @@ def max_open_files() -> int | None:
         return None
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return None if limit == resource.RLIM_INFINITY else limit
+
+
+def raise_open_file_limit() -> None:
+    """Raise the soft limit on open files as far as the hard limit allows, up to 10,240.
+
+    That is the most that macOS accepts. Its default of 256 is too low for a server.
+    """
+    if resource is not None:
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        wanted = 10_240 if hard == resource.RLIM_INFINITY else min(hard, 10_240)
+        if soft != resource.RLIM_INFINITY and soft < wanted:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def ensure_spare_descriptors(descriptor: int) -> None:

@@ -11,15 +11,20 @@ from dataclasses import dataclass, field, replace
 
 from ..errors import NotAllowed
 from .access import UNRESTRICTED, Access, Permissions, TopicPermissions
-from .passwords import SALT_SIZE, hash_password, verify_password
+from .passwords import verify_password
 from .profile import Profile
 
 IMPERSONATOR = "impersonator"
 """The tag that allows a user to publish with another user's `user_id`."""
 GUEST = "guest"
 """The default user name and password, valid while the broker has no users."""
-DUMMY_HASH = hash_password(GUEST, bytes(SALT_SIZE))
-"""The hash checked for an unknown user, so that the login takes as long as for a known one."""
+DIRECTORY_USER = "<data directory>"
+"""The user of clients that connect through a shared data directory. It has full access."""
+DUMMY_HASH = "AAAAAPEoQ8a3jY6DABRiJzkoKooQbXiBp2iGLke7d+FVKzJx"
+"""The hash of `GUEST` with a salt of zeros.
+
+It is checked for an unknown user, so that the login takes as long as for a known one.
+"""
 
 
 @dataclass(slots=True)
@@ -98,7 +103,7 @@ class Users:
     def may_impersonate(self, name: str) -> bool:
         """Return whether a user may publish with another user's `user_id`."""
         user = self.by_name.get(name)
-        return user is not None and IMPERSONATOR in user.tags
+        return name == DIRECTORY_USER if user is None else IMPERSONATOR in user.tags
 
     def max_connections(self, name: str) -> int | None:
         """Return a user's connection limit, or None if there is none."""
@@ -112,9 +117,9 @@ class Users:
 
         Raises `NotAllowed` if the user is unknown or has no permissions in the virtual host.
         """
-        if not self.by_name:
-            return UNRESTRICTED
         user = self.by_name.get(name)
+        if user is None and (not self.by_name or name == DIRECTORY_USER):
+            return UNRESTRICTED
         if user is None or vhost not in user.permissions:
             raise NotAllowed(f"access to vhost '{vhost}' refused for user '{name}'")
         permissions, topics = user.permissions[vhost], user.topics.get(vhost, ())

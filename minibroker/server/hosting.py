@@ -120,6 +120,13 @@ class Address:
             )
 
 
+class Endpoint(Protocol):
+    """An `Address`, or the listener of a shared data directory."""
+
+    async def listen(self, server: Server) -> None:
+        """Make the server accept clients here. Raises `OSError`."""
+
+
 class ManagementServer(Protocol):
     """The HTTP server that a `HostedServer` owns: a `minibroker.management.HostedApp`."""
 
@@ -155,7 +162,7 @@ class HostedServer:
     def __init__(
         self,
         broker: ServedBroker,
-        address: Address,
+        address: Endpoint,
         settings: ServerSettings | None = None,
         uvloop: bool | None = None,
     ) -> None:
@@ -254,7 +261,9 @@ class HostedServer:
                 self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
 
-    def _run(self, broker: ServedBroker, address: Address, settings: ServerSettings | None) -> None:
+    def _run(
+        self, broker: ServedBroker, address: Endpoint, settings: ServerSettings | None
+    ) -> None:
         try:
             run_to_end(self._loop, self._main(broker, address, settings), broker.model.on_error)
         finally:
@@ -263,7 +272,7 @@ class HostedServer:
                 self._started.set_exception(RuntimeError("the server's event loop failed to start"))
 
     async def _main(
-        self, broker: ServedBroker, address: Address, settings: ServerSettings | None
+        self, broker: ServedBroker, address: Endpoint, settings: ServerSettings | None
     ) -> None:
         try:
             server = Server(broker, settings)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ..errors import CommandInvalid
 from ..model.declare import MAX_NAME_BYTES
-from ..model.users import GUEST, Users
+from ..model.users import DIRECTORY_USER, GUEST, Users
 from .certificates import user_name
 from .sasl import PASSWORD_READERS, LoginRefused, Peer
 from .served_broker import ServedBroker
@@ -30,6 +30,8 @@ class Authenticator:
     @property
     def mechanisms(self) -> list[str]:
         """The SASL mechanisms to offer to the client, which are the only ones accepted."""
+        if self.peer.via_directory:
+            return list(PASSWORD_READERS)
         return [each for each in self.settings.auth_mechanisms if self._is_usable(each)]
 
     def _is_usable(self, mechanism: str) -> bool:
@@ -50,6 +52,8 @@ class Authenticator:
 
     def authenticate(self, mechanism: str, response: bytes) -> str:
         """Log in with SASL. Raises `CommandInvalid` if the mechanism was not offered."""
+        if self.peer.via_directory:  # the client could read and change the files anyway
+            return self._admit(mechanism, DIRECTORY_USER)
         enabled = mechanism in self.settings.auth_mechanisms
         if not enabled or not self._is_usable(mechanism):
             self.broker.users.attempts[self.peer.protocol, False] += 1

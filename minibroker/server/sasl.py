@@ -49,6 +49,8 @@ class Peer:
     reads: int = 0
     sent: int = 0
     writes: int = 0
+    via_directory: bool = False
+    """Whether the client has proved that it may write the broker's data directory."""
 
     def __str__(self) -> str:
         if self.address is None or self.own_address is None:

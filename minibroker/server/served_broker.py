@@ -42,6 +42,9 @@ class ServedBroker(Protocol):
     def new_socket(self, server: Server) -> _Socket | None:
         """Return a custom socket handler for a new client, or `None` to use the default."""
 
+    def write_out(self) -> None:
+        """Write all durable changes to the operating system."""
+
     def on_close(self, callback: Callable[[], None]) -> None:
         """Register a callback to run once when the broker closes."""
 

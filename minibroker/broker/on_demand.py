@@ -1,0 +1,103 @@
+"""The broker of a shared data directory that a client has started, and when it exits."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from ..common.descriptors import raise_open_file_limit
+from ..server.hosting import HostedServer
+from ..server.listener import Server
+from ..server.settings import ServerSettings
+from ..shared.files import LOCK_FILE, LOG_FILE, ServingLock, create_file
+from ..storage.segments.ownership import no_follow_flag
+from .broker import Broker
+from .sharing import new_listener
+
+CHECK_INTERVAL = 1.0
+"""Seconds between checks for clients. The broker exits after a whole interval without any."""
+MAX_LOG_SIZE = 1 << 20
+"""The size in bytes at which the log file is emptied."""
+logger = logging.getLogger("minibroker.broker")
+
+
+class OnDemandBroker:
+    """A broker that serves its data directory for as long as it has clients."""
+
+    def __init__(self, directory: Path, lock: ServingLock, options: dict[str, Any]) -> None:
+        """Open the directory and accept clients. `options` are arguments for `Broker`."""
+        self._lock_file = directory / LOCK_FILE
+        self._identity = self._lock_file.stat()
+        self._stop_requests: SimpleQueue[None] = SimpleQueue()
+        """A queue, because unlike an event it can be used from a signal handler."""
+        self._accepted = -1
+        """The listener's number of accepted clients at the last idle check, or -1 if it was busy."""
+        logging.basicConfig(
+            handlers=[_LogFile(directory / LOG_FILE)],
+            format="%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s",
+        )
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: self._request_stop())
+        raise_open_file_limit()
+        self._broker = Broker(data=directory, **options)
+        self._lock = lock
+        self._listener = new_listener(self._broker, self._request_stop)
+        self._server = HostedServer(self._broker, self._listener, ServerSettings(heartbeat=0))
+        self._broker.on_close(self._server.close)
+
+    def _request_stop(self) -> None:
+        self._stop_requests.put(None)
+
+    def run(self) -> None:
+        """Serve until the broker is idle or asked to stop, then close it."""
+        while self._owns_directory() and not self._server.call_in_loop(self._close_if_idle):
+            with suppress(Empty):
+                self._stop_requests.get(timeout=CHECK_INTERVAL)
+                break
+        # After `rm -r`, the path may belong to another broker, which a checkpoint would corrupt.
+        if self._owns_directory():
+            try:
+                self._broker.close()
+            except Exception:
+                logger.exception("closing the broker failed")
+            self._lock.release()
+
+    def _owns_directory(self) -> bool:
+        try:
+            return os.path.samestat(self._identity, self._lock_file.stat())
+        except FileNotFoundError:
+            return False
+        except OSError:
+            return True
+
+    def _close_if_idle(self, _: Server) -> bool:
+        """Stop accepting clients if there has been none since the previous check."""
+        listener, before = self._listener, self._accepted
+        self._accepted = listener.accepted if listener.is_idle else -1
+        if self._accepted == before != -1:
+            listener.close()
+            return True
+        return False
+
+
+class _LogFile(logging.Handler):
+    """Appends to a file of limited size, which exists only once there is something to report."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__()
+        self._path = path
+
+    def emit(self, record: logging.LogRecord) -> None:
+        with suppress(OSError):
+            with suppress(FileExistsError):
+                create_file(self._path, 0o600)
+            flags = os.O_WRONLY | os.O_APPEND | no_follow_flag(self._path.parent)
+            with open(os.open(self._path, flags), "ab") as file:  # noqa: PTH123 -- a descriptor
+                if file.tell() > MAX_LOG_SIZE:
+                    file.truncate(0)
+                file.write(f"{self.format(record)}\n".encode(errors="replace"))

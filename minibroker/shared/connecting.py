@@ -1,0 +1,190 @@
+"""Connecting to the process that serves a data directory, and starting or stopping that process."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+from typing import Any, Literal
+
+from ..common.real_time import monotonic
+from ..common.unix_sockets import unix_socket
+from ..errors import LogError, LogLocked
+from . import handshake
+from .files import LOCK_FILE, PORT_FILE, SOCKET_FILE, ServingLock, is_served
+from .launching import Launch
+
+POLL_INTERVAL = 0.01
+"""Seconds between connection attempts while a broker is starting or stopping."""
+EXCLUSIVE_WAIT = 2.0
+"""Seconds to wait for a process that has the directory open without sharing it."""
+STOP_TIMEOUT = 30.0
+"""Seconds that a broker process has to write its final checkpoint and exit."""
+REQUEST_TIMEOUT = 5.0
+"""Seconds that a broker has to answer a request to stop."""
+
+
+def connect(
+    directory: str | os.PathLike[str],
+    service: Literal["broker", "http"] = "broker",
+    *,
+    fsync: str | None = None,
+    compress: str | None = None,
+    timeout: float | None = 5,
+) -> socket.socket:
+    """Connect to the broker of a shared data directory, and start that broker if necessary.
+
+    Args:
+        directory: The data directory, which is created if it is missing.
+        service: "broker" for AMQP or the native protocol, or "http" for the HTTP API. Neither
+            checks passwords.
+        fsync: The weakest acceptable fsync policy. `None` accepts a running broker's policy, and
+            starts a new broker with "always".
+        compress: The `compress` setting of a newly started broker.
+        timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+    Returns:
+        A connected socket, with `timeout` as its timeout.
+
+    Raises:
+        LogLocked: Another process has the directory open without sharing it.
+        LogError: The broker could not start. The message gives the cause.
+        OSError: The directory is not writable.
+        TimeoutError: The broker did not answer in time.
+        ValueError: An option is invalid.
+    """
+    path = Path(os.path.realpath(directory))
+    start = monotonic()
+    end = inf if timeout is None else start + timeout
+    launch: Launch | None = None
+    while True:
+        left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
+        sock = _request(path, {"service": service, "fsync": fsync}, left)
+        if sock is not None:
+            sock.settimeout(timeout)
+            return sock
+        if launch is None:
+            path.mkdir(parents=True, exist_ok=True)
+            if not is_served(path):
+                launch = Launch(path, {"fsync": fsync or "always", "compress": compress})
+        if monotonic() >= end:
+            raise TimeoutError(f"the broker for {path} did not start within {timeout:g} seconds")
+        if launch is None:
+            time.sleep(POLL_INTERVAL)
+        elif _has_ended(launch, min(start + EXCLUSIVE_WAIT, (start + end) / 2)):
+            launch = None
+
+
+def _has_ended(launch: Launch, exclusive_end: float) -> bool:
+    """Wait briefly for a launch. Raises its error, unless a lock may still be released."""
+    try:
+        return launch.wait(POLL_INTERVAL)
+    except LogLocked as error:
+        if monotonic() < exclusive_end:
+            return True
+        locked = LogLocked(
+            f"{error}, which does not share it. Add ?shared=true to that program's file: URL, or "
+            "call share() on its Broker"
+        )
+        locked.process = error.process
+        raise locked from None
+
+
+def stop_if_idle(directory: str | os.PathLike[str]) -> bool:
+    """Stop a directory's broker process if it has no clients, and wait until it has closed.
+
+    The process would exit by itself after a few seconds. Call this to delete or copy the directory
+    immediately. `minibroker serve` and applications that call `Broker.share` are never stopped.
+
+    Args:
+        directory: The data directory.
+
+    Returns:
+        Whether a broker process was stopped.
+    """
+    path = Path(directory)
+    with suppress(LogError, OSError):
+        if (path / LOCK_FILE).exists() and is_served(path):
+            _lock_after_stop(path, "stop-if-idle").release()
+            return True
+    return False
+
+
+def take_over(directory: str | os.PathLike[str]) -> ServingLock:
+    """Reserve a data directory for a broker that this process is about to open and share.
+
+    A broker process that clients have started is stopped. Its clients then wait for the new broker.
+
+    Args:
+        directory: The data directory, which is created if it is missing.
+
+    Returns:
+        The lock to pass to `Broker.share`.
+
+    Raises:
+        LogLocked: `minibroker serve` or an application is serving the directory.
+        OSError: The directory is not writable.
+    """
+    path = Path(directory)
+    path.mkdir(parents=True, exist_ok=True)
+    return _lock_after_stop(path, "stop")
+
+
+def _lock_after_stop(directory: Path, service: str) -> ServingLock:
+    """Acquire the serving lock, asking its holder to stop. Raises `LogLocked` if it declines."""
+    end = monotonic() + STOP_TIMEOUT
+    while True:
+        try:
+            return ServingLock(directory)
+        except LogLocked as locked:
+            if locked.process == os.getpid() or monotonic() >= end:
+                raise
+            try:
+                sock = _request(directory, {"service": service}, REQUEST_TIMEOUT)
+            except (LogError, OSError):
+                raise locked from None
+        if sock is not None:
+            sock.close()
+        time.sleep(POLL_INTERVAL / 5)  # more often than the clients, which would start a new broker
+
+
+def _request(
+    directory: Path, request: dict[str, Any], timeout: float | None
+) -> socket.socket | None:
+    """Connect and perform the handshake. Returns `None` if no broker accepts clients right now."""
+    try:
+        sock = _dial(directory, timeout)
+        if sock is not None:
+            try:
+                handshake.perform(sock, directory, request)
+            except BaseException:
+                sock.close()
+                raise
+    except (ConnectionError, FileNotFoundError, BlockingIOError):
+        return None
+    except TimeoutError:
+        raise TimeoutError(f"the broker for {directory} did not answer in time") from None
+    return sock
+
+
+def _dial(directory: Path, timeout: float | None) -> socket.socket | None:
+    address: str | tuple[str, int]
+    if (directory / SOCKET_FILE).is_socket():
+        sock, address = unix_socket(), str(directory / SOCKET_FILE)
+    else:
+        port = (directory / PORT_FILE).read_bytes()
+        # After a crash, an unrelated program may be listening on the port.
+        if not port.isdigit() or int(port) > 0xFFFF or not is_served(directory):
+            return None
+        sock, address = socket.socket(), ("127.0.0.1", int(port))
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    try:
+        sock.settimeout(timeout)
+        sock.connect(address)
+    except BaseException:
+        sock.close()
+        raise
+    return sock

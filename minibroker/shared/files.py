@@ -1,0 +1,66 @@
+"""The files through which the processes that share a data directory find each other."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from ..errors import LogLocked
+from ..storage.segments.lock import DirectoryLock
+from ..storage.segments.ownership import adopt_directory_owner
+
+LOCK_FILE = "shared.lock"
+SOCKET_FILE = "shared.sock"
+PORT_FILE = "shared.port"
+"""Contains the loopback TCP port that is used where a Unix socket cannot be created."""
+PROOF_PREFIX = "shared.proof-"
+"""The prefix of the short-lived files with which clients prove their write access."""
+LOG_FILE = "shared.log"
+"""The warnings and errors of the broker process. It is created by the first one."""
+
+
+class ServingLock(DirectoryLock):
+    """The lock that a process holds while it serves a data directory, or prepares to.
+
+    It is separate from the broker's own lock, so that a client can distinguish a broker that is
+    starting or stopping from one that does not accept clients.
+
+    Args:
+        directory: The data directory.
+
+    Raises:
+        LogLocked: The lock is held by another process.
+        OSError: The lock file cannot be opened.
+    """
+
+    def __init__(self, directory: str | os.PathLike[str]) -> None:
+        super().__init__(directory, LOCK_FILE)
+
+
+def is_served(directory: Path) -> bool:
+    """Return whether a process holds the serving lock. Raises `OSError` without write access."""
+    try:
+        ServingLock(directory).release()
+    except LogLocked:
+        return True
+    return False
+
+
+def create_file(path: Path, mode: int, content: bytes = b"") -> None:
+    """Create a new file in a data directory, without following a symbolic link."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        adopt_directory_owner(descriptor, path.parent)
+        if content:
+            os.write(descriptor, content)
+    finally:
+        os.close(descriptor)
+
+
+def remove_endpoints(directory: Path) -> None:
+    """Delete the socket, port and proof files. The caller must hold the serving lock."""
+    proofs = directory.glob(f"{PROOF_PREFIX}*")
+    for path in (directory / SOCKET_FILE, directory / PORT_FILE, *proofs):
+        with suppress(OSError):
+            path.unlink()

@@ -1,0 +1,109 @@
+"""The handshake on a shared directory's socket, before the client's protocol begins.
+
+Each message is one line of JSON:
+
+1. The server sends a random `challenge`.
+2. The client creates the proof file for that challenge in the directory, and sends its request.
+3. The server deletes the proof file, and replies with `{}` or an error.
+
+Creating the file shows that the client may write the directory, whichever mechanism grants that
+right. Deleting it shows the same about the server, which matters on a TCP port that any program may
+have bound after a crash.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import socket
+from pathlib import Path
+from typing import Any
+
+from ..errors import LogError, LogLocked, LogVersionUnknown
+from .files import PROOF_PREFIX, create_file
+
+MAX_LINE = 16 << 10
+_ERRORS: dict[str, type[Exception]] = {
+    each.__name__: each for each in (LogLocked, LogVersionUnknown, PermissionError, ValueError)
+}
+"""The errors that keep their class between processes. Any other becomes a `LogError`."""
+
+
+def encode(message: dict[str, Any]) -> bytes:
+    """Encode a message as a line."""
+    return json.dumps(message).encode() + b"\n"
+
+
+def decode(line: bytes) -> dict[str, Any]:
+    """Decode a line. Raises `ConnectionError` if it is not a message."""
+    try:
+        message = json.loads(line)
+    except (ValueError, RecursionError):
+        message = None
+    if not isinstance(message, dict):
+        raise ConnectionError("the peer closed the socket, or is not MiniBroker")
+    return message
+
+
+def error_message(error: BaseException) -> dict[str, Any]:
+    """Describe an exception for `raise_if_error` in another process."""
+    is_expected = isinstance(error, LogError | OSError | ValueError | ImportError)
+    return {
+        "error": (str(error) if is_expected else repr(error))[: MAX_LINE // 16],
+        "type": type(error).__name__,
+        "process": getattr(error, "process", None),
+    }
+
+
+def raise_if_error(message: dict[str, Any]) -> None:
+    """Raise the exception that a message describes, if any."""
+    if "error" in message:
+        error = _ERRORS.get(message.get("type", ""), LogError)(message["error"])
+        if isinstance(error, LogLocked):
+            error.process = message.get("process")
+        raise error
+
+
+def proof_path(directory: Path, challenge: str, server_address: object) -> Path:
+    """Return the path of the proof file for a challenge.
+
+    The name includes the server's port, so that a program on another port cannot obtain a proof by
+    forwarding the challenge to a client.
+    """
+    port = server_address[1] if isinstance(server_address, tuple) else 0
+    return directory / f"{PROOF_PREFIX}{port}-{challenge}"
+
+
+def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> None:
+    """Perform the client's side of the handshake on a blocking socket.
+
+    Raises:
+        ConnectionError: The server has exited, or it does not belong to the directory.
+        PermissionError: This process may not write the directory.
+        LogError: The server rejected the request.
+    """
+    challenge = str(_receive(sock).get("challenge"))
+    if not re.fullmatch("[0-9a-f]{32}", challenge):
+        raise ConnectionError("the peer is not MiniBroker")
+    proof = proof_path(directory, challenge, sock.getpeername())
+    try:
+        create_file(proof, 0o600)
+    except PermissionError as error:
+        text = "connecting to a shared data directory requires write access"
+        raise PermissionError(error.errno, text, str(directory)) from None
+    try:
+        sock.sendall(encode(request))
+        reply = _receive(sock)
+        if sock.family == socket.AF_INET and proof.exists():
+            raise ConnectionError("the peer does not serve this directory")
+    finally:
+        proof.unlink(missing_ok=True)
+    raise_if_error(reply)
+
+
+def _receive(sock: socket.socket) -> dict[str, Any]:
+    # The server sends nothing after a line until the client has replied, so this cannot over-read.
+    line = b""
+    while not line.endswith(b"\n") and len(line) < MAX_LINE and (data := sock.recv(MAX_LINE)):
+        line += data
+    return decode(line)

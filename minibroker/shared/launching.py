@@ -1,0 +1,148 @@
+"""Starting the detached broker process of a shared data directory.
+
+The process receives its settings as JSON on standard input. It reports on standard output whether
+it has started, as one handshake message, and then detaches from both.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+from ..errors import LogError
+from . import handshake
+
+MAIN_MODULE = "minibroker.broker.shared_process"
+BROKER_ARGUMENT = "--minibroker-shared-broker"
+"""The first argument of a broker process. The second one is its directory, for `ps`."""
+_BOOTSTRAP = (
+    "import sys, json; job = json.loads(sys.stdin.buffer.readline()); sys.path[:] = job['path']; "
+    f"from {MAIN_MODULE} import main; main(job)"
+)
+_WINDOWS_FLAGS = 0x08000000 | 0x00000200
+"""`CREATE_NO_WINDOW` and `CREATE_NEW_PROCESS_GROUP`: Ctrl+C must not reach the broker."""
+_BREAKAWAY_FROM_JOB = 0x01000000
+_frozen_support = threading.Event()
+
+
+def freeze_support() -> None:
+    """Let a frozen application act as the broker process of a shared data directory.
+
+    A frozen application has no separate interpreter, so it starts a second copy of itself. In that
+    copy, this function runs the broker and never returns. Call it at the start of the main program.
+    PyInstaller builds call it automatically.
+    """
+    _frozen_support.set()
+    if sys.argv[1:2] == [BROKER_ARGUMENT]:
+        with open(0, "rb", closefd=False) as given:  # a windowed application has no `sys.stdin`
+            job = handshake.decode(given.readline())
+        import_module(MAIN_MODULE).main(job)
+
+
+class Launch:
+    """A broker process that is starting. It continues even if this object is abandoned."""
+
+    def __init__(self, directory: Path, options: dict[str, Any]) -> None:
+        """Start the process. `options` are arguments for `Broker`. Raises `LogError`."""
+        self._directory = directory
+        self._output = b""
+        # The package may have been found by an import hook, which the process does not load.
+        path = [*map(os.path.abspath, sys.path), str(Path(__file__).parents[2])]
+        job = {"directory": str(directory), "options": options, "path": path}
+        try:
+            self._process = _start([*_command(), BROKER_ARGUMENT, str(directory)])
+        except OSError as error:
+            raise LogError(f"cannot start the broker process for {directory}: {error}") from error
+        self._reported = threading.Event()
+        threading.Thread(
+            target=self._supervise, args=(job,), name="minibroker-launch", daemon=True
+        ).start()
+
+    def _supervise(self, job: dict[str, Any]) -> None:
+        # Reading stops at the report, not at the end of the output: a child that this process forks
+        # in the meantime may keep the pipe open.
+        process = self._process
+        assert process.stdin is not None
+        assert process.stdout is not None
+        with suppress(OSError), process.stdin, process.stdout:
+            process.stdin.write(handshake.encode(job))
+            for line in iter(process.stdout.readline, b""):
+                self._output += line
+                if line.startswith(b'{"'):
+                    break
+        self._reported.set()
+        process.wait()
+
+    def wait(self, timeout: float) -> bool:
+        """Return whether the launch has ended, after waiting up to `timeout` seconds.
+
+        A launch also ends without an error if another process has won the race to start. Raises the
+        error that kept the broker from starting.
+        """
+        if not self._reported.wait(timeout):
+            return False
+        lines = self._output.strip().splitlines() or [b""]
+        try:
+            handshake.raise_if_error(handshake.decode(lines[-1]))
+        except ConnectionError:
+            self._raise_if_crashed(lines[-1].decode(errors="replace"))
+        return True
+
+    def _raise_if_crashed(self, last_line: str) -> None:
+        """Raise `LogError` for a process that exited without a report, unless it was killed."""
+        status = self._process.poll()
+        if last_line or (status is not None and status > 0 and os.name != "nt"):
+            cause = last_line or f"exit status {status}"
+            raise LogError(f"the broker process for {self._directory} failed to start: {cause}")
+
+
+def _command() -> list[str]:
+    if getattr(sys, "frozen", False) or "__compiled__" in globals():
+        if not _frozen_support.is_set():
+            raise LogError(
+                "a frozen application must call minibroker.shared.freeze_support() at the start "
+                "of its main program in order to use a shared data directory"
+            )
+        return [sys.executable if getattr(sys, "frozen", False) else os.path.abspath(sys.argv[0])]  # noqa: PTH100 -- a string is required
+    # -S and -P keep `.pth` files, `sitecustomize` and the current directory out of the process.
+    return [_interpreter(), "-S", "-P", "-c", _BOOTSTRAP]
+
+
+def _interpreter() -> str:
+    """Return the Python interpreter. In uWSGI and similar hosts, `sys.executable` is the host."""
+    if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
+        return sys.executable
+    name = "python.exe" if os.name == "nt" else "bin/python{}.{}".format(*sys.version_info)
+    for prefix in (sys.exec_prefix, sys.base_exec_prefix):
+        if Path(prefix, name).exists():
+            return str(Path(prefix, name))
+    raise LogError(
+        f"cannot find the Python interpreter in {sys.exec_prefix}, so no broker process can be "
+        "started. Serve the data directory with `minibroker serve --data` or Broker.share()"
+    )
+
+
+def _start(command: list[str]) -> subprocess.Popen[bytes]:
+    """Start a process that does not depend on this process's terminal, directory or lifetime."""
+    # A one-file PyInstaller build then unpacks its own files, which outlast those of this process.
+    environment = {**os.environ, "PYINSTALLER_RESET_ENVIRONMENT": "1"}
+
+    def start(**platform_options: Any) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
+            command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT, cwd=Path(command[0]).anchor or None, env=environment,
+            **platform_options,
+        )  # fmt: skip
+
+    if os.name != "nt":
+        return start(start_new_session=True)
+    try:
+        return start(creationflags=_WINDOWS_FLAGS | _BREAKAWAY_FROM_JOB)
+    except PermissionError:  # the job object of this process does not allow it
+        return start(creationflags=_WINDOWS_FLAGS)
