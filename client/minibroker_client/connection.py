@@ -40,12 +40,12 @@ from .lifecycle.steps import run
 from .lifecycle.topology import Topology
 from .producer import Producer
 from .queue import Queue
-from .resilience.buffering.buffer import Buffer
 from .resilience.buffering.offline import OFFLINE
 from .resilience.ensuring import call_with_retries
+from .resilience.reconnecting_channel import open_channel
 from .resilience.retry import RetryPolicy
 from .settings.attributes import Parameter, default_port, default_user
-from .settings.options import checked_options
+from .settings.options import checked_options, with_shared_defaults
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
 from .settings.spelling import suggest_keywords
 from .simple import SimpleBuffer, SimpleQueue
@@ -55,6 +55,7 @@ from .transport.base import Connection as TransportConnection
 from .transport.kombu import KombuTransport, transport_class
 
 if TYPE_CHECKING:
+    from .resilience.buffering.buffer import Buffer
     from .watcher import Watcher
 
 __all__ = [
@@ -221,9 +222,11 @@ class Connection:
         self.alt = [*(urls if len(urls) > 1 else ()), *(alternates or ())]
         places = [self.parameters, *(base.with_url(each) for each in self.alt)]
         options = checked_options(transport_options, [each.transport for each in places])
+        if all(each.is_shared_directory for each in places):
+            options = with_shared_defaults(options)
         self.transport_options: dict[str, Any] = options
         self.failover_strategy = failover_strategy or "round-robin"
-        self._transport: Transport = self.transport_of(self.parameters.transport)
+        self._transport: Transport = self._transport_for(self.parameters)
         self.cycle = self._failover_order(places) if self.alt else None
         self.confirm_window = int(options.get("confirm_window") or 0)
         """The number of publishes per channel that may be unconfirmed. 0 waits for each."""
@@ -238,9 +241,18 @@ class Connection:
         self.lifecycle = Lifecycle(BLOCKING)
         """The connection's state. `close` ends it, and creates another for any later use."""
         if options.get("buffer"):
+            from .resilience.buffering.buffer import Buffer  # noqa: PLC0415 -- slow to import
+
             self.buffer = Buffer(self, options["buffer"])
 
     # -- connecting
+
+    def _transport_for(self, parameters: Parameters) -> Transport:
+        if not parameters.is_shared_directory:
+            return self.transport_of(parameters.transport)
+        from .transport import shared_directory  # noqa: PLC0415 -- like every transport
+
+        return shared_directory.transport
 
     def _failover_order(self, places: list[Parameters]) -> Iterator[str]:
         strategy = self.failover_strategy
@@ -569,11 +581,7 @@ class Connection:
             logger.warning("the connection was lost, reconnecting: %s", lost)
             left, transport = None if end is None else max(0.001, end - monotonic()), None
             try:
-                with self.lock:
-                    if not (lifecycle.connected or lifecycle.closed):
-                        self.collect()
-                connect = partial(self.ensure_connection, **self._retry_options(), timeout=left)
-                self.call_in_scope(connect, lifecycle=lifecycle)
+                self._reconnect(lifecycle, left)
                 transport = lifecycle.transport
                 self._prepare_to_drain(lifecycle).drain(left)
                 return
@@ -589,6 +597,14 @@ class Connection:
                     f"could not reconnect to the broker within {timeout} seconds"
                 ) from lost
 
+    def _reconnect(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
+        """Replace a lost transport connection, unless another thread has done so."""
+        with self.lock:
+            if not (lifecycle.connected or lifecycle.closed):
+                self.collect()
+        connect = partial(self.ensure_connection, **self._retry_options(), timeout=timeout)
+        self.call_in_scope(connect, lifecycle=lifecycle)
+
     # -- channels
 
     def channel(self) -> Channel:
@@ -599,9 +615,10 @@ class Connection:
     def _new_channel(self, offline: bool = False) -> Channel:
         if offline:
             return Channel(self, OFFLINE)
-        return Channel(
-            self, self.transport_connection, bool(self.transport_options.get("confirm_publish"))
-        )
+        confirm = bool(self.transport_options.get("confirm_publish"))
+        if self.recovers and self.parameters.is_shared_directory:
+            return open_channel(self, confirm)
+        return Channel(self, self.transport_connection, confirm)
 
     @property
     def default_channel(self) -> Channel:
@@ -703,7 +720,7 @@ class Connection:
         """
         known = self.base if is_url(conn_str) else self._first  # completes a bare host name
         parameters = known.with_url(conn_str)
-        transport = self.transport_of(parameters.transport)  # an error changes nothing
+        transport = self._transport_for(parameters)  # an error changes nothing
         self._drop()
         self.parameters, self._transport = parameters, transport
         self.scheme = _scheme(conn_str) or self.scheme
@@ -1255,6 +1272,7 @@ def _unpickled(
     connection.parameters = connection._first = replace(
         connection.parameters, query=query, **{name: settings[name] for name in base or ()}
     )
+    connection._transport = connection._transport_for(connection.parameters)
     return connection
 
 

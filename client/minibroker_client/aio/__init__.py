@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from ..settings.options import checked_options
+from ..settings.options import checked_options, with_shared_defaults
 from ..settings.parameters import Parameters, Password, destinations
 from ..transport import get_transport
 from ..transport.base import EmbeddedBroker
@@ -66,7 +66,8 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
         connect_timeout: The timeout for one connection attempt, in seconds.
         heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
             disables heartbeats.
-        recover: Reconnect automatically, and restore declarations, channels and consumers.
+        recover: Reconnect automatically, and restore declarations, channels and consumers. This is
+            the default for a shared data directory.
         accept: The content types or serializer names that messages may decode. By default,
             everything except pickle and YAML is decoded.
         transport_options: See docs/transport-options.md. `max_retries`, `interval_start`,
@@ -87,6 +88,9 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
     ).with_options(transport_options or {})  # fmt: skip
     places = [base.with_url(url) for url in urls] or [base]
     options = checked_options(transport_options, [each.transport for each in places])
+    if all(each.is_shared_directory for each in places):
+        options = with_shared_defaults(options)
+        recover = recover or options["recover"]
     for each in places:
         get_transport(each.transport)  # an unknown scheme fails now
     return PendingConnection(partial(Connection, places, options, recover, accept))

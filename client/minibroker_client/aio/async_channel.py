@@ -65,6 +65,8 @@ class Channel:
     """The current transport channel, which may be closed."""
     shell: Shell[ChannelIO]
     """The shell that `raw` was opened on."""
+    settled: Awaitable[None]
+    """Completes when the acks and rejects on `raw` have; see `Shell.settled`."""
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
         self.client = connection
@@ -139,6 +141,7 @@ class Channel:
     def _on_state_change(self) -> None:
         lifecycle = self.lifecycle
         self.raw, self.shell = lifecycle.transport, cast("Shell[ChannelIO]", lifecycle.source)
+        self.settled = self.shell.settled(self.raw)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
             backoff = Backoff.for_recovery(self.client.options)
@@ -517,7 +520,7 @@ class Channel:
                 except PublisherBlocked:  # the broker has blocked the connection again
                     continue
             if not confirming:
-                await shell.sent(timeout)
+                await shell.published(raw, timeout)
                 if lifecycle.transaction.enabled:
                     lifecycle.transaction.record_publish(raw)
                 return

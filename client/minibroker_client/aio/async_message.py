@@ -4,28 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Generator
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ..exceptions import AMQPError, LeaseLost
 from ..message import ReceivedMessage, SettledMessage
+from .shells.base import COMPLETED
+
+if TYPE_CHECKING:
+    from .async_channel import Channel
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
-
-
-class CompletedCall:
-    """What `ack` and its like return: they have finished, so awaiting this is optional."""
-
-    __slots__ = ()
-
-    def __await__(self) -> Generator[None, None, None]:
-        yield from ()
-
-
-COMPLETED = CompletedCall()
 
 
 class PropertyField(Generic[T]):
@@ -52,6 +44,9 @@ class IncomingMessage(ReceivedMessage):
         channel: The channel that the message was received on.
         accept: The content types that `payload` may decode.
     """
+
+    if TYPE_CHECKING:
+        channel: Channel  # type: ignore[assignment]  # the asyncio channel has the same methods
 
     @property
     def exchange(self) -> str:
@@ -91,41 +86,44 @@ class IncomingMessage(ReceivedMessage):
     cluster_id = PropertyField[str]()
     """A string that AMQP 0-9-1 deprecates, but that is delivered unchanged."""
 
-    def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
+    def ack(self, multiple: bool = False) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Acknowledge the message.
 
         Args:
             multiple: Also acknowledge all earlier deliveries on the channel.
 
         Returns:
-            An already completed awaitable, so `await` is optional.
+            An awaitable. Awaiting it is optional, and waits only on a shared data directory, until
+            the broker has stored the change.
 
         Raises:
             MessageStateError: The message is already settled.
         """
         super().ack(multiple)
-        return COMPLETED
+        return self.channel.settled
 
-    def reject(self, requeue: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
+    def reject(self, requeue: bool = False) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Reject the message.
 
         Args:
             requeue: Requeue the message. By default the broker dead-letters or drops it.
 
         Returns:
-            An already completed awaitable, so `await` is optional.
+            An awaitable. Awaiting it is optional, and waits only on a shared data directory, until
+            the broker has stored the change.
 
         Raises:
             MessageStateError: The message is already settled.
         """
         super().reject(requeue)
-        return COMPLETED
+        return self.channel.settled
 
-    def requeue(self) -> CompletedCall:  # type: ignore[override]  # awaitable
+    def requeue(self) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Return the message to its original position in the queue.
 
         Returns:
-            An already completed awaitable, so `await` is optional.
+            An awaitable. Awaiting it is optional, and waits only on a shared data directory, until
+            the broker has stored the change.
 
         Raises:
             MessageStateError: The message is already settled.
@@ -159,7 +157,7 @@ class IncomingMessage(ReceivedMessage):
 class SettledIncomingMessage(IncomingMessage, SettledMessage):  # type: ignore[misc]  # awaitable
     """A message that was delivered without acks: `process` has nothing to settle."""
 
-    def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
+    def ack(self, multiple: bool = False) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Do nothing."""
         return COMPLETED
 
@@ -182,12 +180,12 @@ class ProcessBlock:
             return
         try:
             if kind is None:
-                message.ack()
+                await message.ack()
             elif issubclass(kind, asyncio.CancelledError):
                 message.reject(requeue=True)
             else:
                 last_try = self.reject_on_redelivered and message.redelivered
-                message.reject(self.requeue and not last_try)
+                await message.reject(self.requeue and not last_try)
         except (AMQPError, LeaseLost, OSError) as error:
             # Its connection is lost: the broker delivers it again, and the consumer goes on.
             logger.warning(

@@ -49,7 +49,9 @@ def _end_identity(connection: Connection) -> set[tuple[object, str]]:
 
     For MQTT, the query contains the protocol version or the prefix.
     """
-    return {(location, connection.parameters.query) for location in locations_of(connection)}
+    parameters = connection.parameters
+    query = "" if parameters.is_shared_directory else parameters.query
+    return {(location, query) for location in locations_of(connection)}
 
 
 def reject_cycles(links: Sequence[BridgeLink]) -> None:

@@ -94,7 +94,9 @@ OPTIONS = (
     Option("manager_password", "amqp", "the password for the management API"),
     Option("credit", "minibroker",
            "the maximum size of prefetched deliveries, in bytes (default 16 MiB)", kind="number"),
-    Option("fsync", "file", "`always`, `interval:100ms` or `never`"),
+    Option("fsync", "file",
+           "`always` (default), `interval:100ms` or `never`; the strongest setting of a "
+           "directory's connections applies"),
     Option("compress", "file", "`lz4`, or None"),
     Option("lease", REMOTE,
            "the time after which a dead consumer's messages are redelivered, in seconds"),
@@ -251,6 +253,16 @@ def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -
         elif kind == "number" and value and (isinstance(value, str) or name == "confirm_window"):
             checked[name] = parse_number(name, value)
     return checked
+
+
+def with_shared_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the defaults for a shared data directory to checked options.
+
+    A broker process that cannot be started in a few attempts will not start later, so its error is
+    raised instead of being retried forever.
+    """
+    retries = {"max_retries": 5, "interval_start": 0.1, "interval_step": 0.5, "interval_max": 2}
+    return CheckedOptions({"recover": True, **retries, **options})
 
 
 def parse_flag(name: str, value: object) -> bool:

@@ -12,7 +12,7 @@ from minibroker.common.advice import did_you_mean
 from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, write_url
 
 from ..transport import scheme_of
-from ..transport.base import Address, EmbeddedBroker
+from ..transport.base import SHARED_QUERY, Address, EmbeddedBroker
 from .options import parse_flag, parse_number, with_lease_aliases
 from .paths import absolute_path, file_url, parse_file_url
 
@@ -94,6 +94,11 @@ class Parameters:
             if getattr(self, name) is not None:
                 setattr(self, name, parse_number(name, getattr(self, name)))
 
+    @property
+    def is_shared_directory(self) -> bool:
+        """Whether the parameters are those of a `file:` URL with `?shared=true`."""
+        return self.transport == "file" and self.query == SHARED_QUERY
+
     def with_url(self, url: str) -> Parameters:
         """Return a copy updated with the values in a URL, or in a bare `host` or `host:port`."""
         found = parse_url(url) if is_url(url) else self._parse_bare_host(url)
@@ -140,7 +145,7 @@ class Parameters:
         if self.broker is not None:
             return f"{self.transport}://<{type(self.broker).__name__}>/{quote(self.virtual_host)}"
         if self.transport == "file":
-            return file_url(self.hostname or "")
+            return file_url(self.hostname or "") + (self.query and f"?{self.query}")
         user = self.userid or ""
         password = (self._secret() if include_password else mask) if self.password else ""
         host = self.hostname or ""
@@ -238,10 +243,12 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
             found.setdefault("ssl", {})[name.removeprefix("ssl_")] = read
         elif name in _QUERY:
             found[name] = parse_number(name, value)
+        elif scheme == "file" and name == "shared":
+            found["query"] = SHARED_QUERY if parse_flag(name, value) else ""
         elif has_own_query(scheme):
             rest.append((name, value))
         else:
-            known = sorted({*_QUERY, *_TLS_QUERY})
+            known = sorted({*_QUERY, *(("shared",) if scheme == "file" else _TLS_QUERY)})
             hint = did_you_mean(name, known) or f"; available: {', '.join(known)}"
             raise ValueError(f"unknown parameter {name!r} in broker URL{hint}")
     if rest:

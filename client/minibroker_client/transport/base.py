@@ -48,6 +48,8 @@ __all__ = [
 ]
 
 
+SHARED_QUERY = "shared=true"
+"""The normalized query string of a shared data directory's URL."""
 Arguments: TypeAlias = "Mapping[str, Any] | None"
 """An AMQP field table: the `arguments` of a declaration, a binding or a consumer."""
 
@@ -212,6 +214,11 @@ class Address:
     """The in-process broker, if the connection was given one instead of a URL."""
     password_function: Callable[[], str] | None = field(default=None, repr=False, compare=False)
     """Returns the current password, for a transport that can replace an expiring one."""
+
+    @property
+    def is_shared_directory(self) -> bool:
+        """Whether this is a `file:` URL with `?shared=true`."""
+        return self.transport == "file" and self.query == SHARED_QUERY
 
 
 @dataclass(frozen=True, slots=True)

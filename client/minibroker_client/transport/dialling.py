@@ -7,11 +7,14 @@ import ssl
 from collections.abc import Mapping
 from typing import Any
 
+from minibroker import shared
 from minibroker.common.unix_sockets import unix_socket
 from minibroker.common.urls import write_url
 from minibroker.common.userfiles import check_readable
 
+from ..settings.paths import file_url
 from .base import Address
+from .directories import directory_of, operational_errors
 
 MASK = "**"
 TLS_OPTIONS = frozenset({
@@ -22,6 +25,8 @@ TLS_OPTIONS = frozenset({
 
 def masked_url(address: Address) -> str:
     """Return the URL of an address with its password masked."""
+    if address.is_shared_directory:
+        return f"{file_url(address.hostname or '')}?{address.query}"
     return write_url(
         address.transport, address.hostname or "localhost", address.port, address.virtual_host,
         address.userid, MASK if address.password else "",
@@ -36,6 +41,8 @@ def dial(address: Address, default_port: int, tls: bool) -> socket.socket:
             message includes the URL.
         ValueError: A TLS option is unknown.
     """
+    if address.is_shared_directory:
+        return dial_directory(address)
     context = tls_context(address.ssl) if tls or address.ssl else None
     where = masked_url(address)
     try:
@@ -49,6 +56,22 @@ def dial(address: Address, default_port: int, tls: bool) -> socket.socket:
     except OSError as error:
         sock.close()
         raise with_context(error, f"TLS handshake with {where} failed") from error
+
+
+def dial_directory(address: Address) -> socket.socket:
+    """Open a socket to the broker of a shared data directory, which is started if necessary.
+
+    Raises:
+        OperationalError: The directory cannot be opened. The message gives the cause.
+        TimeoutError: The broker did not answer within the connect timeout.
+        ValueError: An option is invalid.
+    """
+    options = address.options
+    with operational_errors():
+        return shared.connect(
+            directory_of(address), fsync=options.get("fsync", "always"),
+            compress=options.get("compress"), timeout=address.connect_timeout,
+        )  # fmt: skip
 
 
 def _connect(address: Address, default_port: int) -> socket.socket:

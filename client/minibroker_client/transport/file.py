@@ -1,7 +1,8 @@
 """The `file:///directory` transport: an in-process broker that persists to a data directory.
 
 All connections from one process to the same directory share one broker. The first connection opens
-it and the last one closes it. Other processes cannot open the directory in the meantime.
+it and the last one closes it. Other processes cannot open the directory in the meantime; see
+`shared_directory` for that.
 """
 
 from __future__ import annotations
@@ -11,12 +12,13 @@ from dataclasses import replace
 from functools import partial
 
 from minibroker import Broker
-from minibroker.errors import LogError, LogLocked
+from minibroker.errors import LogLocked
 from minibroker.model.profile import get_profile
 
 from .. import exceptions
-from ..settings.paths import absolute_path, warn_if_truncated_path_has_data
+from ..settings.paths import file_url
 from .base import Address
+from .directories import directory_of, operational_errors
 from .memory import LocalTransport
 from .shared_brokers import NamedBrokers, Release
 
@@ -31,44 +33,43 @@ directories: NamedBrokers[Broker] = NamedBrokers()
 def _acquire(address: Address) -> tuple[Broker, Release]:
     """Return the broker for the address's data directory, and a function that releases it.
 
-    The directory is created if it is missing. The transport options `fsync` ("always",
-    "interval:100ms" or "never") and `compress` ("lz4") apply only for the connection that opens it.
+    The directory is created if it is missing. The transport option `compress` applies only for the
+    connection that opens it. `fsync` also applies if it is stronger than the open broker's.
 
     Raises:
         OperationalError: The directory is open in another process (which the message names), is
             corrupt, was written by a newer version, or cannot be read or written.
         ValueError: An option is invalid.
     """
-    if not address.hostname:
-        raise ValueError(
-            "file:// requires a directory, as in file:///var/lib/app/queue or file:queue"
-        )
-    directory = os.path.realpath(absolute_path(address.hostname))
-    warn_if_truncated_path_has_data(directory)
-    options = address.options
+    directory, options = directory_of(address), address.options
+    fsync = options.get("fsync", "always")
     opened = partial(
         Broker,
         profile=OUTBOX_PROFILE if options.get("is_outbox") else get_profile(),
         data=directory,
-        fsync=options.get("fsync", "always"),
+        fsync=fsync,
         compress=options.get("compress"),
     )
+    with operational_errors():
+        try:
+            broker, release = directories.acquire(directory, opened)
+        except LogLocked as error:
+            raise exceptions.OperationalError(f"{error}: {_hint(directory, error)}") from error
     try:
-        return directories.acquire(directory, opened)
-    except LogLocked as error:
-        raise exceptions.OperationalError(f"{error}: {_locked_hint(directory, error)}") from error
-    except (LogError, OSError) as error:
-        raise exceptions.OperationalError(str(error)) from error
+        broker.require_fsync(fsync)
+    except BaseException:
+        release()
+        raise
+    return broker, release
 
 
-def _locked_hint(directory: str, error: LogLocked) -> str:
+def _hint(directory: str, error: LogLocked) -> str:
     """Return advice on how to reach a broker whose data directory is already open."""
     if error.process == os.getpid():
         return "connect to the open broker with Connection(broker)"
     return (
-        "only one process at a time can open it. Run that process as a server, with "
-        f"broker.listen() or `minibroker serve --data {directory}`, and connect to it with "
-        "amqp:// or minibroker://"
+        "only one process at a time can open it with this URL. To use it from several processes, "
+        f"connect with {file_url(directory)}?shared=true in all of them"
     )
 
 

@@ -12,6 +12,7 @@ from ...lifecycle.steps import ChannelIO
 from ...transport import get_transport
 from ...transport.base import Address
 from .base import Shell
+from .directory import open_directory
 from .local import LocalShell
 from .sockets import SocketShell
 from .threaded import ThreadedShell
@@ -41,7 +42,9 @@ async def open_shell(
     # forward its attributes.
     transport = get_transport(address.transport)
     shell: SocketShell | ThreadedShell | LocalShell
-    if transport.capabilities.asynchronous:
+    if address.is_shared_directory:
+        shell = await open_directory(address, on_event, on_lost)
+    elif transport.capabilities.asynchronous:
         sockets = cast("SocketTransport", transport)
         shell = await sockets.connect_async(address, SocketShell.connect, on_event, on_lost)
     elif transport.capabilities.lease:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Generator
 from typing import ClassVar, Protocol, TypeVar
 
 from ...lifecycle.steps import ChannelIO, ConnectionIO, MaybeAwaitable
@@ -10,11 +11,23 @@ from ...transport.base import Listener
 C = TypeVar("C", bound=ChannelIO)
 
 
+class CompletedCall:
+    """The result of a call that has already finished, so awaiting it is optional."""
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield from ()
+
+
+COMPLETED = CompletedCall()
+
+
 class Shell(ConnectionIO, Protocol[C]):
     """One transport connection, adapted to one event loop. `C` is the type of its channels.
 
     A publish awaits `ready`, calls the channel's `publish`, and then awaits `confirmed` in confirm
-    mode or `sent` otherwise.
+    mode or `published` otherwise.
     """
 
     is_synchronous: ClassVar[bool]
@@ -74,6 +87,14 @@ class Shell(ConnectionIO, Protocol[C]):
         is 0.
         """
         ...
+
+    async def published(self, channel: C, stall_timeout: float | None = None) -> None:
+        """Wait until a publish without a confirm is complete. By default, this is `sent`."""
+        await self.sent(stall_timeout)
+
+    def settled(self, channel: C) -> Awaitable[None]:
+        """Return a reusable awaitable that completes when the channel's acks so far have."""
+        return COMPLETED
 
     async def confirmed(self, channel: C, number: int, stall_timeout: float | None = None) -> bool:
         """Wait until the channel's `PublishTracker` has a publish's confirm; `True` is an ack.

@@ -1,0 +1,35 @@
+"""The parts that the exclusive and the shared `file:` transport have in common."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from minibroker.errors import LogError
+
+from .. import exceptions
+from ..settings.paths import absolute_path, warn_if_truncated_path_has_data
+from .base import Address
+
+
+def directory_of(address: Address) -> str:
+    """Return the real path of an address's data directory. Raises `ValueError` if it has none."""
+    if not address.hostname:
+        raise ValueError(
+            "file:// requires a directory, as in file:///var/lib/app/queue or file:queue"
+        )
+    directory = os.path.realpath(absolute_path(address.hostname))
+    warn_if_truncated_path_has_data(directory)
+    return directory
+
+
+@contextmanager
+def operational_errors() -> Iterator[None]:
+    """Raise the failure to open a data directory as an `OperationalError`, which is not retried."""
+    try:
+        yield
+    except TimeoutError:
+        raise
+    except (LogError, OSError) as error:
+        raise exceptions.OperationalError(str(error)) from error
