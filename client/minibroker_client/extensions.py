@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import cache
-from importlib.metadata import entry_points
 from typing import Any
 
 from minibroker.common.advice import warn_user
@@ -17,6 +16,8 @@ def load_entry_points(group: str) -> dict[str, Any]:
     this only after a registry lookup has failed. An entry point that fails to load is skipped with
     a warning.
     """
+    from importlib.metadata import entry_points  # noqa: PLC0415 -- slow to import
+
     found = {}
     for point in entry_points(group=group):
         try:

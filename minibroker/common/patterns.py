@@ -20,7 +20,6 @@ from time import thread_time
 from typing import TYPE_CHECKING, TypeAlias
 from weakref import WeakValueDictionary
 
-from .pattern_syntax import translate
 from .real_time import monotonic
 
 if TYPE_CHECKING:
@@ -73,6 +72,8 @@ def _compile(pattern: str, ignore_case: bool, max_size: int) -> Matcher:
     key = pattern, ignore_case, max_size
     matcher = _in_use.get(key)
     if matcher is None:
+        from .pattern_syntax import translate  # noqa: PLC0415 -- slow to import
+
         compiled = _compile_with_engine(translate(pattern, max_size), ignore_case)
         matcher = _in_use[key] = _LimitedPattern(pattern, compiled)
     return matcher

@@ -8,8 +8,6 @@ recognized by their length.
 from __future__ import annotations
 
 import base64
-import hashlib
-import hmac
 
 SALT_SIZE = 4
 """The salt length in bytes."""
@@ -32,6 +30,8 @@ def hash_password(password: str, salt: bytes) -> str:
 
 def verify_password(password: bytes, password_hash: str) -> bool:
     """Return whether a password matches a hash, using a constant-time comparison."""
+    import hmac  # noqa: PLC0415 -- loads OpenSSL, which an embedded broker does not need
+
     salted = base64.b64decode(password_hash)
     found = _salted_hash(password, salted[:SALT_SIZE], algorithm_of(password_hash))
     return hmac.compare_digest(found, salted)
@@ -51,4 +51,6 @@ def is_hash(password_hash: str) -> bool:
 
 
 def _salted_hash(password: bytes, salt: bytes, algorithm: str) -> bytes:
+    import hashlib  # noqa: PLC0415 -- loads OpenSSL, which an embedded broker does not need
+
     return salt + hashlib.new(algorithm, salt + password, usedforsecurity=False).digest()

@@ -14,8 +14,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from pathlib import Path
-from typing import Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ..common.forks import on_fork
 from ..common.unix_sockets import AF_UNIX
@@ -25,9 +26,7 @@ from ..wire.amqp1.frames import AMQP1_HEADER, SASL_HEADER
 from ..wire.native import MAGIC
 from .accepting import Acceptor, PendingLogins, new_accept_outage
 from .amqp import AMQPConnection
-from .amqp1 import AMQP1Connection
 from .event_log import log_event
-from .mqtt import MQTTConnection
 from .native import NativeConnection
 from .pacing import Pacer
 from .protocol import GREETING, ServerConnection
@@ -44,18 +43,36 @@ from .sockets import (
     url_of,
 )
 
+if TYPE_CHECKING:
+    from .amqp1 import AMQP1Connection
+    from .mqtt import MQTTConnection
+
 READ_SIZE = 128 << 10
 """Maximum bytes per read. Publishing this much takes a few milliseconds."""
 BULK_SIZE = 512 << 10
 """Maximum bytes per read within a large body, which is read directly into its final buffer."""
 MAX_READS_PER_ITERATION = 4
 """Maximum reads from one connection per event-loop iteration, so that no client starves."""
-PROTOCOLS: dict[bytes, type[AMQP1Connection | NativeConnection]] = {
-    AMQP1_HEADER: AMQP1Connection,
-    SASL_HEADER: AMQP1Connection,
-    MAGIC[:-1]: NativeConnection,
+
+
+def _load_amqp1() -> type[AMQP1Connection]:
+    from .amqp1 import AMQP1Connection  # noqa: PLC0415 -- a shared directory starts without it
+
+    return AMQP1Connection
+
+
+def _load_mqtt() -> type[MQTTConnection]:
+    from .mqtt import MQTTConnection  # noqa: PLC0415 -- a shared directory starts without it
+
+    return MQTTConnection
+
+
+PROTOCOLS: dict[bytes, Callable[[], type[AMQP1Connection | NativeConnection]]] = {
+    AMQP1_HEADER: _load_amqp1,
+    SASL_HEADER: _load_amqp1,
+    MAGIC[:-1]: lambda: NativeConnection,
 }
-"""Connection classes by the client's first bytes. Any other client is treated as AMQP 0-9-1."""
+"""Loaders of connection classes, by the client's first bytes. Any other client uses AMQP 0-9-1."""
 WRITE_BUFFER = 256 << 10
 """Write buffer size in bytes above which a client counts as slow. Also the maximum size of one
 write, because the transport copies any part that the kernel does not accept.
@@ -187,6 +204,9 @@ class Server:
     async def _serve(
         self, sock: socket.socket, tls: ssl.SSLContext | None, mqtt: bool = False
     ) -> None:
+        # Import now: a later import would stall clients, and fails without free file descriptors.
+        (_load_mqtt if mqtt else _load_amqp1)()
+        import_module("hmac")  # For `verify_password`.
         await self._accept(sock, tls, mqtt)
         self._endpoints.append((sock.getsockname(), sock.family, tls, mqtt))
         listener = Listener.of(sock, "mqtt" if mqtt else "amqp", tls)
@@ -429,7 +449,7 @@ class _Socket(asyncio.BufferedProtocol):
             via_directory=self.via_directory,
         )
         self._first_bytes = None if self.is_mqtt else b""
-        protocol = MQTTConnection if self.is_mqtt else AMQPConnection
+        protocol = _load_mqtt() if self.is_mqtt else AMQPConnection
         with server.broker.model.lock:  # the constructor sets a timer
             self.protocol = protocol(server.broker, server.settings, client, self)
         self._lost = False
@@ -488,9 +508,9 @@ class _Socket(asyncio.BufferedProtocol):
         if any(len(first) < len(each) and each.startswith(first) for each in PROTOCOLS):
             return b""
         self._first_bytes = None
-        for begins, protocol in PROTOCOLS.items():
+        for begins, load in PROTOCOLS.items():
             if first.startswith(begins) and self.protocol.state is GREETING:
-                server, default = self.server, self.protocol
+                server, default, protocol = self.server, self.protocol, load()
                 with default.lock:
                     self.protocol = protocol(server.broker, server.settings, default.peer, self)
                     self.protocol.take_over_from(default)

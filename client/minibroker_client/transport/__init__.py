@@ -11,7 +11,6 @@ import re
 import sys
 from functools import cache
 from importlib import import_module
-from importlib.metadata import entry_points
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -69,6 +68,8 @@ GROUP = "minibroker.transports"
 
 @cache
 def _installed() -> dict[str, EntryPoint]:
+    from importlib.metadata import entry_points  # noqa: PLC0415 -- slow to import
+
     return {point.name: point for point in entry_points(group=GROUP)}
 
 

@@ -8,7 +8,6 @@ queues are added or removed is the same. The algorithm is jump consistent hash (
 
 from __future__ import annotations
 
-import hashlib
 import re
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -121,6 +120,8 @@ def _string_argument(arguments: Table, name: str) -> str | None:
 
 def _hash(value: FieldValue) -> int:
     """Return a 64-bit hash that, unlike Python's `hash`, is the same in every process."""
+    import hashlib  # noqa: PLC0415 -- loads OpenSSL, which most brokers do not need
+
     text = value if isinstance(value, str) else repr(canonical(value))
     digest = hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8).digest()
     return int.from_bytes(digest, "big")

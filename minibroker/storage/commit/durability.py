@@ -7,14 +7,11 @@ from __future__ import annotations
 
 import atexit
 import os
-import secrets
 import sys
 import threading
 import weakref
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from shutil import rmtree
-from tempfile import mkdtemp
 from typing import Any
 
 from ...common.userfiles import absolute_path
@@ -27,6 +24,7 @@ from ..journal.opening import open_storage
 from ..journal.restore import inconsistency_as_corruption, restore
 from ..segments.filesystem import File, FileSystem, copy_file, sync_directory
 from ..segments.lock import DirectoryLock
+from ..segments.ownership import adopt_folder
 from ..segments.space import DiskReserve, Sizes, capacity_of
 from ..segments.windows import disk_file_system
 from .committer import Committer
@@ -63,7 +61,7 @@ class Durability:
             else:
                 files = data
             sizes = Sizes.for_capacity(capacity_of(files), options.segment_size)
-            storage = open_storage(files, secrets.token_bytes(16), sizes.segment)
+            storage = open_storage(files, os.urandom(16), sizes.segment)
             on_failure.callback(storage.log.close)
             with inconsistency_as_corruption():
                 self.clock = LogClock(storage, model)
@@ -124,6 +122,9 @@ class Durability:
             LogError: The log is closed or cannot be written.
             OSError: The copy failed.
         """
+        from shutil import rmtree  # noqa: PLC0415 -- slow to import
+        from tempfile import mkdtemp  # noqa: PLC0415 -- slow to import
+
         target = absolute_path(path).resolve()  # Do not replace a symlink.
         if target.exists() and any(target.iterdir()):
             raise FileExistsError(
@@ -132,6 +133,8 @@ class Durability:
         target.parent.mkdir(parents=True, exist_ok=True)
         staging = Path(mkdtemp(prefix=f"{target.name}.", suffix=".tmp", dir=target.parent))
         try:
+            if target.exists():  # The staging directory replaces it.
+                adopt_folder(staging, target)
             with ExitStack() as stack:
                 position, records, opened = self._open_segments(stack)
                 files = disk_file_system(staging)

@@ -7,7 +7,6 @@ location of its contents.
 from __future__ import annotations
 
 import os
-import shutil
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -137,6 +136,8 @@ class WindowsFileSystem(DiskFileSystem):
 
     def free(self) -> int | None:
         """Return the free disk space in bytes. Raises `OSError` on failure."""
+        import shutil  # noqa: PLC0415 -- slow to import, and only Windows needs it
+
         return shutil.disk_usage(self.directory).free
 
     def open(self, name: str) -> WindowsFile:  # type: ignore[override]  # also a `File`
@@ -234,6 +235,8 @@ def _link_or_copy(path: str, aside: str) -> None:
     try:
         os.link(path, aside)
     except OSError:
+        import shutil  # noqa: PLC0415 -- slow to import
+
         shutil.copyfile(path, aside)
 
 

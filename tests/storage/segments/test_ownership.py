@@ -49,6 +49,14 @@ def test_files_created_by_root_belong_to_the_directory_owner(directory: Path) ->
 
 
 @as_root
+def test_snapshot_keeps_the_owner_of_its_empty_target(directory: Path, tmp_path: Path) -> None:
+    os.chown(directory, USER, GROUP)
+    with Broker(data=tmp_path / "source") as broker:
+        broker.snapshot(directory)
+    assert {path.stat().st_uid for path in (directory, *directory.iterdir())} == {USER}
+
+
+@as_root
 def test_file_system_that_rejects_chown_is_usable(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
