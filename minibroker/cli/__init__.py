@@ -24,7 +24,7 @@ __all__ = ["Parser", "main", "make_parser"]
 
 COMMANDS = {
     "serve": "run a broker server for any RabbitMQ client (AMQP 0-9-1)",
-    "page": "serve the web UI for a remote MiniBroker or RabbitMQ",
+    "page": "serve the web UI for a data directory, or a remote MiniBroker or RabbitMQ",
     "tour": "run a guided demo with real messages (no server needed)",
     "log": "check, dump or repair a broker's data directory",
     "differential": "compare MiniBroker with another broker using random programs",

@@ -28,7 +28,15 @@ from ..management.definitions import (
 )
 from ..management.definitions.reading import MAX_FILE_SIZE
 from ..server.settings import OptionError
-from .remote.api import DEFAULT_URL, URL_VARIABLE, Api, NotFound, RequestRejected, Unreachable
+from .remote.api import (
+    DEFAULT_URL,
+    URL_HELP,
+    URL_VARIABLE,
+    Api,
+    NotFound,
+    RequestRejected,
+    Unreachable,
+)
 from .remote.text import print_json
 
 EPILOG = f"""The broker's address is taken from --url, then from the {URL_VARIABLE} environment
@@ -105,9 +113,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     importing.set_defaults(run=partial(_run, _import))
     for each in (exporting, importing):
-        each.add_argument(
-            "--url", metavar="URL", help="the broker's HTTP API, as http://user:password@host:15672"
-        )
+        each.add_argument("--url", metavar="URL", help=URL_HELP)
         each.add_argument(
             "--data", metavar="DIR", help="use the data directory of a stopped broker"
         )
@@ -163,7 +169,7 @@ def _send(options: argparse.Namespace, definitions: dict[str, Any]) -> Changes |
     """Import definitions over the HTTP API; return `None` if the broker does not report changes."""
     kind = "definitions-preview" if options.dry_run else "definitions"
     try:
-        answer = Api(options.url).request(
+        answer = Api(options.url, initialize=not options.dry_run).request(
             "POST", kind, *_vhost(options), body=definitions, query={"changes": "true"}
         )
     except NotFound:

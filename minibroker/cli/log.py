@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 from ..common.userfiles import expand_home
 from ..errors import LogError, LogLocked, LogVersionUnknown
+from ..shared import stop_if_idle
 from ..storage.inspection import DiskArchive, NotALog, check, dump, open_directory, repair
 from ..storage.inspection.dump import BODY_BYTES
 from ..storage.segments import FileSystem
@@ -76,6 +77,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(command: Command, options: argparse.Namespace) -> int:
+    stop_if_idle(options.directory)
     try:
         with open_directory(options.directory) as files:
             return command(files, options)

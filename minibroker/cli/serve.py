@@ -14,7 +14,7 @@ import os
 import signal
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +23,7 @@ from ..errors import LogCorrupt, LogError, LogLocked
 from ..server import Server
 from ..server.hosting import new_event_loop, report_loop_errors
 from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
+from ..shared import ServingLock, take_over
 from . import logging_setup
 from .accounts import accounts_of, apply_accounts
 from .listeners import Listeners, open_http
@@ -127,6 +128,7 @@ class BrokerProcess:
         self._ready = ReadyFile(values["ready-file"]) if values["ready-file"] else None
         self._kit: BrokerUnderTest | None = None
         """The test broker, with `--test`."""
+        self._serving_lock: ServingLock | None = None
         self._stopping = asyncio.Event()
         self._reload_pending = False
         """Whether SIGHUP arrived during startup, before a reload was possible."""
@@ -139,8 +141,8 @@ class BrokerProcess:
         if SIGHUP is not None:
             signal.signal(SIGHUP, self._defer_reload)
         status = 0
-        with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            broker = self._open_broker()
+        with asyncio.Runner(loop_factory=lambda: loop) as runner, ExitStack() as locks:
+            broker = self._open_broker(locks)
             try:
                 prepare(broker, self._values)
                 with self._memory.enforce(broker.model):
@@ -153,8 +155,11 @@ class BrokerProcess:
                     status = 1
         return status
 
-    def _open_broker(self) -> Broker:
-        """Open the broker, converting a failure to an `OptionError` that suggests a remedy."""
+    def _open_broker(self, locks: ExitStack) -> Broker:
+        """Open the broker, converting a failure to an `OptionError` that suggests a remedy.
+
+        `locks` must be exited after the broker has closed.
+        """
         values, data = self._values, self._values["data"]
         try:
             if values["test"]:
@@ -163,6 +168,9 @@ class BrokerProcess:
 
                 self._kit = BrokerUnderTest(values, self._memory.counted)
                 return self._kit.broker
+            if data is not None:
+                with suppress(OSError):  # reported by `Broker` or `_share`
+                    self._serving_lock = locks.enter_context(take_over(data))
             profile, limit = profile_of(values), self._memory.counted
             return Broker(profile=profile, memory_limit=limit, data=data, fsync=values["fsync"])
         except LogLocked as error:
@@ -199,6 +207,8 @@ class BrokerProcess:
             "control": None if control is None else control.url,
             **open_http(broker, self._values, None if kit is None else kit.control),
         }
+        if broker.directory is not None:
+            self._share(broker, server)
         _tune_garbage_collector()
         sys.setswitchinterval(SWITCH_INTERVAL)
         try:
@@ -210,6 +220,15 @@ class BrokerProcess:
             if control is not None:
                 control.close()
         await server.close(CLOSE_TIMEOUT if kit is None else kit.close_timeout)
+
+    def _share(self, broker: Broker, server: Server) -> None:
+        """Accept the clients of the data directory. A failure does not affect the other clients."""
+        try:
+            broker.share(server.settings, lock=self._serving_lock)
+        except (LogError, OSError) as error:
+            logger.warning("cannot share %s with other processes: %s", broker.directory, error)
+        else:
+            logger.info("sharing %s with processes that may write it", broker.directory)
 
     def _announce(self, server: Server, broker: Broker, urls: Mapping[str, str | None]) -> None:
         control, management = urls["control"], urls["management"]

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
-from contextlib import closing, suppress
 from http import HTTPStatus
 from urllib.parse import unquote
 
@@ -42,14 +41,14 @@ class DirectoryApi:
         reader, writer = await asyncio.open_connection(sock=sock)
         self._clients[writer] = asyncio.Event()
         try:
-            # ValueError and LimitOverrunError mean that the input is not HTTP.
-            with suppress(EOFError, OSError, ValueError, asyncio.LimitOverrunError):
-                with closing(writer):
-                    while True:
-                        request = await _read_request(reader)
-                        writer.write(_encode(await asyncio.to_thread(self._respond, *request)))
-                        await writer.drain()
+            while True:
+                request = await _read_request(reader)
+                writer.write(_encode(await asyncio.to_thread(self._respond, *request)))
+                await writer.drain()
+        except (EOFError, OSError, ValueError, asyncio.LimitOverrunError):
+            pass  # the client has disconnected, or its input is not HTTP
         finally:
+            writer.close()
             self._clients.pop(writer).set()
 
     async def close(self) -> None:

@@ -1,8 +1,9 @@
-"""Serves the web UI for a remote MiniBroker or RabbitMQ by proxying requests to its HTTP API."""
+"""Serves the web UI for a remote broker or a data directory, as a proxy for its HTTP API."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from secrets import compare_digest
 from typing import TypeAlias
 
 from starlette.applications import Starlette
@@ -10,6 +11,8 @@ from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
+from starlette.types import ASGIApp, Receive, Scope
+from starlette.types import Send as SendMessage
 
 from .errors import ApiError
 from .http_connections import mark_logged_in
@@ -55,6 +58,26 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
     no_stream = Route("/api/live", lambda _: Response(status_code=404))
     api = Route("/api/{path:path}", pass_on, methods=["GET", "POST", "PUT", "DELETE"])
     return Starlette(routes=[*ui_routes(lambda: True), no_stream, api])
+
+
+def behind_token(token: str, app: ASGIApp) -> ASGIApp:
+    """Serve an application only under the secret path `/token/`, because any local user can
+    connect to a loopback port.
+
+    A cookie would not do: browsers send it to all ports of a host.
+    """
+    prefix = f"/{token}"
+
+    async def check(scope: Scope, receive: Receive, send: SendMessage) -> None:
+        raw_path = scope["raw_path"]
+        if compare_digest(raw_path[: len(prefix) + 1], f"{prefix}/".encode()):
+            inner = {"path": scope["path"][len(prefix) :], "raw_path": raw_path[len(prefix) :]}
+            await app({**scope, **inner}, receive, send)
+        else:
+            reason = "open the complete URL that `minibroker page` printed, including its token"
+            await _failed(403, reason)(scope, receive, send)
+
+    return check
 
 
 def _failed(status: int, reason: str) -> Response:

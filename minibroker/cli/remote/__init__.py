@@ -1,13 +1,14 @@
-"""Commands that manage a running MiniBroker or RabbitMQ through its HTTP API.
+"""Commands that manage a running MiniBroker or RabbitMQ, or a data directory, through the HTTP API.
 
-`arguments` defines the command-line arguments and `api` is the HTTP client. `lists`, `objects` and
-`messages` implement the commands, and `text` formats their output.
+`arguments` defines the command-line arguments and `api` is the HTTP client, which reaches a data
+directory through `directory`. `lists`, `objects` and `messages` implement the commands, and `text`
+formats their output.
 """
 
 from __future__ import annotations
 
 COMMANDS = {
-    "status": "show a running broker's version, listeners and totals",
+    "status": "show a broker's version, listeners and totals",
     "queues": "list queues and their message counts",
     "exchanges": "list exchanges",
     "bindings": "list bindings",

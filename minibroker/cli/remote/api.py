@@ -1,6 +1,6 @@
-"""A client for the HTTP API of a running MiniBroker or RabbitMQ.
+"""A client for the HTTP API of a running MiniBroker or RabbitMQ, or of a data directory.
 
-Uses only the standard library, so that the commands work without any extras installed.
+The commands work without any extras installed.
 """
 
 from __future__ import annotations
@@ -9,17 +9,23 @@ import base64
 import json
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from ...common.urls import is_url, read_url
+from ...errors import LogError, LogLocked
+from .directory import DataDirectory
 
 URL_VARIABLE = "MINIBROKER_URL"
 """The environment variable that holds the broker's URL."""
 DEFAULT_URL = "http://guest:guest@localhost:15672"
+URL_HELP = (
+    "the broker's HTTP API, as http://user:password@host:15672, or a data directory, as file:///dir"
+)
 
 
 class RequestRejected(Exception):
@@ -31,7 +37,7 @@ class NotFound(RequestRejected):
 
 
 class Unreachable(Exception):
-    """No HTTP API responds at the address, or it rejected the user's credentials."""
+    """The HTTP API did not respond, the login failed, or the data directory cannot be opened."""
 
 
 PORTS = {"http": 15672, "https": 443}
@@ -52,26 +58,42 @@ TIMEOUT = 30.0
 class Api:
     """The HTTP API at a given URL, or at the URL in `MINIBROKER_URL`."""
 
-    def __init__(self, url: str | None = None) -> None:
-        """Parse the URL. Raises `ValueError`, without any password in it, if the URL is invalid."""
+    def __init__(self, url: str | None = None, *, initialize: bool = False) -> None:
+        """Parse the URL. Raises `ValueError`, without any password in it, if the URL is invalid.
+
+        A `file:` URL must name a data directory or, with `initialize`, an empty directory.
+        """
         url = (os.environ.get(URL_VARIABLE) or DEFAULT_URL) if url is None else url
         if not url.strip():  # probably an unset variable in a script
             raise ValueError("the URL is empty")
-        text = url.strip() if is_url(url) else f"http://{url.strip()}"
-        parts = read_url(text)
+        self.directory: DataDirectory | None = None
+        self.address = ""
+        """The host and port, or the data directory, for error messages."""
+        self.user = self._prefix = ""
+        self._login: dict[str, str] = {}
+        self._connect: Callable[..., HTTPConnection]
+        if url.lstrip()[:5].lower() == "file:":
+            self.directory = DataDirectory(url, initialize)
+            self._connect, self.address = self.directory.connect, self.directory.path
+        else:
+            self._use_server(url.strip() if is_url(url) else f"http://{url.strip()}")
+
+    def _use_server(self, url: str) -> None:
+        parts = read_url(url)
         if parts.scheme not in PORTS:
             raise ValueError(
-                f"{parts.scheme}:// is not an HTTP API URL; use one such as {DEFAULT_URL}"
+                f"{parts.scheme}:// is not an HTTP API URL; use one such as {DEFAULT_URL}, or "
+                "file:///dir for a data directory"
             )
         self.user = parts.user or "guest"
         password = parts.password or ("guest" if parts.user is None else "")
-        self._login = "Basic " + base64.b64encode(f"{self.user}:{password}".encode()).decode()
+        credentials = base64.b64encode(f"{self.user}:{password}".encode()).decode()
+        self._login = {"Authorization": f"Basic {credentials}"}
         self._prefix = quote(parts.path.rstrip("/").removesuffix("/api"), safe="/")
         host, port = parts.host or "localhost", parts.port or PORTS[parts.scheme]
         kind = HTTPSConnection if parts.scheme == "https" else HTTPConnection
         self._connect = partial(kind, host, port)
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        """The host and port, for error messages."""
 
     def get(self, *names: str, **query: str) -> Any:
         """Send a GET request and return the decoded JSON. Raises the same errors as `request`."""
@@ -121,25 +143,31 @@ class Api:
 
         `path` must be percent-encoded and start with `/api`. Raises `Unreachable`.
         """
-        connection = self._connect(timeout=timeout)
+        sent = {**(headers or {}), **self._login}
         try:
-            sent = {**(headers or {}), "Authorization": self._login}
-            connection.request(method, self._prefix + path, content, sent)
-            answer = connection.getresponse()
-            return answer.status, answer.getheader("Content-Type", ""), answer.read()
+            with closing(self._connect(timeout=timeout)) as connection:
+                connection.request(method, self._prefix + path, content, sent)
+                answer = connection.getresponse()
+                return answer.status, answer.getheader("Content-Type", ""), answer.read()
+        except LogLocked as error:
+            raise Unreachable(str(error)) from None
+        except LogError as error:
+            raise Unreachable(f"cannot open {self.address}: {error}") from None
         except ssl.SSLError as error:
             raise Unreachable(
                 f"TLS connection to {self.address} failed: {error.reason or error}"
             ) from None
         except HTTPException:
+            if self.directory is not None:
+                raise Unreachable(
+                    f"the broker process of {self.address} exited before it responded"
+                ) from None
             raise Unreachable(
                 f"{self.address} is not an HTTP server; the HTTP API has its own port, "
                 "usually 15672"
             ) from None
         except OSError as error:
             raise Unreachable(f"cannot reach {self.address}: {error.strerror or error}") from None
-        finally:
-            connection.close()
 
     def _parse_response(self, names: tuple[str, ...], status: int, response_body: bytes) -> Any:
         try:

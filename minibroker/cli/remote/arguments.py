@@ -9,7 +9,7 @@ from functools import partial
 from typing import TypeAlias
 
 from ...common.safe_text import safe_message
-from .api import DEFAULT_URL, URL_VARIABLE, Api, RequestRejected, Unreachable
+from .api import DEFAULT_URL, URL_HELP, URL_VARIABLE, Api, RequestRejected, Unreachable
 from .completion import SHELLS, add_name, run_completion
 from .lists import LISTS, run_list, run_status
 from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_transfer
@@ -40,9 +40,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 def _common(parser: ArgumentParser, run: Run, command: str) -> None:
     """Add the options shared by all commands that contact a broker."""
     parser.epilog = EPILOG
-    parser.add_argument(
-        "--url", metavar="URL", help="the broker's HTTP API, as http://user:password@host:15672"
-    )
+    parser.add_argument("--url", metavar="URL", help=URL_HELP)
     about = "the virtual host (default: /; listing commands show all)"
     add_name(parser, "vhosts", "--vhost", default=None if command in LISTS else "/", help=about)
     parser.add_argument("--json", action="store_true", help="print JSON, for scripts")
@@ -52,7 +50,7 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
 def _run(run: Run, options: Namespace) -> int | None:
     """Run a command and return its exit status, printing any error as one line."""
     try:
-        return run(Api(options.url), options)
+        return run(Api(options.url, initialize=run is run_declare), options)
     except RequestRejected as error:
         status, reason = 1, str(error)
     except (Unreachable, ValueError) as error:

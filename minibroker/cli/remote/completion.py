@@ -94,8 +94,11 @@ def candidates(parser: Parser, words: Sequence[str]) -> list[str]:
         if option is not None:
             given[option.dest], option = word, None
         elif word.startswith("-"):
-            found = parser._option_string_actions.get(word)
+            name, equals, value = word.partition("=")
+            found = parser._option_string_actions.get(name)
             option = found if found is not None and found.nargs != 0 else None
+            if option is not None and equals:
+                given[option.dest], option = value, None
         elif word in _commands(parser):
             parser, position = _commands(parser)[word], 0
             parser.load_arguments()
