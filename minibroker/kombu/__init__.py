@@ -1,8 +1,9 @@
-"""A Kombu and Celery transport with RabbitMQ's semantics that needs no socket and no server.
+"""A Kombu and Celery transport with RabbitMQ's semantics that needs no server.
 
 `Connection("minibroker://")` in Kombu and `broker_url="minibroker+memory://"` in Celery use an
-in-process broker. Importing this package registers both URL schemes with Kombu, either immediately
-or when Kombu is imported. It imports neither Kombu nor the broker itself.
+in-process broker. `minibroker+file:///dir` uses a data directory that any number of processes can
+share. Importing this package registers the URL schemes with Kombu, either immediately or when Kombu
+is imported. It imports neither Kombu nor the broker itself.
 """
 
 from __future__ import annotations

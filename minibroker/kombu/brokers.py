@@ -67,6 +67,8 @@ class BrokerRegistry:
         self._created: dict[str, Broker] = {}
         self._overrides: dict[str, list[Broker]] = {}
         """The brokers installed by `use`, innermost first."""
+        self._exposed: set[str] = set()
+        """The names whose broker the program has asked for, so that it may serve or inspect it."""
         self._names = names
         self._connections: WeakSet[Connection] = WeakSet()
 
@@ -89,6 +91,21 @@ class BrokerRegistry:
                 found = self._created[name] = Broker()
                 self._names.add(name)
             return found
+
+    def expose(self, name: str) -> Broker:
+        """Return the broker with this name like `find`, and record that the program has it."""
+        with self._lock:
+            self._exposed.add(normalize_name(name))
+            return self.find(name)
+
+    def is_exposed(self, name: str) -> bool:
+        """Return whether the program has access to the broker object behind a normalized name."""
+        return name in self._exposed or bool(self._overrides.get(name))
+
+    def unexposed(self) -> list[Broker]:
+        """Return the brokers that only Kombu connections in this process can reach."""
+        with self._lock:
+            return [each for name, each in self._created.items() if name not in self._exposed]
 
     def push_override(self, name: str, broker: Broker) -> None:
         """Make a name refer to `broker`, and close the name's connections to other brokers."""
@@ -141,6 +158,7 @@ class BrokerRegistry:
         parent = os.getppid()
         self._created.clear()
         self._overrides.clear()
+        self._exposed.clear()
         for connection in self._connections:
             connection.owner_pid = parent
         self._connections = WeakSet()
@@ -168,7 +186,7 @@ def broker(name: str = "") -> Broker:
     Raises:
         NotAllowed: This process was forked from the one that owns the broker.
     """
-    return brokers.find(name)
+    return brokers.expose(name)
 
 
 @contextmanager

@@ -28,6 +28,7 @@ from .conversions import (
     to_broker_properties,
     to_broker_table,
 )
+from .misuse import detector
 
 if TYPE_CHECKING:
     from .kombu_connection import Connection
@@ -130,6 +131,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         """
         body = encode_body(msg)  # must come first: it may set the content encoding
         message = exchange, routing_key, body, to_broker_properties(msg.properties), mandatory
+        if "task" in (msg.properties.get(conversions.HEADERS) or ()):
+            detector.task_published()
         connection = self.connection
         if connection is None or not connection.confirm_publish:
             self.call(spec.BasicPublish, self.inner.publish, *message, timeout, immediate)

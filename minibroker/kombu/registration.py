@@ -18,13 +18,13 @@ from importlib.util import find_spec
 from types import ModuleType
 
 ALIASES_MODULE = "kombu.transport"
-NAMES = ("minibroker", "minibroker+memory")
-"""Kombu looks up the second name when it uses a URL from a failover list unparsed."""
+NAMES = ("minibroker", "minibroker+memory", "minibroker+file")
+"""Kombu looks up the names with a `+` when it uses a URL from a failover list unparsed."""
 CLASS = "minibroker.kombu.transport:Transport"
 
 
 def make_known() -> None:
-    """Register the `minibroker://` and `minibroker+memory://` URL schemes with Kombu.
+    """Register the `minibroker://`, `minibroker+memory://` and `minibroker+file://` URL schemes.
 
     If Kombu is not imported yet, they are registered when it is. Importing `minibroker.kombu` calls
     this function. Idempotent.

@@ -61,8 +61,9 @@ def fork_error_text(parent: int) -> str:
     """Return the error message for using a parent process's broker in a forked child."""
     return (
         f"the broker is in the memory of process {parent}, from which this process "
-        f"({os.getpid()}) was forked. To share a broker between processes, start a server "
-        "with server = broker.listen(port=0) and connect to server.url"
+        f"({os.getpid()}) was forked. To share a broker between processes, use "
+        "minibroker+file:///path/to/directory in all of them, or start a server with "
+        "server = broker.listen(port=0) and connect to server.url"
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,6 +14,8 @@ from .brokers import address_of, brokers
 from .conversions import as_amqp_error, base, pyamqp, text
 from .kombu_channel import Channel
 from .kombu_connection import Connection
+from .misuse import detector
+from .shared_transport import PYAMQP_OPTIONS, SharedTransport, names_directory
 
 NONSTANDARD_QOS_VERSIONS = (3, 3), (4, 0)
 """The range of RabbitMQ versions (end exclusive) in which `global` in qos is nonstandard."""
@@ -27,6 +30,8 @@ OPTIONS = frozenset({
     "interval_max", "interval_start", "interval_step", "max_retries", "on_blocked", "on_unblocked",
 })  # fmt: skip
 """The transport options that this transport or Kombu itself reads."""
+SHARED_OPTIONS = OPTIONS | PYAMQP_OPTIONS | {"compress", "fsync"}
+"""The transport options of `minibroker+file://`."""
 
 
 class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hints
@@ -50,10 +55,10 @@ class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hi
             ]
 
 
-def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
+def _warn_of_misspelled(options: Mapping[str, Any], known: frozenset[str]) -> None:
     """Warn about likely typos in option names. Other unknown options are for other transports."""
     for name in options:
-        suggestion = None if name in OPTIONS else closest_match(name, OPTIONS)
+        suggestion = None if name in known else closest_match(name, known)
         if suggestion is not None:
             warn_user(f"unknown transport option {name!r}; did you mean {suggestion!r}?")
 
@@ -61,7 +66,8 @@ def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
 class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hints
     """The Kombu transport for `minibroker://name/vhost`, which uses the in-process broker `name`.
 
-    It raises py-amqp's exceptions, so error handling written for `amqp://` works unchanged.
+    It raises py-amqp's exceptions, so error handling written for `amqp://` works unchanged. For
+    `minibroker+file:///dir`, the constructor returns a transport for that data directory.
     """
 
     Management = Management
@@ -84,6 +90,18 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         ),
     )
 
+    def __new__(cls, client: Any = None, *_: Any, **kwargs: Any) -> Any:
+        """Return a `SharedTransport` for `minibroker+file://`, which Kombu maps to this class."""
+        if client is not None and names_directory(client):
+            _warn_of_misspelled(client.transport_options, SHARED_OPTIONS)
+            return SharedTransport(client, **kwargs)
+        return super().__new__(cls)
+
+    def __init__(self, client: Any, **kwargs: Any) -> None:
+        super().__init__(client, **kwargs)
+        if "celery.apps.beat" in sys.modules:  # beat does not connect until its first task is due
+            detector.check_celery_command(address_of(client).name)
+
     def driver_version(self) -> str:
         """Return MiniBroker's version."""
         return __version__
@@ -98,13 +116,14 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
             amqp.exceptions.NotAllowed: The virtual host does not exist, the user has no access to
                 it, or this process was forked from the one that owns the broker.
         """
-        _warn_of_misspelled(self.client.transport_options or {})
+        _warn_of_misspelled(self.client.transport_options or {}, OPTIONS)
         address = address_of(self.client)
         try:
             broker = brokers.find(address.name)
             inner = broker.connect(address.vhost, address.user)
         except AMQPError as error:
             raise as_amqp_error(error, spec.ConnectionOpen) from error
+        detector.check_celery_command(address.name)
         connection = Connection(self.client, inner, broker, address.name)
         brokers.track(connection)
         return connection

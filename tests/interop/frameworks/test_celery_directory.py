@@ -1,0 +1,68 @@
+"""Celery worker processes on `minibroker+file://`, with no server."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from minibroker import shared
+
+from ..needed import needed_module
+from .workers import PATIENCE, Application, until
+
+pytestmark = pytest.mark.filterwarnings("default")  # Celery's own warnings
+DATA = "größe 1"
+
+
+@pytest.fixture
+def application(tmp_path: Path) -> Iterator[Application]:
+    made = Application(f"minibroker+file://{tmp_path / DATA}", "shop", tmp_path)
+    yield made
+    made.close()
+    shared.stop_if_idle(tmp_path / DATA)
+
+
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_worker_runs_tasks_before_and_after_the_broker_is_killed(
+    application: Application, pool: str
+) -> None:
+    if pool == "gevent":
+        needed_module("gevent")
+    worker = application.worker(pool)
+    results = [application.send("add", number, 1) for number in range(20)]
+    assert [each.get(timeout=PATIENCE) for each in results] == list(range(1, 21))
+    assert application.send("flaky", 2).get(timeout=PATIENCE) == 2  # retries with a countdown
+
+    application.send("patient", "late ack")
+    until(application.notes, "the start of the task")
+    application.send("remember", "before", countdown=0.5)
+    os.kill(int((application.files / DATA / "lock").read_text().splitlines()[0]), signal.SIGKILL)
+    (application.files / "go").touch()
+    application.send("remember", "after")
+    until(lambda: {"before", "after", "late ack done"} <= {*application.notes()}, "every task")
+    assert application.send("add", 2, 3).get(timeout=PATIENCE) == 5
+    assert application.celery.control.inspect(limit=1, timeout=PATIENCE).stats()
+    worker.terminate()
+    assert worker.wait(PATIENCE) == 0
+
+
+def test_task_of_a_killed_worker_is_requeued_while_its_pool_process_lives(
+    application: Application,
+) -> None:
+    first = application.worker("prefork", 1)
+    application.send("patient", "job")
+    (note,) = until(application.notes, "the start of the task")
+    child = int(note.split()[1])
+    os.kill(child, signal.SIGSTOP)
+    try:
+        first.kill()
+        with application.celery.connection() as connection:
+            channel = connection.default_channel
+            message = until(lambda: channel.basic_get("shop-tasks"), "the redelivery")
+    finally:
+        os.killpg(first.pid, signal.SIGKILL)
+    assert message.delivery_info["redelivered"]
