@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.shared import take_over
 from minibroker_client import Connection
 from minibroker_client import watcher as watcher_module
 from minibroker_client.exceptions import (
@@ -428,6 +429,22 @@ def test_reconnecting_fails_over(broker: Broker) -> None:
             first.close()
             publish(broker, b"m")
             app.expect(b"m")
+
+
+@pytest.mark.integration
+def test_the_broker_process_of_a_shared_directory_is_replaced(start: Any, tmp_path: Path) -> None:
+    url = f"{tmp_path.as_uri()}?shared=true"
+    app = start(url=url)
+    lost = app.connection.transport_connection
+    try:
+        take_over(tmp_path).release()  # ends the broker process
+        app.run_until(lambda: lost.closed and app.connection.connected)
+        with Connection(url) as other:
+            other.channel().publish("", "q", b"m")
+        app.expect(b"m")
+    finally:
+        app.connection.close()
+        take_over(tmp_path).release()
 
 
 # -- Closing

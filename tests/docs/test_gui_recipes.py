@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker import Broker
+from minibroker.shared import take_over
 
 from ..interop.needed import missing, needed_command
 from .test_python_blocks import ROOT, blocks_of
@@ -105,13 +105,14 @@ def toolkit(request: pytest.FixtureRequest) -> tuple[str, dict[str, str]]:
     return request.param, {**os.environ, **variables}
 
 
-@pytest.fixture(params=["memory", "server"])
+@pytest.fixture(params=["memory", "shared"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
+    """With a shared directory, another process publishes."""
     if request.param == "memory":
         yield "memory://"
     else:
-        with Broker() as broker:
-            yield broker.listen().url
+        yield f"{tmp_path.as_uri()}?shared=true"
+        take_over(tmp_path).release()  # ends the broker process
 
 
 def test_the_recipe_shows_every_message(toolkit: tuple[str, dict[str, str]], url: str) -> None:

@@ -10,25 +10,36 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from minibroker.errors import BrokerElsewhere
 
+from .base import Connection
 from .wakeups import SocketWakeup
 
 if TYPE_CHECKING:
-    from .base import Connection
-    from .memory import MemoryConnection
     from .socket_connection import SocketConnection
 
 SEND_BUDGET = 256 << 10
 """Bytes that an in-process broker may deliver ahead, so that a long queue is loaded in parts."""
 
 
+class LocalConnection(Connection, Protocol):
+    """The members of `memory.MemoryConnection` that a `LocalSource` uses."""
+
+    inner: Any
+
+    def add_wake_callback(self, wake: Callable[[], None]) -> None:
+        """Register `wake` to be called when an event may have arrived."""
+
+    def refill_send_budget(self, room: int) -> None:
+        """Allow `room` more bytes of deliveries."""
+
+
 class LocalSource:
     """The events of a connection to an in-process broker."""
 
-    def __init__(self, transport: MemoryConnection, wake: Callable[[], None]) -> None:
+    def __init__(self, transport: LocalConnection, wake: Callable[[], None]) -> None:
         self.transport = transport
         self._drain = transport.drain
         # The application may still call `drain_events`, which must not stall on the send budget.
@@ -110,7 +121,7 @@ def event_source(
 ) -> LocalSource | SocketSource | None:
     """Start reporting a transport connection's events. Returns `None` if it cannot report them."""
     if hasattr(transport, "add_wake_callback"):
-        return LocalSource(cast("MemoryConnection", transport), wake)
+        return LocalSource(cast("LocalConnection", transport), wake)
     if hasattr(transport, "read_when_ready"):
         return SocketSource(cast("SocketConnection", transport), wake)
     return None
