@@ -122,7 +122,8 @@ class SharedTransport(pyamqp.Transport):  # type: ignore[misc]  # Kombu has no t
                 timeout=options["connect_timeout"],
             )
         except LogError as error:  # Kombu and Celery report and retry only connection errors
-            raise exceptions.RecoverableConnectionError(str(error)) from error
+            text = f"cannot open the data directory {self._directory}: {error}"
+            raise exceptions.RecoverableConnectionError(text) from error
 
     def register_with_event_loop(self, connection: SharedConnection, loop: Any) -> None:
         """Register a connection with a Kombu hub, which then handles its deliveries and events."""
