@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Self, cast, get_args
 
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.failures import FailureLog
+from ..common.file_urls import file_url
 from ..common.forks import on_fork, reset_lock_after_fork
 from ..common.json_values import check_json
 from ..common.text_values import split_commas
@@ -227,10 +228,15 @@ class Broker:
     ) -> Durability:
         try:
             return Durability(data, options, self.model, self._lock)
-        except LogLocked:  # The holder may be a broker process whose last client has just left.
+        except LogLocked as locked:
             from ..shared import stop_if_idle  # noqa: PLC0415 -- rarely needed
 
-            if self.directory is None or not stop_if_idle(self.directory):
+            if self.directory is None or locked.process == os.getpid():
+                raise
+            # The holder may be a broker process whose last client has just left.
+            if not stop_if_idle(self.directory):
+                url = f"{file_url(self.directory)}?shared=true"
+                locked.args = (f"{locked}. To share it between processes, use {url} in each",)
                 raise
         return Durability(data, options, self.model, self._lock)
 

@@ -36,7 +36,7 @@ class OnDemandBroker:
         self._stop_requests: SimpleQueue[None] = SimpleQueue()
         """A queue, because unlike an event it can be used from a signal handler."""
         self._accepted = -1
-        """The listener's number of accepted clients at the last idle check, or -1 if it was busy."""
+        """The number of accepted clients at the last check, or -1 if any was connected."""
         logging.basicConfig(
             handlers=[_LogFile(directory / LOG_FILE)],
             format="%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s",

@@ -14,7 +14,7 @@ from ..common.real_time import monotonic
 from ..common.unix_sockets import unix_socket
 from ..errors import LogError, LogLocked
 from . import handshake
-from .files import LOCK_FILE, PORT_FILE, SOCKET_FILE, ServingLock, is_served
+from .files import LOCK_FILE, PORT_FILE, SOCKET_FILE, ServingLock, is_served, is_served_here
 from .launching import Launch
 
 POLL_INTERVAL = 0.01
@@ -67,15 +67,21 @@ def connect(
             sock.settimeout(timeout)
             return sock
         if launch is None:
-            path.mkdir(parents=True, exist_ok=True)
-            if not is_served(path):
-                launch = Launch(path, {"fsync": fsync or "always", "compress": compress})
+            launch = _launch_unless_served(path, {"fsync": fsync or "always", "compress": compress})
         if monotonic() >= end:
             raise TimeoutError(f"the broker for {path} did not start within {timeout:g} seconds")
         if launch is None:
             time.sleep(POLL_INTERVAL)
         elif _has_ended(launch, min(start + EXCLUSIVE_WAIT, (start + end) / 2)):
             launch = None
+
+
+def _launch_unless_served(directory: Path, options: dict[str, Any]) -> Launch | None:
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        return None if is_served(directory) else Launch(directory, options)
+    except PermissionError as error:
+        raise PermissionError(error.errno, handshake.NO_ACCESS, error.filename) from None
 
 
 def _has_ended(launch: Launch, exclusive_end: float) -> bool:
@@ -85,9 +91,10 @@ def _has_ended(launch: Launch, exclusive_end: float) -> bool:
     except LogLocked as error:
         if monotonic() < exclusive_end:
             return True
+        holder = f"process {error.process}" if error.process else "another process"
         locked = LogLocked(
-            f"{error}, which does not share it. Add ?shared=true to that program's file: URL, or "
-            "call share() on its Broker"
+            f"{launch.directory} is open in {holder}, which does not share it. Add ?shared=true "
+            "to that program's file: URL, or call share() on its Broker"
         )
         locked.process = error.process
         raise locked from None
@@ -140,7 +147,7 @@ def _lock_after_stop(directory: Path, service: str) -> ServingLock:
         try:
             return ServingLock(directory)
         except LogLocked as locked:
-            if locked.process == os.getpid() or monotonic() >= end:
+            if is_served_here(directory) or monotonic() >= end:
                 raise
             try:
                 sock = _request(directory, {"service": service}, REQUEST_TIMEOUT)
@@ -176,9 +183,11 @@ def _dial(directory: Path, timeout: float | None) -> socket.socket | None:
         sock, address = unix_socket(), str(directory / SOCKET_FILE)
     else:
         port = (directory / PORT_FILE).read_bytes()
-        # After a crash, an unrelated program may be listening on the port.
-        if not port.isdigit() or int(port) > 0xFFFF or not is_served(directory):
+        if not port.isdigit() or int(port) > 0xFFFF:
             return None
+        with suppress(PermissionError):  # the lock file may belong to another user
+            if not is_served(directory):  # the port is stale, and may belong to another program
+                return None
         sock, address = socket.socket(), ("127.0.0.1", int(port))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     try:

@@ -35,13 +35,29 @@ class ServingLock(DirectoryLock):
     """
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
+        self._directory = os.path.realpath(directory)
         super().__init__(directory, LOCK_FILE)
+        _held_here[self._directory] = self
+
+    def release(self) -> None:
+        """Release the lock. Releasing it again has no effect."""
+        if _held_here.get(self._directory) is self:
+            del _held_here[self._directory]
+        super().release()
+
+
+_held_here: dict[str, ServingLock] = {}
+
+
+def is_served_here(directory: Path) -> bool:
+    """Return whether this process holds the serving lock."""
+    return os.path.realpath(directory) in _held_here
 
 
 def is_served(directory: Path) -> bool:
     """Return whether a process holds the serving lock. Raises `OSError` without write access."""
     try:
-        ServingLock(directory).release()
+        DirectoryLock(directory, LOCK_FILE).release()
     except LogLocked:
         return True
     return False

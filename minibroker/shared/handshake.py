@@ -19,10 +19,11 @@ import socket
 from pathlib import Path
 from typing import Any
 
-from ..errors import LogError, LogLocked, LogVersionUnknown
+from ..errors import LogCorrupt, LogError, LogLocked, LogVersionUnknown
 from .files import PROOF_PREFIX, create_file
 
 MAX_LINE = 16 << 10
+NO_ACCESS = "connecting to a shared data directory requires write access"
 _ERRORS: dict[str, type[Exception]] = {
     each.__name__: each for each in (LogLocked, LogVersionUnknown, PermissionError, ValueError)
 }
@@ -48,8 +49,11 @@ def decode(line: bytes) -> dict[str, Any]:
 def error_message(error: BaseException) -> dict[str, Any]:
     """Describe an exception for `raise_if_error` in another process."""
     is_expected = isinstance(error, LogError | OSError | ValueError | ImportError)
+    text = (str(error) if is_expected else repr(error))[: MAX_LINE // 16]
+    if isinstance(error, LogCorrupt):
+        text = f"the data directory is corrupt ({text}): see `minibroker log check`"
     return {
-        "error": (str(error) if is_expected else repr(error))[: MAX_LINE // 16],
+        "error": text,
         "type": type(error).__name__,
         "process": getattr(error, "process", None),
     }
@@ -89,8 +93,7 @@ def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> No
     try:
         create_file(proof, 0o600)
     except PermissionError as error:
-        text = "connecting to a shared data directory requires write access"
-        raise PermissionError(error.errno, text, str(directory)) from None
+        raise PermissionError(error.errno, NO_ACCESS, str(directory)) from None
     try:
         sock.sendall(encode(request))
         reply = _receive(sock)

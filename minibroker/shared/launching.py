@@ -50,7 +50,7 @@ class Launch:
 
     def __init__(self, directory: Path, options: dict[str, Any]) -> None:
         """Start the process. `options` are arguments for `Broker`. Raises `LogError`."""
-        self._directory = directory
+        self.directory = directory
         self._output = b""
         # The package may have been found by an import hook, which the process does not load.
         path = [*map(os.path.abspath, sys.path), str(Path(__file__).parents[2])]
@@ -59,7 +59,7 @@ class Launch:
             self._process = _start([*_command(), BROKER_ARGUMENT, str(directory)])
         except OSError as error:
             raise LogError(f"cannot start the broker process for {directory}: {error}") from error
-        self._reported = threading.Event()
+        self._ended = threading.Event()
         threading.Thread(
             target=self._supervise, args=(job,), name="minibroker-launch", daemon=True
         ).start()
@@ -75,9 +75,10 @@ class Launch:
             for line in iter(process.stdout.readline, b""):
                 self._output += line
                 if line.startswith(b'{"'):
+                    self._ended.set()
                     break
-        self._reported.set()
         process.wait()
+        self._ended.set()
 
     def wait(self, timeout: float) -> bool:
         """Return whether the launch has ended, after waiting up to `timeout` seconds.
@@ -85,7 +86,7 @@ class Launch:
         A launch also ends without an error if another process has won the race to start. Raises the
         error that kept the broker from starting.
         """
-        if not self._reported.wait(timeout):
+        if not self._ended.wait(timeout):
             return False
         lines = self._output.strip().splitlines() or [b""]
         try:
@@ -96,10 +97,10 @@ class Launch:
 
     def _raise_if_crashed(self, last_line: str) -> None:
         """Raise `LogError` for a process that exited without a report, unless it was killed."""
-        status = self._process.poll()
-        if last_line or (status is not None and status > 0 and os.name != "nt"):
+        status = self._process.returncode
+        if last_line or (status or 0) > 0:
             cause = last_line or f"exit status {status}"
-            raise LogError(f"the broker process for {self._directory} failed to start: {cause}")
+            raise LogError(f"the broker process for {self.directory} failed to start: {cause}")
 
 
 def _command() -> list[str]:

@@ -38,8 +38,7 @@ class HttpApi(Protocol):
 class DirectoryListener:
     """Accepts the clients of a data directory, performs their handshake and passes them on.
 
-    The caller must hold the directory's serving lock. Apart from the constructor, it is used only in
-    the server's event loop.
+    The caller must hold the directory's serving lock. All methods run in the server's event loop.
     """
 
     def __init__(
@@ -183,11 +182,11 @@ class DirectoryListener:
                 handshake.proof_path(self._directory, challenge, sock.getsockname())
             )
         if not is_proved:
-            raise PermissionError("connecting to a shared data directory requires write access")
+            raise PermissionError(handshake.NO_ACCESS)
         return handshake.decode(line)
 
     async def _admit(self, request: dict[str, Any], sock: socket.socket) -> str:
-        """Prepare the requested service and return its name, or raise the reason for rejecting it."""
+        """Prepare the requested service and return its name. Raises the reason to reject it."""
         service = request.get("service")
         if service in {"stop", "stop-if-idle"}:
             await self._stop(service == "stop")

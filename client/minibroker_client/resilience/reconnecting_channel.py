@@ -42,7 +42,7 @@ def _with_reconnects(
 ) -> T:
     """Repeat a call on a new transport connection for as long as it fails by losing the old one."""
     for _ in range(MAX_RECONNECTS):
-        transport, raw = lifecycle.transport, on and on.current
+        transport, raw = lifecycle.transport, None if on is None else on.current
         try:
             return call()
         except connection.recoverable_connection_errors as error:

@@ -16,7 +16,6 @@ from minibroker.errors import LogLocked
 from minibroker.model.profile import get_profile
 
 from .. import exceptions
-from ..settings.paths import file_url
 from .base import Address
 from .directories import directory_of, operational_errors
 from .memory import LocalTransport
@@ -54,23 +53,16 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
         try:
             broker, release = directories.acquire(directory, opened)
         except LogLocked as error:
-            raise exceptions.OperationalError(f"{error}: {_hint(directory, error)}") from error
+            if error.process != os.getpid():
+                raise
+            hint = "connect to the open broker with Connection(broker)"
+            raise exceptions.OperationalError(f"{error}: {hint}") from error
     try:
         broker.require_fsync(fsync)
     except BaseException:
         release()
         raise
     return broker, release
-
-
-def _hint(directory: str, error: LogLocked) -> str:
-    """Return advice on how to reach a broker whose data directory is already open."""
-    if error.process == os.getpid():
-        return "connect to the open broker with Connection(broker)"
-    return (
-        "only one process at a time can open it with this URL. To use it from several processes, "
-        f"connect with {file_url(directory)}?shared=true in all of them"
-    )
 
 
 def _close_inherited_connections() -> None:
