@@ -246,8 +246,9 @@ INTERNAL = {
     "minibroker.model.message.Message": "copies deaths extra_keys position spilled stored_size ttl",
     "minibroker.model.queues.entry.Entry": "deliveries expires seq",
     "minibroker.server.hosting.HostedServer": "call_in_loop call_soon management tell",
-    "minibroker.server.listener.Server": "abort_all buffer close_soon forked listen_again "
-    "mark_dirty remove_connection wake",
+    "minibroker.server.listener.Server": "abort_all add_acceptor buffer close_soon forked "
+    "listen_again mark_dirty remove_connection serve_directory_client wake",
+    "minibroker.shared.files.ServingLock": "forked",
     "minibroker.testing.faults.faults.Faults": "forget hit on_connect on_kill record refuses_login "
     "take_unused",
     "minibroker.testing.kit_broker.TestBroker": "check_plugins hosted ignores_missed_heartbeats "
@@ -255,7 +256,8 @@ INTERNAL = {
     "minibroker.wire.properties.Properties": "checked encoded for_message inspect is_plain packed "
     "reused sections",
     "minibroker_client.aio.async_channel.Channel": "call client confirming interrupt lifecycle "
-    "new_backlog on_error open pause raw resume shell start_consumer stop_consumer transactional",
+    "new_backlog on_error open pause raw resume settled shell start_consumer stop_consumer "
+    "transactional",
     "minibroker_client.aio.async_connection.Connection": "accept apply_backpressure available "
     "channels check_loop hand_over lifecycle loop new_id on_backlog_full on_backlog_room open "
     "retry_lock shell topology",
@@ -278,7 +280,8 @@ API = {
     "docs/api/broker.md": Contents(
         "Broker API",
         ("minibroker", "minibroker.errors", "minibroker.events", "minibroker.server",
-         "minibroker.server.tls", "minibroker.management", "minibroker.kombu"),
+         "minibroker.server.tls", "minibroker.management", "minibroker.kombu",
+         "minibroker.shared"),
         ("minibroker.broker.local:LocalConnection", "minibroker.model.channel:Channel",
          "minibroker.queues:Entry", "minibroker.broker.contents:Contents"),
     ),

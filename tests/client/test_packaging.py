@@ -21,13 +21,15 @@ PROGRAM = """
 from minibroker import Broker
 from minibroker_client import Connection, aio
 
+SHARED = "file:shared?shared=true&connect_timeout=60"
+
 async def declare(url):
     async with aio.connect(url) as connection:
         await (await connection.channel()).declare_queue("awaited")
 
 with Broker() as broker, broker.listen() as server:
     broker.set_policy("p", "^q[[:digit:]]+$", {"max-length": 1})  # imports the regex package
-    for url in (broker, "memory://", "file:queues", server.url, server.native_url):
+    for url in (broker, "memory://", "file:queues", SHARED, server.url, server.native_url):
         with Connection(url) as connection:
             for serializer in ("json", "msgpack"):
                 connection.SimpleQueue("q").put([1], serializer=serializer, compression="lz4")
@@ -35,6 +37,8 @@ with Broker() as broker, broker.listen() as server:
         if url != "memory://":
             import asyncio
             asyncio.run(declare(url))
+from minibroker.shared import stop_if_idle
+stop_if_idle("shared")
 print("works")
 """
 

@@ -13,8 +13,9 @@ from urllib.parse import urlsplit
 from minibroker import Broker
 from minibroker.errors import ConnectionForced
 from minibroker_client import Connection, Producer
+from minibroker_client.aio.shells import directory as directory_shell
 from minibroker_client.exceptions import NotFound, ResourceLocked
-from minibroker_client.transport import get_transport, register
+from minibroker_client.transport import dialling, get_transport, register
 
 from ...proxy import Proxy
 from ..remote.places import HOWTO_KIND, KINDS, howto_driver, server_of, url_of
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from ..transport.rows import Servers
 
 QUICK_TRANSPORTS = ["memory", "amqp"]
-OWN_TRANSPORTS = [*QUICK_TRANSPORTS, "minibroker", "file", "released", HOWTO_KIND]
+OWN_TRANSPORTS = [*QUICK_TRANSPORTS, "minibroker", "file", "shared", "released", HOWTO_KIND]
 """The transports that need no other program."""
 TRANSPORTS = [*OWN_TRANSPORTS, "rabbitmq", *KINDS]
 QUEUES, EXCHANGES = ("q", "other", "mine"), ("e", "f")
@@ -162,6 +163,41 @@ class InterceptedEndpoint(Endpoint):
         self._is_down = False
 
 
+class SharedEndpoint(Endpoint):
+    """A shared data directory, which a broker in this process serves."""
+
+    attempts = 0
+
+    def __init__(self, stack: ExitStack) -> None:
+        directory = stack.enter_context(TemporaryDirectory())
+        self._broker = stack.enter_context(Broker(data=directory, fsync="never"))
+        self._broker.share()
+        options = {"fsync": "never", "recover": False, "max_retries": None}
+        super().__init__(stack, f"file://{directory}?shared=true", options)
+        self._observer.connect()  # before dialling is intercepted
+        self._is_down = False
+        dial = partial(self._dial, dialling.dial_directory)
+        for module in (dialling, directory_shell):
+            stack.enter_context(mock.patch.object(module, "dial_directory", dial))
+
+    def _dial(self, dial: Any, address: Any) -> Any:
+        self.attempts += 1
+        if self._is_down:
+            raise ConnectionRefusedError("the broker is down")
+        return dial(address)
+
+    def cut(self) -> None:
+        for connection in self._broker.connections()[1:]:
+            connection.server_connection.abort("the connection was cut")
+
+    def go_down(self) -> None:
+        self._is_down = True
+        self.cut()
+
+    def come_up(self) -> None:
+        self._is_down = False
+
+
 @contextmanager
 def open_endpoint(transport: str, servers: Servers | None = None) -> Iterator[Endpoint]:
     """Set up one of `TRANSPORTS`. Only RabbitMQ needs `servers`, the `amqp_servers` fixture."""
@@ -177,6 +213,8 @@ def _endpoint(stack: ExitStack, transport: str, servers: Servers | None) -> Endp
     if transport == "file":
         url = f"file://{stack.enter_context(TemporaryDirectory())}"
         return InterceptedEndpoint(stack, url, {"fsync": "never"})
+    if transport == "shared":
+        return SharedEndpoint(stack)
     if transport in {"amqp", "minibroker"}:
         broker = stack.enter_context(Broker())
         stack.callback(broker._check)

@@ -293,12 +293,15 @@ def test_reconnecting_stops_after_max_retries(client, endpoint):
     with pytest.raises((OperationalError, RecoverableConnectionError, OSError)):
         client.result(waiting)
     assert endpoint.attempts == 1 + 3
-    with pytest.raises((RecoverableConnectionError, OSError)):
+    reconnects = "?shared=" in endpoint.url and client.reopens_channels
+    with pytest.raises(OperationalError if reconnects else (RecoverableConnectionError, OSError)):
         channel.publish("", "q", b"x")
 
 
 @pytest.mark.needs("asynchronous")
 def test_failover_tries_each_url_before_waiting(client, endpoint):
+    if endpoint.proxy is None:
+        pytest.skip("needs a TCP address")
     with ExitStack() as stack:
         proxies = [stack.enter_context(Proxy(endpoint.proxy.target)) for _ in range(4)]
         proxies[0].refusing = proxies[2].refusing = True

@@ -1,0 +1,26 @@
+"""Fixtures for shared data directories. Each test ends with no broker process left."""
+
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from minibroker import shared
+from minibroker_client.settings.paths import file_url
+
+
+@pytest.fixture
+def directory(request):
+    """A missing data directory. With the parameter "port", it is too long for a Unix socket."""
+    parent = Path(tempfile.mkdtemp()).resolve()
+    directory = parent / ("q" * 110 if getattr(request, "param", "") == "port" else "q ü")
+    yield directory
+    if (directory / "shared.lock").is_file():
+        shared.take_over(directory).release()
+    shutil.rmtree(parent)
+
+
+@pytest.fixture
+def url(directory):
+    return f"{file_url(str(directory))}?shared=true"
