@@ -1,0 +1,124 @@
+"""One producer or consumer process of `bench_shared`.
+
+Usage: shared_child.py LIBRARY ROLE DIRECTORY. For each number on standard input, it puts or takes
+that many messages, then prints a line. A put returns once its message is on disk.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+BODY = b"x" * 100
+POLL_INTERVAL = 0.001
+"""Seconds that a peer's consumer sleeps on an empty queue. huey's own consumer sleeps 0.1."""
+
+
+class MiniBroker:
+    """`SimpleQueue` on a shared data directory."""
+
+    def __init__(self, directory: str) -> None:
+        from minibroker_client import Connection  # noqa: PLC0415 -- each process needs one library
+
+        url = f"file://{directory}?shared=true&connect_timeout=60"
+        self.connection = Connection(url, transport_options={"confirm_publish": True})
+        self.queue = self.connection.SimpleQueue("q")
+
+    def produce(self, number: int) -> None:
+        """Put messages."""
+        for _ in range(number):
+            self.queue.put(BODY)
+
+    def consume(self, number: int) -> None:
+        """Get and ack messages."""
+        for _ in range(number):
+            self.queue.get().ack()
+
+    def measure_latency(self, number: int) -> None:
+        """Print the delay of each message, whose body is the time at which it was put."""
+
+        def on_message(message: Any) -> None:
+            delay = time.monotonic() - message.payload
+            message.ack()
+            print(delay, flush=True)
+
+        with self.connection.Consumer(self.queue.queue, on_message=on_message):
+            for _ in range(number):
+                self.connection.drain_events()
+
+
+class MiniBrokerConsumer(MiniBroker):
+    """The same producer, with a `Consumer` that prefetches."""
+
+    def consume(self, number: int) -> None:
+        """Receive and ack messages, and requeue the surplus."""
+        received: list[Any] = []
+        with self.connection.channel() as channel:
+            channel.qos(10)
+            channel.basic_consume("q", callback=received.append)
+            for _ in range(number):
+                self.connection.drain_events()
+                received.pop().ack()
+
+
+class Huey:
+    """huey's `SqliteStorage`, which has no acks: a killed worker loses its message."""
+
+    def __init__(self, directory: str) -> None:
+        from huey.storage import SqliteStorage  # noqa: PLC0415 -- as above
+
+        self.queue = retried(lambda: SqliteStorage("q", f"{directory}/huey.db", fsync=True))
+
+    def produce(self, number: int) -> None:
+        """Enqueue messages."""
+        for _ in range(number):
+            retried(lambda: self.queue.enqueue(BODY))
+
+    def consume(self, number: int) -> None:
+        """Dequeue messages."""
+        for _ in range(number):
+            while retried(self.queue.dequeue) is None:
+                time.sleep(POLL_INTERVAL)
+
+
+class LiteQueue:
+    """litequeue, with an fsync for each commit."""
+
+    def __init__(self, directory: str) -> None:
+        import litequeue  # noqa: PLC0415 -- as above
+
+        self.queue = retried(lambda: litequeue.LiteQueue(f"{directory}/lite.db"))
+        self.queue.conn.execute("PRAGMA synchronous = FULL")
+
+    def produce(self, number: int) -> None:
+        """Put messages."""
+        for _ in range(number):
+            retried(lambda: self.queue.put(BODY.decode()))
+
+    def consume(self, number: int) -> None:
+        """Pop messages and mark them as done."""
+        for _ in range(number):
+            while (message := retried(self.queue.pop)) is None:
+                time.sleep(POLL_INTERVAL)
+            retried(lambda: self.queue.done(message.message_id))
+
+
+def retried(call: Callable[[], Any]) -> Any:
+    """Repeat a call while SQLite reports that the database is locked."""
+    while True:
+        try:
+            return call()
+        except sqlite3.OperationalError as error:
+            if "locked" not in str(error):
+                raise
+
+
+if __name__ == "__main__":
+    library, role, folder = sys.argv[1:]
+    work = getattr(globals()[library](folder), role)
+    for line in sys.stdin:
+        work(int(line))
+        print("done", flush=True)
