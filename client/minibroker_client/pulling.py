@@ -59,8 +59,6 @@ class Puller:
         self._channel = consumer.channel
         self._auto_ack = False
         self._receive = consumer._pull_receiver(False)
-        self.holds_undecodable = False
-        """Whether a message failed to decode, and stays unacked until `close`."""
 
     def pull(self, no_ack: bool, timeout: float | None) -> ReceivedMessage | None:
         """Return the next message, waiting up to `timeout` seconds for one.
@@ -80,8 +78,7 @@ class Puller:
             return None
         if consumer._active or len(consumer._queues) > 1:
             return None
-        buffer = consumer._buffer
-        end = None if timeout is None else monotonic() + timeout
+        buffer, end = consumer._buffer, None
         while not buffer:
             try:
                 fetched = channel.raw.get(self._queue.name, self._auto_ack)
@@ -89,11 +86,12 @@ class Puller:
                 if not self._is_handled_by_draining():
                     raise
                 fetched = None
-            if fetched is not None:
-                self._decode(*fetched)
-            else:
+            if fetched is None:
+                end = end or (None if timeout is None else monotonic() + timeout)
                 for delivery in self._wait(end):
-                    self._decode(delivery, None)
+                    self._receive(delivery)
+            else:
+                self._receive(fetched[0], fetched[1])
         message = buffer.popleft()
         if no_ack and not self._auto_ack:
             return ack_and_convert(message, SettledMessage)
@@ -108,13 +106,6 @@ class Puller:
             self._channel, self._auto_ack = channel, auto_ack
             self._receive = self._consumer._pull_receiver(auto_ack)
         return channel
-
-    def _decode(self, delivery: Delivery, left: int | None) -> None:
-        try:
-            self._receive(delivery, left)
-        except Exception:
-            self.holds_undecodable = True
-            raise
 
     def _is_handled_by_draining(self) -> bool:
         """Return whether `drain_events` will reconnect, or raise the channel's error."""
@@ -182,11 +173,15 @@ class Puller:
         with suppress(*TRANSPORT_ERRORS):
             self._channel.stop_consumer(tag, unread)
         for delivery, _ in arrived if self._auto_ack else ():
-            self._decode(delivery, None)
+            self._receive(delivery)
+
+    @property
+    def holds_undecodable(self) -> bool:
+        """Whether a message failed to decode, and stays unacked until `close`."""
+        return bool(self._consumer._buffer._held)
 
     def close(self) -> None:
         """Requeue the messages that failed to decode."""
         if self.holds_undecodable:
-            self.holds_undecodable = False
             requeued = run(self._consumer._buffer.requeue(self._channel.current))
             self._channel.lifecycle.transaction.record_requeue(requeued)
