@@ -24,8 +24,14 @@ from minibroker_client import Connection
 with Connection(f"file://{path}") as connection:
     connection.SimpleQueue("jobs").put("job")
 """
+HUEY = """
+import sys
+sys.modules.update(redis=None, gevent=None)  # Optional, but imported if installed.
+from huey import SqliteHuey
+SqliteHuey(filename=path).storage.enqueue(b"job")
+"""
 PEERS = {
-    "huey": "from huey import SqliteHuey; SqliteHuey(filename=path).storage.enqueue(b'job')",
+    "huey": HUEY,
     "litequeue": "from litequeue import LiteQueue; LiteQueue(path).put('job')",
 }
 
