@@ -79,6 +79,25 @@ class DeliveryReader:
                 raise self._translate_error(error) from error
         return self._with_read_lock(self._take_next)
 
+    def commit_and_confirm(self) -> None:
+        """Run the pending commit in this thread, and handle its confirm if nothing else is queued.
+
+        This is a shortcut before `wait_for`, for a publisher that waits for each confirm.
+        """
+        connection = self._connection
+        queued, journal = connection.delivery_queue, connection.vhost.broker.journal
+        if queued or journal is None:
+            return
+        journal.committer.commit_pending_confirms()
+        if len(queued) == 1 and self._read_lock.acquire(False):
+            try:
+                with connection.vhost.lock:
+                    confirm = queued.popleft() if queued and type(queued[0]) is Confirmed else None
+                if isinstance(confirm, Confirmed):
+                    self._handle_event(confirm)
+            finally:
+                self._read_lock.release()
+
     def wait_for(
         self, answered: Callable[[], bool], channel: Channel, timeout: float | None
     ) -> bool:

@@ -60,7 +60,10 @@ def unanswered(connection, monkeypatch):
     (inner,) = connection.broker_of_test.connections()
     (channel,) = inner.channels
     waits = threading.Event()
-    monkeypatch.setattr(inner, "_commit_pending_confirms", lambda *_: waits.set())
+    monkeypatch.setattr(inner, "_commit_pending_confirms", lambda *_, **__: waits.set())
+    monkeypatch.setattr(
+        inner.vhost.broker.journal.committer, "commit_pending_confirms", lambda: None
+    )
     with ThreadPoolExecutor() as pool:
 
         def start(key="q"):

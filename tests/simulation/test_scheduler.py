@@ -72,9 +72,9 @@ def test_a_failing_seed_reports_how_to_repeat_it(monkeypatch):
 
 def test_two_threads_writing_the_log_at_once_fail_the_run():
     world = World(3)
-    write = world.alone(lambda: None)
+    write = world.alone(lambda: None, world.appending)
     write()
     assert world.turns.errors == []
-    world.writing.append(object())
+    world.appending.append(object())
     write()
     assert "at once" in str(world.turns.errors[0])

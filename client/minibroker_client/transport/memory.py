@@ -368,6 +368,8 @@ class MemoryChannel(ReleasedMethods):
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Wait for the confirm of a publish, and return `True` for an ack."""
         confirms = self.confirms
+        if timeout is None and number in confirms.outstanding:
+            self.connection.reader.commit_and_confirm()
         if number in confirms.outstanding:
             self._wait_for(lambda: number not in confirms.outstanding, timeout)
         return confirms.take(number)
@@ -469,7 +471,10 @@ class MemoryChannel(ReleasedMethods):
 
 
 class PersistentChannel(MemoryChannel):
-    """A channel of a broker with a data directory. Completed calls survive a process crash."""
+    """A channel of a broker with a data directory. Completed calls survive a process crash.
+
+    The per-message methods call `MemoryChannel` by name, which is faster than `super()`.
+    """
 
     def __init__(
         self,
@@ -492,7 +497,9 @@ class PersistentChannel(MemoryChannel):
         timeout: float | None = None,
     ) -> int:
         """Publish a message and write it out. In confirm mode, the confirm guarantees that."""
-        number = super().publish(exchange, routing_key, body, properties, mandatory, timeout)
+        number = MemoryChannel.publish(
+            self, exchange, routing_key, body, properties, mandatory, timeout
+        )
         if not number:
             self._write_out()
         return number
@@ -521,14 +528,14 @@ class PersistentChannel(MemoryChannel):
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """Fetch one message. With `no_ack`, write its removal to the operating system."""
-        fetched = super().get(queue, no_ack)
+        fetched = MemoryChannel.get(self, queue, no_ack)
         if no_ack:
             self._write_out()
         return fetched
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Acknowledge deliveries, and write the change to the operating system."""
-        super().ack(tag, multiple)
+        MemoryChannel.ack(self, tag, multiple)
         self._write_out()
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:

@@ -1,7 +1,8 @@
 """Group commit: decides which thread commits, and lets other threads wait for the commit.
 
 Only one thread commits at a time: either the broker's worker thread, or a thread that would
-otherwise have to wait for the worker. `LogWriter` does the actual writing.
+otherwise have to wait for the worker. `write_out` is not a commit, and can run during one.
+`LogWriter` does the actual writing.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from ...common.time_slices import run_in_slices
 from ...errors import InternalError
 from ...model.flow_control import LOG_BEHIND
 from ...model.journal import AbstractCommitter
@@ -90,7 +92,7 @@ class Committer(AbstractCommitter):
             if self.worker is None:
                 self.compactor.commit()
             else:
-                writer.write()
+                writer.write_and_roll()
         finally:
             if acquired:
                 # Clear this first: a signal may interrupt the wait for the lock.
@@ -115,9 +117,16 @@ class Committer(AbstractCommitter):
             or (self.log.broken and writer.error is None)
         ):
             return
-        with self.lock:
+        lock = self.lock
+        if writer.model.atomic_jobs.pending:  # Otherwise `write_direct` would not release the lock.
+            run_in_slices(lock, writer.model.atomic_jobs.step)
+        if not lock.acquire(False):
+            writer.model.wait_for_lock(lock)
+        try:
             if writer.write_direct():
                 return
+        finally:
+            lock.release()
         with writer.exclusive_commit() as acquired:
             if acquired and writer.retry_failed_write():
                 (self.compactor.commit if self.worker is None else writer.write)()

@@ -90,13 +90,8 @@ class Compactor:
             self.log.end >= self._checkpoint_due or self._should_checkpoint_for_space()
         ):
             self.make_checkpoint()
-        elif self.log.needs_roll:
-            self.writer.write(sync=True)
-            if not self.writer.failed:
-                with suppress(OSError):  # The next commit starts a segment or reports the failure.
-                    self.log.roll()
         else:
-            self.writer.write()
+            self.writer.write_and_roll()
         if not self.writer.failed:
             self.compact()
 

@@ -44,6 +44,9 @@ class CommitWorker:
         """The time at which the thread last had work."""
         self._log_end = writer.log.end
         """The end of the log when the thread last checked. Other threads also append."""
+        self._confirms_at = now()
+        """The time at which the thread last noticed that publishers use confirms."""
+        self._saw_confirms = False
         self._batch = -1
         self._due: float | None = None
         """The deadline for committing the pending changes."""
@@ -54,7 +57,9 @@ class CommitWorker:
 
     def notify_work(self) -> None:
         """Wake the thread for new work, unless it will wake up soon enough anyway."""
-        required_state = AWAKE if self.writer.journal.confirms else DOZING
+        required_state = DOZING
+        if self.writer.journal.confirms:
+            required_state, self._saw_confirms = AWAKE, True
         if self._state < required_state:
             self._state = required_state
             self._wakeup.notify()
@@ -114,13 +119,26 @@ class CommitWorker:
                 if journal.confirms
                 else self._time_left(BACKGROUND_DELAY, DOZING)
             )
-        if self._due is not None or self._log_end != writer.log.end:
-            self._last_work_at, self._due, self._log_end = self.now(), None, writer.log.end
-        if self.now() - self._last_work_at < POLL_WINDOW:
-            self._state = AWAKE  # Saves the next publisher the 50 us that waking the thread takes.
+        return self._idle_delay(due)
+
+    def _idle_delay(self, due: float | None) -> float | None:
+        """Return the seconds to wait while no commit is pending. Other work is `due` in seconds.
+
+        The thread polls after recent activity, which saves callers the 50 us that waking it takes.
+        """
+        now, end = self.now(), self.writer.log.end
+        if self._due is not None or self._log_end != end:
+            self._last_work_at, self._due, self._log_end = now, None, end
+        if self._saw_confirms:
+            self._confirms_at, self._saw_confirms = now, False
+        if now - self._last_work_at >= POLL_WINDOW:
+            self._state, self.writer.journal.work_announced = ASLEEP, False
+            return due
+        if now - self._confirms_at < POLL_WINDOW:
+            self._state = AWAKE
             return CONFIRM_DELAY
-        self._state, journal.work_announced = ASLEEP, False
-        return due
+        self._state = DOZING
+        return BACKGROUND_DELAY if due is None else min(due, BACKGROUND_DELAY)
 
     def _time_left(self, seconds: float, state: int) -> float:
         """Enter `state`, and return the remainder of a delay that began when this batch was first

@@ -27,7 +27,7 @@ from ...model.commits import Commit
 from ...model.flow_control import DISK, LOG_BEHIND
 from ...model.queues import BaseQueue
 from ..journal.journal import Batch, Journal
-from ..journal.stores import QueueStore
+from ..journal.stores import BaseStore, QueueStore
 from ..segments.log import Log
 from ..segments.segment import Segment
 from ..segments.space import DiskReserve
@@ -153,7 +153,7 @@ class LogWriter:
     def write_direct(self) -> bool:
         """Append the pending changes in this thread, even while another thread waits for an fsync.
 
-        Requires the broker lock. Confirms are sent if the policy does not require an fsync for them.
+        Requires the broker lock. Confirms are sent unless the policy requires an fsync first.
 
         Returns:
             False if the changes need a commit instead, because the log is not `concurrent`, a write
@@ -195,6 +195,8 @@ class LogWriter:
 
     def _update_backpressure(self) -> None:
         unsynced = self.log.unsynced
+        if unsynced >= MAX_UNSYNCED_BYTES:
+            self.journal.committer.request_commit()
         if unsynced >= UNSYNCED_BLOCK_FACTOR * MAX_UNSYNCED_BYTES:
             self.flow_control.block(
                 LOG_BEHIND, lambda: f"{unsynced} bytes are waiting to be synced to disk"
@@ -227,6 +229,14 @@ class LogWriter:
         elif self.outage.since is not None:
             self.outage.end()
 
+    def write_and_roll(self) -> None:
+        """Write the next batch like `write`, and start a new segment if the last one is full."""
+        full = self.log.needs_roll
+        self.write(sync=full)
+        if full and not self.failed:
+            with suppress(OSError):  # The next commit starts a segment or reports the failure.
+                self.log.roll()
+
     def _write(self, sync: bool, on_batch_taken: Callable[[], None] | None) -> None:
         batch: Batch | None = None
         try:
@@ -247,7 +257,8 @@ class LogWriter:
                 with self.lock:
                     self._on_failed(error, batch)
                 return
-        self.reserve.allocate()
+        if not self.reserve.allocated:
+            self.reserve.allocate()
         with self.lock:
             long_queues = self._on_written()
         for queue in long_queues:
@@ -377,10 +388,12 @@ class LogWriter:
         """
         self.error = None
         self.progress.commits += 1
-        self.update_disk_alarm()
+        if self.flow_control.blocked or not self.reserve.allocated:
+            self.update_disk_alarm()
         done = self._unsynced
         for batch in done:  # An earlier batch has confirms if its commit was interrupted.
-            _send_confirms(batch.confirms, ok=True)
+            if batch.confirms:
+                _send_confirms(batch.confirms, ok=True)
         if self.log.synced < self.commit_end:
             self._merge_unsynced()
             return []
@@ -389,10 +402,12 @@ class LogWriter:
         for batch in done:
             _update_segment_usage(self.log, batch)
         self._unsynced = []
+        stores: dict[BaseStore, None] = {}
+        for batch in done:
+            stores |= batch.stores
         return [
             store.queue
-            for batch in done
-            for store in batch.stores
+            for store in stores
             if isinstance(store, QueueStore) and self._page_out(store.queue)
         ]
 

@@ -24,7 +24,7 @@ from ..segments import record
 from ..segments.log import FRAME_HEADER, Log
 from ..segments.segment import Segment
 from . import journal_records, kinds
-from .journal_records import JournalRecord
+from .journal_records import ONE_ENTRY, JournalRecord
 from .log_clock import LogClock
 from .messages import MAX_STORE_REFS, PENDING, Encoder, Item, SharedMessage
 from .reader import MessageReader
@@ -186,17 +186,12 @@ class Journal(AbstractJournal):
         """Add a record to the next batch."""
         self.items.append(journal_record)
         if not self.work_announced:
-            self._announce_work()
+            self.announce_work()
 
-    def _announce_work(self) -> None:
+    def announce_work(self) -> None:
+        """Notify the committer of new changes. Not needed while `work_announced` is set."""
         self.work_announced = True
         self.committer.notify_work()
-
-    def mark_dirty(self, store: BaseStore) -> None:
-        """Register a store that has changes to contribute to the next batch."""
-        self.dirty_stores.append(store)
-        if not self.work_announced:
-            self._announce_work()
 
     def exchange_added(self, vhost: str, exchange: Exchange) -> None:
         """Record a new durable exchange. A delayed exchange also gets its store here."""
@@ -318,49 +313,96 @@ class Journal(AbstractJournal):
 
         The accounting is added to `written`, and `confirms` stay pending. There must be no
         `current_batch`. An interrupt loses nothing: the changes stay pending until the log has
-        their frame.
+        their frame, and the `finally` blocks that then remove them make no calls.
 
         Raises:
             OSError: The write failed. The log keeps the frame, and writes it on the next sync.
         """
-        log, items, outcomes, stores = self.log, self.items, self._outcomes, self.dirty_stores
-        begin, written = log.end, self.written
+        stores, written = self.dirty_stores, self.written
         if written is None:
-            written = self.written = Batch([], [], {}, {}, [], [], begin)
+            written = self.written = Batch([], [], {}, {}, [], [], self.log.end)
+        store = stores[0] if len(stores) == 1 else None
+        # A single publish or ack in a classic queue without times has a faster path.
+        if type(store) is QueueStore and not (
+            store.queue.expiring or self.clock.times.diverged or self._outcomes
+        ):
+            settled = store.settled
+            if not settled:
+                if len(self.items) == 1 and not (store.delivered or self.dropped):
+                    return self._write_item(store, written)
+            elif (
+                len(settled) == 1 == len(self.dropped)
+                and not (self.items or self.dropped_pages)
+                and (not store.delivered or store.delivered == settled)
+            ):
+                return self._write_settlement(store, written)
+        return self._write_any(written)
+
+    def _write_item(self, store: BaseStore, written: Batch) -> None:
+        log = self.log
+        begin = log.end
+        try:
+            self.writing, store.dirty = True, False
+            parts, entries, size = self._encoder.encode(self.items[:1], begin + FRAME_HEADER)
+            log.append(parts)
+        finally:
+            self.writing = False
+            if log.end != begin:
+                written.entries += entries
+                written.size += size
+                written.stores[store] = None
+                del self.items[0], self.dirty_stores[0]
+                self.bytes_left = self.max_bytes
+
+    def _write_settlement(self, store: BaseStore, written: Batch) -> None:
+        log, message = self.log, self.dropped[0]
+        begin, size = log.end, len(message.body) + RECORD_OVERHEAD
+        try:
+            self.writing, store.dirty = True, False
+            payload = ONE_ENTRY.pack(store.store_id, store.settled[0])
+            log.append((record.encode(kinds.SETTLED, payload),))
+        finally:
+            self.writing = False
+            if log.end != begin:
+                if message.position >= written.position:
+                    written.entries -= 1
+                    written.size -= message.stored_size
+                else:
+                    written.dropped += [message]
+                    written.dropped_size += size
+                written.stores[store] = None
+                del store.settled[0], store.delivered[:1], self.dropped[0], self.dirty_stores[0]
+
+    def _write_any(self, written: Batch) -> None:
+        log, items, outcomes, stores = self.log, self.items, self._outcomes, self.dirty_stores
+        begin = log.end
         try:
             self.writing = True
-            # A signal handler may add changes. Those are not counted here, and so stay pending.
-            item_count, store_count, drop_count = len(items), len(stores), len(self.dropped)
+            # A signal handler may add changes. Those are not in these copies, and so stay pending.
+            new, changed, dropped = items[:], stores[:], self.dropped[:]
+            item_count, store_count, drop_count = len(new), len(changed), len(dropped)
             self._collect_outcomes()
-            for store in stores:
-                written.stores[store] = None
-            if items:
-                parts, entries, size = self._encoder.encode(
-                    items[:item_count], begin + FRAME_HEADER
-                )
-            else:
-                parts, entries, size = [], 0, 0
-            for each in outcomes:
-                parts.append(record.encode(*(each if type(each) is tuple else each())))  # type: ignore[operator]  # `callable` is slower
-            older: list[Message] = []
-            older_size = 0
-            for message in self.dropped[:drop_count]:
-                if message.position >= written.position:  # No need to keep it until the sync.
+            written.stores.update(dict.fromkeys(changed))
+            parts, entries, size = self._encoder.encode(new, begin + FRAME_HEADER)
+            parts += _encode_outcomes(outcomes)
+            kept: list[Message] = []
+            kept_size = 0
+            for message in dropped:
+                if message.position >= written.position:  # Its entry is not counted yet either.
                     entries -= 1
                     size -= message.stored_size
                 else:
-                    older.append(message)
-                    older_size += len(message.body) + RECORD_OVERHEAD
+                    kept.append(message)
+                    kept_size += len(message.body) + RECORD_OVERHEAD
             try:
                 if parts:
                     log.append(parts)
             finally:
-                # This block makes no calls, so a signal cannot interrupt it.
                 if log.end != begin or not parts:
                     written.entries += entries
                     written.size += size
-                    written.dropped += older
-                    written.dropped_size += older_size
+                    written.dropped += kept
+                    written.dropped_size += kept_size
                     written.dropped_pages += self.dropped_pages
                     del items[:item_count], stores[:store_count], self.dropped[:drop_count]
                     self._outcomes, self.dropped_pages = [], []
@@ -376,9 +418,12 @@ class Journal(AbstractJournal):
         """
         begin = self.log.end
         parts, batch.entries, batch.size = self._encoder.encode(batch.items, begin + FRAME_HEADER)
-        parts += [record.encode(*(each() if callable(each) else each)) for each in batch.outcomes]
-        batch.parts = parts
+        batch.parts = parts + _encode_outcomes(batch.outcomes) if batch.outcomes else parts
         batch.position = begin
+
+
+def _encode_outcomes(outcomes: list[JournalRecord | Callable[[], JournalRecord]]) -> list[bytes]:
+    return [record.encode(*(each() if callable(each) else each)) for each in outcomes]
 
 
 def store_id_of(queue: BaseQueue) -> int:

@@ -28,6 +28,8 @@ from . import kinds
 JournalRecord = tuple[int, bytes]
 """The kind and payload of a record."""
 STORE_ID = struct.Struct("<I")
+ONE_ENTRY = struct.Struct("<IQ")
+"""The payload that `settled` builds for a single entry."""
 _STORE_AND_PRIORITY = struct.Struct("<II")
 """The layout of a store ID followed by a priority."""
 

@@ -22,7 +22,6 @@ from ...errors import SyntaxInvalid
 from ...model.message import Death, ExtendedMessage, Message, spilled_copy
 from ...model.queues.quorum import QuorumEntry
 from ...wire.amqp import decode_properties, encode_properties, encode_properties_cached
-from ...wire.amqp1.sections import AMQP1Properties
 from ...wire.properties import Properties
 from ..segments import record
 from .journal_records import pack_values
@@ -122,11 +121,13 @@ class Encoder:
     Bodies of at least `threshold` bytes are compressed; `None` disables compression.
     """
 
-    __slots__ = ("_prefix_cache", "_threshold")
+    __slots__ = ("_last_prefix", "_prefix_cache", "_threshold")
 
     def __init__(self, threshold: int | None = None) -> None:
         self._threshold = threshold
         self._prefix_cache: dict[tuple[str, str, bytes], tuple[bytes, int]] = {}
+        self._last_prefix: tuple[Any, ...] = None, None, None, None, b"", 0, 0
+        """The latest prefix's four inputs, the prefix, its CRC and the size before the body."""
 
     def encode(self, items: list[Item], position: int) -> tuple[list[bytes], int, int]:
         """Encode items as consecutive records, starting at log position `position`.
@@ -142,8 +143,7 @@ class Encoder:
         entries = total_size = 0
         pack_ref, pack_header, header_size = STORE_REF.pack, record.HEADER.pack, record.HEADER_SIZE
         largest = (1 << 62) if self._threshold is None else self._threshold
-        exchange = key = header = None
-        prefix, crc, fixed = b"", 0, 0
+        exchange, key, header, sections, prefix, crc, fixed = self._last_prefix
         for item in items:
             kind = type(item)
             if kind is tuple:
@@ -165,11 +165,13 @@ class Encoder:
                     message.exchange is not exchange
                     or message.routing_key is not key
                     or message.properties.encoded is not header
+                    or message.properties.sections is not sections
                 ):
                     prefix, crc = self._prefix_of(message)
                     exchange, key = message.exchange, message.routing_key
                     header = message.properties.encoded  # May have been encoded just now.
-                    fixed = len(prefix) + STORE_REF.size
+                    sections, fixed = message.properties.sections, len(prefix) + STORE_REF.size
+                    self._last_prefix = exchange, key, header, sections, prefix, crc, fixed
                 ref = pack_ref(item.queue.store.store_id, item.seq, item.expires or 0)
                 length = fixed + len(body)
                 head = pack_header(length, crc32(body, crc32(ref, crc)), MESSAGE)
@@ -260,6 +262,8 @@ def _decode_prefix(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str
         encoded_header = data[start + exchange + key : start + exchange + key + header]
         properties, end = decode_properties(encoded_header)
         if end < header:
+            from ...wire.amqp1.sections import AMQP1Properties  # noqa: PLC0415 -- slow to import
+
             properties = AMQP1Properties.of(properties, encoded_header[end:])
         properties.encoded = encoded_header[:end]
         found = names[0].decode(), names[1].decode(), properties

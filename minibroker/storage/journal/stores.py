@@ -67,7 +67,10 @@ class BaseStore:
 
     def _mark_dirty(self) -> None:
         self.dirty = True
-        self.journal.mark_dirty(self)
+        journal = self.journal
+        journal.dirty_stores.append(self)
+        if not journal.work_announced:
+            journal.announce_work()
 
     def on_enqueue(self, entry: Entry) -> None:
         """Record a new entry. A transient message is skipped unless `stores_transient` is set."""

@@ -36,6 +36,7 @@ MAX_OPEN_FILES = 32
 """Maximum number of segment files kept open for reading. A log has one file per 64 MiB."""
 MIN_READ_SIZE, MAX_READ_SIZE = 4 << 10, 256 << 10
 """The bounds of the read-ahead size, in bytes."""
+_base_of = attrgetter("base")
 
 
 class OpenFileCache:
@@ -230,9 +231,8 @@ class Log:
     @property
     def needs_roll(self) -> bool:
         """Whether the last segment of a `concurrent` log is full."""
-        return self.concurrent and any(
-            each.size >= self.segment_size for each in self.segments[-1:]
-        )
+        segments = self.segments
+        return self.concurrent and bool(segments) and segments[-1].size >= self.segment_size
 
     def allow_concurrent_appends(self) -> None:
         """Set `concurrent`, and create a segment if needed, because that syncs the directory."""
@@ -380,7 +380,7 @@ class Log:
         """Return the segment that contains a position, in O(log n). Raises `LogCorrupt` if none
         does.
         """
-        index = bisect_right(self.segments, position, key=attrgetter("base")) - 1
+        index = bisect_right(self.segments, position, key=_base_of) - 1
         if index >= 0 and position < self.segments[index].end:
             return self.segments[index]
         raise LogCorrupt(f"no segment contains position {position}", "log", position)
