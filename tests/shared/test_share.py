@@ -110,7 +110,7 @@ def test_a_connection_gets_a_stronger_fsync_policy(broker, directory, url, is_sh
     if not is_shared:
         broker.close()
         url = url.partition("?")[0]
-    with Connection(url, transport_options={"fsync": "never"}).connect() as first:
+    with Connection(f"{url}{'&' if is_shared else '?'}fsync=never").connect() as first:
         if not is_shared:
             broker = first.transport_connection.inner.broker_ref
         writer = broker._durability._writer
@@ -138,7 +138,8 @@ def test_copies_of_a_connection_stay_shared(broker, url):
 
 @pytest.mark.parametrize(("value", "expected"), [("1", True), ("True", True), ("no", False)])
 def test_the_option_is_a_boolean(value, expected):
-    assert Connection(f"file:queue?shared={value}").parameters.is_shared_directory is expected
+    for query in (f"shared={value}", f"fsync=never&shared={value}"):
+        assert Connection(f"file:queue?{query}").parameters.is_shared_directory is expected
 
 
 @pytest.mark.parametrize(

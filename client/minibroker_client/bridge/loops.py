@@ -50,7 +50,7 @@ def _end_identity(connection: Connection) -> set[tuple[object, str]]:
     For MQTT, the query contains the protocol version or the prefix.
     """
     parameters = connection.parameters
-    query = "" if parameters.is_shared_directory else parameters.query
+    query = "" if parameters.transport == "file" else parameters.query
     return {(location, query) for location in locations_of(connection)}
 
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, cast
-from urllib.parse import quote, urlencode
+from urllib.parse import parse_qsl, quote, urlencode
 
 from minibroker.common.advice import did_you_mean
 from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, write_url
@@ -25,6 +25,8 @@ The function is called on each connection attempt, and before a JWT that it retu
 MASK = "**"
 _QUERY = "connect_timeout", "heartbeat"
 """The numeric parameters that a URL's query string may contain."""
+_FILE_OPTIONS = "compress", "fsync"
+"""The transport options that a `file:` URL may contain."""
 _VERIFY = {"none": 0, "optional": 1, "required": 2}
 """The `ssl` module's constant for each `ssl_cert_reqs` value, without its `CERT_` prefix."""
 
@@ -97,7 +99,7 @@ class Parameters:
     @property
     def is_shared_directory(self) -> bool:
         """Whether the parameters are those of a `file:` URL with `?shared=true`."""
-        return self.transport == "file" and self.query == SHARED_QUERY
+        return self.transport == "file" and self.query.startswith(SHARED_QUERY)
 
     def with_url(self, url: str) -> Parameters:
         """Return a copy updated with the values in a URL, or in a bare `host` or `host:port`."""
@@ -136,6 +138,8 @@ class Parameters:
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         if callable(self.password):
             values.update(password=self.password(), password_function=self.password)
+        if self.query and self.transport == "file":
+            options = {**options, **dict(parse_qsl(self.query))}
         return Address(**values, options=with_lease_aliases(options))
 
     def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
@@ -244,11 +248,15 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
         elif name in _QUERY:
             found[name] = parse_number(name, value)
         elif scheme == "file" and name == "shared":
-            found["query"] = SHARED_QUERY if parse_flag(name, value) else ""
+            rest[:0] = parse_qsl(SHARED_QUERY) if parse_flag(name, value) else ()
+        elif scheme == "file" and name in _FILE_OPTIONS:
+            rest.append((name, value))
         elif has_own_query(scheme):
             rest.append((name, value))
         else:
-            known = sorted({*_QUERY, *(("shared",) if scheme == "file" else _TLS_QUERY)})
+            known = sorted(
+                {*_QUERY, *(("shared", *_FILE_OPTIONS) if scheme == "file" else _TLS_QUERY)}
+            )
             hint = did_you_mean(name, known) or f"; available: {', '.join(known)}"
             raise ValueError(f"unknown parameter {name!r} in broker URL{hint}")
     if rest:

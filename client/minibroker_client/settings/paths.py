@@ -1,74 +1,15 @@
-"""Conversion between `file:` URLs, in their various spellings, and directory paths."""
+"""Data directory paths in `file:` URLs. The parser is in `minibroker.common.file_urls`."""
 
 from __future__ import annotations
 
 import os
 import re
 from pathlib import Path
-from urllib.parse import parse_qsl, quote, unquote
 
 from minibroker.common.advice import warn_user
-from minibroker.common.userfiles import expand_home
+from minibroker.common.file_urls import absolute_path, file_url, parse_file_url
 
-_QUERY = re.compile(r"\?(?=$|[A-Za-z_][\w.-]*=)")
-"""The start of a query string. Any other `?` is part of the path."""
-_DRIVE = re.compile(r"/?([A-Za-z])[:|](?=[/\\]|$)")
-_WINDOWS = os.name == "nt"
-
-
-def absolute_path(name: str) -> str:
-    """Expand `~` and make a path absolute, relative to the current directory."""
-    path = expand_home(name)
-    if not path or Path(path).is_absolute():
-        return path
-    return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` must be preserved
-
-
-def parse_file_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str, str]]]:
-    """Parse a `file:` URL into an absolute directory and a list of query parameters.
-
-    `file:///a/b`, `file:/a/b` and `file://localhost/a/b` are equivalent. `file:a/b` and
-    `file:./a/b` are relative to the current directory, `file:~/a` is in the home directory, and
-    `file:///C:/a` is on a Windows drive. `#` is part of the path, and so is a `?` that does not
-    start a query string. The directory is empty if the URL has no path or names the root.
-
-    Raises:
-        ValueError: The URL is ambiguous, like `file://a/b`, or names a drive outside Windows.
-    """
-    path, *rest = _QUERY.split(url.strip("\r\n\t").lstrip()[5:], maxsplit=1)
-    query = parse_qsl("".join(rest))
-    if path.startswith("//"):
-        path = _without_host(path[2:])
-    path = unquote(path)
-    if path == "/~" or path.startswith("/~/"):
-        path = path[1:]
-    drive = _DRIVE.match(path)
-    if drive is not None and windows:
-        return f"{drive[1]}:{path[drive.end() :]}", query
-    if drive is not None and not path.startswith("/"):
-        raise ValueError(
-            f"the file: URL names drive {drive[1]}, but drive letters are supported only on Windows"
-        )
-    return absolute_path(path) if path.strip("/") else "", query
-
-
-def _without_host(path: str) -> str:
-    host, slash, rest = path.partition("/")
-    if host.lower() in {"", "localhost"}:
-        return slash + rest
-    if host in {".", ".."} or host.startswith("~") or _DRIVE.match(path):
-        return path
-    raise ValueError(
-        f"file://{path} names a host: use file:///{path} for an absolute path, or file:{path} "
-        "for a path in the current directory"
-    )
-
-
-def file_url(path: str) -> str:
-    """Return the `file:` URL of a directory."""
-    if _WINDOWS:
-        path = path.replace("\\", "/")
-    return f"file://{'/' if _DRIVE.match(path) and path[0] != '/' else ''}{quote(path, safe='/:')}"
+__all__ = ["absolute_path", "file_url", "parse_file_url", "warn_if_truncated_path_has_data"]
 
 
 def warn_if_truncated_path_has_data(path: str) -> None:

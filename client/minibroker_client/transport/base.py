@@ -49,7 +49,7 @@ __all__ = [
 
 
 SHARED_QUERY = "shared=true"
-"""The normalized query string of a shared data directory's URL."""
+"""The start of the normalized query string of a shared data directory's URL."""
 Arguments: TypeAlias = "Mapping[str, Any] | None"
 """An AMQP field table: the `arguments` of a declaration, a binding or a consumer."""
 
@@ -218,7 +218,7 @@ class Address:
     @property
     def is_shared_directory(self) -> bool:
         """Whether this is a `file:` URL with `?shared=true`."""
-        return self.transport == "file" and self.query == SHARED_QUERY
+        return self.transport == "file" and self.query.startswith(SHARED_QUERY)
 
 
 @dataclass(frozen=True, slots=True)
