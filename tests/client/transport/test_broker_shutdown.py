@@ -88,9 +88,6 @@ def test_an_idle_tls_client_does_not_delay_the_close(tmp_path: Any, call: str) -
 def test_a_blocked_event_loop_does_not_delay_the_close_and_gets_the_reason(
     server: HostedServer, url: str, call: str
 ) -> None:
-    if "+unix" in url:
-        pytest.skip("on a Unix socket, the failed write is reported instead of the reason")
-
     async def main() -> None:
         async with aio.connect(url, recover=False) as connection:
             channel = await connection.channel()

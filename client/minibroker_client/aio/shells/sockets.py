@@ -401,9 +401,22 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the connection, because its socket has closed."""
+        if isinstance(exc, ConnectionError):
+            self._read_rest()
         self._end_as_lost(str(exc) if exc is not None else "the broker closed it")
         if not self._socket_closed.done():
             self._socket_closed.set_result(None)
+
+    def _read_rest(self) -> None:
+        """Parse the input that a failed write left unread, which may have the broker's reason."""
+        assert self.transport is not None
+        info = self.transport.get_extra_info
+        if info("sslcontext") is not None:
+            return
+        with suppress(OSError, AttributeError), info("socket").dup() as rest:
+            rest.setblocking(False)
+            while not self.protocol.closed and (data := rest.recv(READ_SIZE)):
+                self.protocol.receive(data)
 
     # -- Heartbeats
 
