@@ -272,15 +272,12 @@ class Consumer:
         ack_on_read = consumer is not None and consumer.tag in self._ack_on_read_tags
         return ack_and_convert(message, SettledMessage) if ack_on_read else message
 
-    def _pull_receiver(self, no_ack: bool) -> Callable[..., None]:
+    def _pull_receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
         """Build a `_receiver` for a pull-style API. Tracing does not count it as processing."""
         return self._receiver(no_ack)
 
-    def _receiver(self, no_ack: bool) -> Callable[..., None]:
-        """Build the callback that the transport calls with each delivery.
-
-        For a delivery from `basic.get`, its second argument is the number of messages left.
-        """
+    def _receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
+        """Build the callback that the transport calls with each delivery."""
         channel = self.channel
         build = SettledMessage if no_ack else ReceivedMessage
         # Fast path: cache the content type and encoding of the last accepted message, the `accept`
@@ -291,11 +288,9 @@ class Consumer:
         changes = -1
         read: Callable[[bytes], Any] | None = None
 
-        def receive(delivery: Delivery, left: int | None = None) -> None:
+        def receive(delivery: Delivery) -> None:
             nonlocal content_type, encoding, accept, changes, read
             message = build(delivery, channel, self.accept)
-            if left is not None:
-                message.left = left
             before, channel.in_callback = channel.in_callback, True
             try:
                 on_message, payload, carried = self.on_message, None, delivery.message

@@ -47,6 +47,5 @@ def ack_and_convert(message: ReceivedMessage, kind: type[Settled]) -> Settled:
     converted = kind(message._delivery, channel, message.accept)
     if "payload" in vars(message):
         converted.payload = message.payload
-    if message._delivery.consumer is None:
-        converted.left = message.left
+    converted.left = message.left
     return converted

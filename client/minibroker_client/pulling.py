@@ -26,8 +26,10 @@ from .prefetching import ack_and_convert
 from .queue import Queue
 from .transport.base import Delivery, TransportChannel
 
-PULLING_SCHEMES = frozenset({"file", "memory", "minibroker", "minibrokers"})
-"""The URL schemes on which `get` does not prefetch by default. The others prefetch as in Kombu."""
+PULLING_SCHEMES = frozenset({"file", "memory"})
+"""The URL schemes on which `get` does not prefetch by default. Over a network, a round trip per
+message would be too slow, so the others prefetch as in Kombu.
+"""
 
 
 def can_pull(queue: Queue, scheme: str) -> bool:
@@ -91,7 +93,7 @@ class Puller:
                 for delivery in self._wait(end):
                     self._receive(delivery)
             else:
-                self._receive(fetched[0], fetched[1])
+                self._receive(fetched[0])
         message = buffer.popleft()
         if no_ack and not self._auto_ack:
             return ack_and_convert(message, SettledMessage)

@@ -100,7 +100,7 @@ class SimpleBase:
     def get(self, block: bool = True, timeout: float | None = None) -> Message:
         """Return the next message, waiting for one if necessary.
 
-        On `memory://`, `file://` and `minibroker://`, only the returned message leaves the queue,
+        On `memory://` and `file://`, only the returned message leaves the queue,
         unless the channel has a prefetch limit. Other transports prefetch, as Kombu does.
 
         Args:

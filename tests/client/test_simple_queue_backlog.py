@@ -14,11 +14,12 @@ from minibroker_client.exceptions import ContentDisallowed, PreconditionFailed
 from minibroker_client.simple import SimpleQueue
 
 
-@pytest.fixture(params=["memory", "file", "minibroker"])
+@pytest.fixture(params=["memory", "file", "shared"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    if request.param == "minibroker":
-        with Broker() as broker, broker.listen() as server:
-            yield server.native_url
+    if request.param == "shared":
+        with Broker(data=tmp_path) as broker:
+            broker.share()
+            yield f"{tmp_path.as_uri()}?shared=true"
     else:
         yield "memory://backlog" if request.param == "memory" else tmp_path.as_uri()
 
@@ -181,10 +182,11 @@ def test_get_continues_after_a_channel_error(worker: Connection, other: SimpleQu
 
 
 @pytest.mark.parametrize("waits", [False, True])
-@pytest.mark.parametrize("protocol", ["memory", "minibroker"])
-def test_get_reconnects_with_the_recover_option(protocol: str, waits: bool) -> None:
-    with Broker() as broker, broker.listen() as server:
-        place = broker if protocol == "memory" else server.native_url
+@pytest.mark.parametrize("protocol", ["memory", "shared"])
+def test_get_reconnects_with_the_recover_option(protocol: str, waits: bool, tmp_path: Path) -> None:
+    with Broker(data=tmp_path) as broker:
+        broker.share()
+        place = broker if protocol == "memory" else f"{tmp_path.as_uri()}?shared=true"
         with Connection(place, transport_options={"recover": True}) as connection:
             queue = connection.SimpleQueue("jobs")
 
@@ -200,3 +202,10 @@ def test_get_reconnects_with_the_recover_option(protocol: str, waits: bool) -> N
                 disconnect_and_fill()
             assert queue.get(timeout=5).payload == 0
             assert queue.qsize() == 2
+
+
+def test_delivery_info_has_the_keys_of_a_consumed_message(worker: Connection) -> None:
+    queue = worker.SimpleQueue("jobs")
+    fill(queue, 2)
+    assert "consumer_tag" in queue.get(timeout=5).delivery_info
+    assert queue.get_nowait().delivery_info["message_count"] == 0
