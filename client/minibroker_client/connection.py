@@ -40,9 +40,9 @@ from .lifecycle.steps import run
 from .lifecycle.topology import Topology
 from .producer import Producer
 from .queue import Queue
+from .reconnecting_channel import open_channel
 from .resilience.buffering.offline import OFFLINE
 from .resilience.ensuring import call_with_retries
-from .resilience.reconnecting_channel import open_channel
 from .resilience.retry import RetryPolicy
 from .settings.attributes import Parameter, default_port, default_user
 from .settings.options import checked_options, with_shared_defaults

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ..exceptions import AMQPError, LeaseLost
 from ..message import ReceivedMessage, SettledMessage
-from .shells.base import COMPLETED
+from .shells import COMPLETED
 
 if TYPE_CHECKING:
     from .async_channel import Channel

@@ -40,7 +40,7 @@ def refused(error: Exception) -> str:
     assert isinstance(error, (*Connection.connection_errors, exceptions.OperationalError))
     text = str(error)
     assert f"process {os.getppid()}" in text
-    assert "broker.listen()" in text
+    assert "broker.listen()" in text or "?shared=true" in text
     return "refused"
 
 
@@ -81,7 +81,7 @@ def test_a_directory_open_in_the_parent_is_rejected_with_advice(tmp_path: Path) 
         try:
             Connection(url).connect()
         except exceptions.OperationalError as error:
-            assert f"minibroker serve --data {tmp_path}" in str(error)
+            assert f"{tmp_path.as_uri()}?shared=true" in str(error)
             return refused(error)
         return "no error"
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, cast
 from ...lifecycle.steps import ChannelIO
 from ...transport import get_transport
 from ...transport.base import Address
-from .base import Shell
+from .base import COMPLETED, Shell
 from .directory import open_directory
 from .local import LocalShell
 from .sockets import SocketShell
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ...transport.amqp import SocketTransport
     from ...transport.memory import LocalTransport
 
-__all__ = ["Shell", "open_shell"]
+__all__ = ["COMPLETED", "Shell", "open_shell"]
 
 
 async def open_shell(

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from minibroker.wire.amqp import spec
 
-from ..channel import Channel
-from ..exceptions import LeaseLost
-from ..lifecycle.channel import ChannelState
-from ..lifecycle.deliveries import DeliveryBuffer
-from ..message import Message
-from ..transport.base import Delivery
+from .channel import Channel
+from .exceptions import LeaseLost
+from .lifecycle.channel import ChannelState
+from .lifecycle.deliveries import DeliveryBuffer
+from .message import Message
+from .transport.base import Delivery
 
 if TYPE_CHECKING:
-    from ..connection import Connection, Lifecycle
+    from .connection import Connection, Lifecycle
 
 T = TypeVar("T")
 MAX_RECONNECTS = 10
