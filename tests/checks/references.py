@@ -274,6 +274,7 @@ INTERNAL = {
     "reconnect_once recovers scheme time_left topology transport_connection transport_of "
     "url_count",
     "minibroker_client.serialization.serializers.SerializerRegistry": "changes reader",
+    "minibroker_client.watcher.Watcher": "forked",
 }
 """Internal members of documented classes. They are omitted, and are not a supported API."""
 API = {
@@ -291,7 +292,8 @@ API = {
             "", ".exceptions", ".simple", ".mixins", ".pools", ".common", ".serialization",
             ".compression", ".tracing", ".transport", ".transport.base",
             ".remote", ".remote.fields")),
-        ("minibroker_client.abstract:Entity", "minibroker_client.producer:Batch"),
+        ("minibroker_client.abstract:Entity", "minibroker_client.producer:Batch",
+         "minibroker_client.watcher:Watcher"),
     ),
     "docs/api/aio.md": Contents("Asyncio client API", ("minibroker_client.aio",)),
     "docs/api/bridge.md": Contents("Bridge API", ("minibroker_client.bridge",)),
