@@ -10,7 +10,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.server.hosting import Address, HostedServer, new_event_loop
-from minibroker_client import Connection
+from minibroker_client import Connection, aio
 
 
 def kind(uvloop: bool | None) -> str:
@@ -67,3 +67,22 @@ def test_a_delivery_does_not_wait_for_the_tcp_ack_of_earlier_output(uvloop: bool
         [client] = hosted.call_in_loop(lambda server: list(server.connections))
         made = client.transport.get_extra_info("socket")
         assert made.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
+def test_the_asyncio_client_does_not_wait_for_tcp_acks_either(monkeypatch) -> None:
+    async def no_delay(url: str) -> int:
+        loop, transports = asyncio.get_running_loop(), []
+        create_connection = loop.create_connection
+
+        async def record(*args, **kwargs):
+            transports.append(await create_connection(*args, **kwargs))
+            return transports[-1]
+
+        monkeypatch.setattr(loop, "create_connection", record)
+        async with await aio.connect(url):
+            [(transport, _)] = transports
+            sock = transport.get_extra_info("socket")
+            return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+    with Broker() as broker:
+        assert asyncio.run(no_delay(broker.listen().url))

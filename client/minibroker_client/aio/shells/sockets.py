@@ -7,6 +7,8 @@ reply from the broker are written together at the end of the event-loop iteratio
 from __future__ import annotations
 
 import asyncio
+import socket
+import sys
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
@@ -365,7 +367,10 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         # instead of on exceeding it, so a limit of 0 would pause it with an empty buffer.
         is_tls = transport.get_extra_info("sslcontext") is not None
         self.transport.set_write_buffer_limits(1 if is_tls else 0, 0)
-        self._fd = transport.get_extra_info("socket").fileno()
+        sock = transport.get_extra_info("socket")
+        if sys.platform == "win32":  # pragma: no cover -- elsewhere, asyncio sets this option
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._fd = sock.fileno()
         self._reading.transport = self.transport
         self.wait_until_sent()
 
