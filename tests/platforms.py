@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -27,3 +28,11 @@ def resource_limit(name: str, maximum: int) -> Iterator[None]:
         yield
     finally:
         resource.setrlimit(limit, before)
+
+
+def address_in_use() -> str:
+    """Return this system's error text for a port that is in use."""
+    with socket.create_server(("127.0.0.1", 0)) as taken, socket.socket() as other:
+        with pytest.raises(OSError) as caught:  # noqa: PT011 -- the text is the result
+            other.bind(taken.getsockname())
+        return caught.value.strerror

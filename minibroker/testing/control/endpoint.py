@@ -70,6 +70,7 @@ class Endpoint(ThreadingHTTPServer):
 
     timeout = POLL_INTERVAL
     request_queue_size = 64
+    allow_reuse_address = sys.platform != "win32"  # there, it would bind a port that is in use
 
     def __init__(
         self,

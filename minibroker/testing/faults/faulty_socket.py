@@ -84,6 +84,17 @@ class FaultyTransport(asyncio.Transport):
         if not self._inner.is_closing():
             self._inner.pause_reading()
 
+    @property
+    def has_completed_read(self) -> bool:
+        """Whether data has left the socket but has not reached the protocol. Only on Windows.
+
+        The proactor event loop keeps an overlapped read pending, which takes data as soon as it
+        arrives, so the socket never appears readable. asyncio has no public API for that read.
+        """
+        tls = getattr(self._inner, "_ssl_protocol", None)
+        read = getattr(self._inner if tls is None else tls._transport, "_read_fut", None)
+        return read is not None and (read.done() or not read._ov.pending)
+
     # -- writing
 
     def write(self, data: bytes | bytearray | memoryview) -> None:

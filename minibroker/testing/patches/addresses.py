@@ -6,6 +6,7 @@ Other processes are not affected, and a server at the original address is never 
 from __future__ import annotations
 
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -88,19 +89,35 @@ def _install() -> None:
     kind.connect, kind.connect_ex = _wrap_connect(kind.connect), _wrap_connect(kind.connect_ex)
     socket.getaddrinfo = _wrap_getaddrinfo(socket.getaddrinfo)
     thread.start = _wrap_thread_start(thread.start)
+    if sys.platform == "win32":  # pragma: no cover -- the proactor loop bypasses `socket.connect`
+        proactor: Any = import_module("asyncio.windows_events").IocpProactor
+        proactor.connect = _wrap_proactor_connect(proactor.connect)
     if find_spec("uvloop") is not None:  # uvloop bypasses Python's sockets
         loop: Any = import_module("uvloop").Loop
         loop.create_connection = _wrap_create_connection(loop.create_connection)
 
 
+def _destination(sock: socket.socket, address: Any) -> Any:
+    """Return the address that a socket connects to in place of `address`."""
+    if sock.family in {socket.AF_INET, socket.AF_INET6} and isinstance(address, tuple):
+        port = _target(*address[:2])
+        if port is not None:
+            return (LOOPBACK, port) if sock.family == socket.AF_INET else (LOOPBACK_V6_MAPPED, port)
+    return address
+
+
 def _wrap_connect(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     def connect(self: socket.socket, address: Any) -> Any:
-        if self.family in {socket.AF_INET, socket.AF_INET6} and isinstance(address, tuple):
-            port = _target(*address[:2])
-            if port is not None:
-                address = (LOOPBACK if self.family == socket.AF_INET else LOOPBACK_V6_MAPPED, port)
-        return real(self, address)
+        return real(self, _destination(self, address))
+
+    return connect
+
+
+def _wrap_proactor_connect(real: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(real)
+    def connect(self: Any, sock: socket.socket, address: Any) -> Any:
+        return real(self, sock, _destination(sock, address))
 
     return connect
 

@@ -17,8 +17,14 @@ from ...model.channel import Channel
 from ...model.queues import Entry
 from .deadline import Deadline
 from .settling import blocked_loop_hint
-from .threads import StackPosition, busy_positions, has_unstarted_task, wait_until_idle
-from .unread_bytes import external_connections, unread_by_clients
+from .threads import (
+    IDLE_IS_EXACT,
+    StackPosition,
+    busy_positions,
+    has_unstarted_task,
+    wait_until_idle,
+)
+from .unread_bytes import CAN_LIST_SOCKETS, external_connections, unread_by_clients
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -114,6 +120,8 @@ class ClockWaits:
         deadline, grace = Deadline(None), Deadline(EXTERNAL_CONSUMER_GRACE)
         began = monotonic()
         while True:
+            if not IDLE_IS_EXACT:  # the server's thread may seem idle before it has written
+                self._settler.read_pending()
             idle = wait_until_idle(self._busy_timeout, self._initial_delay)
             self._initial_delay = min(
                 INITIAL_DELAY_FACTOR * (monotonic() - began), MAX_INITIAL_DELAY
@@ -147,15 +155,18 @@ class ClockWaits:
             return False
         outside = external_connections(self._broker.hosted)
         if any(channel.connection in outside for channel in held):
-            if grace.remaining:
+            if grace.remaining or (not CAN_LIST_SOCKETS and self._has_busy_thread()):
                 return True
             self._skipped.update(held)
             return False
-        if busy_positions() - self._idle_positions:
+        if self._has_busy_thread():
             return True
         # A consumer may have woken up and finished since the threads were found idle, and its ack
         # may still be on the way to the broker.
         return not wait_until_idle(self._busy_timeout) or self._held() != held
+
+    def _has_busy_thread(self) -> bool:
+        return bool(busy_positions() - self._idle_positions)
 
     def _run_drive(self, deadline: Deadline) -> bool:
         """Call the clock's `drive` function until it has no effect. Return whether it had any."""

@@ -2,7 +2,7 @@
 
 On Linux the check is exact: threads are idle if all of them are sleeping and none ran during the
 check. A runnable thread that is waiting for a CPU is not idle, so system load does not affect the
-result. On other platforms, threads are idle if they used no CPU time for a short period. Whether a
+result. On other platforms, threads are idle if they make no progress for a short period. Whether a
 sleeping thread is in the middle of some work is inferred from its stack.
 """
 
@@ -23,6 +23,8 @@ from typing import Any, TypeAlias
 from ...common.real_time import monotonic
 
 TASKS = "/proc/self/task"
+IDLE_IS_EXACT = sys.platform == "linux" and Path(TASKS).exists()
+"""Whether the system reports the state of each thread."""
 MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.00005, 0.001
 """The minimum and maximum time between checks, in seconds."""
 CPU_SAMPLE_INTERVAL = 0.002
@@ -126,14 +128,23 @@ def _is_awake(thread: int | None) -> bool:
     return line[line.rindex(b")") + 2] in RUNNABLE_STATES
 
 
-def _no_cpu_used(pause: float) -> bool:
-    """Return whether other threads use almost no CPU time during a pause. Portable fallback."""
-    before = time.process_time_ns() - time.thread_time_ns()
+def _no_progress(pause: float) -> bool:
+    """Return whether other threads stand still during a pause. Portable fallback."""
+    positions, before = _positions(), time.process_time_ns() - time.thread_time_ns()
     time.sleep(max(pause, CPU_SAMPLE_INTERVAL))
-    return time.process_time_ns() - time.thread_time_ns() - before < 50_000
+    used = time.process_time_ns() - time.thread_time_ns() - before
+    # Windows counts CPU time in ticks of 16 ms, which miss most short bursts of work.
+    return used < 50_000 and _positions() == positions
 
 
-_all_idle = _all_sleeping if sys.platform == "linux" and Path(TASKS).exists() else _no_cpu_used
+def _positions() -> set[tuple[FrameType, int]]:
+    """Return the innermost frame of each other thread, with its current instruction."""
+    frames = current_frames()
+    del frames[threading.get_ident()]
+    return {(frame, frame.f_lasti) for frame in frames.values()}
+
+
+_all_idle = _all_sleeping if IDLE_IS_EXACT else _no_progress
 
 
 StackPosition: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import select
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -25,8 +26,11 @@ T = TypeVar("T")
 
 QUIET_ITERATIONS = 3
 """Required loop iterations without new data. Data larger than a socket buffer arrives in pieces."""
+CHECKS = 3 if sys.platform == "win32" else 1
+"""Loop iterations per check. The proactor loop needs two before an accepted client is visible."""
 DESCRIPTORS = Path("/dev/fd")
 """The directory that lists a process's file descriptors. It does not exist on Windows."""
+CAN_LIST_SOCKETS = sys.platform != "win32"
 HEARTBEAT = b"\x08\0\0\0\0\0\0\xce"
 PEEK_SIZE = 4096
 """The number of bytes to peek at to determine whether there is more than heartbeats."""
@@ -66,7 +70,7 @@ def wait_until_read(
         iterations = 0
         with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
             while iterations < quiet and (left := end - monotonic()) > 0:
-                iterations = 0 if server.call_in_loop(has_unread, left) else iterations + 1
+                iterations = 0 if _is_behind(server, left) else iterations + 1
 
 
 def read_pending(servers: Iterable[HostedServer]) -> None:
@@ -79,8 +83,12 @@ def read_pending(servers: Iterable[HostedServer]) -> None:
     for server in servers:
         with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
             for _ in range(0 if server._thread is threading.current_thread() else QUIET_ITERATIONS):
-                if not server.call_in_loop(has_unread, SERVER_REPLY_TIMEOUT):
+                if not _is_behind(server, SERVER_REPLY_TIMEOUT):
                     break
+
+
+def _is_behind(server: HostedServer, timeout: float) -> bool:
+    return any(server.call_in_loop(has_unread, timeout) for _ in range(CHECKS))
 
 
 def has_unread(server: Server) -> bool:
@@ -97,7 +105,11 @@ def has_unread(server: Server) -> bool:
                 return True  # the closure is reported in the next loop iteration
         elif transport.is_reading():
             numbers.append(number)
-    return bool(readable(numbers))
+    return bool(readable(numbers)) or any(map(_has_completed_read, server.connections))
+
+
+def _has_completed_read(client: _Socket) -> bool:
+    return getattr(client.transport, "has_completed_read", False)
 
 
 def readable(numbers: list[int]) -> list[int]:
@@ -113,7 +125,7 @@ def readable(numbers: list[int]) -> list[int]:
 def external_connections(servers: Iterable[HostedServer]) -> set[Connection]:
     """Return the connections whose clients are in other processes.
 
-    The result is empty on platforms where a process cannot list its own sockets.
+    On Windows, where a process cannot list its own sockets, all clients with a socket count.
     """
     found = set()
     ours: set[object] | None = None
@@ -121,7 +133,7 @@ def external_connections(servers: Iterable[HostedServer]) -> set[Connection]:
         if each not in _is_external:
             ours = set(_own_sockets(lambda own: own.getsockname())) if ours is None else ours
             peer = each.transport.get_extra_info("peername")
-            _is_external[each] = bool(peer) and bool(ours) and peer not in ours
+            _is_external[each] = bool(peer) and peer not in ours
         if _is_external[each] and each.protocol.model is not None:
             found.add(each.protocol.model)
     return found
@@ -151,7 +163,7 @@ def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
 def _own_sockets(inspect_socket: Callable[[socket.SocketType], T]) -> Iterator[T]:
     """Yield the result of `inspect_socket` for each socket of this process."""
     try:
-        numbers = [int(each.name) for each in DESCRIPTORS.iterdir()]
+        numbers = [int(each.name) for each in DESCRIPTORS.iterdir()] if CAN_LIST_SOCKETS else []
     except OSError:
         return
     for number in numbers:
@@ -196,8 +208,10 @@ def _unread(server: Server) -> list[str]:
             )
         if not each.protocol.reading:
             found.append(f"{each.name} sent more data than the broker currently accepts")
+    with_data = set(readable(list(sockets)))
     found += [
-        f"{sockets[number].name} sent data that has not been read yet"
-        for number in readable(list(sockets))
+        f"{each.name} sent data that has not been read yet"
+        for number, each in sockets.items()
+        if number in with_data or _has_completed_read(each)
     ]
     return found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 import socket
 import struct
 import threading
@@ -13,6 +14,7 @@ import pytest
 
 from minibroker.testing.control import Endpoint, HttpError
 
+from ...platforms import address_in_use
 from .http_client import Caller
 
 if TYPE_CHECKING:
@@ -216,7 +218,7 @@ def test_endpoint_listens_on_ipv6_and_stops_after_close() -> None:
 def test_a_port_in_use_is_an_error(endpoint: Endpoint) -> None:
     port = urlsplit(endpoint.url).port
     assert port is not None
-    with pytest.raises(OSError, match="in use"):
+    with pytest.raises(OSError, match=re.escape(address_in_use())):
         Endpoint(echo, port=port)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import threading
 from collections.abc import Callable
@@ -21,6 +22,7 @@ from minibroker.testing.faults import Faults
 from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from minibroker_client import Connection as Client
 
+from ...platforms import address_in_use, requires
 from .outboxes import bodies
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
@@ -42,7 +44,9 @@ def test_clients_are_dropped_and_refused_until_the_restart_on_the_same_port(
     assert [each.what for each in broker.faults.happened] == ["kill", "restart"]
 
 
-@pytest.mark.parametrize("where", ["unix", "localhost", "native"])
+@pytest.mark.parametrize(
+    "where", [pytest.param("unix", marks=requires("Unix sockets")), "localhost", "native"]
+)
 def test_restart_listens_on_every_address_again(
     broker: TestBroker, where: str, tmp_path: Path
 ) -> None:
@@ -103,7 +107,7 @@ def test_confirmed_messages_survive_repeated_kills(tmp_path: Path) -> None:
 def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None:
     port = urlsplit(broker.url).port or 0
     broker.kill()
-    with socket.socket() as other, pytest.raises(OSError, match="in use"):
+    with socket.socket() as other, pytest.raises(OSError, match=re.escape(address_in_use())):
         other.bind(("127.0.0.1", port))
     with socket.socket() as other, pytest.raises(ConnectionRefusedError):
         other.connect(("127.0.0.1", port))
@@ -116,7 +120,7 @@ def test_broker_stays_killed_if_its_port_is_taken(broker: TestBroker) -> None:
         other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         other.bind(("127.0.0.1", port))
         other.listen()
-        with pytest.raises(OSError, match="in use"):
+        with pytest.raises(OSError, match=re.escape(address_in_use())):
             broker.restart()
         assert broker.killed
     broker.restart()

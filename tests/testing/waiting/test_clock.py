@@ -21,6 +21,7 @@ from minibroker.testing import TestBroker
 from minibroker.testing.waiting import clock_waits, deadline
 
 from ...counting import calls
+from ...platforms import requires
 
 
 def back(queue: str) -> dict[str, str]:
@@ -210,6 +211,7 @@ def test_advance_async_lets_consumers_in_the_same_loop_work(broker: TestBroker) 
 @pytest.mark.parametrize(
     ("seconds", "named"), [(60, False), (61, True)], ids=["at the last moment", "on the way"]
 )
+@requires("list of the sockets of a process")
 def test_warning_names_a_consumer_whose_event_loop_is_blocked(
     broker: TestBroker, recwarn: pytest.WarningsRecorder, seconds: int, named: bool
 ) -> None:
@@ -231,6 +233,7 @@ def test_warning_names_a_consumer_whose_event_loop_is_blocked(
     )
 
 
+@requires("list of the sockets of a process")
 def test_warning_names_a_consumer_whose_handler_has_not_started(
     broker: TestBroker,
 ) -> None:
@@ -333,6 +336,7 @@ def waits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     monkeypatch.setattr("minibroker.testing.waiting.settling.Settler.wait_for_change", pytest.fail)
 
 
+@requires("list of the sockets of a process")
 @pytest.mark.usefixtures("waits")
 def test_consumer_that_only_holds_a_delivery_is_not_waited_for(broker: TestBroker) -> None:
     """In this thread, in another one that is back at its socket, or for ever until told."""
@@ -376,6 +380,7 @@ def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
     assert warning.filename == __file__
 
 
+@requires("list of the sockets of a process")
 @pytest.mark.usefixtures("waits")
 def test_consumer_can_query_the_broker_and_advance_the_clock(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch

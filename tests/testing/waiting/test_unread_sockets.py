@@ -17,6 +17,8 @@ from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
 from minibroker.testing.waiting.unread_bytes import has_unread, wait_until_read
 
+from ...platforms import requires
+
 Publish = Callable[[bytes], None]
 
 
@@ -83,6 +85,7 @@ def test_closed_servers_are_skipped(broker: TestBroker) -> None:
     wait_until_read(broker.hosted)
 
 
+@requires("readable listening sockets in its event loop")
 def test_client_that_is_not_yet_accepted_is_waited_for(broker: TestBroker) -> None:
     def connect(server: Server) -> bool:  # in the loop, which lets nobody in meanwhile
         clients.append(socket.create_connection(("127.0.0.1", urlsplit(server.urls[0]).port)))
