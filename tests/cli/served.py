@@ -22,6 +22,8 @@ from minibroker.wire.amqp import decode_method, spec
 from minibroker.wire.amqp.constants import METHOD
 from minibroker.wire.amqp.frames import method_frame
 
+from ..platforms import WINDOWS
+
 if TYPE_CHECKING:
     import ssl
 
@@ -31,6 +33,14 @@ __all__ = ["Client", "Served", "code_of", "environment", "refused"]
 
 PATIENCE = 100
 """Seconds after which a process, or an answer, is given up."""
+SIGNAL_RELAY = """
+import signal, socket, threading
+def relay(test):
+    while number := test.recv(1):
+        signal.raise_signal(number[0])
+threading.Thread(target=relay, args=[socket.create_connection({address!r})], daemon=True).start()
+"""
+"""Windows cannot send a signal to one process. This raises it in a thread, as Ctrl-C does there."""
 
 
 def environment(**variables: str) -> dict[str, str]:
@@ -74,6 +84,9 @@ class Served:
 
     def __init__(self, *arguments: str, first: str = "", **variables: str) -> None:
         words = ["serve", "--port", "0", *arguments]
+        self._signals = socket.create_server(("127.0.0.1", 0)) if WINDOWS else None
+        if self._signals is not None:
+            first = SIGNAL_RELAY.format(address=self._signals.getsockname()) + first
         program = f"{first}\nimport sys, minibroker.cli\nsys.exit(minibroker.cli.main({words!r}))"
         how = ["-c", program] if first else ["-m", "minibroker", *words]
         self.process = subprocess.Popen(
@@ -84,6 +97,9 @@ class Served:
             text=True,
             env=environment(**variables),
         )
+        if self._signals is not None:
+            with self._signals as listening:
+                self._signals = listening.accept()[0]
         assert self.process.stdout is not None
         self.ready = self.process.stdout.readline()
         self.url = self.ready[6:].strip() if self.ready.startswith("ready ") else ""
@@ -103,9 +119,16 @@ class Served:
         self.process.stdin.write("x")
         self.process.stdin.flush()
 
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal that the process can handle, also on Windows."""
+        if self._signals is None:
+            self.process.send_signal(number)
+        else:
+            self._signals.sendall(bytes([number]))
+
     def end(self, number: signal.Signals = signal.SIGTERM) -> tuple[int, str]:
         """Send a signal; the exit status, and the rest of the log."""
-        self.process.send_signal(number)
+        self.send_signal(number)
         log = self.ended()
         return self.process.returncode, log
 
@@ -120,6 +143,8 @@ class Served:
         if self.process.poll() is None:
             self.process.kill()
         self.process.communicate()
+        if self._signals is not None:
+            self._signals.close()
 
 
 class Client:

@@ -14,6 +14,7 @@ from minibroker.cli.listeners import Listeners
 from minibroker.cli.options import OptionError, collect
 from minibroker.wire.amqp import spec
 
+from ..platforms import requires
 from .served import Client, Served, code_of, refused
 
 if TYPE_CHECKING:
@@ -58,6 +59,7 @@ def test_an_invalid_listen_table_is_rejected(table: dict[str, Any], said: str) -
         places(listen=[table])
 
 
+@requires("Unix sockets")
 def test_an_unusable_address_is_a_one_line_error(tmp_path: Path) -> None:
     assert "a..b:0: invalid host name" in refused("--port", "0", "--host", "a..b")
     missing = str(tmp_path / "nowhere" / "s")
@@ -84,6 +86,7 @@ def trusting(authority: trustme.CA, name: str | None = None) -> ssl.SSLContext:
     return context
 
 
+@requires("SIGHUP")
 def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
     authority: trustme.CA, tmp_path: Path
 ) -> None:
@@ -156,6 +159,7 @@ def test_plaintext_on_a_tls_port_does_not_affect_the_server(
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+@requires("SIGHUP")
 def test_a_removed_ca_is_no_longer_trusted_after_a_reload(
     authority: trustme.CA, tmp_path: Path, loop: str
 ) -> None:

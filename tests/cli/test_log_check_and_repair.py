@@ -165,6 +165,7 @@ def test_a_repair_that_cannot_write_exits_with_1(
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("minibroker.storage.segments.filesystem.DiskFile.write", full)
+    monkeypatch.setattr("minibroker.storage.segments.windows.WindowsFile.write", full)
     assert main(["log", "repair", str(path)]) == 1
     assert "could not be repaired: [Errno 28]" in capsys.readouterr().err
     assert contents.items() <= contents_of(path).items()

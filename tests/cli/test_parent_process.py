@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -13,10 +12,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.cli import processes
 from minibroker.cli.options import OptionError, collect
 from minibroker.cli.processes import Parent
 
+from ..platforms import requires
 from .served import PATIENCE, Served, environment, refused
 
 if TYPE_CHECKING:
@@ -58,7 +57,7 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
         assert parent.stdout is not None
         assert parent.stderr is not None
         assert parent.stdout.readline().startswith("ready amqp://")
-        parent.send_signal(signal.SIGKILL)
+        parent.kill()
         # Both pipes are the broker's, too: they end with it.
         log = parent.stderr.read()
         assert parent.stdout.read() == ""
@@ -123,6 +122,7 @@ def test_a_process_exit_is_reported_once(monkeypatch: pytest.MonkeyPatch, *, pol
         watched(lambda: Parent(other.pid), end)
 
 
+@requires("zombie processes")
 @pytest.mark.parametrize("polled", [False, True])
 def test_the_exit_of_an_unreaped_parent_is_detected(*, polled: bool) -> None:
     program = f"""
@@ -143,35 +143,5 @@ asyncio.run(main())
     with waiting("-c", starter, program) as parent:
         assert parent.stdout is not None
         assert parent.stdout.readline() == "watching\n"
-        os.kill(parent.pid, signal.SIGKILL)
+        parent.kill()
         assert parent.stdout.readline() == "told False\n"
-
-
-class Kernel:
-    """The functions of Windows for one process."""
-
-    def __init__(self, pid: int) -> None:
-        self.pid = pid
-        self.ended = False
-
-    def OpenProcess(self, rights: int, _: bool, pid: int) -> int | None:  # noqa: N802 -- the name there
-        assert rights == processes.SYNCHRONIZE
-        return 4 if pid == self.pid else None
-
-    def WaitForSingleObject(self, handle: int, milliseconds: int) -> int:  # noqa: N802 -- the name there
-        assert (handle, milliseconds) == (4, 0)
-        return 0 if self.ended else processes.WAIT_TIMEOUT
-
-
-def test_on_windows_a_process_is_checked_by_its_handle(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There `os.kill(pid, 0)` would send it Ctrl-C, and `os.getppid` says the same for ever."""
-    kernel = Kernel(os.getppid())
-    monkeypatch.setattr(processes, "_kernel", kernel)
-    monkeypatch.setattr(os, "kill", None)
-    monkeypatch.delattr(os, "pidfd_open", raising=False)
-    watched = Parent(kernel.pid)
-    assert watched.alive()
-    kernel.ended = True
-    assert not watched.alive()
-    with pytest.raises(OptionError, match="the process does not exist"):
-        Parent(kernel.pid + os.getpid())  # neither the parent nor this process

@@ -16,6 +16,7 @@ from minibroker.cli.options import OptionError
 from minibroker.cli.processes import ReadyFile
 from minibroker_client import Connection
 
+from ..platforms import requires
 from .served import Served, refused
 
 PAGE = Path(__file__).parents[2] / "docs" / "serve.md"
@@ -97,6 +98,7 @@ def test_the_file_is_complete_and_leaves_no_temporary_file(tmp_path: Path) -> No
     assert not path.exists()
 
 
+@requires("way to replace an open file")
 def test_a_reader_sees_complete_content_during_a_rewrite(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     file = ReadyFile(str(path))

@@ -14,6 +14,7 @@ import pytest
 from minibroker import Broker
 from minibroker.wire.amqp import spec
 
+from ..platforms import WINDOWS, address_in_use, requires
 from .served import Client, Served, code_of, refused
 
 WAITING_START = """
@@ -57,7 +58,7 @@ def test_it_prints_the_ready_line_serves_and_exits_with_0_on_a_signal() -> None:
             with Client(served.port) as client, Client(served.port, host="::1"):
                 made = client.call(spec.QueueDeclare("jobs"))
                 assert made == spec.QueueDeclareOk("jobs", 0, 0)
-                served.process.send_signal(number)
+                served.send_signal(number)
                 told = client.next()
                 client.send(0, spec.ConnectionCloseOk())
             log = served.ended()
@@ -83,7 +84,7 @@ def test_stdout_has_the_ready_line_and_one_per_requested_address() -> None:
 def test_each_event_loop_serves_and_a_second_signal_exits_immediately(loop: str) -> None:
     with Served("--loop", loop) as served, Client(served.port) as client:
         assert isinstance(client.opened, spec.ConnectionOpenOk)
-        served.process.send_signal(signal.SIGTERM)
+        served.send_signal(signal.SIGTERM)
         served.line("stopping")
         status, _ = served.end(signal.SIGINT)  # the client does not answer
         assert status == 1
@@ -91,7 +92,7 @@ def test_each_event_loop_serves_and_a_second_signal_exits_immediately(loop: str)
 
 def test_a_second_signal_exits_even_during_the_final_flush(loop: str) -> None:
     with Served("--loop", loop, first=WAITING_END) as served:
-        served.process.send_signal(signal.SIGTERM)
+        served.send_signal(signal.SIGTERM)
         served.line("committing")
         assert served.end() == (1, "")
 
@@ -109,6 +110,7 @@ def test_a_signal_during_startup_exits(number: signal.Signals) -> None:
         assert served.end(number) == (0, "")
 
 
+@requires("SIGHUP")
 def test_a_reload_requested_during_startup_runs_once_ready(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"
     config.write_text("")
@@ -140,6 +142,7 @@ def test_durable_data_survives_a_shutdown(tmp_path: Path) -> None:
         assert "jobs" in broker.vhosts["/"].queues
 
 
+@requires("Unix sockets")
 def test_options_come_from_the_environment_and_a_file(tmp_path: Path) -> None:
     config = tmp_path / "broker.toml"
     path = str(tmp_path / "broker.sock")
@@ -228,6 +231,7 @@ def test_users_of_the_previous_run_are_logged(tmp_path: Path) -> None:
             served.end()
 
 
+@requires("SIGHUP")
 def test_a_reload_changes_all_users_or_none(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"
     config.write_text("[[users]]\nname = 'ann'\npassword = 'old'")
@@ -251,7 +255,7 @@ def test_a_port_in_use_is_a_one_line_error_with_advice() -> None:
         port = str(taken.getsockname()[1])
         said = refused("--port", port)
     assert said == (
-        f"minibroker: cannot listen on localhost:{port}: Address already in use (another program "
+        f"minibroker: cannot listen on localhost:{port}: {address_in_use()} (another program "
         "is listening there; choose another --port, or 0 for any free port)\n"
     )
 
@@ -290,5 +294,6 @@ def test_invalid_options_are_a_one_line_error() -> None:
     assert "cannot be read" in refused("--config", "nowhere.toml")
 
 
+@pytest.mark.skipif(WINDOWS, reason="pip installs no Windows commands from Linux")
 def test_the_command_of_the_readme_is_installed() -> None:
     assert shutil.which("minibroker", path=str(Path(sys.executable).parent)) is not None

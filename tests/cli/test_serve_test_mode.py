@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import socket
 import subprocess
 import sys
@@ -17,6 +16,7 @@ from minibroker.cli.kit import DataDirectoryMarker
 from minibroker.cli.options import OptionError
 from minibroker.wire.amqp import spec
 
+from ..platforms import address_in_use, requires
 from ..testing.control.http_client import Caller
 from .served import Client, Served, environment, refused
 
@@ -144,7 +144,8 @@ def test_durable_data_and_the_clock_survive_a_restart(tmp_path: Path) -> None:
         channel.confirm_delivery()
         channel.basic_publish("", "orders", b"late", pika.BasicProperties(delivery_mode=2))
         served.ask.post("/clock/advance", by="29m")
-        served.end(signal.SIGKILL)
+        served.process.kill()
+        served.ended()
         with pytest.raises(pika.exceptions.AMQPError):
             client.process_data_events(20)
     with Trialled(tmp_path, *data) as served:
@@ -194,7 +195,7 @@ def test_a_control_port_in_use_is_a_one_line_error() -> None:
         port = str(taken.getsockname()[1])
         said = refused("--test", "--port", "0", "--control", port)
     assert said == (
-        f"minibroker: --control: cannot listen on 127.0.0.1:{port}: Address already in use\n"
+        f"minibroker: --control: cannot listen on 127.0.0.1:{port}: {address_in_use()}\n"
     )
 
 
@@ -238,6 +239,7 @@ def test_a_marker_without_a_valid_time_still_marks_the_directory(tmp_path: Path,
     assert DataDirectoryMarker(str(tmp_path)).time is None
 
 
+@requires("ENOTDIR; the broker rejects the path later")
 def test_a_path_that_is_not_a_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(OptionError, match="file cannot be used: Not a directory"):
