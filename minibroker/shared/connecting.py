@@ -13,6 +13,7 @@ from typing import Any, Literal
 from ..common.real_time import monotonic
 from ..common.unix_sockets import unix_socket
 from ..errors import LogError, LogLocked
+from ..storage.segments.windows import retry_on_windows
 from . import handshake
 from .files import LOCK_FILE, PORT_FILE, SOCKET_FILE, ServingLock, is_served, is_served_here
 from .launching import Launch
@@ -182,7 +183,7 @@ def _dial(directory: Path, timeout: float | None) -> socket.socket | None:
     if (directory / SOCKET_FILE).is_socket():
         sock, address = unix_socket(), str(directory / SOCKET_FILE)
     else:
-        port = (directory / PORT_FILE).read_bytes()
+        port = retry_on_windows((directory / PORT_FILE).read_bytes)  # it may be half deleted
         if not port.isdigit() or int(port) > 0xFFFF:
             return None
         with suppress(PermissionError):  # the lock file may belong to another user

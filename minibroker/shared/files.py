@@ -9,6 +9,7 @@ from pathlib import Path
 from ..errors import LogLocked
 from ..storage.segments.lock import DirectoryLock
 from ..storage.segments.ownership import adopt_directory_owner
+from ..storage.segments.windows import retry_on_windows
 
 LOCK_FILE = "shared.lock"
 SOCKET_FILE = "shared.sock"
@@ -79,4 +80,4 @@ def remove_endpoints(directory: Path) -> None:
     proofs = directory.glob(f"{PROOF_PREFIX}*")
     for path in (directory / SOCKET_FILE, directory / PORT_FILE, *proofs):
         with suppress(OSError):
-            path.unlink()
+            retry_on_windows(path.unlink)  # waiting clients keep reading the port file

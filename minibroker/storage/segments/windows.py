@@ -240,6 +240,11 @@ def _link_or_copy(path: str, aside: str) -> None:
         shutil.copyfile(path, aside)
 
 
+def retry_on_windows(step: Callable[[], Result]) -> Result:
+    """Call `step`. On Windows, retry it briefly while another process has its file open."""
+    return _retry(step) if os.name == "nt" else step()
+
+
 def _retry(step: Callable[[], Result]) -> Result:
     """Call `step`, retrying on `PermissionError` for up to `RETRY_TIMEOUT` seconds.
 
