@@ -473,7 +473,7 @@ class MemoryChannel(ReleasedMethods):
 class PersistentChannel(MemoryChannel):
     """A channel of a broker with a data directory. Completed calls survive a process crash.
 
-    The per-message methods call `MemoryChannel` by name, which is faster than `super()`.
+    The per-message methods avoid `super()`, which is slow.
     """
 
     def __init__(
@@ -535,7 +535,11 @@ class PersistentChannel(MemoryChannel):
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Acknowledge deliveries, and write the change to the operating system."""
-        MemoryChannel.ack(self, tag, multiple)
+        try:
+            self._ack(tag, multiple)
+        except MiniBrokerError as error:
+            self._check_lease(tag)
+            raise self.connection.handle_error(error, "basic.ack", self.inner) from error
         self._write_out()
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:

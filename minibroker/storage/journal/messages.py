@@ -62,6 +62,7 @@ PREFIX_CACHE_SIZE = 1024
 """Maximum number of cached record prefixes. Most messages have the same prefix as an
 earlier one.
 """
+_pack_ref, _pack_header = STORE_REF.pack, record.HEADER.pack
 
 
 class StoredMessage(NamedTuple):
@@ -124,7 +125,7 @@ class Encoder:
     __slots__ = ("_last_prefix", "_prefix_cache", "_threshold")
 
     def __init__(self, threshold: int | None = None) -> None:
-        self._threshold = threshold
+        self._threshold = (1 << 62) if threshold is None else threshold
         self._prefix_cache: dict[tuple[str, str, bytes], tuple[bytes, int]] = {}
         self._last_prefix: tuple[Any, ...] = None, None, None, None, b"", 0, 0
         """The latest prefix's four inputs, the prefix, its CRC and the size before the body."""
@@ -141,8 +142,7 @@ class Encoder:
         """
         parts: list[bytes] = []
         entries = total_size = 0
-        pack_ref, pack_header, header_size = STORE_REF.pack, record.HEADER.pack, record.HEADER_SIZE
-        largest = (1 << 62) if self._threshold is None else self._threshold
+        threshold = self._threshold
         exchange, key, header, sections, prefix, crc, fixed = self._last_prefix
         for item in items:
             kind = type(item)
@@ -154,32 +154,33 @@ class Encoder:
             message = item.published if kind is QuorumEntry else item.message
             message.position = position
             body = message.body
-            if kind is SharedMessage or type(message) is not Message or len(body) >= largest:
-                shared_entries = item.entries if kind is SharedMessage else [item]
-                size, count = (
-                    self._encode_general(message, shared_entries, parts),
-                    len(shared_entries),
-                )
-            else:
-                if (
-                    message.exchange is not exchange
-                    or message.routing_key is not key
-                    or message.properties.encoded is not header
-                    or message.properties.sections is not sections
-                ):
-                    prefix, crc = self._prefix_of(message)
-                    exchange, key = message.exchange, message.routing_key
-                    header = message.properties.encoded  # May have been encoded just now.
-                    sections, fixed = message.properties.sections, len(prefix) + STORE_REF.size
-                    self._last_prefix = exchange, key, header, sections, prefix, crc, fixed
-                ref = pack_ref(item.queue.store.store_id, item.seq, item.expires or 0)
-                length = fixed + len(body)
-                head = pack_header(length, crc32(body, crc32(ref, crc)), MESSAGE)
-                parts += (head, prefix, ref, body)
-                size, count = header_size + length, 1
-            message.stored_size = share = size // count
-            entries += count
-            total_size += share * count
+            if kind is SharedMessage or type(message) is not Message or len(body) >= threshold:
+                shared = item.entries if kind is SharedMessage else [item]
+                size = self._encode_general(message, shared, parts)
+                message.stored_size = share = size // len(shared)
+                entries += len(shared)
+                total_size += share * len(shared)
+                position += size
+                continue
+            properties = message.properties
+            if (
+                message.exchange is not exchange
+                or message.routing_key is not key
+                or properties.encoded is not header
+                or properties.sections is not sections
+            ):
+                prefix, crc = self._prefix_of(message)  # This may set `properties.encoded`.
+                exchange, key = message.exchange, message.routing_key
+                header, sections = properties.encoded, properties.sections
+                fixed = len(prefix) + STORE_REF.size
+                self._last_prefix = exchange, key, header, sections, prefix, crc, fixed
+            ref = _pack_ref(item.queue.store.store_id, item.seq, item.expires or 0)
+            length = fixed + len(body)
+            head = _pack_header(length, crc32(body, crc32(ref, crc)), MESSAGE)
+            parts += (head, prefix, ref, body)
+            message.stored_size = size = record.HEADER_SIZE + length
+            entries += 1
+            total_size += size
             position += size
         return parts, entries, total_size
 
@@ -209,7 +210,7 @@ class Encoder:
             for each in entries
         ]
         body, flags, marks = message.body, 0, b""
-        if self._threshold is not None and len(body) >= self._threshold:
+        if len(body) >= self._threshold:
             smaller = lz4.block.compress(body, store_size=True)
             if len(smaller) < len(body):
                 body, flags = smaller, COMPRESSED

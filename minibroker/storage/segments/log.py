@@ -169,16 +169,15 @@ class Log:
         encoded = frame.encode(position, self.synced, b"".join(records))
         size = len(encoded)
         self._unsynced += [encoded]  # Not `append`: a call could be interrupted.
-        self.end = position + size
+        self.end = end = position + size
         if self.broken:
             return
         try:
             file = self._file
-            if file is not None and self.segments[-1].size + size <= self._allocated:
-                segment = self.segments[-1]
+            if file is not None and (segment := self.segments[-1]).size + size <= self._allocated:
                 file.write(segment.size, encoded)
                 segment.size += size
-                segment.end = position + size
+                segment.end = end
             else:
                 self._write(position, encoded)
             if self._next_file is not None:
