@@ -340,7 +340,7 @@ class Journal(AbstractJournal):
 
     def _write_item(self, store: BaseStore, written: Batch) -> None:
         log = self.log
-        begin = log.end
+        begin, entries, size = log.end, 0, 0
         try:
             self.writing, store.dirty = True, False
             parts, entries, size = self._encoder.encode(self.items[:1], begin + FRAME_HEADER)
