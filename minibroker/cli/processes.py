@@ -74,6 +74,12 @@ def on_signal(
         loop.add_signal_handler(number, callback)
     except NotImplementedError:
         signal.signal(number, lambda *_: loop.call_soon_threadsafe(callback))
+        _keep_awake(loop)
+
+
+def _keep_awake(loop: asyncio.AbstractEventLoop) -> None:
+    # On Windows, a signal does not interrupt the loop's wait, and its handler runs only afterwards.
+    loop.call_later(SLEEP_INTERVAL, _keep_awake, loop)
 
 
 def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: signal.Signals) -> None:

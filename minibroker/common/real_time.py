@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import sys
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,6 +21,26 @@ monotonic: Callable[[], float] = partial(
 """A `time.monotonic` that freezegun does not freeze."""
 
 
+@contextmanager
+def _signal_wakeup_preserved() -> Iterator[None]:
+    """Keep Ctrl-C working in the main thread's event loop.
+
+    On Windows, each loop that is created in the main thread redirects signal wake-ups to itself.
+    """
+    if sys.platform != "win32" or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    import signal  # noqa: PLC0415 -- Windows only
+
+    previous = signal.set_wakeup_fd(-1)
+    try:
+        yield
+    finally:
+        signal.set_wakeup_fd(-1)
+        with suppress(OSError, ValueError):  # the previous descriptor has been closed
+            signal.set_wakeup_fd(previous)
+
+
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create an asyncio event loop that uses real time, for a background thread.
 
@@ -26,6 +48,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     """
     import asyncio  # noqa: PLC0415 -- most users of this module need no event loop
 
-    loop = asyncio.new_event_loop()
+    with _signal_wakeup_preserved():
+        loop = asyncio.new_event_loop()
     loop.time = monotonic  # type: ignore[method-assign]  # the clock of the loop's timers
     return loop

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import socket
 import sys
 
@@ -86,3 +87,14 @@ def test_the_asyncio_client_does_not_wait_for_tcp_acks_either(monkeypatch) -> No
 
     with Broker() as broker:
         assert asyncio.run(no_delay(broker.listen().url))
+
+
+def test_a_hosted_server_leaves_signal_wakeups_to_the_application() -> None:
+    own, other = socket.socketpair()
+    own.setblocking(False)
+    with own, other, Broker() as broker:
+        before = signal.set_wakeup_fd(own.fileno())
+        try:
+            broker.listen()
+        finally:
+            assert signal.set_wakeup_fd(before) == own.fileno()
