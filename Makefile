@@ -10,15 +10,25 @@ PIP := $(PY) -m pip --disable-pip-version-check --quiet
 PYTEST := $(PY) -m pytest -q
 CODE := minibroker client examples tests bench .ci
 FORMATTED := $(CODE) docs/examples
+SERVE_TESTS := listeners log_check_and_repair logging memory parent_process ready_file serve \
+	serve_test_mode signals startup storage_failure
+# The tests that run under Wine: make windows-test WINDOWS_TESTS="tests/shared -k kill"
+WINDOWS_TESTS ?= tests/storage tests/scenarios tests/shared tests/server/test_loops.py \
+	$(SERVE_TESTS:%=tests/cli/test_%.py) tests/testing --ignore=tests/testing/differential
+WINDOWS_SMOKE_TESTS := tests/storage/commit tests/storage/segments tests/shared \
+	tests/server/test_loops.py tests/cli/test_serve.py tests/testing/assertions/test_queries.py \
+	tests/testing/patches/test_addresses.py tests/testing/test_other_protocols.py \
+	--ignore=tests/shared/test_random_kills.py --ignore=tests/shared/test_reconnecting.py
+WINDOWS_PYTEST := $(PY) .ci/windows_test.py -n auto --dist worksteal --hypothesis-profile=brief
 
 # Many containers set this. Every process that a test starts would then recompile the broker.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test integration test-all differential check lint types imports rules wheel-test oldest-test bench bench-smoke coverage references semantics names format clean
+.PHONY: help run test integration test-all differential check lint types imports rules wheel-test oldest-test windows-test windows-smoke bench bench-smoke coverage references semantics names format clean
 
 help:  ## List the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
 
 run: $(VENV)/run.stamp  ## Start a broker on port 5672, with the web UI on port 15672
 	@$(PY) -m minibroker serve
@@ -57,6 +67,12 @@ wheel-test: $(VENV)/dev.stamp
 
 oldest-test: $(VENV)/dev.stamp  ## Test with the oldest library versions that pyproject.toml allows
 	$(PY) .ci/oldest_test.py
+
+windows-test: $(VENV)/run.stamp  ## Test storage, shared directories, the server and the test kit with a Windows Python under Wine
+	$(WINDOWS_PYTEST) $(WINDOWS_TESTS)
+
+windows-smoke: $(VENV)/run.stamp  ## Run the part of the Windows tests that CI runs
+	$(WINDOWS_PYTEST) $(WINDOWS_SMOKE_TESTS)
 
 bench: $(VENV)/bench.stamp  ## Run the benchmarks and print their tables
 	$(PY) -m pytest bench --benchmark-only -q -o faulthandler_timeout=300

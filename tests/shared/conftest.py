@@ -1,5 +1,6 @@
 """Fixtures for shared data directories. Each test ends with no broker process left."""
 
+import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -23,4 +24,6 @@ def directory(request):
 
 @pytest.fixture
 def url(directory):
-    return f"{file_url(str(directory))}?shared=true"
+    # Wine 8 sometimes leaves a socket of a killed process open. Only heartbeats detect that.
+    heartbeat = "&heartbeat=10" if os.name == "nt" else ""
+    return f"{file_url(str(directory))}?shared=true{heartbeat}"

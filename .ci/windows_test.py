@@ -1,0 +1,152 @@
+"""Run tests with a Windows Python under Wine.
+
+Usage: .ci/windows_test.py [--setup | PYTEST_ARGUMENT...]
+
+The script requires Wine and, for the first run, micromamba. It installs a Windows Python from
+conda-forge, the Windows wheels of the test dependencies and a Wine prefix into .venv/windows.
+`--setup` stops after that. The tests import MiniBroker from the source tree.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from subprocess import DEVNULL, PIPE, Popen
+
+ROOT = Path(__file__).resolve().parents[1]
+HOME = ROOT / ".venv" / "windows"
+PYTHON = HOME / "python"
+PACKAGES = PYTHON / "Lib" / "site-packages"
+PYTHON_VERSION = "3.12"
+TEST_LIBRARIES = {
+    "aio-pika", "celery", "dirty-equals", "freezegun", "hypothesis", "kombu", "paho-mqtt", "pamqp",
+    "pika", "pytest", "pytest-asyncio", "pytest-benchmark", "pytest-xdist", "time-machine",
+    "trustme",
+}  # fmt: skip
+"""The part of the `test` extra that these tests import."""
+WINDOWS_LIBRARIES = "colorama", "tzdata"
+"""Indirect dependencies that pip omits, because it evaluates markers for the host platform."""
+WINE_CONSTRAINTS = ("cryptography<42",)
+"""Later versions require a system library that Wine 8 lacks. Tests use it to make certificates."""
+PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider"
+# The watchdog in tests/hanging.py does not work on Windows.
+WATCHDOG = "-o", "faulthandler_timeout=300", "-o", "faulthandler_exit_on_timeout=true"
+DISABLED = (
+    "mscoree",  # offers to download Mono
+    "mshtml",  # offers to download Gecko
+    "winedbg.exe",  # keeps a crashed process waiting
+    "winedevice.exe",  # makes each `stat` call several times slower
+    "winemenubuilder.exe",  # edits the desktop's menus
+)
+"""The parts of Wine that are not loaded."""
+ENVIRONMENT = {
+    **os.environ,
+    "WINEPREFIX": str(HOME / "prefix"),
+    "WINEDEBUG": "-all",
+    # Wine 8's C runtime cannot lock files, so Python loads Microsoft's.
+    "WINEDLLOVERRIDES": f"ucrtbase=n,b;{','.join(DISABLED)}=",
+    "PYTHONDONTWRITEBYTECODE": "",
+    # Bytecode contains Windows paths, so it must not be shared with the host's Python.
+    "PYTHONPYCACHEPREFIX": f"Z:{HOME / 'bytecode'}",
+}
+
+
+def run(*command: str | Path) -> None:
+    """Run a setup command; exit with its status if it fails."""
+    if status := subprocess.call(command, env=ENVIRONMENT):
+        sys.exit(status)
+
+
+def require(program: str, advice: str) -> None:
+    """Exit with an explanation if a program is not on PATH."""
+    if shutil.which(program) is None:
+        sys.exit(f"error: the Windows tests require {program}, which is not installed. {advice}")
+
+
+@contextmanager
+def wine_session() -> Iterator[None]:
+    """On exit, end the Wine server of this prefix and every process that it still runs."""
+    try:
+        yield
+    finally:
+        for option in ("--kill", "--wait"):
+            subprocess.call(["wineserver", option], env=ENVIRONMENT)
+
+
+def requirements() -> list[str]:
+    """Return the requirements to install, with the version bounds from pyproject.toml."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    extras = project["optional-dependencies"]
+    tests = [each for each in extras["test"] if each.partition(">=")[0] in TEST_LIBRARIES]
+    return [
+        *project["dependencies"],
+        *extras["management"],
+        *tests,
+        *WINDOWS_LIBRARIES,
+        *WINE_CONSTRAINTS,
+    ]
+
+
+def install_python(libraries: Sequence[str]) -> None:
+    """Install a Windows Python with these libraries and an editable MiniBroker."""
+    channel = "--override-channels", "--channel", "conda-forge"
+    create = "micromamba", "create", "--quiet", "--yes", "--platform", "win-64", *channel
+    run(*create, "--prefix", PYTHON, f"python={PYTHON_VERSION}")
+    # Wine 8 crashes in these two, and `platform` and `shutil` have fallbacks for them.
+    (PYTHON / "DLLs" / "_wmi.pyd").unlink()
+    (PACKAGES / "wine.pth").write_text("import _winapi; del _winapi.CopyFile2", encoding="utf-8")
+    # micromamba puts pip where a Linux Python expects it. Windows cannot tell `lib` from `Lib`.
+    shutil.rmtree(PYTHON / "lib", ignore_errors=True)
+    pip = sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--no-warn-conflicts"
+    target = "--target", PACKAGES
+    wheels = "--platform=win_amd64", f"--python-version={PYTHON_VERSION}", "--only-binary=:all:"
+    run(*pip, *target, *wheels, *libraries)
+    run(*pip, *target, "--no-deps", "--editable", ROOT)
+
+
+def set_up() -> None:
+    """Create the Windows Python and the Wine prefix, unless they are up to date."""
+    require("wine", "On Debian and Ubuntu: apt-get install wine wine64")
+    libraries = requirements()
+    stamp, contents = HOME / "stamp", repr([libraries, Path(__file__).read_bytes()])
+    if stamp.exists() and stamp.read_text(encoding="utf-8") == contents:
+        return
+    require("micromamba", "It installs the Windows Python from conda-forge.")
+    print(f"creating {HOME.relative_to(ROOT)} with Python {PYTHON_VERSION}", flush=True)
+    shutil.rmtree(HOME, ignore_errors=True)
+    install_python(libraries)
+    with wine_session():
+        run("wine", "wineboot", "--init")
+        run("wine", "winecfg", "-v", "win10")
+    stamp.write_text(contents, encoding="utf-8")
+
+
+def run_python(arguments: Sequence[str]) -> int:
+    """Run the Windows Python and return its exit status."""
+    # Under Wine, Python cannot start if its output is redirected to a file, so `cat` relays it.
+    with Popen(["cat"], stdin=PIPE) as relay, wine_session():
+        command = "wine", PYTHON / "python.exe", *arguments
+        streams = {"stdin": DEVNULL, "stdout": relay.stdin, "stderr": relay.stdin}
+        return subprocess.call(command, cwd=ROOT, env=ENVIRONMENT, **streams)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Set up the environment, run pytest with these arguments and return its exit status."""
+    for stop in (signal.SIGTERM, signal.SIGABRT):  # exit through `wine_session`
+        signal.signal(stop, lambda number, _: sys.exit(128 + number))
+    with HOME.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # the end of one run would kill the processes of another
+        set_up()
+        return 0 if arguments == ["--setup"] else run_python([*PYTEST, *WATCHDOG, *arguments])
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
