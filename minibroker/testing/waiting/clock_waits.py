@@ -155,18 +155,19 @@ class ClockWaits:
             return False
         outside = external_connections(self._broker.hosted)
         if any(channel.connection in outside for channel in held):
-            if grace.remaining or (not CAN_LIST_SOCKETS and self._has_busy_thread()):
+            if grace.remaining or (not CAN_LIST_SOCKETS and self._is_working(held)):
                 return True
             self._skipped.update(held)
             return False
-        if self._has_busy_thread():
+        return self._is_working(held)
+
+    def _is_working(self, held: dict[Channel, Entry]) -> bool:
+        """Return whether a consumer in this process may still be working on a delivery."""
+        if busy_positions() - self._idle_positions:
             return True
         # A consumer may have woken up and finished since the threads were found idle, and its ack
         # may still be on the way to the broker.
         return not wait_until_idle(self._busy_timeout) or self._held() != held
-
-    def _has_busy_thread(self) -> bool:
-        return bool(busy_positions() - self._idle_positions)
 
     def _run_drive(self, deadline: Deadline) -> bool:
         """Call the clock's `drive` function until it has no effect. Return whether it had any."""
