@@ -129,6 +129,7 @@ def test_clients_need_no_user_or_password(broker, url):
 
 
 def test_copies_of_a_connection_stay_shared(broker, url):
+    url = url.partition("&")[0]  # `as_uri` omits other options
     connection = Connection(url)
     assert connection.as_uri() == url
     for copy in (connection.clone(), pickle.loads(pickle.dumps(connection))):
