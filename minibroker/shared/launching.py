@@ -138,7 +138,7 @@ def _start(command: list[str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
             command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT, cwd=Path(command[0]).anchor or None, env=environment,
-            **platform_options,
+            text=False, **platform_options,
         )  # fmt: skip
 
     if os.name != "nt":

@@ -235,7 +235,7 @@ def parse_url(url: str) -> dict[str, Any]:
 
 def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
-    rest = []
+    rest: list[tuple[str, str]] = []
     for name, value in query:
         if name in _TLS_QUERY:
             try:

@@ -225,7 +225,7 @@ def _sync_data(descriptor: int) -> None:
 
 def _flush_drive(descriptor: int) -> bool:
     """Sync a file with `F_FULLFSYNC`. Return `False` if that is not supported, as on SMB."""
-    if _FULL_FSYNC is None:
+    if fcntl is None or _FULL_FSYNC is None:
         return False
     try:
         fcntl.fcntl(descriptor, _FULL_FSYNC)
