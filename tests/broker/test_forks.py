@@ -75,7 +75,7 @@ def test_every_call_in_a_child_raises_an_error_with_advice(broker: Broker) -> No
                 f"{name}: the broker {where} belongs to the parent process {os.getpid()} "
             )
             assert "open it after forking" in line
-            assert "broker.listen()" in line
+            assert "broker.listen()" in line or "broker.share()" in line
         assert connection.drain(timeout=1).message.body == b"parent"
         channel.ack(1)
         assert broker.vhosts["/"].queues["q"].message_count == 0

@@ -221,6 +221,7 @@ def test_an_unacked_message_is_redelivered_and_its_late_ack_fails(
 def test_prefetched_messages_are_read_once_after_a_reconnect(client, endpoint, recovering, channel):
     got = []
     endpoint.fill("q", ALL)
+    channel.qos(len(ALL))  # on some URLs, a `SimpleQueue` prefetches only if a limit is set
     with channel.reader("q") as reader:
         client.call(acking(got), reader.read())
         recovering.wait_until(lambda: len(reader.buffer) == len(ALL) - 1)
