@@ -13,6 +13,7 @@ from minibroker.storage.journal import messages
 from minibroker.storage.journal.messages import Encoder, SharedMessage, decode
 from minibroker.storage.segments import record
 from minibroker.wire.amqp import encode_properties_cached
+from minibroker.wire.amqp1.sections import AMQP1Properties
 from minibroker.wire.properties import Properties
 
 from ...broker.restarts import PERSISTENT, persistent
@@ -119,6 +120,16 @@ def test_unencoded_properties_are_not_mistaken_for_each_other() -> None:
         assert each.message.properties.encoded is None
     found = [decode(each, 0, 1).message.properties.message_id for each in records(*items)]
     assert found == message_ids
+
+
+def test_messages_with_equal_properties_keep_their_own_amqp_1_sections() -> None:
+    shared, sections = persistent(), [b"first", b"second", b"second", b"third"]
+    encode_properties_cached(shared)
+    items = [
+        item(1, seq, message=Message("x", "k", AMQP1Properties.of(shared, each), b""))
+        for seq, each in enumerate(sections)
+    ]
+    assert [decode(each, 0, 1).message.properties.sections for each in records(*items)] == sections
 
 
 def test_other_records_keep_their_order_between_messages() -> None:
