@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import NamedTuple, Protocol, TypeVar
 
 from ...errors import CommandInvalid
@@ -41,6 +42,7 @@ def _method(class_id: int, method_id: int, description: str) -> Callable[[_Recor
     return register
 
 
+@lru_cache(maxsize=128)
 def method_name(class_id: int, method_id: int) -> str:
     """Return a method's name in the specification, such as "queue.declare-ok", or else its IDs."""
     record = BY_ID.get((class_id, method_id))
