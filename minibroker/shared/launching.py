@@ -134,11 +134,11 @@ def _start(command: list[str]) -> subprocess.Popen[bytes]:
     # A one-file PyInstaller build then unpacks its own files, which outlast those of this process.
     environment = {**os.environ, "PYINSTALLER_RESET_ENVIRONMENT": "1"}
 
-    def start(**platform_options: Any) -> subprocess.Popen[bytes]:
+    def start(**platform_options: Any) -> subprocess.Popen[Any]:
         return subprocess.Popen(
             command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT, cwd=Path(command[0]).anchor or None, env=environment,
-            text=False, **platform_options,
+            **platform_options,
         )  # fmt: skip
 
     if os.name != "nt":

@@ -249,9 +249,7 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
             found[name] = parse_number(name, value)
         elif scheme == "file" and name == "shared":
             rest[:0] = parse_qsl(SHARED_QUERY) if parse_flag(name, value) else ()
-        elif scheme == "file" and name in _FILE_OPTIONS:
-            rest.append((name, value))
-        elif has_own_query(scheme):
+        elif (scheme == "file" and name in _FILE_OPTIONS) or has_own_query(scheme):
             rest.append((name, value))
         else:
             known = sorted(

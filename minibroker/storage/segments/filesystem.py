@@ -225,8 +225,9 @@ def _sync_data(descriptor: int) -> None:
 
 def _flush_drive(descriptor: int) -> bool:
     """Sync a file with `F_FULLFSYNC`. Return `False` if that is not supported, as on SMB."""
-    if fcntl is None or _FULL_FSYNC is None:
+    if _FULL_FSYNC is None:
         return False
+    assert fcntl is not None
     try:
         fcntl.fcntl(descriptor, _FULL_FSYNC)
     except OSError as error:
