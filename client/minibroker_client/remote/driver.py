@@ -16,6 +16,8 @@ from minibroker.model.message import Message
 from ..transport.renamed import DRIVER_NAMES, with_old_names
 
 MIB = 1 << 20
+MAX_PREFETCH_BYTES = 8 * MIB
+"""The total body size that one `lease` call should not exceed per queue, except by one message."""
 
 
 class DriverError(Exception):
@@ -23,6 +25,10 @@ class DriverError(Exception):
 
     Drivers convert their library's errors to this exception. Its message is shown to the user.
     """
+
+
+class RegistryUnavailable(DriverError):
+    """The credentials or the account's limits do not allow the use of the `ClientRegistry`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +52,8 @@ class Features:
         batch: The preferred number of messages per `put`, `ack` or `nack` call.
         refresh: How long the client may cache the topology, in seconds. Use 0 if `put` reports the
             topology version.
+        registry_lifetime: The shortest lifetime of a `ClientRegistry` record, in seconds. Set it
+            if registry calls are expensive or rate-limited.
     """
 
     priority: bool = False
@@ -68,6 +76,8 @@ class Features:
     """The preferred number of messages per `put`, `ack` or `nack` call."""
     refresh: float = 0.0
     """How long the topology is cached, in seconds. 0 means that `put` reports changes."""
+    registry_lifetime: float = 0.0
+    """The shortest lifetime of a `ClientRegistry` record, in seconds."""
 
 
 class QueueInfo(NamedTuple):
@@ -159,10 +169,21 @@ class Put:
     """The rejected messages. All other messages of the batch are stored."""
 
 
+class Expired(NamedTuple):
+    """The result of `SupportsExpiry.lease_expired`."""
+
+    leased: list[Leased]
+    """The expired messages, which the client dead-letters and acks."""
+    next_expiry: int | None = None
+    """The expiry time of the first message that was left in the queue, if it is known."""
+
+
 class TopologyStore(Protocol):
     """Storage for exchanges, queues and bindings, shared by all clients of a backend.
 
-    Each declaration is one topology entry: a string key with a string value.
+    Each declaration is one topology entry: a string key with a string value. If a store detects
+    that the backend has lost entries (it was emptied, or restored from a backup), it raises
+    `DriverError`, so that the client reconnects and repeats its declarations.
     """
 
     def version(self) -> object:
@@ -216,6 +237,32 @@ class CountingTopologyStore(TopologyStore, Protocol):
         ...
 
 
+class ClientRegistry(Protocol):
+    """Expiring records of the live clients that own exclusive queues or have consumers.
+
+    A driver provides one in its optional attribute `registry`. The methods may be called while
+    another thread is in `lease`. They raise `RegistryUnavailable` if they are not permitted.
+    """
+
+    def register(self, client: str, value: str, seconds: float) -> None:
+        """Create or replace a client's record, which expires `seconds` from now.
+
+        Args:
+            client: The client's ID: 16 hexadecimal digits.
+            value: Up to 200 ASCII letters and digits. It may be empty.
+            seconds: The record's lifetime, measured by the backend's clock.
+        """
+        ...
+
+    def unregister(self, client: str) -> None:
+        """Remove a client's record, if it exists."""
+        ...
+
+    def load(self) -> dict[str, str]:
+        """Return the value of each record that has not expired, by client ID."""
+        ...
+
+
 @with_old_names(DRIVER_NAMES)
 class Driver(Protocol):
     """One connection to a backend. Its methods raise `DriverError` when the connection is lost.
@@ -251,6 +298,9 @@ class Driver(Protocol):
 
     def declare(self, queue: QueueInfo) -> None:
         """Create the backend resources for a queue, unless they exist.
+
+        The client calls this for every declaration, because an operator may have deleted the
+        resources with the backend's own tools.
 
         Args:
             queue: The queue's name and arguments.
@@ -387,6 +437,28 @@ class SupportsAbandon(Protocol):
 
     def abandon(self) -> None:
         """Requeue the messages of a `lease` call that Ctrl-C interrupted, before `close`."""
+        ...
+
+
+@runtime_checkable
+class SupportsExpiry(Protocol):
+    """Optional interface for drivers that can find expired messages without delivering others."""
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease up to `limit` messages from the head of a queue whose `expires` is `now` or less.
+
+        The delivery count of the other messages must not change, even if several clients call this
+        at the same time.
+        """
+        ...
+
+
+@runtime_checkable
+class SupportsEmptyCheck(Protocol):
+    """Optional interface for drivers whose `size` can be 0 although a message could be leased."""
+
+    def is_empty(self, queue: str) -> bool:
+        """Return whether the queue has no ready or requeued message. If in doubt, return false."""
         ...
 
 

@@ -15,7 +15,7 @@ from minibroker.model.queues.consumers import Consumer, Consumers
 from minibroker.model.queues.entry import ExtendedEntry
 from minibroker.wire.typed_values import Long
 
-from .driver import Leased, Outgoing
+from .driver import MAX_PREFETCH_BYTES, Leased, Outgoing
 from .priority_levels import level_names
 
 if TYPE_CHECKING:
@@ -23,10 +23,6 @@ if TYPE_CHECKING:
 
 MAX_PREFETCH_COUNT = 500
 """The maximum number of messages to lease ahead of the consumers."""
-MAX_PREFETCH_BYTES = 8 << 20
-"""The maximum total size to lease ahead, estimated from recent messages. One message
-may exceed it.
-"""
 COUNT_CACHE_THRESHOLD, COUNT_CACHE_TTL_MS = 1000, 1000
 """For a queue longer than the threshold, `get` caches the message count for this many milliseconds.
 A backend may have to scan every message to count them.

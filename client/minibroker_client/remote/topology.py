@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import threading
+import time
 from collections.abc import Hashable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, ClassVar, NamedTuple
@@ -133,6 +134,26 @@ def _sort_tables(value: Any) -> Any:
     return value
 
 
+class LocalRegistry:
+    """An in-memory `ClientRegistry` for the connections of this process. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._records: dict[str, tuple[str, float]] = {}
+
+    def register(self, client: str, value: str, seconds: float) -> None:
+        """Create or replace a client's record."""
+        self._records[client] = value, time.monotonic() + seconds
+
+    def unregister(self, client: str) -> None:
+        """Remove a client's record."""
+        self._records.pop(client, None)
+
+    def load(self) -> dict[str, str]:
+        """Return the records that have not expired."""
+        now = time.monotonic()
+        return {client: value for client, (value, end) in self._records.copy().items() if end > now}
+
+
 class LocalTopology:
     """An in-memory topology store, for users that may send and receive but not create resources.
 
@@ -146,6 +167,8 @@ class LocalTopology:
     def __init__(self) -> None:
         self._entries: dict[str, str] = {}
         self._version = 0
+        self.registry = LocalRegistry()
+        """The client registry for the connections that share this store."""
 
     @classmethod
     def for_endpoint(cls, endpoint: Hashable) -> LocalTopology:
