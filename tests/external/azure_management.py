@@ -105,7 +105,7 @@ def _schedule_message(namespace: Namespace, queue: Queue, fields: Mapping[str, A
     for item in fields["messages"]:
         message = proton.Message()
         message.decode(bytes({str(key): value for key, value in item.items()}["message"]))
-        numbers.append(namespace.enqueue(queue, message).seq)
+        numbers.append(namespace.enqueue(queue, message))
     return _done(sequence_numbers=_array(proton.Data.LONG, numbers))
 
 

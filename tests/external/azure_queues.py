@@ -8,22 +8,27 @@ from __future__ import annotations
 
 import heapq
 import importlib
+import json
 import sqlite3
 import time
 import uuid
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
-__all__ = ["Entry", "LockLost", "Namespace", "Queue", "QueueNotFound", "now_ms"]
+__all__ = ["Entry", "LockLost", "Namespace", "Queue", "QueueNotFound", "Settings", "now_ms"]
 
 DEAD_LETTERS = "/$DeadLetterQueue"
 SCHEDULED = "x-opt-scheduled-enqueue-time"
 
-TABLE = """
+DUPLICATE_WINDOW = 600_000
+"""Milliseconds for which duplicate detection stores a message ID: the service's default."""
+
+TABLES = """
+create table if not exists queues (name text primary key, settings text, last_seq int);
 create table if not exists messages (
-    seq integer primary key autoincrement, queue text, deliveries int, enqueued int, due int,
-    expires int, token text, until int, message blob)
+    queue text, seq int, deliveries int, enqueued int, due int, expires int, token text, until int,
+    message blob, primary key (queue, seq));
 """
 
 # What ends a lock. The management node has these words, and the service spells the third like this.
@@ -36,6 +41,17 @@ class QueueNotFound(Exception):
 
 class LockLost(Exception):
     """The lock has expired, or it never was."""
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The properties of a queue."""
+
+    lock: int
+    """The lock duration, in milliseconds."""
+    max_deliveries: int
+    dead_letters_expired: bool = False
+    detects_duplicates: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -59,6 +75,11 @@ class Queue:
     """A queue, or the dead letters of one."""
 
     name: str
+    settings: Settings
+    last_seq: int = 0
+    """The last sequence number. Each queue numbers its messages from 1."""
+    accepted_at: dict[Any, int] = field(default_factory=dict)
+    """The time at which each message ID was accepted, if the queue detects duplicates."""
     ready: list[tuple[int, Entry]] = field(default_factory=list)
     """A heap: what is given back takes its old place."""
     locked: dict[uuid.UUID, Entry] = field(default_factory=dict)
@@ -67,6 +88,15 @@ class Queue:
 
     def put(self, entry: Entry) -> None:
         heapq.heappush(self.ready, (entry.seq, entry))
+
+    def is_duplicate(self, message_id: Any, now: int) -> bool:
+        """Record a message ID, and return whether duplicate detection drops its message."""
+        if not self.settings.detects_duplicates or message_id is None:
+            return False
+        if now - self.accepted_at.get(message_id, 0) < DUPLICATE_WINDOW:
+            return True
+        self.accepted_at[message_id] = now
+        return False
 
     def visible(self) -> list[Entry]:
         """What a peek shows, in order."""
@@ -96,13 +126,13 @@ class Namespace:
         max_deliveries: int = 10,
     ) -> None:
         self.create = create
-        self.lock = int(lock * 1000)
-        self.max_deliveries = max_deliveries
+        self.defaults = Settings(int(lock * 1000), max_deliveries)
         self.queues: dict[str, Queue] = {}
-        for name in names:
-            self._add(name)
         self._file = Store(path)
-        self._next = self._load()
+        self._load()
+        for name in names:
+            if name.lower() not in self.queues:
+                self.add(name, self.defaults)
 
     def find(self, address: str) -> Queue:
         """The queue of an address, or its dead letters. Raises QueueNotFound."""
@@ -113,13 +143,36 @@ class Namespace:
             return self.queues[name.lower()]
         if not self.create:
             raise QueueNotFound(f"The messaging entity {name!r} could not be found.")
-        return self._add(name)
+        self.add(name.partition("/$")[0], self.defaults)
+        return self.queues[name.lower()]
 
-    def enqueue(self, queue: Queue, message: Any) -> Entry:
+    def add(self, name: str, settings: Settings, last_seq: int = 0) -> Queue:
+        """Create a queue and its dead-letter queue."""
+        self.queues[(name + DEAD_LETTERS).lower()] = Queue(name + DEAD_LETTERS, settings)
+        queue = self.queues[name.lower()] = Queue(name, settings, last_seq)
+        self._file.save_queue(queue)
+        return queue
+
+    def delete(self, queue: Queue) -> list[Queue]:
+        """Delete a queue and its dead-letter queue, and return both."""
+        deleted = [self.queues.pop((queue.name + end).lower()) for end in ("", DEAD_LETTERS)]
+        for each in deleted:
+            self._file.delete_queue(each)
+        return deleted
+
+    def listed(self) -> list[Queue]:
+        """Return the queues, without their dead-letter queues."""
+        return [each for each in self.queues.values() if not each.name.endswith(DEAD_LETTERS)]
+
+    def enqueue(self, queue: Queue, message: Any) -> int:
+        """Store a message unless it is a duplicate, and return the last sequence number."""
         now = now_ms()
+        if queue.is_duplicate(message.id, now):
+            return queue.last_seq
         lifetime = int(message.ttl * 1000)
-        entry = Entry(self._next, message, now, expires=now + lifetime if lifetime else 0)
-        self._next += 1
+        queue.last_seq += 1
+        self._file.save_queue(queue)
+        entry = Entry(queue.last_seq, message, now, expires=now + lifetime if lifetime else 0)
         # Symbols are equal to the strings of the same letters.
         due = int((message.annotations or {}).get(SCHEDULED) or 0)
         if due > now:
@@ -128,27 +181,27 @@ class Namespace:
         else:
             queue.put(entry)
         self._file.save(queue, entry)
-        return entry
+        return entry.seq
 
     def cancel(self, queue: Queue, seq: int) -> None:
         """Take a scheduled message back."""
         entry = queue.scheduled.pop(seq, None)
         if entry is not None:
-            self._file.forget(entry)
+            self._file.forget(queue, entry)
 
     def take(self, queue: Queue, *, lock: bool) -> Entry | None:
         """The next message, locked; without a lock it is gone at once."""
         while queue.ready:
             _, entry = heapq.heappop(queue.ready)
             if 0 < entry.expires <= now_ms():
-                self.dead_letter(queue, entry, "TTLExpiredException")
+                self._expire(queue, entry)
                 continue
             if not lock:
-                self._file.forget(entry)
+                self._file.forget(queue, entry)
                 return entry
             # Letters only: python-qpid-proton reads the token of a delivery as text.
             entry.token = uuid.UUID(bytes_le=uuid.uuid4().hex[:16].encode())
-            entry.until = now_ms() + self.lock
+            entry.until = now_ms() + queue.settings.lock
             queue.locked[entry.token] = entry
             self._file.save(queue, entry)
             return entry
@@ -157,7 +210,7 @@ class Namespace:
     def renew(self, queue: Queue, token: uuid.UUID) -> int:
         """Until when the lock holds now. Raises LockLost."""
         entry = queue.entry_of(token)
-        entry.until = now_ms() + self.lock
+        entry.until = now_ms() + queue.settings.lock
         self._file.save(queue, entry)
         return entry.until
 
@@ -174,7 +227,7 @@ class Namespace:
             del queue.locked[entry.token]
             entry.token, entry.until = None, 0
         if outcome == "completed":
-            self._file.forget(entry)
+            self._file.forget(queue, entry)
             return
         if outcome == "suspended":
             self.dead_letter(queue, entry, reason, description)
@@ -182,7 +235,7 @@ class Namespace:
         entry.deliveries += outcome != "released"
         if outcome == "defered":
             queue.deferred[entry.seq] = entry
-        elif entry.deliveries >= self.max_deliveries:
+        elif entry.deliveries >= queue.settings.max_deliveries:
             times = f"Message could not be consumed after {entry.deliveries} delivery attempts."
             self.dead_letter(queue, entry, "MaxDeliveryCountExceeded", times)
             return
@@ -194,8 +247,8 @@ class Namespace:
         self, queue: Queue, entry: Entry, reason: str | None, description: str | None = None
     ) -> None:
         """Move an entry to the dead letters; one that is there already is gone."""
-        if queue.name.lower().endswith(DEAD_LETTERS.lower()):
-            self._file.forget(entry)
+        self._file.forget(queue, entry)
+        if queue.name.endswith(DEAD_LETTERS):
             return
         properties = dict(entry.message.properties or {})
         properties["DeadLetterReason"] = reason
@@ -209,7 +262,10 @@ class Namespace:
         self._file.save(dead, entry)
 
     def tick(self) -> None:
-        """End the locks, the delays and the lives that are over."""
+        """Release expired locks, and activate the scheduled messages that are due.
+
+        An expired message stays visible to peeks until a receiver reaches it, as the service's may.
+        """
         now = now_ms()
         for queue in list(self.queues.values()):
             for entry in [entry for entry in queue.locked.values() if entry.until <= now]:
@@ -219,34 +275,24 @@ class Namespace:
                 entry.enqueued, entry.due = now, 0
                 queue.put(entry)
                 self._file.save(queue, entry)
-            self._expire(queue, now)
 
-    def _expire(self, queue: Queue, now: int) -> None:
-        over = [entry for _, entry in queue.ready if 0 < entry.expires <= now]
-        if over:
-            gone = {entry.seq for entry in over}
-            queue.ready = [place for place in queue.ready if place[0] not in gone]
-            heapq.heapify(queue.ready)
-        for entry in sorted(over, key=lambda entry: entry.seq):
+    def _expire(self, queue: Queue, entry: Entry) -> None:
+        if queue.settings.dead_letters_expired:
             self.dead_letter(queue, entry, "TTLExpiredException")
+        else:
+            self._file.forget(queue, entry)
 
-    def _add(self, name: str) -> Queue:
-        if not name.lower().endswith(DEAD_LETTERS.lower()):
-            dead = name + DEAD_LETTERS
-            self.queues[dead.lower()] = Queue(dead)
-        return self.queues.setdefault(name.lower(), Queue(name))
-
-    def _load(self) -> int:
-        """Read the file; the next sequence number."""
+    def _load(self) -> None:
+        for name, settings, last_seq in self._file.load_queues():
+            self.add(name, settings, last_seq)
         for name, entry in self._file.load():
-            queue = self.queues.get(name.lower()) or self._add(name)
+            queue = self.queues[name.lower()]
             if entry.token is not None:
                 queue.locked[entry.token] = entry
             elif entry.due:
                 queue.scheduled[entry.seq] = entry
             else:
                 queue.put(entry)
-        return self._file.last() + 1
 
 
 class Store:
@@ -256,25 +302,38 @@ class Store:
         self._database = sqlite3.connect(path, isolation_level=None)
         self._database.execute("pragma journal_mode = wal")
         self._database.execute("pragma synchronous = off")
-        self._database.execute(TABLE)
+        self._database.executescript(TABLES)
+
+    def save_queue(self, queue: Queue) -> None:
+        row = queue.name, json.dumps(asdict(queue.settings)), queue.last_seq
+        self._database.execute("insert or replace into queues values (?, ?, ?)", row)
+
+    def delete_queue(self, queue: Queue) -> None:
+        self._database.execute("delete from messages where queue = ?", (queue.name,))
+        self._database.execute("delete from queues where name = ?", (queue.name,))
+
+    def load_queues(self) -> list[tuple[str, Settings, int]]:
+        rows = self._database.execute("select * from queues")
+        return [(name, Settings(**json.loads(settings)), last) for name, settings, last in rows]
 
     def save(self, queue: Queue, entry: Entry) -> None:
         token = entry.token.hex if entry.token is not None else None
         times = (entry.deliveries, entry.enqueued, entry.due, entry.expires)
         self._database.execute(
             "insert or replace into messages values (?, ?, ?, ?, ?, ?, ?, ?, ?)",
-            (entry.seq, queue.name, *times, token, entry.until, entry.message.encode()),
+            (queue.name, entry.seq, *times, token, entry.until, entry.message.encode()),
         )
 
-    def forget(self, entry: Entry) -> None:
-        self._database.execute("delete from messages where seq = ?", (entry.seq,))
+    def forget(self, queue: Queue, entry: Entry) -> None:
+        key = queue.name, entry.seq
+        self._database.execute("delete from messages where queue = ? and seq = ?", key)
 
     def load(self) -> list[tuple[str, Entry]]:
         """All entries, with the names of their queues."""
         proton = importlib.import_module("proton")
         found = []
         for row in self._database.execute("select * from messages order by seq"):
-            seq, name, deliveries, enqueued, due, expires, token, until, data = row
+            name, seq, deliveries, enqueued, due, expires, token, until, data = row
             message = proton.Message()
             message.decode(data)
             lock = uuid.UUID(token) if token else None
@@ -282,11 +341,6 @@ class Store:
                 (name, Entry(seq, message, enqueued, due, expires, deliveries, lock, until))
             )
         return found
-
-    def last(self) -> int:
-        """The largest sequence number ever."""
-        row = self._database.execute("select max(seq) from sqlite_sequence").fetchone()
-        return row[0] or 0
 
 
 def now_ms() -> int:

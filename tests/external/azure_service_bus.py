@@ -1,8 +1,8 @@
 """An Azure Service Bus emulator for tests, over AMQP 1.0.
 
-It supports queues with locks, dead letters, delays and receive-and-delete, as the unmodified
-azure-servicebus uses them with `UseDevelopmentEmulator=true`. It has no sessions, transactions,
-deferred receive, topics, rules or HTTP management.
+It supports queues with locks, dead letters, delays, duplicate detection and receive-and-delete, as
+the unmodified azure-servicebus uses them with `UseDevelopmentEmulator=true`. It has no sessions,
+transactions, deferred receive, topics or rules. `azure_rest` serves HTTP on the same port.
 
 The nodes are `$cbs`, which accepts any token, `QUEUE`, `QUEUE/$DeadLetterQueue`, and a
 `$management` node for each.
@@ -12,11 +12,14 @@ from __future__ import annotations
 
 import argparse
 import importlib
-from collections.abc import Iterator
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from .azure_management import MESSAGE_LOCK_LOST, answer, outgoing
 from .azure_queues import Entry, Namespace, Queue, QueueNotFound
+from .azure_rest import RestRequest
 
 # Taken as they come: python-qpid-proton is not among what the checks install.
 proton: Any = importlib.import_module("proton")
@@ -87,6 +90,22 @@ class Incoming(handlers.IncomingMessageHandler):  # type: ignore[misc]  # it has
                 self.delegate.on_transfer(delivery, raw)
 
 
+class Watcher:
+    """Calls a function whenever a socket is readable, until the function returns true."""
+
+    def __init__(self, container: Any, sock: socket.socket, on_readable: Callable[[], Any]) -> None:
+        self._on_readable = on_readable
+        selectable = container.selectable(handler=self, delegate=sock)
+        selectable.reading = True
+        selectable._transport = None
+        container.update(selectable)
+
+    def on_selectable_readable(self, event: Any) -> None:
+        if not event.selectable.is_terminal and self._on_readable():
+            event.selectable.terminate()  # closes the socket
+            event.selectable.update()
+
+
 class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no types here
     """The links of all connections to the queues of one namespace."""
 
@@ -102,14 +121,51 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
         """The links to those who receive from a queue; whose turn it is comes first."""
         self.answering: list[Any] = []
         """The links on which `$cbs` and `$management` answer."""
+        self.attached: list[tuple[Any, Queue | None]] = []
+        """Every open link, with its queue."""
         self.delivered: dict[bytes, tuple[Any, Queue, Entry]] = {}
         self.container: Any = None
 
     def on_start(self, event: Any) -> None:
         self.container = event.container
-        self.container.listen(f"amqp://127.0.0.1:{self.port}")
+        listener = socket.create_server(("127.0.0.1", self.port))
+        Watcher(self.container, listener, lambda: self._accept(listener))
         self.container.schedule(TICK, self)
         print("listening", flush=True)  # noqa: T201 -- it tells the test that it is ready
+
+    def _accept(self, listener: socket.socket) -> None:
+        sock, _ = listener.accept()
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+        Watcher(self.container, sock, lambda: self._serve(sock))
+
+    def _serve(self, sock: socket.socket) -> bool:
+        """Choose the protocol of a new connection by its first byte."""
+        with suppress(OSError):
+            if sock.recv(1, socket.MSG_PEEK) == b"A":
+                self._serve_amqp(sock.dup())
+            else:
+                RestRequest(sock, self.namespace, self._delete)
+        return True
+
+    def _serve_amqp(self, sock: socket.socket) -> None:
+        sock.setblocking(False)
+        transport = proton.Transport(proton.Transport.SERVER)
+        connection = self.container.connection(self.container.handler)
+        connection._acceptor = self  # marks it as incoming: proton would otherwise connect
+        transport.bind(connection)
+        selectable = transport._selectable = self.container.selectable(delegate=sock)
+        selectable._transport = transport
+        handlers.IOHandler.update(transport, selectable, self.container.now)
+
+    def _delete(self, queue: Queue) -> None:
+        """Delete a queue, and detach its links."""
+        deleted = self.namespace.delete(queue)
+        gone = [link for link, its_queue in self.attached if its_queue in deleted]
+        for link in gone:
+            text = f"The messaging entity {queue.name!r} could not be found."
+            link.condition = proton.Condition("amqp:not-found", text)
+            link.close()
+        self._forget(gone)
 
     def on_timer_task(self, event: Any) -> None:
         self.namespace.tick()
@@ -140,7 +196,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
 
     def on_link_opened(self, event: Any) -> None:
         try:
-            self._queue_of(_address(event.link))
+            self.attached.append((event.link, self._queue_of(_address(event.link))))
         except QueueNotFound as error:
             event.link.condition = proton.Condition("amqp:not-found", str(error))
             event.link.close()
@@ -150,7 +206,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
 
     def on_link_closing(self, event: Any) -> None:
         # Its locks stay until they expire, as in the service.
-        self._forget([link for link in self._outgoing_links() if link == event.link])
+        self._forget([event.link])
 
     def on_connection_closing(self, event: Any) -> None:
         self._forget_connection(event.connection)
@@ -285,15 +341,13 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
         """The queue of a node; none for `$cbs`. Raises QueueNotFound."""
         return None if address == CBS else self.namespace.find(address.removesuffix(MANAGEMENT))
 
-    def _outgoing_links(self) -> list[Any]:
-        return [*self.answering, *(link for links in self.receivers.values() for link in links)]
-
     def _forget_connection(self, connection: Any) -> None:
-        self._forget([link for link in self._outgoing_links() if link.connection == connection])
+        self._forget([link for link, _ in self.attached if link.connection == connection])
 
     def _forget(self, gone: list[Any]) -> None:
         for links in (self.answering, *self.receivers.values()):
             links[:] = [link for link in links if link not in gone]
+        self.attached = [each for each in self.attached if each[0] not in gone]
         self.delivered = {
             tag: delivered for tag, delivered in self.delivered.items() if delivered[0] not in gone
         }

@@ -12,6 +12,7 @@ from minibroker_client.remote.servicebus import ServiceBusDriver
 from minibroker_client.transport.base import Address
 
 from ....external.servers import ServiceBusServer
+from .admin import management_client
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -43,6 +44,17 @@ class Place:
         self.ends.append(ServiceBusDriver(self.address(**options)))
         driver: ServiceBusDriver = self.ends[-1]
         return driver
+
+    def managing_driver(self, **options: Any) -> ServiceBusDriver:
+        """Return a driver that uses the management API, as it does with the real service."""
+        driver = self.driver(**options)
+        driver.namespace.admin = self.management()
+        return driver
+
+    def management(self) -> Any:
+        """Return the library's management client."""
+        self.ends.append(management_client(self.address()))
+        return self.ends[-1]
 
     def name(self, queue: str) -> str:
         """What a queue is called there."""

@@ -211,7 +211,10 @@ def test_a_ttl_under_a_second_is_passed_to_the_service() -> None:
 def test_an_expired_message_moves_to_the_services_dead_letter_queue(
     driver: ServiceBusDriver, place: Place
 ) -> None:
+    place.management().create_queue(place.name("q"), dead_lettering_on_message_expiration=True)
     driver.put([Outgoing("q", message(b"late"), int(time.time() * 1000) + 1)])
+    driver.namespace.receiver("q").peek(1, 1)  # opening the link takes longer than the TTL
+    driver.lease([("q", 1)], 0)  # the service removes an expired message on a receive
     dead = place.foreign(sub_queue="deadletter")
     [found] = dead.receive_messages(1, max_wait_time=WAIT)
     assert (b"".join(found.body), found.dead_letter_reason) == (b"late", "TTLExpiredException")
