@@ -9,7 +9,7 @@ Concern", "Rollbacks During Failover".
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import quote
 
@@ -24,6 +24,8 @@ WRITE_CONCERN_TIMEOUT_MS = 10_000
 CLOSE_TIMEOUT = 0.5
 """Seconds to spend ending the server sessions on close. They also expire by themselves."""
 AUTHENTICATION_FAILED = 18
+DENIED = frozenset({13, 8000})
+"""The error codes for a missing privilege, and for a limit or missing privilege on Atlas."""
 
 
 class Database:
@@ -103,10 +105,28 @@ class Database:
         found: list[Any] = self.call(list, collection.find(query, *fields, **options))
         return found
 
+    def write_error(self, error: DriverError) -> Mapping[str, Any]:
+        """Return the server's report on the document that failed an ordered write.
+
+        The result is empty if `call` failed for another reason, or if the documents before the
+        failed one have not reached a majority.
+        """
+        cause: Any = error.__cause__
+        if isinstance(cause, self.errors.WriteError):
+            return cause.details or {}
+        if isinstance(cause, self.errors.BulkWriteError):
+            return {} if cause.details["writeConcernErrors"] else cause.details["writeErrors"][0]
+        return {}
+
     def close(self) -> None:
         """Close the client, without waiting long for an unreachable server."""
         with self.pymongo.timeout(CLOSE_TIMEOUT):
             self.client.close()
+
+
+def is_denied(error: DriverError) -> bool:
+    """Return whether `Database.call` failed because of the user's privileges or account limits."""
+    return getattr(error.__cause__, "code", None) in DENIED
 
 
 def pymongo_tls_options(address: Address) -> dict[str, Any]:

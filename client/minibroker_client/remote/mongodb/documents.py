@@ -22,7 +22,7 @@ from typing import Any
 
 from ..driver import Leased, Outgoing, QueueInfo
 from ..fields import TEXTS, foreign, message_from_fields, message_to_fields
-from ..kombu import encode_envelope, parse_envelope_or_raw
+from ..kombu import decode_envelope, encode_envelope, parse_envelope_or_raw
 from ..shared import import_optional
 
 SortSpec = list[tuple[str, int]]
@@ -70,19 +70,25 @@ def decode_document(document: dict[str, Any]) -> Leased:
     }
     token = (document["_id"], document["token"])
     count = int(document.get("count", 1)) - 1
-    expires: Any = document.get("expires")
-    is_time = isinstance(expires, int | float) and math.isfinite(expires)
     if isinstance(body, bytes):
         message = message_from_fields(fields, body, queue)
     else:  # written by another program, possibly as a string
         text = body if isinstance(body, str) else str(body)
         values = {name: fields[name] for name in TEXTS if name in fields and name != "content_type"}
         message = foreign(text.encode(), queue, fields.get("content_type", "text/plain"), **values)
-    return Leased(queue, token, message, count, int(expires) if is_time else None)
+    return Leased(queue, token, message, count, _expiry_time(document))
+
+
+def _expiry_time(document: dict[str, Any]) -> int | None:
+    expires = document.get("expires")
+    return int(expires) if isinstance(expires, int | float) and math.isfinite(expires) else None
 
 
 class NativeFormat:
     """The native document format, with the queries that operate on it. Thread-safe."""
+
+    expiry_field = "expires"
+    """The field that `expiry_time` reads."""
 
     def __init__(self, clock: ServerClock) -> None:
         self.order: SortSpec = [("order", 1), ("seq", 1)]
@@ -150,6 +156,10 @@ class NativeFormat:
         """Decode a leased document."""
         return decode_document(document)
 
+    def expiry_time(self, document: dict[str, Any]) -> int | None:
+        """Return a document's expiry time in milliseconds since the epoch, if it has one."""
+        return _expiry_time(document)
+
 
 class ServerClock:
     """An estimate of the server's clock, based on the last time that the server reported."""
@@ -193,6 +203,9 @@ def hidden_queue_name(queue: str) -> str:
 
 class KombuFormat:
     """Kombu's document format, with extra fields for leased and delayed messages."""
+
+    expiry_field = "payload"
+    """The field that `expiry_time` reads."""
 
     def __init__(self, clock: ServerClock) -> None:
         self.order: SortSpec = [("priority", 1), ("_id", 1)]
@@ -260,6 +273,14 @@ class KombuFormat:
         """Decode a leased document as a Kombu envelope, or else as a raw message."""
         token = (document["_id"], document["token"])
         count = int(document.get("count", 1)) - 1
-        payload = document.get("payload")
-        text = payload if isinstance(payload, (str, bytes)) else str(payload)
-        return parse_envelope_or_raw(queue, token, text, count, "text/plain")
+        return parse_envelope_or_raw(queue, token, _payload(document), count, "text/plain")
+
+    def expiry_time(self, document: dict[str, Any]) -> int | None:
+        """Return the expiry time in a document's envelope, in milliseconds since the epoch."""
+        envelope = decode_envelope(_payload(document), document["queue"])
+        return None if envelope is None else envelope.expires
+
+
+def _payload(document: dict[str, Any]) -> str | bytes:
+    payload = document.get("payload")
+    return payload if isinstance(payload, (str, bytes)) else str(payload)

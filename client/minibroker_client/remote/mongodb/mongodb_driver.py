@@ -8,20 +8,22 @@ made ready when they are due.
 
 from __future__ import annotations
 
-import logging
 import secrets
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import accumulate, takewhile
 from typing import Any
 
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..driver import (
+    MAX_PREFETCH_BYTES,
     MIB,
     DriverError,
+    Expired,
     Features,
     Leased,
     Outgoing,
@@ -36,9 +38,10 @@ from ..topology import entity_key
 from ..transport import RemoteTransport
 from .database import Database
 from .documents import KombuFormat, NativeFormat, ServerClock
+from .indexes import Indexes
+from .registry import MongoRegistry
 from .topology_collection import MongoTopology
 
-logger = logging.getLogger(__name__)
 FEATURES = Features(
     priority=True,
     strict_order=True,
@@ -56,6 +59,12 @@ DUE_CHECK_INTERVAL = 0.05
 """Seconds between checks for expired leases and delays, while a queue has ready messages."""
 CLEANUP_TIMEOUT = 3.0
 """Seconds allowed for deleting messages that were published to deleted queues."""
+DOCUMENT_SIZE = {"size": {"$bsonSize": "$$ROOT"}}
+"""A projection of each document's size in bytes. It requires MongoDB 4.4."""
+REJECTED_DOCUMENT = frozenset({2, 121, 10334, 11000})
+"""The codes of write errors that concern only one document: it has an invalid value, fails the
+collection's validator, is too large, or violates a unique index.
+"""
 
 
 @with_old_names(DRIVER_NAMES)
@@ -77,7 +86,8 @@ class MongoDriver:
         self._last_lease_fields: list[tuple[str, dict[str, Any]]] = []
         """For each queue, the fields that the last `lease` call wrote to its documents."""
         self._next_due_check: dict[str, float] = {}
-        self._is_indexed = False
+        self._server_reports_sizes: bool | None = None
+        """Whether the server supports `DOCUMENT_SIZE`, or `None` until that is known."""
         self._put_ids: defaultdict[str, list[Any]] = defaultdict(list)
         """By queue, the IDs inserted since the last topology check. The queue may be
         deleted now.
@@ -88,13 +98,17 @@ class MongoDriver:
         self._call = self.database.call
         try:
             prefix = address.options.get("prefix", "minibroker")
-            name = f"{prefix}_kombu_facts" if is_shared else f"{prefix}_facts"
-            self._topology_collection = MongoTopology(self.database, name, self._rotate_put_ids)
+            stem = f"{prefix}_kombu" if is_shared else prefix
+            self.registry = MongoRegistry(self.database, f"{stem}_clients", self._server_time)
+            self._topology_collection = MongoTopology(
+                self.database, f"{stem}_facts", self._rotate_put_ids
+            )
             self.topology: TopologyStore = self._topology_collection
             if is_shared:
                 self._use_kombu_collections(address.options)
             else:
                 self.messages = self.database.collection(f"{prefix}_messages")
+            self._indexes = Indexes(self.database, self.messages, self.format.indexes)
             self._sync_clock()
         except BaseException:
             self.database.close()
@@ -118,6 +132,10 @@ class MongoDriver:
         if self.clock.needs_sync:
             self._call(self.clock.sync, self.database.client)
 
+    def _server_time(self) -> int:
+        self._sync_clock()
+        return self.clock.now()
+
     # -- Queues
 
     def register_queue(self, queue: QueueInfo) -> None:
@@ -125,20 +143,8 @@ class MongoDriver:
         self.format.register_queue(queue)
 
     def declare(self, queue: QueueInfo) -> None:
-        """Create the indexes for leasing. If that is not possible, log a warning and continue."""
-        self._is_indexed = True
-        errors = self.database.errors
-        indexes = [self.database.pymongo.IndexModel(**each) for each in self.format.indexes]
-        try:
-            self._call(self.messages.create_indexes, indexes)
-        except DriverError as error:  # not permitted, or the index is still being built
-            if not isinstance(error.__cause__, errors.OperationFailure | errors.NetworkTimeout):
-                raise
-            logger.warning(
-                "could not create the indexes of collection %r, leasing may be slow: %s",
-                self.messages.name,
-                error,
-            )
+        """Create the indexes for leasing, unless they exist. All queues share one collection."""
+        self._indexes.ensure()
 
     def delete(self, queue: str) -> None:
         """Delete the queue's messages. If it is redeclared meanwhile, keep the newer ones."""
@@ -156,7 +162,7 @@ class MongoDriver:
         if self._uses_kombu_format:
             self._release_due(queue)
         else:  # use a single call, because every `get` needs the count
-            due["until"] = {"$lte": self.clock.now()}
+            due["until"] = {"$lte": self._server_time()}
         return int(self._call(self.messages.count_documents, due))
 
     def purge(self, queue: str) -> int:
@@ -166,8 +172,9 @@ class MongoDriver:
 
     def _release_due(self, queue: str) -> None:
         """Make the messages ready whose lease or delay has ended."""
-        if not self._is_indexed:  # the queue may have been declared by an older version
-            self.declare(QueueInfo(queue, {}))
+        if not self._indexes.checked:  # the queue may have been declared by an older version
+            self._indexes.ensure()
+        self._sync_clock()
         due, change = self.format.release_due(queue)
         for batch_filter in self._batched_filters(due):
             self._call(self.messages.update_many, batch_filter, change)
@@ -209,6 +216,7 @@ class MongoDriver:
         """Delete this client's recent messages from the given queues, if they are not declared.
 
         A queue that was redeclared is skipped, because the messages may belong to the new queue.
+        Nothing is deleted if the database has lost its topology, because clients redeclare it.
         """
         if not queues or self.database.is_lost:
             return
@@ -216,6 +224,7 @@ class MongoDriver:
             declared = self._topology_collection.load_keys(
                 [entity_key("q", queue) for queue in queues]
             )
+            self._topology_collection.history.read()  # raises if the topology was lost
             for queue in queues:
                 if entity_key("q", queue) not in declared:
                     ids = [*self._earlier_ids.get(queue, ()), *self._put_ids.pop(queue, ())]
@@ -224,10 +233,10 @@ class MongoDriver:
     # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """Insert the messages, and reject any that exceed the document size limit."""
+        """Insert the messages, and report those that are too large or that the server rejects."""
         self._sync_clock()
         answer = Put()
-        documents = []
+        documents: dict[int, dict[str, Any]] = {}
         for index, each in enumerate(self.format.documents(batch)):
             size = len(each.get("payload") or each["body"]) + len(each.get("headers", ""))
             # A character takes up to four bytes.
@@ -238,16 +247,29 @@ class MongoDriver:
                 reason = "the message with its headers exceeds MongoDB's document limit of 16 MiB"
                 answer.refused.append(Refused(index, reason))
             else:
-                documents.append(each)
-                if (
-                    not self._uses_kombu_format
-                ):  # declarations by Kombu programs are not visible here
+                documents[index] = each
+                # Declarations by Kombu programs are not visible here.
+                if not self._uses_kombu_format:
                     self._put_ids[batch[index].queue].append(each["_id"])
-        if len(documents) == 1:
-            self._call(self.messages.insert_one, documents[0])
-        elif documents:
-            self._call(self.messages.insert_many, documents, ordered=True)
+        while documents and (rejection := self._insert(list(documents.values()))):
+            places = list(documents)
+            answer.refused.append(rejection._replace(place=places[rejection.place]))
+            documents = {place: documents[place] for place in places[rejection.place + 1 :]}
         return answer
+
+    def _insert(self, documents: list[dict[str, Any]]) -> Refused | None:
+        """Insert documents in order, up to the first that the server rejects, and return that."""
+        try:
+            if len(documents) == 1:
+                self._call(self.messages.insert_one, documents[0])
+            else:
+                self._call(self.messages.insert_many, documents, ordered=True)
+        except DriverError as error:
+            failure = self.database.write_error(error)
+            if failure.get("code") not in REJECTED_DOCUMENT:
+                raise
+            return Refused(failure["index"], f"MongoDB rejected the message: {failure['errmsg']}")
+        return None
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Lease ready messages. Never blocks, regardless of `wait`."""
@@ -272,22 +294,85 @@ class MongoDriver:
         For more than one, find the first ready IDs and then lease the documents that are still
         ready.
         """
-        ready, order = self.format.ready_filter(queue), self.format.order
-        taken = self.format.lease_fields(queue, secrets.token_hex(8), self._lease_end())
-        taking = {"$set": taken, "$inc": {"count": 1}}
-        self._last_lease_fields.append((queue, taken))
         if limit == 1:
-            update = self.messages.find_one_and_update
-            one = self._call(update, ready, taking, sort=order, return_document=True)
+            one = self._call(
+                self.messages.find_one_and_update,
+                self.format.ready_filter(queue),
+                self._new_lease_update(queue),
+                sort=self.format.order,
+                return_document=True,
+            )
             return [] if one is None else [one]
-        while first := self._ids(ready, sort=order, limit=limit):
-            still = self.format.recheck_filter(ready, first)
-            if self._call(self.messages.update_many, still, taking).matched_count:
-                indexes = {each: index for index, each in enumerate(first)}
-                group = {"_id": {"$in": first}, "token": taken["token"]}
-                found = self.database.find(self.messages, group)
-                return sorted(found, key=lambda each: indexes[each["_id"]])
+        while ids := self._head_ids(queue, limit):
+            if found := self._lease_ids(queue, ids):
+                return found
         return []
+
+    def _head_ids(self, queue: str, limit: int) -> list[Any]:
+        """Return the first ready IDs that fit into `MAX_PREFETCH_BYTES`, but at least one."""
+        ready, order = self.format.ready_filter(queue), self.format.order
+        if self._server_reports_sizes is False:
+            return self._ids(ready, sort=order, limit=limit)
+        try:
+            head = self.database.find(self.messages, ready, DOCUMENT_SIZE, sort=order, limit=limit)
+        except DriverError as error:
+            # Compatible servers reject the projection with different error codes.
+            is_rejected = isinstance(error.__cause__, self.database.errors.OperationFailure)
+            if self._server_reports_sizes or not is_rejected:
+                raise
+            self._server_reports_sizes = False
+            return self._head_ids(queue, limit)
+        if head:
+            self._server_reports_sizes = True
+        totals = accumulate(each.get("size", 0) for each in head)
+        fitting = sum(total <= MAX_PREFETCH_BYTES for total in totals)
+        return [each["_id"] for each in head[: max(fitting, 1)]]
+
+    def _lease_ids(self, queue: str, ids: list[Any]) -> list[Any]:
+        """Lease the documents in `ids` that are still ready, and return them in that order."""
+        still_ready = self.format.recheck_filter(self.format.ready_filter(queue), ids)
+        update = self._new_lease_update(queue)
+        if not self._call(self.messages.update_many, still_ready, update).matched_count:
+            return []
+        positions = {each: position for position, each in enumerate(ids)}
+        leased = {"_id": {"$in": ids}, "token": update["$set"]["token"]}
+        found = self.database.find(self.messages, leased)
+        return sorted(found, key=lambda each: positions[each["_id"]])
+
+    def _new_lease_update(self, queue: str) -> dict[str, Any]:
+        """Return an update that leases documents with a new token, and record it for `abandon`."""
+        fields = self.format.lease_fields(queue, secrets.token_hex(8), self._lease_end())
+        self._last_lease_fields.append((queue, fields))
+        return {"$set": fields, "$inc": {"count": 1}}
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease the expired messages at the head of a queue, without changing any other message.
+
+        The documents are leased by ID, so a client that loses the race for them leases nothing.
+        """
+        self._last_lease_fields = []
+        self._release_due(queue)
+        ready = self.format.ready_filter(queue)
+        first = self._first_expiry(ready)
+        if first is None or first > now:
+            return Expired([], first)
+        ids = self._head_ids(queue, limit)
+        times = self._expiry_times({"_id": {"$in": ids}})
+        expired = {
+            each for each, expires in times.items() if expires is not None and expires <= now
+        }
+        found = self._lease_ids(queue, list(takewhile(expired.__contains__, ids)))
+        leased = [self.format.decode(queue, each) for each in found]
+        return Expired(leased, self._first_expiry(ready))
+
+    def _first_expiry(self, query: dict[str, Any]) -> int | None:
+        times = self._expiry_times(query, sort=self.format.order, limit=1)
+        return next(iter(times.values()), None)
+
+    def _expiry_times(self, query: dict[str, Any], **options: Any) -> dict[Any, int | None]:
+        fields = ["queue", self.format.expiry_field]
+        found = self.database.find(self.messages, query, fields, **options)
+        return {each["_id"]: self.format.expiry_time(each) for each in found}
 
     def _lease_end(self) -> int:
         return self.clock.now() + int(self.lease_seconds * 1000)

@@ -7,9 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ..driver import DriverError
+from .change_history import VERSION, ChangeHistory
 from .database import Database
-
-VERSION = "version"
 
 
 class MongoTopology:
@@ -19,6 +18,7 @@ class MongoTopology:
         self._database = database
         self._call = database.call
         self._collection = database.collection(name)
+        self.history = ChangeHistory(database, self._collection)
         self._on_version_check = on_version_check
         self._last_delta = (0, 0)
         """The amounts by which the last `add` or `remove` changed the two parts of the version."""
@@ -30,9 +30,9 @@ class MongoTopology:
         counter.
         """
         self._on_version_check()
-        found = self._call(self._collection.find_one, {"_id": VERSION})
+        changes = self.history.read()
         documents = self._call(self._collection.estimated_document_count)
-        return (0, documents) if found is None else (found["changes"], documents - 1)
+        return changes, documents - 1 if changes else documents
 
     def next_version(self, version: Any) -> object:
         """Return the version after the last `add` or `remove`.
@@ -43,8 +43,10 @@ class MongoTopology:
 
     def load(self) -> dict[str, str]:
         """Return all topology entries."""
-        found = self._database.find(self._collection, {"kind": "fact"})
-        return {each["key"]: each["value"] for each in found}
+        found = self._database.find(self._collection, {})
+        # A loss since the last `version` call must not be mistaken for ordinary deletions.
+        self.history.observe(next((each for each in found if each["_id"] == VERSION), {}))
+        return {each["key"]: each["value"] for each in found if each.get("kind") == "fact"}
 
     def load_keys(self, keys: Sequence[str]) -> dict[str, str]:
         """Return the entries that exist for the given keys."""
@@ -72,8 +74,7 @@ class MongoTopology:
         )
 
     def _bump_version(self, entries_added: int) -> None:
-        change = {"$inc": {"changes": 1}}
-        self._call(self._collection.update_one, {"_id": VERSION}, change, upsert=True)
+        self.history.record_change()
         self._last_delta = (1, entries_added)
 
 

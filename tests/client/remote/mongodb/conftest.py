@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -22,6 +23,22 @@ if TYPE_CHECKING:
 @pytest.fixture
 def address(other_programs: None) -> Address:
     return address_of(url_of(server_of("mongodb")), {})
+
+
+@pytest.fixture(params=[{}, {"envelope": "kombu"}], ids=["native", "kombu"])
+def each_format(request: pytest.FixtureRequest, address: Address) -> Address:
+    """Return an address for each document format, with Kombu's collections under its prefix."""
+    prefix = address.options["prefix"]
+    names = {"messages_collection": f"{prefix}_kombu", "routing_collection": f"{prefix}_routing"}
+    options: dict[str, Any] = {**address.options, **names, **request.param}
+    return replace(address, options=options)
+
+
+@pytest.fixture
+def in_each_format(each_format: Address) -> Iterator[Opened]:
+    """Open drivers that share one namespace, for each document format."""
+    with drivers_at(each_format, MongoDriver) as opened:
+        yield opened
 
 
 @pytest.fixture

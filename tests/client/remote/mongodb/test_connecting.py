@@ -123,8 +123,21 @@ def test_majority_writes_and_primary_reads_override_the_url(
         assert "$readPreference" not in command or command["$readPreference"]["mode"] == "primary"
         if name in {"find", "aggregate", "count"}:
             assert command["readConcern"] == {"level": "majority"}
-        else:
+        elif name != "listIndexes":  # accepts neither concern
             assert command["writeConcern"]["w"] == "majority"
+
+
+def test_redeclaring_takes_one_read(
+    in_each_format: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listener = Listener()
+    client = partial(pymongo.MongoClient, event_listeners=[listener])
+    monkeypatch.setattr(pymongo, "MongoClient", client)
+    driver = in_each_format()
+    declare(driver)
+    listener.commands.clear()
+    declare(driver)
+    assert [name for name, _ in listener.commands] == ["listIndexes"]
 
 
 def test_pymongo_retries_are_disabled_and_the_connect_timeout_is_set(

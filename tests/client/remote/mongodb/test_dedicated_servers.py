@@ -12,9 +12,13 @@ import pymongo
 import pytest
 
 from minibroker_client import Connection, Queue, exceptions
+from minibroker_client.remote.driver import DriverError, RegistryUnavailable
+from minibroker_client.remote.mongodb import MongoDriver
 
 from ....external.servers import MongoServer
 from ....interop.servers import PATIENCE
+from ..drivers import bodies, declare, lease, put
+from ..places import address_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -97,6 +101,73 @@ def test_a_write_without_a_majority_is_not_confirmed(
         fail_next(admin, "insert", writeConcernError={"code": 64, "errmsg": "timed out"})
         with pytest.raises(exceptions.ConnectionForced, match="MongoDB: timed out"):
             channel.publish("", "q", b"hello", channel.properties({}))
+
+
+def restricted_driver(server: MongoServer, admin: Any, **actions: list[str]) -> MongoDriver:
+    """Connect as a new user who may perform only `actions`, by collection name suffix."""
+    name = f"t{secrets.token_hex(6)}"
+    privileges = [
+        {"resource": {"db": "jobs", "collection": f"{name}_{suffix}"}, "actions": allowed}
+        for suffix, allowed in actions.items()
+    ]
+    admin.command("createRole", name, privileges=privileges, roles=[])
+    admin.command("createUser", name, pwd="p@ss", roles=[name])
+    return MongoDriver(address_of(url_of(server, name), {"prefix": name}))
+
+
+def test_a_user_limited_to_documents_of_the_original_collections_can_work(
+    server: MongoServer, admin: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    actions = ["find", "insert", "update", "remove"]
+    with closing(restricted_driver(server, admin, messages=actions, facts=actions)) as driver:
+        with pytest.raises(RegistryUnavailable, match="not authorized"):
+            driver.registry.register("a" * 16, "", 60)
+        with pytest.raises(RegistryUnavailable, match="not authorized"):
+            driver.registry.load()
+        declare(driver)
+        declare(driver)
+        driver.topology.add("k", "v")
+        put(driver, b"1", b"2")
+        assert bodies(lease(driver)) == [b"1", b"2"]
+    assert caplog.text.count("could not create the indexes") == 1
+
+
+def test_a_user_who_cannot_list_indexes_still_creates_them(server: MongoServer, admin: Any) -> None:
+    with closing(restricted_driver(server, admin, messages=["createIndex"])) as driver:
+        declare(driver)
+        assert "ready" in admin.client.jobs[driver.messages.name].index_information()
+
+
+def test_a_user_who_cannot_write_the_topology_reads_it_and_detects_its_loss(
+    server: MongoServer, admin: Any
+) -> None:
+    with closing(restricted_driver(server, admin, facts=["find"])) as driver:
+        topology = admin.client.jobs[driver.messages.name.replace("messages", "facts")]
+        topology.insert_one({"_id": "version", "changes": 1})  # as an older client writes it
+        assert driver.topology.version() == driver.topology.version()
+        topology.drop()
+        with pytest.raises(DriverError, match="dropped or restored"):
+            driver.topology.version()
+
+
+def test_a_temporary_failure_does_not_make_the_registry_unavailable(
+    server: MongoServer, admin: Any
+) -> None:
+    with closing(MongoDriver(address_of(url_of(server, "boss"), {}))) as driver:
+        fail_next(admin, "update", writeConcernError={"code": 64, "errmsg": "timed out"})
+        with pytest.raises(DriverError, match="timed out") as raised:
+            driver.registry.register("a" * 16, "", 60)
+    assert not isinstance(raised.value, RegistryUnavailable)
+
+
+def test_a_rejection_in_a_batch_without_a_majority_confirms_nothing(
+    server: MongoServer, admin: Any
+) -> None:
+    with closing(MongoDriver(address_of(url_of(server, "boss"), {}))) as driver:
+        driver.messages.create_index("body", unique=True)
+        fail_next(admin, "insert", writeConcernError={"code": 64, "errmsg": "timed out"})
+        with pytest.raises(DriverError):
+            put(driver, b"same", b"same")
 
 
 def test_nothing_is_lost_when_the_primary_steps_down(

@@ -127,7 +127,7 @@ def test_the_largest_accepted_message_can_be_leased_and_only_a_larger_one_is_rej
     assert [each.place for each in refused] == [0]
     assert "exceeds MongoDB's document limit" in refused[0].reason
     assert len(driver.put([with_header(2 * room)]).refused) == 1
-    assert [len(each) for each in bodies(lease(driver))] == [5, len(body)]
+    assert [len(each) for each in bodies(lease(driver) + lease(driver))] == [5, len(body)]
 
 
 def test_a_client_that_loses_the_race_for_the_head_leases_the_next_messages(
@@ -144,3 +144,31 @@ def test_a_client_that_loses_the_race_for_the_head_leases_the_next_messages(
 
     monkeypatch.setattr(one.messages, "update_many", too_late)
     assert bodies(lease(one, 2)) == [b"2"]
+
+
+def test_a_lease_lasts_as_long_as_its_holder_asked(in_each_format: Opened) -> None:
+    holder, other = in_each_format(lease=600), in_each_format(lease=1)
+    put(holder, b"work")
+    lease(holder)
+    other.clock.offset_ms += 500_000  # the server's clock advances
+    assert (other.size("q"), lease(other)) == (0, [])
+    other.clock.offset_ms += 101_000
+    assert (other.size("q"), bodies(lease(other))) == (1, [b"work"])
+
+
+@pytest.mark.parametrize("rule", ["validator", "unique index"])
+def test_documents_that_the_server_rejects_are_reported_and_the_rest_are_stored(
+    opened: Opened, rule: str
+) -> None:
+    driver = opened()
+    put(driver, b"bad")
+    if rule == "validator":
+        changes = {"validator": {"body": {"$ne": b"bad"}}, "validationLevel": "moderate"}
+        driver.messages.database.command("collMod", driver.messages.name, **changes)
+    else:
+        driver.messages.create_index("body", unique=True)
+    batch = [b"bad", b"1", b"bad", b"2", b"bad", b"bad"]
+    refused = driver.put([outgoing(body) for body in batch]).refused
+    assert [(each.place, each.full) for each in refused] == [(at, False) for at in (0, 2, 4, 5)]
+    assert all(each.reason.startswith("MongoDB rejected the message: ") for each in refused)
+    assert bodies(lease(driver)) == [b"bad", b"1", b"2"]
