@@ -6,6 +6,7 @@ APIs of azure-servicebus 7.15, which are used only here and in `receiver`.
 
 from __future__ import annotations
 
+import selectors
 import socket
 import threading
 import time
@@ -28,6 +29,16 @@ THROTTLE_DELAYS = (2.0, 4.0)
 MIN_SDK_VERSION = (7, 15)
 """The first library version that waits for the outcome of a settlement."""
 NOT_FOUND = 404
+DENIED_STATUS_CODES = frozenset({401, 403})
+"""The HTTP status codes for missing rights and for an exceeded quota."""
+DETACH_CONDITIONS = frozenset({b"amqp:not-found", b"amqp:link:detach-forced"})
+"""The errors with which the service closes the links of a deleted queue, and idle links."""
+INVALID_MESSAGE_CONDITIONS = frozenset(
+    {"amqp:not-allowed", "com.microsoft:argument-error", "com.microsoft:argument-out-of-range"}
+)
+"""The errors for a message that a queue never accepts, such as one without a required session."""
+MAX_PENDING_FRAMES = 100
+"""The number of unread frames to search for a detach. A broken socket is readable forever."""
 
 
 class QueueGone(Exception):
@@ -73,6 +84,18 @@ class Azure:
                 raise QueueGone(str(cause)) from error
             raise DriverError(f"Service Bus: {error}") from error
 
+    def is_denial(self, error: DriverError) -> bool:
+        """Return whether a call failed because of missing rights, a quota or a disabled queue."""
+        denials = (
+            self.errors.ServiceBusAuthenticationError,
+            self.errors.ServiceBusAuthorizationError,
+            self.errors.ServiceBusQuotaExceededError,
+            self.errors.MessagingEntityDisabledError,
+        )
+        cause = error.__cause__
+        status = getattr(cause, "status_code", None)
+        return isinstance(cause, denials) or status in DENIED_STATUS_CODES
+
 
 class Link:
     """A library sender or receiver with its own connection. Thread-safe."""
@@ -95,7 +118,7 @@ class Link:
         """Return the library's sender or receiver, reopening it if it was idle or is broken."""
         now = time.monotonic()
         if self._endpoint is not None and (
-            now - self.last_used > IDLE_TIMEOUT or not self._is_healthy()
+            now - self.last_used > IDLE_TIMEOUT or self.is_detached() or not self._is_healthy()
         ):
             self._drop()
         self.last_used = now
@@ -145,6 +168,24 @@ class Link:
 
         endpoint._create_handler = create_handler
 
+    @property
+    def sock(self) -> Any:
+        """The link's socket, or `None` if the link is closed or broken."""
+        return socket_of(self._endpoint)
+
+    def is_detached(self) -> bool:
+        """Return whether the service has closed the link, reading only frames that have arrived."""
+        with self._lock:
+            if not self.sock:
+                return False
+            handler = self._endpoint._handler
+            with suppress(*self.azure.failures, ValueError):  # the next request reports it
+                for _ in range(MAX_PENDING_FRAMES):
+                    if not readable([self], 0):
+                        break
+                    handler._connection.listen(wait=False)
+            return is_detached(handler._link)
+
     def _is_healthy(self) -> bool:
         try:
             return bool(self._endpoint._handler.client_ready())
@@ -170,6 +211,20 @@ class Link:
 
 class Sender(Link):
     """A link that sends to one queue."""
+
+    _detects_duplicates: bool | None = None
+
+    def _open(self) -> Any:
+        self._detects_duplicates = None  # the queue may have been recreated with other properties
+        return super()._open()
+
+    def detects_duplicates(self, look_up: Callable[[], bool]) -> bool:
+        """Return the result of `look_up`, which is cached for as long as the link stays open."""
+        with self._lock:
+            self._ensure_open()
+            if self._detects_duplicates is None:
+                self._detects_duplicates = look_up()
+            return self._detects_duplicates
 
     def send(self, messages: Sequence[Any]) -> list[Refused]:
         """Send messages in order, and return the rejections."""
@@ -206,11 +261,44 @@ class Sender(Link):
             self._deadline = time.monotonic() + REQUEST_TIMEOUT
             self.azure.call(endpoint.send_messages, payload, timeout=REQUEST_TIMEOUT)
         except DriverError as error:
-            full = isinstance(error.__cause__, errors.ServiceBusQuotaExceededError)
-            if not full and not isinstance(error.__cause__, errors.MessageSizeExceededError):
+            cause = error.__cause__
+            full = isinstance(
+                cause, (errors.ServiceBusQuotaExceededError, errors.MessagingEntityDisabledError)
+            )
+            is_invalid = (
+                isinstance(cause, errors.MessageSizeExceededError)
+                or getattr(cause, "_condition", None) in INVALID_MESSAGE_CONDITIONS
+            )
+            if not full and not is_invalid:
                 self._drop()
                 raise
             refused += [Refused(index, str(error), full) for index in indexes]
+
+
+def is_detached(link: Any) -> bool:
+    """Return whether a library link has received a detach that reopening it may resolve."""
+    return getattr(link and link._error, "condition", None) in DETACH_CONDITIONS
+
+
+def readable(links: Sequence[Link], wait: float) -> list[Link]:
+    """Return the links that have data to read, waiting up to `wait` seconds for one."""
+    ready = []
+    with selectors.DefaultSelector() as selector:
+        for link in links:
+            sock = link.sock
+            if sock is None or sock.fileno() < 0 or _has_buffered_data(sock):
+                ready.append(link)
+            else:
+                selector.register(sock, selectors.EVENT_READ, link)
+        if ready:
+            return ready
+        return [key.data for key, _ in selector.select(wait)]
+
+
+def _has_buffered_data(sock: Any) -> bool:
+    """Return whether the TLS layer has decrypted data that has not been read yet."""
+    pending = getattr(sock, "pending", None)
+    return bool(pending and pending())
 
 
 def _close_socket(transport: Any) -> None:

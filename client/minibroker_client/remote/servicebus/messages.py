@@ -8,6 +8,9 @@ arrays, bytes, timestamps and so on) share one JSON object in the application pr
 is an application property with the prefix `x-minibroker-`. Source: OASIS AMQP 1.0 part 3;
 azure-servicebus 7.15.
 
+Duplicate detection compares only the native message ID. A message that re-enters a queue may
+therefore be sent with a random one, and its own ID is then in `x-minibroker-message_id`.
+
 Kombu sends its envelope as the body and sets no native properties. Source: observed behaviour of
 kombu 5.7, `kombu.transport.azureservicebus`.
 """
@@ -18,6 +21,7 @@ import hashlib
 import json
 import re
 import string
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -101,6 +105,13 @@ def encode_message(
     return made
 
 
+def replace_native_id(encoded: Any, native_id: str) -> None:
+    """Give a `ServiceBusMessage` another native ID, and keep its own as an application property."""
+    raw = encoded.raw_amqp_message
+    raw.application_properties[f"{PROPERTY_PREFIX}message_id"] = raw.properties.message_id
+    raw.properties.message_id = native_id
+
+
 def _encode_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     """Encode headers as application properties."""
     properties: dict[str, Any] = {}
@@ -141,14 +152,14 @@ def decode_message(received: Any, queue: str, token: Any = None) -> Leased:
 
 
 def _read_native(raw: Any, fields: dict[str, str]) -> None:
-    """Copy the native AMQP 1.0 properties into `fields`."""
+    """Copy the native AMQP 1.0 properties into `fields`, whose own values take precedence."""
     is_foreign = "routing_key" not in fields
     given = raw.properties
     if given is not None:
         for name in NATIVE_PROPERTIES:
             value = getattr(given, name)
             if value is not None:
-                fields[name] = _text(value)
+                fields.setdefault(name, _text(value))
         if given.subject is not None:
             fields["type"] = _text(given.subject)
         if is_foreign and given.user_id is not None:
@@ -157,6 +168,14 @@ def _read_native(raw: Any, fields: dict[str, str]) -> None:
             fields["timestamp"] = str(int(given.creation_time) // 1000)
     if is_foreign and raw.header and raw.header.priority not in {None, DEFAULT_PRIORITY}:
         fields["priority"] = str(raw.header.priority)
+
+
+def is_active(peeked: Any) -> bool:
+    """Return whether a peeked message is neither scheduled nor deferred."""
+    if peeked.state.value:
+        return False
+    due = (peeked.raw_amqp_message.annotations or {}).get(SCHEDULED)
+    return due is None or int(due) <= time.time() * 1000
 
 
 def _decode_headers(text: str | None) -> dict[str, Any]:

@@ -13,20 +13,23 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
+from itertools import islice
 from typing import Any, TypeVar
-from urllib.parse import parse_qsl
 
 from ...transport.base import Address
 from ..driver import DriverError
-from ..shared import import_optional, tls_options
+from ..shared import tls_options
+from .clients import create_clients
 from .links import Azure, Link, Sender
-from .messages import SCHEDULED, queue_name
+from .messages import is_active, queue_name
 from .receiver import Receiver
 
 L = TypeVar("L", bound=Link)
 logger = logging.getLogger(__name__)
 MIN_LOCK_DURATION = 5.0
 """The shortest lock duration that the service accepts, in seconds."""
+MAX_LOCK_DURATION = 300.0
+"""The longest lock duration that the service accepts, in seconds."""
 MAX_DELIVERY_COUNT = 2000
 """The service's maximum, so that `x-delivery-limit` decides when to stop redelivering."""
 MAX_PEEK_COUNT = 1000
@@ -34,7 +37,6 @@ MAX_PEEK_COUNT = 1000
 UNUSED_LINK_TIMEOUT = 120.0
 """Seconds after which the links of an unused queue are closed."""
 DEAD_LETTER_SUFFIX = "/$DeadLetterQueue"
-IDENTITY = "DefaultAzureCredential"
 
 
 class Namespace:
@@ -57,7 +59,9 @@ class Namespace:
         self.prefix = prefix
         self._map_name = map_name
         self.lock_seconds = max(lock_seconds, MIN_LOCK_DURATION)
-        self.client, self.admin = _create_clients(self.azure, address, creates)
+        self.client, self.admin, self._credential = create_clients(
+            self.azure, address, creates, azure_tls_options(address)
+        )
         self._senders: dict[str, Sender] = {}
         self._receivers: dict[str, Receiver] = {}
         self._lock = threading.Lock()
@@ -100,7 +104,19 @@ class Namespace:
         return link
 
     def create(self, queue: str, dead_letter_expired: bool = False) -> None:
-        """Create a queue if permitted. For an existing queue, only apply `dead_letter_expired`."""
+        """Call `create_if_missing`. If that is not permitted, stop using the management API."""
+        try:
+            self.create_if_missing(queue, dead_letter_expired)
+        except DriverError as error:
+            if not self.azure.is_denial(error):
+                raise
+            logger.info(
+                "azureservicebus:// is not permitted to create queues: they must already exist"
+            )
+            self.admin = None
+
+    def create_if_missing(self, queue: str, dead_letter_expired: bool = False) -> None:
+        """Create a queue. For an existing queue, only apply `dead_letter_expired`."""
         if self.admin is None:
             return
         name = self.name(queue)
@@ -117,12 +133,23 @@ class Namespace:
                 if dead_letter_expired:
                     _enable_dead_lettering(self.admin, name)
         except core.AzureError as error:
-            if getattr(error, "status_code", None) not in {401, 403}:
-                raise DriverError(f"Service Bus: queue {name!r}: {error}") from error
-            logger.info(
-                "azureservicebus:// is not permitted to create queues: they must already exist"
-            )
-            self.admin = None
+            raise DriverError(f"Service Bus: queue {name!r}: {error}") from error
+
+    def may_detect_duplicates(self, queue: str) -> bool:
+        """Return `False` only if the management API reports that duplicate detection is off.
+
+        Raises:
+            QueueGone: The queue does not exist.
+        """
+        admin = self.admin
+
+        def look_up() -> bool:
+            try:
+                return bool(admin.get_queue(self.name(queue)).requires_duplicate_detection)
+            except self.azure.core.AzureError:
+                return True
+
+        return admin is None or self.sender(queue).detects_duplicates(look_up)
 
     def delete(self, queue: str) -> bool:
         """Delete a queue. Returns `False` if the management API is not available."""
@@ -149,15 +176,15 @@ class Namespace:
                 self.admin.get_queue_runtime_properties, self.name(queue)
             )
             return int(properties.active_message_count)
-        count, first = 0, 1
-        receiver = self.receiver(queue)
-        while count < MAX_PEEK_COUNT and (found := receiver.peek(first, 250)):
-            first = found[-1].sequence_number + 1
-            count += sum(_is_active(message) for message in found)
-        return count
+        return self.count_by_peeking(queue, MAX_PEEK_COUNT)
+
+    def count_by_peeking(self, queue: str, limit: int) -> int:
+        """Count up to `limit` messages that are ready or leased by any client."""
+        active = filter(is_active, self.receiver(queue).browse())
+        return sum(1 for _ in islice(active, limit))
 
     def close_links(self, queue: str) -> None:
-        """Close the sender and receiver of a deleted queue."""
+        """Close the sender and receiver of a queue."""
         with self._lock:
             links = [self._senders.pop(queue, None), self._receivers.pop(queue, None)]
         for link in links:
@@ -165,14 +192,15 @@ class Namespace:
                 link.close()
 
     def close(self) -> None:
-        """Close all links and the management client."""
+        """Close all links, the management client and the credential."""
         with self._lock:
             links = [*self._senders.values(), *self._receivers.values()]
             self._senders, self._receivers = {}, {}
         for link in links:
             link.close()
-        if self.admin is not None:
-            self.admin.close()
+        for each in (self.admin, self._credential):
+            if each is not None:
+                each.close()
 
 
 def _enable_dead_lettering(admin: Any, name: str) -> None:
@@ -183,58 +211,9 @@ def _enable_dead_lettering(admin: Any, name: str) -> None:
         admin.update_queue(properties)
 
 
-def _is_active(message: Any) -> bool:
-    """Return whether a peeked message is neither scheduled nor deferred."""
-    if message.state.value:
-        return False
-    due = (message.raw_amqp_message.annotations or {}).get(SCHEDULED)
-    return due is None or int(due) <= time.time() * 1000
-
-
-def _create_clients(azure: Azure, address: Address, creates: bool) -> tuple[Any, Any]:
-    """Create the Service Bus client and the management client (`None` if it cannot be used)."""
-    settings = {
-        # Retries are controlled by the MiniBroker client's options. A put must not run twice.
-        "retry_total": 0,
-        "try_timeout": address.connect_timeout or 10,
-        **azure_tls_options(address),
-    }
-    management = import_optional(
-        "azure.servicebus.management", "azure"
-    ).ServiceBusAdministrationClient
-    if address.userid == IDENTITY:
-        credential = import_optional("azure.identity", "azure").DefaultAzureCredential()
-        host = address.hostname
-        client = azure.bus.ServiceBusClient(host, credential, **settings)
-        return client, management(host, credential) if creates else None
-    text, is_emulator = _connection_string(address)
-    try:
-        client = azure.bus.ServiceBusClient.from_connection_string(text, **settings)
-    except ValueError as error:
-        raise ValueError(f"azureservicebus:// {error}") from error
-    if is_emulator or not creates:
-        return client, None
-    return client, management.from_connection_string(text)
-
-
 def azure_tls_options(address: Address) -> dict[str, Any]:
     """Convert the address's TLS options to `ServiceBusClient` arguments."""
     given = tls_options(address)
     if given.get("certfile"):
         raise ValueError("ssl: Service Bus does not support client certificates (certfile)")
     return {"connection_verify": given["ca_certs"]} if given.get("ca_certs") else {}
-
-
-def _connection_string(address: Address) -> tuple[str, bool]:
-    """Return the connection string, and whether it is for an emulator (no management API)."""
-    given = {name.lower(): value for name, value in parse_qsl(address.query)}
-    is_emulator = given.get("usedevelopmentemulator", "").lower() == "true"
-    port = f":{address.port}" if address.port else ""
-    parts = [
-        f"Endpoint=sb://{address.hostname or 'localhost'}{port}",
-        f"SharedAccessKeyName={address.userid or ''}",
-        f"SharedAccessKey={address.password or ''}",
-    ]
-    if is_emulator:
-        parts.append("UseDevelopmentEmulator=true")
-    return ";".join(parts) + ";", is_emulator

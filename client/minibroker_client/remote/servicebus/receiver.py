@@ -8,19 +8,20 @@ queue is detected immediately. Settling sends all outcomes first and then waits 
 
 from __future__ import annotations
 
-import selectors
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
 from ..driver import DriverError
 from ..shared import in_batches
 from . import links
-from .links import Link
+from .links import Link, is_detached, readable
 
 SETTLE_BATCH_SIZE = 250
 """The number of settlements to send before reading the replies."""
+PEEK_BATCH_SIZE = 250
+"""Messages per peek. The service may return fewer, so only an empty result marks the end."""
 LOCK_LOST = b"com.microsoft:message-lock-lost"
 
 
@@ -56,34 +57,33 @@ class Receiver(Link):
             link = self._ensure_open()._handler._link
             self.azure.call(link.flow, link_credit=limit)
 
-    @property
-    def sock(self) -> Any:
-        """The socket to wait on between `grant_credit` and `drain_credit`; `None` if broken."""
-        return links.socket_of(self._endpoint)
+    def _is_attached(self) -> bool:
+        """Return whether messages can arrive. If not, the next `grant_credit` reopens the link."""
+        return self._endpoint is not None and not is_detached(self._handler()._link)
 
     def poll(self) -> bool:
-        """Read available data without blocking, and return whether a message has arrived."""
+        """Read available data without blocking. Return true on a message or a detached link."""
         with self._lock:
-            handler = self._handler()
-            while readable([self], 0):
+            while self._is_attached() and self._handler()._received_messages.empty():
+                if not readable([self], 0):
+                    return False
                 self.azure.call(self._listen)
-                if not handler._received_messages.empty():
-                    break
-            return not handler._received_messages.empty()
+            return True
 
     def drain_credit(self) -> None:
         """Ask the service to drain the unused credit. `collect` waits for the result."""
         with self._lock:
-            link = self._handler()._link
-            if link.current_link_credit > 0:
+            if self._is_attached() and (link := self._handler()._link).current_link_credit > 0:
                 self.azure.call(link.flow, link_credit=link.current_link_credit, drain=True)
 
     def collect(self) -> list[LockedMessage]:
         """Wait until the link has no credit left, and return all received messages."""
         with self._lock:
+            if self._endpoint is None:
+                return []
             handler, endpoint = self._handler(), self._endpoint
             link, queue = handler._link, handler._received_messages
-            self._wait_until(lambda: link.current_link_credit <= 0)
+            self._wait_until(lambda: link.current_link_credit <= 0 or is_detached(link))
             held = []
             while not queue.empty():
                 received = queue.get_nowait()
@@ -101,14 +101,22 @@ class Receiver(Link):
 
     def _listen(self) -> None:
         handler = self._handler()
+        handler._link.get_state()  # raises the error that the link was closed with
         handler._connection.listen(wait=False)
-        handler._link.get_state()
+        if not is_detached(handler._link):
+            handler._link.get_state()
 
     def take(self, limit: int) -> list[LockedMessage]:
         """Receive up to `limit` messages that are ready now."""
         self.grant_credit(limit)
         self.drain_credit()
         return self.collect()
+
+    def has_ready_message(self) -> bool:
+        """Return whether a message could be received now. This does not count as a delivery."""
+        held = self.take(1)
+        self.release(held)
+        return bool(held)
 
     def complete(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Delete messages, and return for each one whether its lock was still valid."""
@@ -118,6 +126,10 @@ class Receiver(Link):
         """Requeue messages, and return for each one whether its lock was still valid."""
         outcome = self.azure.outcomes.Modified(delivery_failed=True, undeliverable_here=False)
         return self._settle_all(held, outcome, "abandon_message")
+
+    def release(self, held: Sequence[LockedMessage]) -> list[bool]:
+        """Unlock messages without raising their delivery counts (AMQP 1.0, 3.4.4)."""
+        return self._settle_all(held, self.azure.outcomes.Released(), "abandon_message")
 
     def _settle_all(
         self, held: Sequence[LockedMessage], outcome: Any, fallback_method: str
@@ -188,6 +200,12 @@ class Receiver(Link):
             )
             return found
 
+    def browse(self, first: int = 1, batch_size: int = PEEK_BATCH_SIZE) -> Iterator[Any]:
+        """Peek at all messages from sequence number `first` on, including locked ones."""
+        while found := self.peek(first, batch_size):
+            yield from found
+            first = found[-1].sequence_number + 1
+
 
 def _was_applied(outcome: Any) -> bool:
     """Return `False` if a settlement failed because the lock was lost. Other failures raise."""
@@ -212,24 +230,3 @@ def _track_drained_credit(link: Any) -> None:
             link.current_link_credit = frame[6] or 0
 
     link._incoming_flow = incoming_flow
-
-
-def readable(receivers: Sequence[Receiver], wait: float) -> list[Receiver]:
-    """Return the receivers that have data to read, waiting up to `wait` seconds for one."""
-    ready = []
-    with selectors.DefaultSelector() as selector:
-        for receiver in receivers:
-            sock = receiver.sock
-            if sock is None or sock.fileno() < 0 or _has_buffered_data(sock):
-                ready.append(receiver)
-            else:
-                selector.register(sock, selectors.EVENT_READ, receiver)
-        if ready:
-            return ready
-        return [key.data for key, _ in selector.select(wait)]
-
-
-def _has_buffered_data(sock: Any) -> bool:
-    """Return whether the TLS layer has decrypted data that has not been read yet."""
-    pending = getattr(sock, "pending", None)
-    return bool(pending and pending())

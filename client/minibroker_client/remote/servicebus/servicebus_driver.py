@@ -11,27 +11,44 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from itertools import takewhile
 from typing import Any
 
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
-from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo, Refused
+from ..deduplication import deduplication_id, record_leased_ids
+from ..driver import (
+    MIB,
+    ClientRegistry,
+    DriverError,
+    Expired,
+    Features,
+    Leased,
+    Outgoing,
+    Put,
+    QueueInfo,
+    Refused,
+)
 from ..kombu import uses_kombu_envelope
 from ..shared import group_by, group_by_queue, purge_by_leasing, queue_name_prefix, wall_clock
 from ..topology import LocalTopology
 from ..transport import RemoteTransport
-from .links import QueueGone
+from .clients import endpoint_of
+from .links import QueueGone, readable
 from .messages import (
     decode_message,
     encode_message,
+    is_active,
     kombu_queue_name,
     queue_name,
+    replace_native_id,
     unwrap_envelope,
     wrap_in_envelope,
 )
-from .namespace import MIN_LOCK_DURATION, Namespace
-from .receiver import LockedMessage, Receiver, readable
+from .namespace import MAX_LOCK_DURATION, MIN_LOCK_DURATION, Namespace
+from .receiver import LockedMessage, Receiver
+from .registry import QueueRegistry
 from .topology_log import TopologyLog
 
 logger = logging.getLogger(__name__)
@@ -41,19 +58,19 @@ FEATURES = Features(
     max_message_size=100 * MIB,  # the Premium tier's limit; Standard rejects over 256 KiB
     batch=250,
     refresh=5.0,
+    registry_lifetime=120.0,  # each call opens two connections, and each peeked record is metered
 )
 DEFAULT_LEASE = 30.0
 KOMBU_LOCK_DURATION = 60.0
 """The lock duration, in seconds, of queues that Kombu creates. Kombu does not renew
 locks itself.
 """
-MAX_LOCK_DURATION = 300.0
-"""The longest lock duration that the service accepts, in seconds."""
 POLL_INTERVAL = 0.2
 """Seconds between checks in `lease` for messages that another thread has read from the socket."""
 PURGE_BATCH_SIZE = 250
 """Messages that a purge receives and deletes per batch."""
 TOPOLOGY_QUEUE = "minibroker-facts"
+REGISTRY_QUEUE = "minibroker-clients"
 
 
 @with_old_names(DRIVER_NAMES)
@@ -63,7 +80,7 @@ class ServiceBusDriver:
     features = FEATURES
 
     def __init__(self, address: Address) -> None:
-        """Connect to the namespace named by the host, with a policy's name and key as credentials.
+        """Connect to the namespace named by the host, with a policy's key or an Azure identity.
 
         The transport options are `lease` (the expected lock duration of the queues), `prefix` (for
         queue names), `create` and `envelope`. With `create=False`, no queue is created or deleted,
@@ -94,11 +111,17 @@ class ServiceBusDriver:
         self._interrupted = False
         self._held: dict[str, int] = {}
         """The number of messages that this driver has leased from each queue."""
-        self.topology: Any = LocalTopology.for_endpoint((address.hostname, address.port, prefix))
+        self.topology: Any = LocalTopology.for_endpoint((endpoint_of(address), prefix))
+        self.registry: ClientRegistry = self.topology.registry
         if creates:
             self.namespace.create(TOPOLOGY_QUEUE, dead_letter_expired=True)
             self.namespace.receiver(TOPOLOGY_QUEUE).connect_timeout = address.connect_timeout
             self.topology = TopologyLog(self.namespace, TOPOLOGY_QUEUE)
+            self.registry = QueueRegistry(self.namespace, REGISTRY_QUEUE)
+
+    def _check_topology(self) -> None:
+        if isinstance(self.topology, TopologyLog):
+            self.topology.check()
 
     # -- Queues
 
@@ -141,6 +164,17 @@ class ServiceBusDriver:
             return 0
         return max(count - self._held.get(queue, 0), 0)
 
+    def is_empty(self, queue: str) -> bool:
+        """Return whether no message is ready or leased by another client."""
+        held = self._held.get(queue, 0)
+        try:
+            # Not `size`, whose count lags. A lease in `held` may have expired without notice.
+            if self.namespace.count_by_peeking(queue, held + 1) > held:
+                return False
+            return not (held and self.namespace.receiver(queue).has_ready_message())
+        except QueueGone:
+            return True
+
     def purge(self, queue: str) -> int:
         """Receive and complete all ready messages, and return their number."""
         return purge_by_leasing(self, queue, PURGE_BATCH_SIZE)
@@ -149,13 +183,14 @@ class ServiceBusDriver:
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """Send the messages in batches, in order within each queue."""
+        self._check_topology()
         answer = Put()
         for queue, indexes in group_by(range(len(batch)), lambda place: batch[place].queue).items():
             refused = self._send(queue, [(batch[index], 0) for index in indexes])
             answer.refused += [each._replace(place=indexes[each.place]) for each in refused]
         return answer
 
-    def _send(self, queue: str, items: Iterable[tuple[Outgoing, int]]) -> list[Refused]:
+    def _send(self, queue: str, items: Sequence[tuple[Outgoing, int]]) -> list[Refused]:
         """Send messages, each with its count of earlier deliveries, and return the rejections."""
         kind = self.namespace.azure.bus.ServiceBusMessage
         now = wall_clock()
@@ -167,14 +202,30 @@ class ServiceBusDriver:
             for each, count in items
         ]
         try:
+            self._avoid_duplicate_detection(queue, items, messages)
             return self.namespace.sender(queue).send(messages)
         except QueueGone as error:
             text = f"queue {queue!r} does not exist: {error}"
             return [Refused(index, text) for index in range(len(messages))]
 
+    def _avoid_duplicate_detection(
+        self, queue: str, items: Sequence[tuple[Outgoing, int]], encoded: Sequence[Any]
+    ) -> None:
+        """Replace the native ID of each message that was in a queue before, if it could be dropped.
+
+        Other messages keep theirs, because other programs and earlier clients read only that ID.
+        """
+        for (outgoing, _), message in zip(items, encoded, strict=True):
+            if message.message_id is None:
+                continue
+            native_id = deduplication_id(outgoing.message)
+            if native_id != message.message_id and self.namespace.may_detect_duplicates(queue):
+                replace_native_id(message, native_id)
+
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Grant credit on all links, wait for a message, then drain the unused credit."""
         self._interrupted = False
+        self._check_topology()
         end = time.monotonic() + wait
         asked: list[tuple[str, Receiver]] = []
         for queue, limit in wanted:
@@ -194,16 +245,52 @@ class ServiceBusDriver:
             receiver.drain_credit()
         if not receivers and wait:
             time.sleep(min(wait, POLL_INTERVAL))
-        return [self._leased(queue, held) for queue, receiver in asked
-                for held in receiver.collect()]  # fmt: skip
+        return [
+            lease for queue, receiver in asked for lease in self._track(queue, receiver.collect())
+        ]
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease the expired messages at the head of a queue, and release any other one received."""
+
+        def is_expired(found: Leased) -> bool:
+            return found.expires is not None and found.expires <= now
+
+        receiver = self.namespace.receiver(queue)
+        try:
+            peeked = receiver.peek(1, limit)
+            head = [self._decode(queue, each) for each in peeked if is_active(each)]
+            count = len(list(takewhile(is_expired, head)))
+            if not peeked or (head and not count):
+                return Expired([], head[0].expires if head else None)
+            # Another client may have taken the peeked messages, or all of them were scheduled.
+            held = receiver.take(count or limit)
+            taken = [self._decode(queue, each.message) for each in held]
+            kept = len(list(takewhile(is_expired, taken)))
+            receiver.release(held[kept:])
+        except QueueGone:
+            return Expired([])
+        rest = taken[kept:] or head[count:]
+        return Expired(self._track(queue, held[:kept]), rest[0].expires if rest else None)
 
     def interrupt(self) -> None:
         """Make a waiting `lease` call drain its credit and return."""
         self._interrupted = True
 
-    def _leased(self, queue: str, held: LockedMessage) -> Leased:
-        found = decode_message(held.message, queue, held)
-        self._held[queue] = self._held.get(queue, 0) + 1
+    def _decode(self, queue: str, message: Any, token: LockedMessage | None = None) -> Leased:
+        found = decode_message(message, queue, token)
+        return unwrap_envelope(found) if self.uses_envelope else found
+
+    def _track(self, queue: str, held: Sequence[LockedMessage]) -> list[Leased]:
+        """Record that this driver has locked the messages, and return them as leases."""
+        if not held:
+            return []
+        self._held[queue] = self._held.get(queue, 0) + len(held)
+        self._adopt_lock_duration(queue, held[-1])
+        leases = [self._decode(queue, each.message, each) for each in held]
+        record_leased_ids(leases)
+        return leases
+
+    def _adopt_lock_duration(self, queue: str, held: LockedMessage) -> None:
         until = held.message.locked_until_utc
         if until is not None and self.lease_seconds > MIN_LOCK_DURATION:
             seconds = until.timestamp() - time.time()
@@ -212,7 +299,6 @@ class ServiceBusDriver:
                 text = "queue %r locks messages for %.0f s, so using lease=%.0f instead of %g"
                 logger.info(text, queue, shorter, shorter, self.lease_seconds)
                 self.lease_seconds = shorter
-        return unwrap_envelope(found) if self.uses_envelope else found
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Complete the messages, and return the lost leases."""
@@ -223,6 +309,7 @@ class ServiceBusDriver:
         if delay <= 0:
             self._settle(leases, Receiver.abandon)
             return
+        record_leased_ids(leases)  # their IDs may have been evicted from the cache
         for queue, group in group_by_queue(leases).items():
             again = [(Outgoing(queue, each.message, each.expires, delay), each.deliveries + 1)
                      for each in group]  # fmt: skip
@@ -242,6 +329,7 @@ class ServiceBusDriver:
             try:
                 done = operation(self.namespace.receiver(queue), [each.token for each in group])
             except QueueGone:
+                self._held.pop(queue, None)
                 continue
             lost += [each for each, was_locked in zip(group, done, strict=True) if not was_locked]
             ended = len(group) if ends else done.count(False)

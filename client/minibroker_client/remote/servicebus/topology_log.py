@@ -15,6 +15,10 @@ copies. If no client connects for two weeks, the records expire into the dead-le
 messages never expire. A client that finds the log empty restores them from there. Source:
 learn.microsoft.com, "Message expiration" and "Service Bus dead-letter queues".
 
+Each read starts at the last message that was read before. If that message is gone, the client reads
+the whole log again. A compaction always appends a copy, so without a later copy the log has been
+purged or rolled back. A sequence number that was assigned twice shows that the queue was recreated.
+
 The queue must not be partitioned (its sequence numbers would be unordered) or require sessions.
 """
 
@@ -23,7 +27,7 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from ..driver import DriverError
@@ -35,8 +39,6 @@ RESEND_AGE = 4 * 86_400
 """The age in seconds at which a record is resent."""
 RESEND_RETRY_DELAY = 3600
 """Seconds to wait before retrying a failed resend."""
-PEEK_BATCH_SIZE = 250
-"""Messages per peek. The service may return fewer, so only an empty result marks the end."""
 COMPACTION_THRESHOLD = 100
 """The number of obsolete records that is tolerated without compaction."""
 COMPACTION_BATCH_SIZE = 500
@@ -62,8 +64,31 @@ class Record(NamedTuple):
         return json.dumps({**fields, "add": self.key, "value": self.value})
 
 
+COMPACTION_MARKER = Record(-1, None)
+"""A copy that removes nothing. A compaction sends it if it has no other copy to send."""
+
+
+class StoredMessage(NamedTuple):
+    """A message in the log."""
+
+    number: int
+    """The sequence number."""
+    sent: float
+    """The enqueue time, in seconds since the epoch."""
+    record: Record | None
+    """The record, or `None` for a message from another program."""
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether the message repeats an earlier record."""
+        return self.record is not None and self.record.position != self.number
+
+
+NOTHING_READ = StoredMessage(0, 0.0, None)
+
+
 class TopologyLog:
-    """The topology store for one prefix. Not thread-safe: use it from one thread at a time."""
+    """The topology store for one prefix. Only `check` may run concurrently with other calls."""
 
     def __init__(self, namespace: Namespace, queue: str) -> None:
         """Create the store. `queue` is the name of the queue that holds the log."""
@@ -71,24 +96,29 @@ class TopologyLog:
         self._queue = queue
         self._records: dict[int, Record] = {}
         """The records read so far, by position, including any that another client has compacted."""
-        self._last = 0
-        """The highest sequence number read so far."""
+        self._last = NOTHING_READ
+        """The message with the highest sequence number read so far."""
         self._obsolete_count = 0
         """The approximate number of obsolete messages in the log."""
         self._entries: dict[str, str] = {}
         self._sent_at: dict[int, float] = {}
         """The time at which each record was last sent, by position, in seconds since the epoch."""
 
+    def check(self) -> None:
+        """Raise `DriverError` if the queue was deleted. Sends no request while the link is open."""
+        if self._namespace.receiver(self._queue).is_detached():
+            self._read_unseen()
+
     def version(self) -> object:
         """Read new records, and return the sequence number of the last one."""
         self._read()
         self._resend_old_records()
-        return self._last
+        return self._last.number
 
     def load(self) -> dict[str, str]:
         """Return all topology entries, restoring or compacting the log if needed."""
         self._read()
-        if not self._last:
+        if not self._last.number:
             self._restore_expired()
         if self._obsolete_count > max(COMPACTION_THRESHOLD, len(self._records)):
             self.compact()
@@ -135,9 +165,11 @@ class TopologyLog:
         expired.complete(held)
 
     def _read(self) -> None:
-        before = self._last
-        for number, sent, record in self._peek_from(before + 1):
-            self._last = number
+        messages, is_whole_log = self._read_unseen()
+        before = self._last.number
+        if is_whole_log:  # a removal may have been compacted before this client read it
+            self._records, self._sent_at, self._obsolete_count, before = {}, {}, 0, 0
+        for number, sent, record in messages:
             if record is not None:
                 self._sent_at[record.position] = max(sent, self._sent_at.get(record.position, 0.0))
             # A copy of a record that was read and discarded earlier is obsolete.
@@ -146,27 +178,44 @@ class TopologyLog:
                 self._obsolete_count += 1
             else:
                 self._records[record.position] = record
-        if self._last != before:
+        if messages:
+            self._last = messages[-1]
             keep = needed_records(self._records.values())
             self._obsolete_count += len(self._records) - len(keep)
             self._records = {record.position: record for record in keep}
             self._sent_at = {position: self._sent_at[position] for position in self._records}
             self._entries = replay(keep)
 
-    def _peek_from(self, first: int) -> Iterator[tuple[int, float, Record | None]]:
-        """Yield the sequence number, send time and record of each message from `first` on."""
-        while found := self._call(
-            self._namespace.receiver(self._queue).peek, first, PEEK_BATCH_SIZE
-        ):
-            for message in found:
-                number = int(message.sequence_number or 0)
-                first = max(first, number + 1)
-                sent = message.enqueued_time_utc
-                yield (
-                    number,
-                    sent.timestamp() if sent else time.time(),
-                    _parse_record(number, message),
-                )
+    def _read_unseen(self) -> tuple[list[StoredMessage], bool]:
+        """Return the new messages, or the whole log and `True` if the last one read is gone.
+
+        Raises:
+            DriverError: The queue was purged, rolled back or recreated.
+        """
+        last, last_sent, _ = self._last
+        messages = self._peek_from(last or 1)
+        if not last:
+            return messages, False
+        if messages and messages[0][:2] == (last, last_sent):
+            return messages[1:], False
+        messages = self._peek_from(1)
+        was_recreated = any(each.number <= last and each.sent > last_sent for each in messages)
+        was_compacted = any(each.number > last and each.is_copy for each in messages)
+        if was_recreated or not was_compacted:
+            name = self._namespace.name(self._queue)
+            raise DriverError(f"Service Bus: the declarations in the queue {name!r} were lost")
+        return messages, True
+
+    def _peek_from(self, first: int) -> list[StoredMessage]:
+        """Return the messages from sequence number `first` on."""
+        return [
+            StoredMessage(
+                message.sequence_number,
+                message.enqueued_time_utc.timestamp(),
+                _parse_record(message.sequence_number, message),
+            )
+            for message in self._call(list, self._namespace.receiver(self._queue).browse(first))
+        ]
 
     def add(self, key: str, value: str) -> str:
         """Add an entry unless its key exists, and return the stored value."""
@@ -222,8 +271,8 @@ class TopologyLog:
         rest = [record for number, record in messages if number not in taken]
         others = {record.position for record in rest if record is not None} & needed.keys()
         copies = [record for position, record in needed.items() if position not in others]
-        if copies:
-            self._send(copies)
+        if copies or held:
+            self._send(copies or [COMPACTION_MARKER])
         receiver.complete(held)
         self._read()
         self._obsolete_count = len(rest) - len(others)

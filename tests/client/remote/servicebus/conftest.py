@@ -130,3 +130,10 @@ def put(driver: ServiceBusDriver, *bodies: bytes, queue: str = "q", **values: An
 
 def bodies_of(leases: Any) -> list[bytes]:
     return [each.message.body for each in leases]
+
+
+def raiser(error: Exception) -> Callable[..., Any]:
+    def fail(*_: Any, **__: Any) -> None:
+        raise error
+
+    return fail

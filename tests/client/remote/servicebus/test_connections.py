@@ -144,14 +144,26 @@ def test_a_throttled_request_is_retried_after_a_pause(
 
 
 @pytest.mark.parametrize(
-    ("name", "full"), [("ServiceBusQuotaExceededError", True), ("MessageSizeExceededError", False)]
+    ("name", "condition", "full"),
+    [
+        ("ServiceBusQuotaExceededError", None, True),
+        ("MessagingEntityDisabledError", None, True),
+        ("MessageSizeExceededError", None, False),
+        ("ServiceBusError", b"amqp:not-allowed", False),
+        ("ServiceBusError", b"com.microsoft:argument-error", False),
+        ("ServiceBusError", b"com.microsoft:argument-out-of-range", False),
+    ],
 )
-def test_a_full_queue_rejects_messages_temporarily(
-    driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch, name: str, full: bool
+def test_a_rejection_is_reported_as_temporary_or_permanent(
+    driver: ServiceBusDriver,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    condition: bytes | None,
+    full: bool,
 ) -> None:
     put(driver, b"1")
     sender = driver.namespace.sender("q")
-    error = getattr(sender.azure.errors, name)(message="too much")
+    error = getattr(sender.azure.errors, name)(message="rejected", condition=condition)
 
     def send(*_: Any, **__: Any) -> None:
         raise error

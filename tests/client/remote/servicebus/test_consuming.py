@@ -4,7 +4,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from minibroker_client.remote.servicebus.receiver import readable
+from minibroker_client.remote.servicebus.links import readable
 
 from .conftest import LOCK, bodies_of, put
 

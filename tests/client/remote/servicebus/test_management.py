@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import sys
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Management:
-    """What the HTTP interface does, which neither the stand-in nor an emulator has."""
+    """A stub of the management client that can fail on demand."""
 
     def __init__(self, error: Exception | None = None) -> None:
         self.error = error
@@ -131,22 +130,3 @@ def test_the_management_api_is_not_used_with_an_emulator() -> None:
     assert made.name("q") == "p-q"
     made.close()
     assert namespace.Namespace(address, "", False, 30).admin is None
-
-
-def test_the_default_credential_needs_another_package(monkeypatch: pytest.MonkeyPatch) -> None:
-    address = Address(
-        "azureservicebus", "name.servicebus.windows.net", userid="DefaultAzureCredential"
-    )
-    monkeypatch.setitem(sys.modules, "azure.identity", None)
-    with pytest.raises(ImportError, match=r"minibroker\[azure\]"):
-        ServiceBusDriver(address)
-    credential = SimpleNamespace(DefaultAzureCredential=lambda: SimpleNamespace(get_token=None))
-    monkeypatch.setitem(sys.modules, "azure.identity", credential)
-    made = namespace.Namespace(address, "", True, 30)
-    assert made.admin is not None
-    made.close()
-
-
-def test_a_url_without_a_key_is_rejected() -> None:
-    with pytest.raises(ValueError, match="azureservicebus://"):
-        namespace.Namespace(Address("azureservicebus", "host"), "", True, 30)

@@ -10,6 +10,8 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.servicebus import topology_log
 from minibroker_client.remote.servicebus.topology_log import Record, needed_records, replay
 
+from .conftest import raiser
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -178,13 +180,6 @@ def test_a_client_without_the_send_right_can_load_the_topology(
         monkeypatch.setattr(driver.topology, "_send", raiser(DriverError("Send claim is required")))
         assert driver.topology.load() == {"k": "1"}
         end_all(place)
-
-
-def raiser(error: Exception) -> Callable[..., Any]:
-    def fail(*_: Any) -> None:
-        raise error
-
-    return fail
 
 
 def test_foreign_messages_in_the_topology_queue_are_ignored(place: Place) -> None:
