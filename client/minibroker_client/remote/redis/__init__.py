@@ -2,7 +2,7 @@
 
 `layouts` defines how queues are stored: in streams, or in sorted sets if priorities or strict
 ordering are required. `scripts` has the Lua scripts that the server runs atomically.
-`topology_hash` stores the declarations.
+`topology_hash` stores the declarations, and `registry` the live clients.
 """
 
 from __future__ import annotations

@@ -66,9 +66,10 @@ class KombuNames(NamedTuple):
 
 
 # KEYS: the lists, highest priority first; leases and delayed (sorted sets); bodies (hash); seq.
-# Kombu pushes on the left and pops from the right. A lease ID is `list:first:number:consumer`: the
-# index of its list, the number that the message got when it was first leased, and the number of
-# this lease. The ID of a message published with a delay is `list:number:`.
+# Kombu pushes on the left and pops from the right. A lease ID is
+# `list:first:number:time:consumer`: the index of its list, the number that the message got when it
+# was first leased, and the number of this lease. The time keeps the ID unique if the queue's keys
+# are deleted and numbers repeat. The ID of a message published with a delay is `list:number:`.
 # A list holds only the message text, so the delivery count and the first number are stored under
 # the hash of that text. These keys expire after a day, because a Kombu program that consumes the
 # message does not remove them.
@@ -109,6 +110,21 @@ local function requeue()
         end
     end
 end
+-- Make the messages ready whose delay is over, and optionally those whose lease has expired.
+local function release_due(with_leases)
+    for _, id in ipairs(redis.call('ZRANGEBYSCORE', delayed, '-inf', now)) do
+        redis.call('ZREM', delayed, id)
+        if string.sub(id, -1) == ':' then
+            redis.call('LPUSH', list_of(id), redis.call('HGET', bodies, id))
+            redis.call('HDEL', bodies, id)
+        else back[#back + 1] = id end
+    end
+    if with_leases then
+        local expired = redis.call('ZRANGEBYSCORE', leases, '-inf', now)
+        for _, id in ipairs(expired) do release(id, '0') end
+    end
+    requeue()
+end
 -- Return the number of ready messages.
 local function size()
     local count = redis.call('ZCOUNT', leases, '-inf', now)
@@ -124,33 +140,26 @@ LIST_STEPS = {
         local id = ARGV[2] .. ':' .. redis.call('INCR', seq) .. ':'
         redis.call('HSET', bodies, id, ARGV[3])
         redis.call('ZADD', delayed, now + ARGV[1], id)
+        return id
     """,
     "take": """
-        -- ARGV: consumer, limit, lease duration, whether to reclaim expired leases, and whether
-        -- to count the remaining messages.
-        for _, id in ipairs(redis.call('ZRANGEBYSCORE', delayed, '-inf', now)) do
-            redis.call('ZREM', delayed, id)
-            if string.sub(id, -1) == ':' then
-                redis.call('LPUSH', list_of(id), redis.call('HGET', bodies, id))
-                redis.call('HDEL', bodies, id)
-            else back[#back + 1] = id end
+        -- The properties come last in an envelope.
+        local function next_expiry_in(list)
+            local text = redis.call('LINDEX', list, -1)
+            return text and string.match(text, '^.*"x%-minibroker%-expires": ?(%d+)')
         end
-        if ARGV[4] == '1' then
-            for _, id in ipairs(redis.call('ZRANGEBYSCORE', leases, '-inf', now)) do
-                release(id, '0')
-            end
-        end
-        requeue()
-        local most, out, size_of_out = tonumber(ARGV[2]), {}, 0
+        release_due(ARGV[4] == '1')
+        local out, size_of_out = {}, 0
         for place = 1, lists do
             while #out < most and size_of_out < room do
+                if sweep_time and is_unexpired(next_expiry_in(KEYS[place])) then break end
                 local text = redis.call('RPOP', KEYS[place])
                 if not text then break end
                 size_of_out = size_of_out + #text
                 local new = redis.call('INCR', seq)
                 local number = redis.call('GET', order_of(text)) or new
                 redis.call('DEL', order_of(text))
-                local id = place .. ':' .. number .. ':' .. new .. ':' .. ARGV[1]
+                local id = table.concat({place, number, new, clock[1] .. clock[2], ARGV[1]}, ':')
                 redis.call('HSET', bodies, id, text)
                 redis.call('ZADD', leases, now + ARGV[3], id)
                 local count = count_of(text)
@@ -159,6 +168,7 @@ LIST_STEPS = {
                 out[#out + 1] = {id, text, before}
             end
         end
+        if sweep_time then return {out, next_expiry} end
         if #out > 0 then return {out, ARGV[5] == '1' and size()} end
         return {out, until_due(delayed), {KEYS[1], ''}}
     """,
@@ -177,7 +187,7 @@ LIST_STEPS = {
     """,
     "abandon": """
         for _, id in ipairs(redis.call('ZRANGE', leases, 0, -1)) do
-            if string.match(id, '%x+$') == ARGV[1] then release(id, '0') end
+            if string.sub(id, -#ARGV[1]) == ARGV[1] then release(id, '0') end
         end
         requeue()
     """,
@@ -188,6 +198,7 @@ LIST_STEPS = {
         end)
     """,
     "purge": """
+        release_due(true)
         local count = 0
         for place = 1, lists do
             count = count + redis.call('LLEN', KEYS[place])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 import time
 from collections.abc import Callable, Sequence
@@ -15,6 +16,7 @@ from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..driver import (
     MIB,
     DriverError,
+    Expired,
     Features,
     Leased,
     Outgoing,
@@ -29,11 +31,14 @@ from ..topology import entity_key
 from ..transport import RemoteTransport
 from .acks import AckConnection
 from .clients import PORT, create_client, is_in_cluster, slot_owner, with_hash_tag
+from .errors import OUT_OF_MEMORY_REASON, is_denied, is_full, is_unusable_key
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import Layout, StreamLayout, choose_layout
+from .registry import RedisRegistry
 from .scripts import WAKE, pack_tokens
-from .topology_hash import TopologyHash
+from .topology_hash import Command, TopologyHash
 
+logger = logging.getLogger(__name__)
 FEATURES = Features(
     priority=True,
     strict_order=True,
@@ -46,7 +51,6 @@ LIST_FEATURES = replace(FEATURES, strict_order=False, max_message_size=384 * MIB
 PREFIX = "minibroker"
 IDLE_CONSUMER_TIMEOUT_MS = 600_000
 """Milliseconds after which an idle group consumer without pending entries is deleted."""
-OUT_OF_MEMORY_REASON = "Redis is full (maxmemory): it rejects new messages until memory is freed"
 LIST_POLL_INTERVAL_MS = 100
 """Milliseconds between polls of Kombu's lists. Only one list at a time can be waited on."""
 
@@ -70,19 +74,21 @@ class RedisDriver:
         if self.names is not None:
             self.prefix = self.names.private_prefix(self.prefix)
             self.features = LIST_FEATURES
-        self.consumer = secrets.token_hex(8)
+        self._lease_ms = int(self.lease_seconds * 1000)
+        self.consumer = f"{secrets.token_hex(8)}:{self._lease_ms}ms"
+        """The name on this client's leases. Other clients read the lease duration from it."""
         self.layouts: dict[str, Layout] = {}
         self._awaited_keys: list[bytes] = []
         """The wake-up streams that `lease` is blocked on. Adding any entry to one wakes it."""
-        self._stale_puts: dict[str, bytes | None] = {}
-        """The queues of the last `put` that found a changed topology, with the version it found."""
+        self._orphaned: set[str] = set()
+        """The queues whose keys this client has written after another client deleted the queue."""
+        self._put_version = b""
         self._round_robin = 0
         self.client = self._connect(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
-        self._hash = TopologyHash(
-            self._call_after_acks, self.client, self.prefix, self.redis.ResponseError
-        )
+        self._hash = TopologyHash(self._call, self.client, self.prefix, self.redis.ResponseError)
+        self.registry = RedisRegistry(self._call, self._script, self.prefix)
         self.topology: TopologyStore = self._hash
         if self.names is not None:
             self.topology = KombuTopology(self._hash, self._change_binding)
@@ -133,10 +139,20 @@ class RedisDriver:
         except DriverError as error:
             if "NOGROUP" not in str(error):
                 raise
-        self._call_after_acks(
-            self._script(layout.scripts["declare"]), layout.keys
-        )  # the server lost its data
-        return self._call_after_acks(script, layout.keys, arguments)
+        self._on_missing_stream(layout.queue)
+        self._call(self._script(layout.scripts["declare"]), layout.keys)
+        return self._call(script, layout.keys, arguments)
+
+    def _on_missing_stream(self, queue: str) -> None:
+        """Check the topology before a queue's stream is recreated. Raises if that was lost too."""
+        self._hash.version()
+        if self._is_declared(queue):
+            logger.warning("queue %r is declared, but its stream is missing: recreating it", queue)
+        else:
+            self._orphaned.add(queue)
+
+    def _is_declared(self, queue: str) -> bool:
+        return entity_key("q", queue) in self._hash
 
     # -- Queues
 
@@ -150,8 +166,14 @@ class RedisDriver:
     def declare(self, queue: QueueInfo) -> None:
         """Create the stream and its consumer group. Other layouts need no setup."""
         layout = self.layouts[queue.name]
-        if isinstance(layout, StreamLayout):
+        if not isinstance(layout, StreamLayout):
+            return
+        try:
             self._run_script(layout, "declare")
+        except DriverError as error:
+            # A user who may only publish can still repeat another user's declaration.
+            if not (is_denied(error) and self._is_declared(queue.name)):
+                raise
 
     def delete(self, queue: str) -> None:
         """Delete the queue's keys."""
@@ -160,14 +182,15 @@ class RedisDriver:
             self._call_after_acks(self.client.delete, *layout.keys, *layout.counters)
 
     def forget(self, queue: str) -> None:
-        """Drop the layout, and delete messages published here after the queue was deleted.
+        """Drop the layout, and delete keys that this client wrote after the queue was deleted.
 
         Kombu's lists are left alone, because Kombu consumers read them without a declaration by
         this client.
         """
         layout = self.layouts.pop(queue, None)
-        was_put = self._hash.is_same_epoch(self._stale_puts.pop(queue, None))
-        if layout is not None and was_put and self.names is None:
+        is_orphaned = queue in self._orphaned
+        self._orphaned.discard(queue)
+        if layout is not None and is_orphaned and self.names is None:
             self._hash.delete_unless_declared(
                 entity_key("q", queue), [*layout.keys, *layout.counters]
             )
@@ -178,47 +201,63 @@ class RedisDriver:
 
     def size(self, queue: str) -> int:
         """Return the number of ready messages."""
-        return int(self._run_script(self.layouts[queue], "size"))
+        return int(self._run_script(self.layouts[queue], "size", self._lease_ms))
 
     def purge(self, queue: str) -> int:
         """Delete the ready messages and return their number."""
-        return int(self._run_script(self.layouts[queue], "purge"))
+        return int(self._run_script(self.layouts[queue], "purge", self._lease_ms))
 
     # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """Store all messages in one transaction, which also reads the topology version."""
-        pipeline = self.client.pipeline(transaction=len(batch) > 1)
-        for outgoing in batch:
-            layout = self.layouts[outgoing.queue]
-            step, arguments = layout.put(outgoing)
-            if step is None:
-                pipeline.execute_command(*arguments)
-            else:
-                self._script(layout.scripts[step])(layout.keys, arguments, client=pipeline)
-        pipeline.get(self._hash.counter)
-        try:
-            *answers, version = self._call_after_acks(pipeline.execute, raise_on_error=False)
-        except DriverError as error:  # no message was stored
-            if not _is_full(error):
-                raise
-            answers, version = [error] * len(batch), self._hash.last_version
-        if version != self._hash.last_version:
-            self._on_version_change(batch, version)
-        refused = [index for index, each in enumerate(answers) if isinstance(each, Exception)]
-        for index in refused:
-            if not _is_full(answers[index]):
-                raise DriverError(f"Redis: {answers[index]}") from answers[index]
-        return Put(
-            version or b"", [Refused(index, OUT_OF_MEMORY_REASON, full=True) for index in refused]
-        )
+        """Store all messages in one transaction, which also checks the topology."""
+        known = self._hash.checkpoint
+        answers, probed = self._store(batch, self._hash.probe(known), "NOMKSTREAM")
+        version = known.counter
+        if probed and not known.matches(*probed):
+            version = self._hash.catch_up()
+        if version != self._put_version:
+            self._put_version = version
+            queues = {each.queue for each in batch}
+            self._orphaned.update(each for each in queues if not self._is_declared(each))
+        if unstored := [index for index, answer in enumerate(answers) if answer is None]:
+            again = [batch[index] for index in unstored]
+            for queue in {each.queue for each in again}:
+                self._on_missing_stream(queue)
+            for index, answer in zip(unstored, self._store(again, [])[0], strict=True):
+                answers[index] = answer
+        failed = [each for each in enumerate(answers) if isinstance(each[1], Exception)]
+        return Put(version, [_refusal(index, error) for index, error in failed])
 
-    def _on_version_change(self, batch: Sequence[Outgoing], version: bytes | None) -> None:
-        if self._hash.last_version and not self._hash.is_same_epoch(version):
-            # The pool reconnects silently. Raise, so that the client reconnects and redeclares.
-            raise DriverError("Redis has lost all declarations: it was flushed or restarted")
-        self._hash.last_version = version or b""
-        self._stale_puts = {each.queue: version for each in batch}
+    def _store(
+        self, batch: Sequence[Outgoing], probe: list[Command], *xadd_options: str
+    ) -> tuple[list[Any], list[Any]]:
+        """Store messages, then run `probe`. Return the replies or errors of both."""
+
+        def execute(transaction: bool) -> Any:
+            pipeline = self.client.pipeline(transaction=transaction)
+            for outgoing in batch:
+                layout = self.layouts[outgoing.queue]
+                step, arguments = layout.put(outgoing)
+                if step is not None:
+                    self._script(layout.scripts[step])(layout.keys, arguments, client=pipeline)
+                elif arguments[0] == "XADD":
+                    pipeline.execute_command(*arguments[:2], *xadd_options, *arguments[2:])
+                else:
+                    pipeline.execute_command(*arguments)
+            for command in probe:
+                pipeline.execute_command(*command)
+            return self._call_after_acks(pipeline.execute, raise_on_error=False)
+
+        try:
+            replies = execute(len(batch) > 1)
+        except DriverError as error:  # the transaction was aborted, so no message was stored
+            if is_full(error):
+                return [error] * len(batch), []
+            if not is_unusable_key(error):
+                raise
+            replies = execute(False)  # one forbidden queue must not block the others
+        return replies[: len(batch)], replies[len(batch) :]
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Lease ready messages, or block in the server until some may be ready.
@@ -234,7 +273,7 @@ class RedisDriver:
             if layout is None:
                 continue
             is_get = wait <= 0  # `basic.get` does not wait, and reports the remaining count
-            taken, *rest = self._take(layout, limit, is_get)
+            taken, *rest = self._take(layout, limit, count_remaining=is_get)
             if taken:
                 leased += layout.decode(taken, self.consumer)
                 if is_get:
@@ -247,6 +286,14 @@ class RedisDriver:
         if not leased and last_ids and sleep > 0:
             self._wait_for_messages(last_ids, sleep)
         return leased
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease the expired messages at the head of a queue, without touching the others."""
+        layout = self.layouts.get(queue)
+        if layout is None:
+            return Expired([])
+        taken, next_expiry = self._take(layout, limit, sweep_time=now)
+        return Expired(layout.decode(taken, self.consumer), next_expiry or None)
 
     def interrupt(self) -> None:
         """Wake all clients that are blocked on the same queues, so that they check again."""
@@ -268,26 +315,34 @@ class RedisDriver:
         try:
             self._call_after_acks(self.client.blmove, key, key, seconds, "RIGHT", "RIGHT")
         except DriverError as error:
-            if not _is_full(error):
+            if not is_full(error):
                 raise
             time.sleep(seconds)
 
-    def _take(self, layout: Layout, limit: int, count_remaining: bool) -> Any:
-        """Run the `take` script. Periodically, it also reclaims expired leases."""
-        if not layout.last_expiry_check:
-            self._delete_idle_consumers(
-                layout, "", IDLE_CONSUMER_TIMEOUT_MS
-            )  # for example, left by killed processes
-        lease = int(self.lease_seconds * 1000)
+    def _take(
+        self, layout: Layout, limit: int, count_remaining: bool = False, sweep_time: int | str = ""
+    ) -> Any:
+        """Run the `take` script, which checks the topology first.
+
+        Periodically, and in each expiry sweep, it also reclaims expired leases.
+        """
+        if not layout.last_expiry_check:  # killed processes leave their consumers behind
+            self._delete_idle_consumers(layout, "", IDLE_CONSUMER_TIMEOUT_MS)
         now = time.monotonic()
-        check_expired = not layout.last_expiry_check or now - layout.last_expiry_check > min(
-            1.0, self.lease_seconds / 4
+        reclaims = (
+            bool(sweep_time)
+            or not layout.last_expiry_check
+            or now - layout.last_expiry_check > min(1.0, self.lease_seconds / 4)
         )
-        if check_expired:
+        if reclaims:
             layout.last_expiry_check = now
-        return self._run_script(
-            layout, "take", self.consumer, limit, lease, int(check_expired), int(count_remaining)
-        )
+        flags = int(reclaims), int(count_remaining)
+        arguments = self.consumer, limit, self._lease_ms, *flags, sweep_time
+        guard = self._hash.guard(self._hash.checkpoint)
+        if reply := self._run_script(layout, "take", *arguments, *guard):
+            return reply
+        self._hash.catch_up()
+        return self._run_script(layout, "take", *arguments)
 
     def _delete_idle_consumers(self, layout: Layout, consumer: str, idle: int) -> None:
         """Delete a group consumer that has no pending entries and was idle for `idle` ms.
@@ -326,7 +381,7 @@ class RedisDriver:
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Extend the leases, and return the ones that were lost."""
-        return self._settle("renew", leases, int(self.lease_seconds * 1000))
+        return self._settle("renew", leases, self._lease_ms)
 
     def _settle(self, step: str, leases: Sequence[Leased], milliseconds: int = 0) -> list[Leased]:
         lost: list[Leased] = []
@@ -348,9 +403,13 @@ class RedisDriver:
         self.client.close()
 
 
-def _is_full(error: Exception) -> bool:
-    """Return whether `error` means that Redis has reached `maxmemory` and cannot evict keys."""
-    return "used memory > 'maxmemory'" in str(error)
+def _refusal(index: int, error: Exception) -> Refused:
+    """Describe why a message was rejected. Raises `DriverError` if the server itself has failed."""
+    if is_full(error):
+        return Refused(index, OUT_OF_MEMORY_REASON, full=True)
+    if is_unusable_key(error):
+        return Refused(index, f"Redis rejected the message: {error}")
+    raise DriverError(f"Redis: {error}") from error
 
 
 transport = RemoteTransport(RedisDriver, FEATURES, PORT)

@@ -17,10 +17,40 @@ import msgpack
 
 from ..driver import Leased
 
-_NOW = """
+NOW = """
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 """
+
+# Compares the server with a topology checkpoint, given as four arguments from `first` on: the
+# counter's key and value, and the change stream's key and entry ID. An unreadable key passes.
+IS_CURRENT = """
+local function is_current(first)
+    local counter, change = redis.pcall('GET', ARGV[first]) or '', ARGV[first + 3]
+    if type(counter) == 'string' and counter ~= ARGV[first + 1] then return false end
+    if change == '' then return true end
+    local found = redis.pcall('XRANGE', ARGV[first + 2], change, change)
+    return found.err or found[1]
+end
+"""
+
+# The start of every `take` script. ARGV: consumer, limit, lease duration, whether to reclaim
+# expired leases, whether to count the remaining messages, the time for an expiry sweep or '', and
+# optionally a topology checkpoint.
+_BEGIN_TAKE = (
+    IS_CURRENT
+    + """
+if ARGV[7] and not is_current(7) then return false end
+local most, sweep_time, next_expiry = tonumber(ARGV[2]), tonumber(ARGV[6]), false
+-- Return whether a sweep must leave a message with this expiry time in the queue.
+local function is_unexpired(expires)
+    expires = tonumber(expires)
+    if expires and expires <= sweep_time then return false end
+    if expires then next_expiry = math.min(expires, next_expiry or expires) end
+    return true
+end
+"""
+)
 
 # Functions shared by the scripts of all layouts.
 _COMMON = """
@@ -34,12 +64,14 @@ local function wake(key)
     redis.call('XTRIM', key, 'MAXLEN', 0)
     redis.call('XADD', key, '*', 'n', '1')
 end
+local function map_of(list)
+    local map = {}
+    for place = 1, #list, 2 do map[list[place]] = list[place + 1] end
+    return map
+end
 local function last_of(key)
     if redis.call('EXISTS', key) == 0 then return {key, '0-0'} end
-    local info = redis.call('XINFO', 'STREAM', key)
-    for place = 1, #info, 2 do
-        if info[place] == 'last-generated-id' then return {key, info[place + 1]} end
-    end
+    return {key, map_of(redis.call('XINFO', 'STREAM', key))['last-generated-id']}
 end
 -- ARGV of ack, nack and renew: the packed lease tokens, then a delay or the lease duration.
 local function tokens()
@@ -70,17 +102,20 @@ def build_scripts(functions: str, steps: dict[str, str]) -> dict[str, str]:
 
     `take` replies with the messages and, on request, the remaining count. If there are no messages,
     it replies with the milliseconds until the next one is due and the keys to wait on, each with
-    its last ID.
+    its last ID. An expiry sweep takes only the expired messages at the head, and replies with them
+    and the next expiry time. If the topology checkpoint is outdated, the reply is nil.
     """
+    steps = {"size": "return size()", **steps, "take": _BEGIN_TAKE + steps["take"]}
     return {
-        name: ("" if name == "ack" else _NOW) + _COMMON + functions + step
-        for name, step in {**steps, "size": "return size()"}.items()
+        name: ("" if name == "ack" else NOW) + _COMMON + functions + step
+        for name, step in steps.items()
     }
 
 
 # KEYS: stream, requeued (sorted set), delayed (sorted set), held (hash), wake (stream).
 # The consumer '-' owns requeued entries. A member of the delayed set is either 'r:' plus the ID of
-# a requeued entry, or the ID of a new message in the held hash.
+# a requeued entry, or the ID of a new message in the held hash. A consumer's name ends with its
+# lease duration, as in `1f0c:30000ms`.
 STREAM_FUNCTIONS = """
 local group = 'minibroker'
 -- Requeue in stream order. The ID's milliseconds and sequence number must fit a 53-bit score.
@@ -105,20 +140,54 @@ local function delete(ids)
     redis.call('XACK', KEYS[1], group, unpack(ids))
     redis.call('XDEL', KEYS[1], unpack(ids))
 end
--- Return the number of ready messages.
+-- Return the number of ready messages, without those whose lease has expired.
 local function size()
     local pending = redis.call('XPENDING', KEYS[1], group)[1]
     -- An entry that was deleted while it was leased still counts as pending.
     return math.max(redis.call('XLEN', KEYS[1]) - pending, 0) + redis.call('ZCARD', KEYS[2])
+        + redis.call('ZCOUNT', KEYS[3], '-inf', now)
+end
+-- Return the IDs of the entries that are idle for longer than their holder's lease. The names of
+-- earlier versions' consumers have no duration: assume the default, or `own_lease` if it is longer.
+local function expired_leases(own_lease)
+    local ids = {}
+    for _, holder in ipairs(redis.call('XPENDING', KEYS[1], group)[4] or {}) do
+        local name, count = holder[1], holder[2]
+        if name ~= '-' then
+            local lease = string.match(name, ':(%d+)ms$')
+                or tonumber(own_lease) > 30000 and own_lease or 30000
+            local rows = redis.call('XPENDING', KEYS[1], group, 'IDLE', lease,
+                '-', '+', count, name)
+            for _, row in ipairs(rows) do ids[#ids + 1] = row[1] end
+        end
+    end
+    return ids
+end
+-- Make up to `limit` delayed messages ready if they are due.
+local function release_due(limit)
+    for _, id in ipairs(redis.call('ZRANGEBYSCORE', KEYS[3], '-inf', now, 'LIMIT', 0, limit)) do
+        redis.call('ZREM', KEYS[3], id)
+        if string.sub(id, 1, 2) == 'r:' then
+            requeue(string.sub(id, 3))
+        else
+            local packed = redis.call('HGET', KEYS[4], id)
+            redis.call('HDEL', KEYS[4], id)
+            if packed then redis.call('XADD', KEYS[1], '*', unpack(cmsgpack.unpack(packed))) end
+        end
+    end
 end
 """
 
 STREAM_STEPS = {
     "declare": """
-        -- Create the consumer group unless it exists.
+        -- Create the consumer group unless it exists. A full server would reject the attempt.
+        if not redis.pcall('XPENDING', KEYS[1], group, '-', '+', 1).err then return end
         local made = redis.pcall('XGROUP', 'CREATE', KEYS[1], group, '0', 'MKSTREAM')
-        local failed = type(made) == 'table' and made.err
-        if failed and not string.find(failed, 'BUSYGROUP') then return made end
+        if made.err and not string.find(made.err, 'BUSYGROUP') then return made end
+    """,
+    "size": """
+        -- ARGV: lease duration.
+        return size() + #expired_leases(ARGV[1])
     """,
     "hold": """
         -- Store a delayed message. ARGV: delay, packed fields.
@@ -126,11 +195,10 @@ STREAM_STEPS = {
         redis.call('HSET', KEYS[4], id, ARGV[2])
         redis.call('ZADD', KEYS[3], now + ARGV[1], id)
         wake(KEYS[5])
+        return id
     """,
     "take": """
-        -- ARGV: consumer, limit, lease duration, whether to reclaim expired leases, and whether
-        -- to count the remaining messages.
-        local most, out, taken, size_of_out, before = tonumber(ARGV[2]), {}, 0, 0, {}
+        local out, taken, size_of_out, before = {}, 0, 0, {}
         local function differ_in_body_only(fields, previous)
             if #fields ~= #previous or fields[1] ~= 'body' or previous[1] ~= 'body' then return end
             for place = 3, #fields do
@@ -155,43 +223,48 @@ STREAM_STEPS = {
             out[last + 3] = count
             taken = taken + 1
         end
-        for _, id in ipairs(redis.call('ZRANGEBYSCORE', KEYS[3], '-inf', now, 'LIMIT', 0, 100)) do
-            redis.call('ZREM', KEYS[3], id)
-            if string.sub(id, 1, 2) == 'r:' then
-                requeue(string.sub(id, 3))
-            else
-                local packed = redis.call('HGET', KEYS[4], id)
-                redis.call('HDEL', KEYS[4], id)
-                if packed then
-                    redis.call('XADD', KEYS[1], '*', unpack(cmsgpack.unpack(packed)))
-                end
+        local function stops_sweep(entry)
+            if not entry then return false end
+            local fields = map_of(entry[2])
+            return is_unexpired(fields.body and string.match(fields.expires or '', '^%d+$'))
+        end
+        local function peek_requeued(id, count)
+            return redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'RETRYCOUNT', count)[1]
+        end
+        local function peek_undelivered()
+            for _, row in ipairs(redis.call('XINFO', 'GROUPS', KEYS[1])) do
+                local info = map_of(row)
+                local last = info.name == group and info['last-delivered-id']
+                local read = last and redis.call('XREAD', 'COUNT', 1, 'STREAMS', KEYS[1], last)
+                if read then return read[1][2][1] end
             end
         end
-        local function claim(id, count)
-            local got = redis.call('XCLAIM', KEYS[1], group, ARGV[1], 0, id)[1]
-            if got then add(got, count)
-            else redis.call('XACK', KEYS[1], group, id) end -- the entry was deleted
+        release_due(100)
+        if ARGV[4] == '1' then
+            for _, id in ipairs(expired_leases(ARGV[3])) do release(id, '0') end
         end
         while taken < most and size_of_out < room do
-            local id = redis.call('ZPOPMIN', KEYS[2])[1]
+            local id = redis.call('ZRANGE', KEYS[2], 0, 0)[1]
             if not id then break end
             local row = pending(id)
-            if row[2] == '-' then claim(id, row[4]) end
-        end
-        if ARGV[4] == '1' and taken < most then
-            local idle = redis.call('XPENDING', KEYS[1], group, 'IDLE', ARGV[3], '-', '+', most)
-            for _, row in ipairs(idle) do
-                if row[2] ~= '-' and taken < most and size_of_out < room then
-                    claim(row[1], row[4])
-                end
+            if sweep_time and row[2] == '-' and stops_sweep(peek_requeued(id, row[4])) then
+                return {out, next_expiry}
+            end
+            redis.call('ZREM', KEYS[2], id)
+            if row[2] == '-' then
+                local got = redis.call('XCLAIM', KEYS[1], group, ARGV[1], 0, id)[1]
+                if got then add(got, row[4])
+                else redis.call('XACK', KEYS[1], group, id) end -- the entry was deleted
             end
         end
         while taken < most and size_of_out < room do
+            if sweep_time and stops_sweep(peek_undelivered()) then break end
             local read = redis.call('XREADGROUP', 'GROUP', group, ARGV[1],
-                'COUNT', math.min(most - taken, 20), 'STREAMS', KEYS[1], '>')
+                'COUNT', sweep_time and 1 or math.min(most - taken, 20), 'STREAMS', KEYS[1], '>')
             if not read then break end
             for _, got in ipairs(read[1][2]) do add(got, 0) end
         end
+        if sweep_time then return {out, next_expiry} end
         if taken > 0 then
             -- Clients parse one packed string much faster than a dozen strings per message. Large
             -- replies are not packed, to avoid copying the bodies.
@@ -244,8 +317,7 @@ STREAM_STEPS = {
         local found = redis.pcall('XINFO', 'CONSUMERS', KEYS[1], group)
         if found.err then return end
         for _, row in ipairs(found) do
-            local info = {}
-            for place = 1, #row, 2 do info[row[place]] = row[place + 1] end
+            local info = map_of(row)
             if info.pending == 0 and info.idle >= tonumber(ARGV[2]) and info.name ~= '-'
                 and (ARGV[1] == '' or ARGV[1] == info.name) then
                 redis.pcall('XGROUP', 'DELCONSUMER', KEYS[1], group, info.name)
@@ -253,6 +325,9 @@ STREAM_STEPS = {
         end
     """,
     "purge": """
+        -- ARGV: lease duration.
+        for _, id in ipairs(expired_leases(ARGV[1])) do release(id, '0') end
+        release_due(-1)
         local count, ids = 0, {}
         local function drop()
             delete(ids)
@@ -289,6 +364,15 @@ local function release(id, delay)
     if delay == '0' then redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id)
     else redis.call('ZADD', KEYS[3], now + delay, id) end
 end
+-- Make the messages ready whose delay or lease is over.
+local function release_due()
+    for _, key in ipairs({KEYS[3], KEYS[2]}) do
+        for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now)) do
+            redis.call('ZREM', key, id)
+            release(id, '0')
+        end
+    end
+end
 local function delete(id)
     for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
 end
@@ -309,27 +393,29 @@ SORTED_STEPS = {
         if ARGV[1] == '0' then redis.call('ZADD', KEYS[1], score, seq)
         else redis.call('ZADD', KEYS[3], now + ARGV[1], seq) end
         wake(KEYS[8])
+        return seq
     """,
     "take": """
-        -- ARGV: consumer, limit, lease duration, unused, whether to count the remaining messages.
-        for _, key in ipairs({KEYS[3], KEYS[2]}) do
-            for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now)) do
-                redis.call('ZREM', key, id)
-                release(id, '0')
-            end
+        -- Lua cannot unpack the binary field names, but `expires` is always the last field.
+        local function expiry_of(packed)
+            return string.match(string.sub(packed, -40), '\\196\\7expires.(%d+)$')
         end
+        release_due()
         local out, size_of_out = {}, 0
-        for _, id in ipairs(redis.call('ZRANGE', KEYS[1], 0, ARGV[2] - 1)) do
+        for _, id in ipairs(redis.call('ZRANGE', KEYS[1], 0, most - 1)) do
             if size_of_out >= room then break end
+            local body = redis.call('HGET', KEYS[4], id)
+            if sweep_time and is_unexpired(expiry_of(body)) then break end
             redis.call('ZREM', KEYS[1], id)
             local count = redis.call('HINCRBY', KEYS[6], id, 1)
-            local owner = ARGV[1] .. ':' .. count
+            -- The time keeps the token unique if the queue's keys are deleted and IDs repeat.
+            local owner = ARGV[1] .. ':' .. count .. ':' .. clock[1] .. clock[2]
             redis.call('ZADD', KEYS[2], now + ARGV[3], id)
             redis.call('HSET', KEYS[7], id, owner)
-            local body = redis.call('HGET', KEYS[4], id)
             size_of_out = size_of_out + #body
             out[#out + 1] = {id, body, count - 1, owner}
         end
+        if sweep_time then return {out, next_expiry} end
         if #out > 0 then return {out, ARGV[5] == '1' and size()} end
         local first = until_due(KEYS[3])
         local second = until_due(KEYS[2])
@@ -350,7 +436,7 @@ SORTED_STEPS = {
     "abandon": """
         for _, id in ipairs(redis.call('ZRANGE', KEYS[2], 0, -1)) do
             local owner = redis.call('HGET', KEYS[7], id) or ''
-            if string.match(owner, '^%x+') == ARGV[1] then
+            if string.find(owner, ARGV[1], 1, true) == 1 then
                 end_lease(id, owner)
                 release(id, '0')
             end
@@ -363,6 +449,7 @@ SORTED_STEPS = {
         end)
     """,
     "purge": """
+        release_due()
         local ids = redis.call('ZRANGE', KEYS[1], 0, -1)
         for _, id in ipairs(ids) do
             redis.call('ZREM', KEYS[1], id)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -45,6 +47,30 @@ def pair(opened: Opened, layout: str) -> tuple[RedisDriver, RedisDriver]:
     for each in (one, other):
         declare(each, arguments={"x-redis-layout": layout})
     return one, other
+
+
+@pytest.fixture(params=["stream", "sorted", "kombu"])
+def with_queue(opened: Opened, address: Address, request: pytest.FixtureRequest) -> Opened:
+    """Open clients that have declared the queue `q`, in each of the three layouts."""
+    is_list = request.param == "kombu"
+    kombu = {"envelope": "kombu", "global_keyprefix": f"{address.options['prefix']}:"}
+
+    def with_queue(**options: object) -> RedisDriver:
+        driver = opened(**(kombu if is_list else {}), **options)
+        declare(driver, arguments={} if is_list else {"x-redis-layout": request.param})
+        return driver
+
+    return with_queue
+
+
+@contextmanager
+def limited_user(admin: RedisDriver, address: Address, rules: str) -> Iterator[Opened]:
+    """Open clients as a user with all commands and then `rules`, in which `{0}` is the prefix."""
+    name = address.options["prefix"]
+    admin.client.execute_command(f"ACL SETUSER {name} on >x +@all {rules.format(name)}")
+    with drivers_at(replace(address, userid=name, password="x"), RedisDriver) as opened:
+        yield opened
+    admin.client.acl_deluser(name)
 
 
 def lease(driver: RedisDriver, most: int = 100) -> list[Leased]:

@@ -82,6 +82,14 @@ def test_stored_messages_can_be_leased_requeued_and_deleted(driver: RedisDriver)
         driver.delete("q")
 
 
+def test_a_consumer_can_redeclare_its_queue_and_register(driver: RedisDriver) -> None:
+    with full(driver.client):
+        driver.declare(QueueInfo("q", {}))
+        driver.registry.register("a", "value", 60)
+        assert driver.registry.load() == {"a": "value"}
+        driver.registry.unregister("a")
+
+
 def test_declarations_can_be_removed(driver: RedisDriver) -> None:
     key = entity_key("q", "q")
     driver.topology.add(key, "{}")

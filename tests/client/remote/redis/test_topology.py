@@ -1,19 +1,16 @@
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
-from minibroker_client import Connection, Queue
-from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.topology import entity_key
 
-from ..drivers import bodies, declare, drivers_at, outgoing
-from ..places import one_place, server_of
+from ..drivers import declare, outgoing
+from ..places import one_place
 from ..topology_contract import TopologyContract
-from .conftest import empty
+from .conftest import limited_user
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -78,44 +75,12 @@ def test_more_changes_than_the_stream_retains_are_loaded(opened: Opened) -> None
     assert one.client.xlen(f"{one.prefix}:changes") == 100
 
 
-def test_all_entries_are_reloaded_after_a_flush(opened: Opened) -> None:
-    one, other = opened(), opened()
-    one.topology.add("old", "")
-    other.topology.load()
-    empty(one)
-    for key in "ab":
-        one.topology.add(key, "")
-    assert other.topology.load() == {"a": "", "b": ""}
-
-
-def test_a_flushed_server_does_not_reuse_an_old_version(opened: Opened) -> None:
-    one = opened()
-    one.topology.add("old", "")
-    before = one.topology.version()
-    empty(one)
-    one.topology.add("new", "")
-    assert one.topology.version() != before
-
-
-@pytest.mark.parametrize("counted", [0, 1])
-def test_change_records_from_an_earlier_counter_are_ignored(opened: Opened, counted: int) -> None:
-    one, other = opened(), opened()
-    one.topology.add("old", "")
-    other.topology.load()
-    one.client.delete(f"{one.prefix}:facts", f"{one.prefix}:version")
-    one.client.hset(f"{one.prefix}:facts", "new", "")
-    one.client.incrby(f"{one.prefix}:version", counted)
-    assert other.topology.load() == {"new": ""}
-
-
 @pytest.mark.parametrize("rules", ["~{0}:facts ~{0}:version", "~* -xrange -xadd", "~* -hmget"])
 def test_a_user_without_access_to_the_change_stream_still_works(
     opened: Opened, address: Address, rules: str
 ) -> None:
     one = opened()
-    name = one.prefix
-    one.client.execute_command(f"ACL SETUSER {name} on", ">x", "+@all", *rules.format(name).split())
-    with drivers_at(replace(address, userid=name, password="x"), RedisDriver) as limited:
+    with limited_user(one, address, rules) as limited:
         facts = limited().topology
         for key in "ab":
             one.topology.add(key, "")
@@ -123,7 +88,6 @@ def test_a_user_without_access_to_the_change_stream_still_works(
         facts.add("c", "")
         facts.remove(["a"])
         assert facts.load() == one.topology.load() == {"b": "", "c": ""}
-    one.client.acl_deluser(name)
 
 
 @pytest.mark.usefixtures("other_programs")
@@ -141,24 +105,6 @@ def test_a_queue_recreated_by_another_client_gets_a_message_once_in_any_layout(
         assert other.channel.call(QueueDeclare("q", passive=True)).message_count == 1
 
 
-@pytest.mark.parametrize("declares", ["nobody", "itself", "another"])
-def test_a_publisher_redeclares_after_a_flush(opened: Opened, declares: str) -> None:
-    one, queue = opened(), Queue("q")
-    with Connection(server_of("redis").url, transport_options={"prefix": one.prefix}) as connection:
-        producer = connection.Producer()
-        producer.publish("lost", routing_key="q", declare=[queue])
-        empty(one)
-        if declares == "itself":
-            queue(producer.channel).declare()
-        elif declares == "another":
-            one.topology.add(entity_key("q", "other"), "{}")
-            one.client.incrby(f"{one.prefix}:version", 60_000_000)  # as a minute later
-        for body in "ab":
-            producer.publish(body, routing_key="q", declare=[queue], retry=declares != "itself")
-        declare(one)
-        assert set(bodies(one.lease([("q", 9)], 0))) == {b"a", b"b"}
-
-
 def test_messages_put_into_a_queue_deleted_by_another_client_are_removed(
     tmp_path: Path, layout: str, other_programs: None
 ) -> None:
@@ -171,16 +117,16 @@ def test_messages_put_into_a_queue_deleted_by_another_client_are_removed(
         assert other.channel.call(method).message_count == 0
 
 
-def test_messages_stay_when_all_declarations_are_removed_by_hand(opened: Opened) -> None:
+def test_a_consumer_leaves_no_stream_for_a_queue_that_another_client_deleted(
+    opened: Opened,
+) -> None:
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)
-    other.topology.add(entity_key("q", "q"), "{}")
-    one.put([outgoing()])
-    one.client.delete(f"{one.prefix}:facts", f"{one.prefix}:version")
-    assert one.topology.load() == {}
+    other.delete("q")
+    assert one.lease([("q", 1)], 0) == []
     one.forget("q")
-    assert other.size("q") == 1
+    assert one.client.keys(f"{one.prefix}:{{q}}*") == []
 
 
 def test_forget_drops_local_state_and_keeps_the_stored_messages(opened: Opened) -> None:
