@@ -122,6 +122,10 @@ OPTIONS = (
     Option("replicas", "nats", "the number of servers that store each message"),
     Option("max_bytes", "nats",
            "the maximum size of each queue in bytes, for accounts that require a limit"),
+    Option("domain", "nats", "the JetStream domain, for example of a hub behind a leaf node"),
+    Option("user_credentials", "nats", "the path of a credentials file (`.creds`)"),
+    Option("nkeys_seed", "nats", "the path of a file that contains an NKey seed"),
+    Option("nkeys_seed_str", "nats", "an NKey seed, as a string"),
     Option("deduplicate", "sqs nats",
            "drop a message that is published again with the same `message_id` (SQS: on by "
            "default for `.fifo` queues)", kind="flag"),

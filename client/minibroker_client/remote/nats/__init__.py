@@ -1,8 +1,9 @@
 """The `nats://` transport, for NATS with JetStream. Tested with version 2.15.
 
-A queue is a stream with one consumer that all clients pull from (`streams`, `pulls`). The topology
-is stored in a key-value bucket (`bucket`). `loop_thread` runs asyncio in a thread, `connection`
-pipelines requests, and `messages` defines the message format.
+A queue is a stream with one consumer that all clients pull from (`streams`, `pulls`, `leases`,
+`expiry`). The topology and the client registry are stored in a key-value bucket (`bucket`,
+`registry`). `loop_thread` runs asyncio in a thread, `connection` pipelines requests, `options` and
+`credentials` read the settings, and `messages` defines the message format.
 """
 
 from __future__ import annotations

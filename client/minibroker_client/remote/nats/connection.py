@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from ...transport.base import Address
 from ...transport.dialling import masked_url, server_name, tls_context
 from ..driver import DriverError
 from ..shared import import_optional
+from .credentials import authorization_hint
 
 Request: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
 """A request: subject, body and headers."""
@@ -33,6 +35,8 @@ CONFIG_CONFLICT_ERRORS = frozenset({10058, 10148})
 """The error codes for a stream or consumer that already exists with different settings."""
 NO_RESPONDERS = "503"
 """The status of the reply to a request that has no subscriber."""
+VIOLATION = re.compile(r'permissions violation for (?:publish|subscription) to "([^"]*)')
+DOMAIN = re.compile(r"[^\s.*>]*")
 
 
 class APIError(DriverError):
@@ -46,22 +50,34 @@ class APIError(DriverError):
         """The NATS-specific error code."""
 
 
+class PermissionDenied(DriverError):
+    """The user's permissions do not allow a request. The connection can still be used."""
+
+
 @dataclass(slots=True, eq=False)
 class PendingRequests:
     """A batch of requests that is waiting for its replies."""
 
+    requests: Sequence[Request]
     replies: list[Any]
     remaining: int
     timeout: asyncio.Timeout
     done: asyncio.Future[None]
+    denied: PermissionDenied | None = None
 
 
 class NatsConnection:
     """One NATS connection. It never reconnects. Not thread-safe: use it only in its event loop."""
 
-    def __init__(self, client: Any) -> None:
+    def __init__(self, client: Any, domain: str = "") -> None:
+        """Create the connection. Raises `ValueError` for an invalid JetStream `domain`."""
+        if not DOMAIN.fullmatch(domain):
+            raise ValueError(f"the NATS option domain cannot contain spaces, ., * or >: {domain!r}")
         self.client = client
         """The nats-py client."""
+        self.domain = domain
+        """The JetStream domain. If empty, the server's own JetStream is used."""
+        self.api_prefix = f"$JS.{domain}.API" if domain else "$JS.API"
         self._errors: tuple[type[Exception], ...] = (
             import_optional("nats.errors", "nats").Error,
             OSError,
@@ -73,14 +89,17 @@ class NatsConnection:
         self._number = 0
         self._inbox = ""
         self._last_error: Exception | None = None
+        self._optional_subjects: set[str] = set()
+        """The lower-case subjects for which a permissions violation is not fatal."""
 
-    async def open(self, address: Address) -> None:
-        """Connect, and subscribe to an inbox for replies."""
+    async def open(self, address: Address, login: Mapping[str, Any]) -> None:
+        """Connect with the given `login_arguments`, and subscribe to an inbox for replies."""
         seconds = address.connect_timeout or REQUEST_TIMEOUT
         try:
             async with asyncio.timeout(seconds):
                 await self.client.connect(
                     **_connect_options(address),
+                    **login,
                     # After a reconnect, it would be unknown which requests had arrived.
                     allow_reconnect=False,
                     # Meant for reconnects, but the first connect also retries this often.
@@ -95,9 +114,10 @@ class NatsConnection:
             text = f"NATS: {masked_url(address)} did not respond within {seconds} s"
             raise DriverError(text) from None
         except self._errors as error:
-            raise DriverError(
-                f"NATS: {masked_url(address)}{_error_suffix(self._last_error or error)}"
-            ) from error
+            text = f"NATS: {masked_url(address)}{_error_suffix(self._last_error or error)}"
+            if "authorization violation" in text.lower():
+                text += f": {authorization_hint(address)}"
+            raise DriverError(text) from error
         # Not `closed_cb`: the library skips it if it cannot write its buffered data.
         self.client._reading_task.add_done_callback(self._on_closed)
         self._inbox = self.client.new_inbox()
@@ -106,9 +126,24 @@ class NatsConnection:
             f"{self._inbox}.*", cb=self._on_reply, pending_msgs_limit=0, pending_bytes_limit=0
         )
 
+    async def subscribe_if_permitted(self, subject: str, callback: Callable[..., Any]) -> None:
+        """Subscribe to a subject, and ignore the error if the user's permissions forbid it."""
+        self._optional_subjects.add(subject.lower())
+        await self.client.subscribe(subject, cb=callback)
+
     async def _on_error(self, error: Exception) -> None:
-        self._last_error = error
-        if "permissions violation" in str(error).lower():  # the request will never get a reply
+        violation = VIOLATION.search(str(error).lower())
+        if violation is None:
+            self._last_error = error
+            return
+        subject = violation[1]
+        for pending in {pending for pending, _ in self._pending.values()}:
+            # A denied request never gets a reply.
+            if not pending.done.done() and subject in (one[0].lower() for one in pending.requests):
+                pending.denied = PermissionDenied(f"NATS{_error_suffix(error)}")
+                pending.done.set_result(None)
+                self._optional_subjects.add(subject)
+        if subject not in self._optional_subjects:
             self.mark_lost(str(error))
 
     def _on_closed(self, reading: asyncio.Task[None]) -> None:
@@ -143,7 +178,8 @@ class NatsConnection:
         try:
             async with asyncio.timeout_at(loop.time() + REQUEST_TIMEOUT) as timeout:
                 count = len(requests)
-                pending = PendingRequests([None] * count, count, timeout, loop.create_future())
+                done = loop.create_future()
+                pending = PendingRequests(requests, [None] * count, count, timeout, done)
                 for index, (subject, body, headers) in enumerate(requests):
                     self._number += 1
                     token = f"{self._inbox}.{self._number}"
@@ -159,6 +195,8 @@ class NatsConnection:
             for token in tokens:
                 self._pending.pop(token, None)
         self.ensure_open()
+        if pending.denied is not None:
+            raise pending.denied
         return pending.replies
 
     async def _on_reply(self, message: Any) -> None:
@@ -180,8 +218,25 @@ class NatsConnection:
     async def api(self, subject: str, body: Mapping[str, Any] | None = None) -> dict[str, Any]:
         """Call the JetStream API and return its reply. Raises `APIError` for an error reply."""
         data = b"" if body is None else json.dumps(body).encode()
-        [answer] = await self.request_all([(f"$JS.API.{subject}", data, None)])
+        [answer] = await self.request_all([(f"{self.api_prefix}.{subject}", data, None)])
         return parse_api_reply(answer, subject)
+
+    async def check_jetstream(self) -> None:
+        """Raise `APIError` if JetStream is disabled or the domain cannot be reached."""
+        [answer] = await self.request_all([(f"{self.api_prefix}.INFO", b"", None)])
+        if self.domain and status_of(answer) == NO_RESPONDERS:
+            text = (
+                f"NATS: no server responds for the JetStream domain {self.domain!r}. Check the "
+                "option domain and the leaf node connection"
+            )
+            raise APIError(text, 503, 0)
+        parse_api_reply(answer, "INFO")
+
+    @property
+    def jetstream_is_remote(self) -> bool:
+        """Whether JetStream requests may pass through a leaf node connection."""
+        server = self.client._server_info
+        return not server.get("jetstream") or self.domain not in {"", server.get("domain")}
 
     async def api_or_none(self, subject: str, body: Mapping[str, Any] | None = None) -> Any:
         """Call the JetStream API. Returns `None` if the stream or consumer does not exist."""
@@ -256,10 +311,6 @@ def _connect_options(address: Address) -> dict[str, Any]:
     if ":" in host:
         host = f"[{host}]"
     options: dict[str, Any] = {"servers": [f"nats://{host}:{address.port or PORT}"]}
-    if address.userid is not None and address.password is not None:
-        options |= {"user": address.userid, "password": address.password}
-    elif address.userid is not None:
-        options["token"] = address.userid
     if address.ssl:
         options["tls"] = tls_context(address.ssl)
         options["tls_hostname"] = server_name(address)

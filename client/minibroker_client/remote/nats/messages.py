@@ -18,6 +18,7 @@ from ..fields import foreign, message_from_fields, outgoing_to_fields, parse_uin
 
 PLAIN_HEADER_VALUE = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"
+STORED_EXPIRY = re.compile(rb"\r\nexpires: *(\d+)\r\n")
 MESSAGE_ID = "Nats-Msg-Id"
 CONTENT_TYPE = "content-type"
 """The header name that other programs use. It is matched case-insensitively."""
@@ -33,6 +34,10 @@ class Token:
     """The message's sequence number in its stream."""
     deadline: float
     """The time at which the lease expires, in seconds on the event loop's clock."""
+    consumer_sequence: int = 0
+    """The number of this delivery among all deliveries of the JetStream consumer."""
+    released: bool = False
+    """Whether the message has been requeued."""
 
 
 def encode_headers(outgoing: Outgoing, due: int | None) -> dict[str, str]:
@@ -54,8 +59,8 @@ def payload_size(headers: Mapping[str, str], body: bytes) -> int:
 
 def decode_message(queue: str, received: Any, deadline: float) -> Leased:
     """Decode a pulled nats-py message into a lease that expires at `deadline`."""
-    delivered, number, left = _delivery_metadata(received)
-    token = Token(received.reply, number, deadline)
+    delivered, stream_sequence, consumer_sequence, left = _delivery_metadata(received)
+    token = Token(received.reply, stream_sequence, deadline, consumer_sequence)
     headers = received.headers or {}
     fields = {name: value for name, value in headers.items() if not name.endswith("*")}
     for name in headers.keys() - fields.keys():
@@ -68,13 +73,20 @@ def decode_message(queue: str, received: Any, deadline: float) -> Leased:
     return Leased(queue, token, message, delivered - 1, expires, due, left)
 
 
-def _delivery_metadata(found: Any) -> tuple[int, int, int]:
-    """Return a message's delivery count, stream sequence, and the number of pending messages."""
+def stored_expiry(header_block: bytes) -> int | None:
+    """Return the expiry time in the raw headers of a stored message, as `decode_message` would."""
+    found = STORED_EXPIRY.search(header_block)
+    return parse_uint(found[1].decode()) if found and b"\r\nrouting_key" in header_block else None
+
+
+def _delivery_metadata(found: Any) -> tuple[int, int, int, int]:
+    """Return a message's delivery count, its stream and consumer sequences, and the backlog."""
     parts = found.reply.split(".")
     if len(parts) == 9:  # $JS.ACK.stream.consumer.delivered.stream_seq.consumer_seq.time.pending
-        return int(parts[4]), int(parts[5]), int(parts[8])
+        return int(parts[4]), int(parts[5]), int(parts[6]), int(parts[8])
     metadata = found.metadata
-    return metadata.num_delivered, metadata.sequence.stream, metadata.num_pending
+    sequence = metadata.sequence
+    return metadata.num_delivered, sequence.stream, sequence.consumer, metadata.num_pending
 
 
 def _decode_foreign(queue: str, body: bytes, headers: Mapping[str, str]) -> Any:

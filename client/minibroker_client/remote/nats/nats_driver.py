@@ -9,7 +9,6 @@ ADR-51 (schedules).
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -18,13 +17,18 @@ from typing import Any, TypeVar
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..deduplication import record_leased_ids
-from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo
+from ..driver import MIB, DriverError, Expired, Features, Leased, Outgoing, Put, QueueInfo
 from ..shared import import_optional, lease_option, purge_by_leasing
 from ..transport import RemoteTransport
 from .bucket import Bucket
 from .connection import PORT, NatsConnection
+from .credentials import login_arguments
+from .expiry import Sweeper
+from .leases import Leases
 from .loop_thread import LoopEndedError, LoopThread
-from .pulls import NAK, Puller, PullRequest
+from .options import with_query_options
+from .pulls import Puller, PullRequest
+from .registry import Registry
 from .streams import Streams, bucket_name
 
 FEATURES = Features(
@@ -34,7 +38,6 @@ FEATURES = Features(
     batch=250,
 )
 PREFIX = "minibroker"
-ACK, PROGRESS = b"+ACK", b"+WPI"
 PULL_RETRY_DELAY = 0.25
 """Seconds to wait before pulling again from a queue whose pull failed."""
 CONSUMER_CATCH_UP_TIMEOUT = 0.1
@@ -55,34 +58,39 @@ class NatsDriver:
         """Connect to NATS and open the topology bucket.
 
         The transport options are `lease`, `prefix`, `replicas` (per stream, in a cluster),
-        `max_bytes` (per queue, for accounts that require a limit) and `deduplicate` (NATS drops a
-        message whose ID it has seen in the last two minutes).
+        `max_bytes` (per queue, for accounts that require a limit), `deduplicate` (NATS drops a
+        message whose ID it has seen in the last two minutes), `domain` (the JetStream domain), and
+        one of `user_credentials` (a `.creds` file), `nkeys_seed` (a file) and `nkeys_seed_str`.
         """
         nats = import_optional("nats", "nats")
+        address = with_query_options(address)
         options = address.options
+        login = login_arguments(address)
         self.lease_seconds = lease_option(address)
         self.prefix = str(options.get("prefix", PREFIX))
         if address.virtual_host not in {"", "/"}:
             self.prefix += f"/{address.virtual_host}"
         self._errors = (nats.errors.Error, OSError, TimeoutError, LoopEndedError)
-        self._thread = LoopThread()
         self._client: Any = nats.aio.client.Client()
-        self._wire = NatsConnection(self._client)
+        self._wire = NatsConnection(self._client, str(options.get("domain") or ""))
         self._puller = Puller(self._wire, self.lease_seconds)
         self._streams = Streams(self._wire, self.prefix, self.lease_seconds, options)
+        self._leases = Leases(self._wire, self._streams, self.lease_seconds)
+        self.topology = Bucket(self._wire, bucket_name(self.prefix), self._call)
+        self.registry = Registry(self.topology, self._call)
+        self._sweeper = Sweeper(self._wire, self._streams, self._puller, self.topology)
+        self._thread = LoopThread()
         try:
-            self.topology = self._call(self._open(address))
+            self._call(self._open(address, login))
         except BaseException:
             self.close()
             raise
         self.features = replace(FEATURES, max_message_size=self._client.max_payload)
 
-    async def _open(self, address: Address) -> Bucket:
-        await self._wire.open(address)
-        await self._wire.api("INFO")  # gives a clear error if JetStream is disabled
-        bucket = Bucket(self._wire, bucket_name(self.prefix), self._call)
-        await bucket.open(self._streams.replicas, self._streams.max_bytes)
-        return bucket
+    async def _open(self, address: Address, login: dict[str, Any]) -> None:
+        await self._wire.open(address, login)
+        await self._wire.check_jetstream()
+        await self.topology.open(self._streams.replicas, self._streams.max_bytes)
 
     def _call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
@@ -98,7 +106,7 @@ class NatsDriver:
         self._streams.get(queue.name)
 
     def declare(self, queue: QueueInfo) -> None:
-        """Create the queue's stream and consumer."""
+        """Create the queue's stream and consumer if they are missing on the server."""
         self._call(self._streams.declare(queue.name))
 
     def delete(self, queue: str) -> None:
@@ -112,9 +120,14 @@ class NatsDriver:
     def size(self, queue: str) -> int:
         """Return the number of stored messages that no client holds.
 
-        NATS counts a requeued message as held until it is delivered again.
+        A message that another client has requeued, or whose lease has expired, counts as held until
+        it is delivered again, because NATS does not report such messages.
         """
         return self._call(self._streams.size(queue))
+
+    def is_empty(self, queue: str) -> bool:
+        """Return whether the queue has no ready message, including those that `size` misses."""
+        return self._call(self._streams.is_empty(queue))
 
     def purge(self, queue: str) -> int:
         """Lease and ack all ready messages, and return their number."""
@@ -124,17 +137,34 @@ class NatsDriver:
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """Publish all messages, then wait for JetStream's reply to each."""
-        refused = self._call(self._streams.put(batch))
+        return self._call(self._put(batch))
+
+    async def _put(self, batch: Sequence[Outgoing]) -> Put:
+        await self.topology.verify()
+        refused = await self._streams.put(batch)
+        if not all(self._streams.get(batch[each.place].queue).exists for each in refused):
+            await self.topology.verify(force=True)  # more than this queue may have been deleted
         return Put(self.topology.changes, refused)
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Pull from all the given queues concurrently."""
         taken: list[Leased] = []
+        self._call_leasing(self._lease(wanted, wait, taken), taken)
+        return taken
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease up to `limit` messages from the head of a queue that have expired by `now`."""
+        taken: list[Leased] = []
+        next_expiry = self._call_leasing(self._lease_expired(queue, limit, now, taken), taken)
+        return Expired(taken, next_expiry)
+
+    def _call_leasing(self, coroutine: Coroutine[Any, Any, T], taken: list[Leased]) -> T:
+        """Run a coroutine that appends leases to `taken`, and requeue them if it is interrupted."""
         try:
-            self._call(self._lease(wanted, wait, taken))
+            result = self._call(coroutine)
             if self._streams.deduplicates:
                 record_leased_ids(taken)
-            return taken
+            return result
         except DriverError:
             raise
         except BaseException:  # such as KeyboardInterrupt: the caller never gets the messages
@@ -147,22 +177,30 @@ class NatsDriver:
     ) -> None:
         loop = asyncio.get_running_loop()
         end = loop.time() + wait
+        await self.topology.verify()
         pulls: list[PullRequest] = []
         for queue, limit in wanted:
             if await self._streams.ensure_consumer(self._streams.get(queue)):
-                pulls.append(self._pull_request(queue, limit))
+                pulls.append(self._streams.pull_request(queue, limit))
         failed = await self._take(pulls, wait, taken) if pulls else set()
         for queue in failed:
             self._streams.get(queue).exists = False
+        if taken:
+            await self._leases.start(taken)
+        elif len(failed) == len(pulls):
+            await self.topology.verify(force=True)  # more than these queues may have been deleted
         left = end - loop.time()
         if left > 0 and not taken and len(failed) == len(pulls):
             # Either the queue was deleted, which a topology update will report, or its leader is
             # changing.
             await self.topology.wait_for_change(min(left, PULL_RETRY_DELAY))
 
-    def _pull_request(self, queue: str, limit: int) -> PullRequest:
-        names = self._streams.get(queue).names
-        return PullRequest(queue, names.stream, names.subject, limit)
+    async def _lease_expired(
+        self, queue: str, limit: int, now: int, taken: list[Leased]
+    ) -> int | None:
+        next_expiry = await self._sweeper.take(queue, limit, now, taken)
+        await self._leases.start(taken)
+        return next_expiry
 
     async def _take(self, wanted: list[PullRequest], wait: float, taken: list[Leased]) -> set[str]:
         failed = await self._puller.take(wanted, wait, taken)
@@ -183,34 +221,15 @@ class NatsDriver:
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Ack the leases that have not expired by the local clock, and return the expired ones."""
-        return self._call(self._settle(ACK, leases))
+        return self._call(self._leases.ack(leases))
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Nak the messages in queue order, with an optional delay in milliseconds."""
-        ordered = sorted(leases, key=lambda each: each.token.stream_sequence)
-        later = b" " + json.dumps({"delay": delay * 1_000_000}).encode() if delay > 0 else b""
-        self._call(self._settle(NAK + later, ordered))
+        self._call(self._leases.nack(leases, delay))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Send an in-progress ack for each lease, and return the expired ones."""
-        return self._call(self._settle(PROGRESS, leases))
-
-    async def _settle(self, ack_type: bytes, leases: Sequence[Leased]) -> list[Leased]:
-        now = asyncio.get_running_loop().time()
-        lost = [each for each in leases if each.token.deadline <= now]
-        held = [each for each in leases if each.token.deadline > now]
-        # A JetStream consumer processes acks in order, so the last reply covers all of them.
-        last = {each.queue: index for index, each in enumerate(held)}
-        for index, each in enumerate(held):
-            if last[each.queue] != index:
-                await self._wire.send(each.token.reply, ack_type)
-        await self._wire.request_all(
-            [(held[index].token.reply, ack_type, None) for index in last.values()]
-        )
-        if ack_type is PROGRESS:
-            for each in held:
-                each.token.deadline = now + self.lease_seconds
-        return lost
+        """Extend the leases to `lease_seconds` from now, and return the expired ones."""
+        return self._call(self._leases.renew(leases))
 
     async def _close(self) -> None:
         await self._puller.close()

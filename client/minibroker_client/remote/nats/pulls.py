@@ -4,6 +4,9 @@ NATS has no command to cancel a pull. A client that just unsubscribes leaves the
 unavailable until their leases expire. A pull therefore runs until it has its batch or the server
 ends it. When the driver waits on several queues and one delivers, the other pulls stay open
 briefly. Their late messages go to the next caller or are requeued. Runs in an event loop.
+
+The server disconnects a client that has 64 MB of unsent data, so the pulls of one call share a byte
+limit. If a queue's next message exceeds its share, a later pull requests that message alone.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from ..driver import Leased
+from ..driver import MAX_PREFETCH_BYTES, Leased
 from .connection import REQUEST_TIMEOUT, APIError, NatsConnection, status_of
 from .messages import Token, decode_message
 
@@ -32,6 +35,8 @@ the message.
 """
 EMPTY_STATUSES = frozenset({"404", "408"})
 """The statuses of a pull that ended normally without a full batch: no messages, or timeout."""
+MAX_TOTAL_BYTES = 2 * MAX_PREFETCH_BYTES
+"""The byte limit that the pulls of one call share."""
 
 
 class PullRequest(NamedTuple):
@@ -41,6 +46,8 @@ class PullRequest(NamedTuple):
     stream: str
     subject: str
     limit: int
+    max_bytes: int = 0
+    """The limit on the total size of the messages. 0 means no limit."""
 
 
 @dataclass(slots=True, eq=False)
@@ -50,18 +57,17 @@ class Pull:
     queue: str
     stream: str
     remaining: int
-    deadline: float
-    """The latest time at which the pull ends, on the event loop's clock."""
+    expires: float
+    """The time at which the server stops waiting for messages, on the event loop's clock."""
     received: bool = False
     """Whether the pull has delivered a message."""
-    status: str = ""
-    """The status with which the server ended the pull."""
+    failed: bool = False
+    """Whether the pull ended for a reason other than an empty queue or its own limits."""
     ended: bool = False
 
-    @property
-    def failed(self) -> bool:
-        """Whether the pull ended for a reason other than an empty queue."""
-        return self.status != "" and self.status not in EMPTY_STATUSES
+    def is_open(self, now: float) -> bool:
+        """Return whether more messages can arrive."""
+        return not self.ended and now <= self.expires + REQUEST_TIMEOUT
 
 
 class Inbox:
@@ -73,16 +79,19 @@ class Inbox:
         lease_seconds: float,
         on_change: Callable[[], None],
         on_late_message: Callable[[Leased], None],
+        on_oversized: Callable[[str], object],
     ) -> None:
         """Create an inbox.
 
         `on_change` is called after each reply. `on_late_message` is called with each message that
-        arrives while no caller is waiting.
+        arrives while no caller is waiting. `on_oversized` is called with a queue whose next message
+        exceeds the byte limit of its pull.
         """
         self._wire = wire
         self._lease_seconds = lease_seconds
         self._on_change = on_change
         self._on_late_message = on_late_message
+        self._on_oversized = on_oversized
         self._name: str = wire.client.new_inbox()
         self._pulls: dict[str, Pull] = {}
         """The pulls, keyed by both the queue's subject and the reply subject for the status."""
@@ -102,18 +111,25 @@ class Inbox:
         if pull is None:
             return
         if not message.reply:  # a status message
-            pull.status = status_of(message)
-            pull.ended = True
+            self._end_pull(pull, message)
         else:
             pull.received = True
             pull.remaining -= 1
             pull.ended = pull.ended or pull.remaining <= 0
-            until = asyncio.get_running_loop().time() + self._lease_seconds * (
-                1 - TRANSIT_ALLOWANCE
-            )
+            # If this process was suspended, the server sent the message long before it is read.
+            sent = min(asyncio.get_running_loop().time(), pull.expires)
+            until = sent + self._lease_seconds * (1 - TRANSIT_ALLOWANCE)
             receive = self._on_late_message if self.taken is None else self.taken.append
             receive(decode_message(pull.queue, message, until))
         self._on_change()
+
+    def _end_pull(self, pull: Pull, status: Any) -> None:
+        if "MaxBytes" in (status.headers or {}).get("Description", ""):
+            if not pull.received:
+                self._on_oversized(pull.queue)
+        elif not pull.ended:  # a status also follows a full batch that had a byte limit
+            pull.failed = status_of(status) not in EMPTY_STATUSES
+        pull.ended = True
 
     async def cancel_pulls(self) -> None:
         """End all pulls of this inbox.
@@ -129,7 +145,8 @@ class Inbox:
         streams = {pull.stream for pull in self._pulls.values() if not pull.ended}
         # nats-py has no public call that unsubscribes at the server but keeps receiving.
         await self._wire.guarded(self._wire.client._send_unsubscribe(self._subscription._id))
-        await self._wire.request_all([(_pull_subject(stream), b"{", None) for stream in streams])
+        malformed = [(pull_subject(self._wire, stream), b"{", None) for stream in streams]
+        await self._wire.request_all(malformed)
         for stream in streams:
             with suppress(APIError):  # the queue was deleted
                 await self._wire.api(f"CONSUMER.INFO.{stream}.{CONSUMER}")
@@ -140,12 +157,12 @@ class Inbox:
 
     def is_idle(self, now: float) -> bool:
         """Return whether all pulls have ended, so that no more messages can arrive."""
-        return all(pull.ended or now > pull.deadline for pull in self._pulls.values())
+        return not any(pull.is_open(now) for pull in self._pulls.values())
 
     async def pull(self, wanted: Sequence[PullRequest], wait: float) -> list[Pull]:
         """Send pulls for the ready messages. If there are none, each waits up to `wait` seconds."""
         self._pulls.clear()
-        end = asyncio.get_running_loop().time() + wait + REQUEST_TIMEOUT
+        end = asyncio.get_running_loop().time() + wait
         pulls = []
         for each in wanted:
             self._number += 1
@@ -156,7 +173,9 @@ class Inbox:
             # with `no_wait` and `expires`, the server waits only if the queue is empty
             if wait > 0:
                 request["expires"] = int(wait * 1e9)
-            subject = _pull_subject(each.stream)
+            if each.max_bytes:
+                request["max_bytes"] = each.max_bytes
+            subject = pull_subject(self._wire, each.stream)
             await self._wire.client.publish(subject, json.dumps(request).encode(), reply)
             pulls.append(pull)
         return pulls
@@ -173,6 +192,8 @@ class Puller:
         self._open_pulls: dict[str, Pull] = {}
         """The latest pull of each queue from a multi-queue wait."""
         self._late: dict[Token, Leased] = {}
+        self._oversized: dict[str, None] = {}
+        """The queues whose next message did not fit into a pull, in the order of detection."""
         self._interrupt_count = 0
         """The number of `interrupt` calls so far."""
         self._events: set[asyncio.Event] = set()
@@ -192,6 +213,8 @@ class Puller:
             return set()
         single_queue, before = len(wanted) == 1, self._interrupt_count
         pulls = await self._pull(wanted, wait if single_queue else 0.0, taken)
+        if not taken and (oversized := [each for each in wanted if each.queue in self._oversized]):
+            pulls += await self._pull(oversized, 0.0, taken)
         failed = {pull.queue for pull in pulls if pull.failed}
         available = [each._replace(limit=1) for each in wanted if each.queue not in failed]
         if (
@@ -220,7 +243,7 @@ class Puller:
         self._events.add(event)
         pulls: list[Pull] = []
         try:
-            new = [each for each in wanted if each.queue not in covered]
+            new = [each for each in self._with_byte_limits(wanted) if each.queue not in covered]
             pulls = await inbox.pull(new, wait)
             if multi_queue:
                 self._open_pulls |= {pull.queue: pull for pull in pulls}
@@ -243,17 +266,37 @@ class Puller:
             inbox.taken = None
         return pulls
 
+    def _with_byte_limits(self, wanted: Sequence[PullRequest]) -> list[PullRequest]:
+        """Give each request its share of the byte limit, or reduce it to one oversized message."""
+        largest = self._wire.client.max_payload
+        share = min(MAX_PREFETCH_BYTES, MAX_TOTAL_BYTES // len(wanted))
+        requests = {
+            each.queue: each._replace(max_bytes=share) if each.limit * largest > share else each
+            for each in wanted
+        }
+        oversized = [queue for queue in self._oversized if queue in requests]
+        for queue in oversized[: max(MAX_PREFETCH_BYTES // largest, 1)]:
+            del self._oversized[queue]
+            requests[queue] = requests[queue]._replace(limit=1, max_bytes=0)
+        return list(requests.values())
+
     def _open_pull(self, queue: str) -> Pull | None:
         pull = self._open_pulls.get(queue)
         now = asyncio.get_running_loop().time()
-        return None if pull is None or pull.ended or now > pull.deadline else pull
+        return pull if pull is not None and pull.is_open(now) else None
 
     async def _idle_inbox(self) -> Inbox:
         now = asyncio.get_running_loop().time()
         for inbox in self._inboxes:
             if inbox.taken is None and inbox.is_idle(now):
                 return inbox
-        made = Inbox(self._wire, self._lease_seconds, self._wake_waiters, self._hold_late_message)
+        made = Inbox(
+            self._wire,
+            self._lease_seconds,
+            self._wake_waiters,
+            self._hold_late_message,
+            self._oversized.setdefault,
+        )
         await made.open()
         self._inboxes.append(made)
         return made
@@ -314,11 +357,13 @@ class Puller:
     async def requeue(self, messages: Sequence[Leased]) -> None:
         """Nak messages that no caller has received."""
         for each in messages:
-            await self._wire.send(each.token.reply, NAK)
+            if each.token.deadline > asyncio.get_running_loop().time():
+                await self._wire.send(each.token.reply, NAK)
 
 
-def _pull_subject(stream: str) -> str:
-    return f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}"
+def pull_subject(wire: NatsConnection, stream: str) -> str:
+    """Return the subject to which the pull requests for a queue's stream are sent."""
+    return f"{wire.api_prefix}.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}"
 
 
 def _should_keep_waiting(pulls: Sequence[Pull], taken: list[Leased], multi_queue: bool) -> bool:

@@ -13,7 +13,8 @@ import hashlib
 import re
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -21,9 +22,18 @@ from urllib.parse import quote
 from ..deduplication import deduplication_id
 from ..driver import Outgoing, Refused
 from ..shared import wall_clock
-from .connection import NO_RESPONDERS, APIError, NatsConnection, Request, parse_api_reply, status_of
+from .connection import (
+    NO_RESPONDERS,
+    NOT_FOUND,
+    APIError,
+    NatsConnection,
+    PermissionDenied,
+    Request,
+    parse_api_reply,
+    status_of,
+)
 from .messages import MESSAGE_ID, encode_headers, payload_size
-from .pulls import CONSUMER
+from .pulls import CONSUMER, PullRequest, pull_subject
 
 MAX_STREAM_NAME_LENGTH = 200
 """The longest stream name to use. Servers accept 255 characters and use the name for
@@ -35,6 +45,8 @@ store, disk or stream. Source: nats-server, server/errors.json.
 """
 RETRY_DELAYS = (0.1, 0.25, 0.5, 1.0)
 """Seconds to wait before each retry while a stream elects a new leader."""
+ACK_WAIT_CACHE_SECONDS = 1.0
+"""How long `ack_wait` is cached. Another client can recreate or change the consumer."""
 
 
 class StreamNames(NamedTuple):
@@ -68,6 +80,38 @@ def bucket_name(prefix: str) -> str:
     return re.sub(r"[^A-Za-z0-9-]", lambda found: f"_{ord(found[0]):X}_", prefix) + "-facts"
 
 
+def to_nanoseconds(seconds: float) -> int:
+    """Convert seconds to the unit of the JetStream API."""
+    return int(seconds * 1e9)
+
+
+@dataclass(slots=True, eq=False)
+class RequeuedCount:
+    """A lower bound for the number of requeued messages, which NATS counts as unacked.
+
+    It counts the messages that this client has requeued. NATS delivers requeued messages first, so
+    each later delivery to any client reduces the count by one.
+    """
+
+    count: int = 0
+    consumer_sequence: int = 0
+    """The number of the last delivery that `count` accounts for."""
+
+    def add(self, count: int) -> None:
+        """Count messages that this client has requeued."""
+        self.count += count
+
+    def note_delivery(self, consumer_sequence: int) -> None:
+        """Account for all deliveries up to the one with the given number."""
+        self.count = self.as_of(consumer_sequence)
+        self.consumer_sequence = consumer_sequence
+
+    def as_of(self, consumer_sequence: int) -> int:
+        """Return the count after the delivery with the given number."""
+        deliveries = consumer_sequence - self.consumer_sequence
+        return max(self.count - deliveries, 0) if deliveries >= 0 else 0  # < 0: a new consumer
+
+
 @dataclass(slots=True, eq=False)
 class Stream:
     """The cached state of one queue's stream."""
@@ -79,6 +123,12 @@ class Stream:
     """Whether the stream can delay messages until they are due."""
     max_age_ms: int = 0
     """How long the stream retains a message, in milliseconds. 0 means no limit."""
+    ack_wait: int = 0
+    """The consumer's `ack_wait`, in nanoseconds. 0 means that it is unknown."""
+    ack_wait_valid_until: float = 0.0
+    requeued: RequeuedCount = field(default_factory=RequeuedCount)
+    expired_through: tuple[str, int] = ("", 0)
+    """The consumer's creation time, and the sequence up to which all messages have expired."""
 
 
 class Streams:
@@ -108,10 +158,25 @@ class Streams:
         """Drop the cached state of a queue."""
         self._streams.pop(queue, None)
 
+    def pull_request(self, queue: str, limit: int) -> PullRequest:
+        """Build the request for up to `limit` messages of a queue."""
+        names = self.get(queue).names
+        return PullRequest(queue, names.stream, names.subject, limit)
+
     async def declare(self, queue: str) -> None:
-        """Create the queue's stream and consumer if they are missing."""
+        """Create the queue's stream and consumer if they are missing on the server."""
         stream = self.get(queue)
-        names = stream.names
+        stream.exists = False
+        try:
+            # An existing stream keeps the settings that its administrator chose.
+            if await self.ensure_consumer(stream):
+                return
+        except PermissionDenied:  # a user who may only publish can still repeat a declaration
+            return
+        await self._create_stream(stream.names)
+        await self.ensure_consumer(stream)
+
+    async def _create_stream(self, names: StreamNames) -> None:
         settings: dict[str, Any] = {
             "name": names.stream,
             "subjects": [names.subject, f"{names.delayed_subject}.*"],
@@ -123,9 +188,7 @@ class Streams:
             settings |= {"max_bytes": self.max_bytes, "discard": "new"}
         else:  # the server does not accept schedules together with `discard: new`
             settings["allow_msg_schedules"] = True
-        # An existing stream keeps the settings that its administrator chose.
         await self._wire.create(f"STREAM.CREATE.{names.stream}", settings)
-        await self.ensure_consumer(stream)
 
     async def ensure_consumer(self, stream: Stream) -> bool:
         """Return whether the stream exists. If it does, make sure that its consumer exists too."""
@@ -137,51 +200,78 @@ class Streams:
         # A server that does not support the setting accepts it and then ignores it.
         stream.supports_schedules = bool(info["config"].get("allow_msg_schedules"))
         stream.max_age_ms = int(info["config"].get("max_age", 0)) // 1_000_000
-        await self._make_consumer(stream.names)
+        if await self.consumer_info(stream) is None:
+            await self._create_consumer(stream.names)
         stream.exists = True
         return True
 
-    async def _make_consumer(self, names: StreamNames) -> None:
-        """Create the consumer, or raise its `ack_wait` to this client's lease duration.
-
-        `ack_wait` thus becomes the longest lease of any client. A client with a shorter lease only
-        renews more often than necessary.
-        """
-        ack_wait = int(self._lease_seconds * 1e9)
+    async def _create_consumer(self, names: StreamNames) -> None:
         settings = {
             "durable_name": CONSUMER,
             "ack_policy": "explicit",
-            "ack_wait": ack_wait,
+            "ack_wait": to_nanoseconds(self._lease_seconds),
             "max_deliver": -1,
             "max_ack_pending": -1,
             "max_waiting": 8192,
             "filter_subject": names.subject,
         }
-        request: dict[str, Any] = {"stream_name": names.stream, "config": settings}
-        create = f"CONSUMER.DURABLE.CREATE.{names.stream}.{CONSUMER}"
-        info = f"CONSUMER.INFO.{names.stream}.{CONSUMER}"
-        found = (
-            await self._wire.api_or_none(info)
-            or await self._wire.create(create, {**request, "action": "create"})
-            or await self._wire.api(info)  # another client created it first
-        )
-        if found["config"]["ack_wait"] < ack_wait:
-            request["config"] = {**found["config"], "ack_wait": ack_wait}
-            await self._wire.api(create, request)
+        request = {"stream_name": names.stream, "config": settings, "action": "create"}
+        await self._wire.create(f"CONSUMER.DURABLE.CREATE.{names.stream}.{CONSUMER}", request)
+
+    async def consumer_info(self, stream: Stream) -> Any:
+        """Return the state of a queue's consumer, or `None` if it does not exist."""
+        info = await self._wire.api_or_none(f"CONSUMER.INFO.{stream.names.stream}.{CONSUMER}")
+        if info is None:
+            stream.exists, stream.ack_wait, stream.ack_wait_valid_until = False, 0, 0.0
+        else:
+            stream.ack_wait = info["config"]["ack_wait"]
+            stream.ack_wait_valid_until = asyncio.get_running_loop().time() + ACK_WAIT_CACHE_SECONDS
+        return info
+
+    async def ack_wait(self, queue: str) -> int:
+        """Return the `ack_wait` of a queue's consumer in nanoseconds, or 0 if it does not exist."""
+        stream = self.get(queue)
+        if asyncio.get_running_loop().time() >= stream.ack_wait_valid_until:
+            with suppress(APIError):  # during a leader election, the cached value has to do
+                await self.consumer_info(stream)
+        return stream.ack_wait
 
     async def size(self, queue: str) -> int:
-        """Return the number of messages in the stream that are not awaiting an ack."""
-        names = self.get(queue).names
+        """Count the undelivered messages, and those that this client has requeued."""
+        return (await self._count(self.get(queue)))[0]
+
+    async def is_empty(self, queue: str) -> bool:
+        """Return whether the queue has no message that a pull could return."""
+        stream = self.get(queue)
+        ready, unacked = await self._count(stream)
+        return not ready and not (unacked and await self.has_ready_message(stream))
+
+    async def _count(self, stream: Stream) -> tuple[int, int]:
+        """Return the number of messages that are known to be ready, and of all other messages."""
+        names = stream.names
         # The consumer's own pending count lags behind, so use the stream's count.
-        ask = self._wire.api_or_none
+        only_due = {"subjects_filter": names.subject}
         info, consumer = await asyncio.gather(
-            ask(f"STREAM.INFO.{names.stream}", {"subjects_filter": names.subject}),
-            ask(f"CONSUMER.INFO.{names.stream}.{CONSUMER}"),
+            self._wire.api_or_none(f"STREAM.INFO.{names.stream}", only_due),
+            self.consumer_info(stream),
         )
-        if info is None or consumer is None:
-            return 0
-        ready = (info["state"].get("subjects") or {}).get(names.subject, 0)
-        return max(int(ready) - int(consumer["num_ack_pending"]), 0)
+        stored = (info["state"].get("subjects") or {}).get(names.subject, 0) if info else 0
+        if consumer is None:
+            return stored, 0
+        requeued = stream.requeued.as_of(consumer["delivered"]["consumer_seq"])
+        unacked = max(consumer["num_ack_pending"] - requeued, 0)
+        return max(stored - unacked, 0), unacked
+
+    async def has_ready_message(self, stream: Stream) -> bool:
+        """Return whether a pull could return a message, without delivering one.
+
+        No message fits into this pull, so the server only replies with a status. As a side effect,
+        it moves the first requeued message behind the other requeued messages.
+        """
+        probe = b'{"batch": 1, "no_wait": true, "max_bytes": 1}'
+        subject = pull_subject(self._wire, stream.names.stream)
+        [answer] = await self._wire.request_all([(subject, probe, None)])
+        return status_of(answer) != str(NOT_FOUND)
 
     async def put(self, batch: Sequence[Outgoing]) -> list[Refused]:
         """Publish all messages, wait for JetStream's replies, and return the rejections."""

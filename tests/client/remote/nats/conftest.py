@@ -4,6 +4,7 @@ NATS client.
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -12,12 +13,15 @@ from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.loop_thread import LoopThread
+from minibroker_client.settings.parameters import Parameters
 
+from ....external.servers import NatsServer
 from ..drivers import declare, drivers_at
 from ..places import address_of, server_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from pathlib import Path
 
     from minibroker_client.transport.base import Address
 
@@ -45,6 +49,30 @@ class Stranger:
     def close(self) -> None:
         self.looping.call(self.client.close())
         self.looping.close()
+
+
+class ConfiguredServer(NatsServer):
+    """A server with a file of settings."""
+
+    def configure(self, **settings: Any) -> None:
+        # Its format is a superset of JSON.
+        (self.directory / "nats.conf").write_text(json.dumps(settings), encoding="utf-8")
+
+    def _command(self) -> list[Any]:
+        return [*super()._command(), "-c", self.directory / "nats.conf"]
+
+
+@pytest.fixture
+def server(other_programs: None, tmp_path: Path) -> Iterator[ConfiguredServer]:
+    server = ConfiguredServer(tmp_path)
+    if server.service:
+        pytest.skip("a real service has settings of its own")
+    yield server
+    server.close()
+
+
+def address_at(port: int, user: str = "", query: str = "", **options: Any) -> Address:
+    return Parameters().with_url(f"nats://{user}127.0.0.1:{port}/?{query}").address(options)
 
 
 @pytest.fixture

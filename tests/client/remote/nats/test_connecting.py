@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import json
 import socket
 import threading
 from dataclasses import replace
@@ -11,44 +10,19 @@ import pytest
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.connection import APIError
-from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import NatsServer
 from ..drivers import declare, outgoing
+from .conftest import address_at
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from pathlib import Path
 
     import trustme
 
-    from minibroker_client.transport.base import Address
+    from .conftest import ConfiguredServer
 else:
     trustme = pytest.importorskip("trustme")
-
-
-class ConfiguredServer(NatsServer):
-    """A server with a file of settings."""
-
-    def configure(self, **settings: Any) -> None:
-        # Its format is a superset of JSON.
-        (self.directory / "nats.conf").write_text(json.dumps(settings), encoding="utf-8")
-
-    def _command(self) -> list[Any]:
-        return [*super()._command(), "-c", self.directory / "nats.conf"]
-
-
-@pytest.fixture
-def server(other_programs: None, tmp_path: Path) -> Iterator[ConfiguredServer]:
-    server = ConfiguredServer(tmp_path)
-    if server.service:
-        pytest.skip("a real service has settings of its own")
-    yield server
-    server.close()
-
-
-def address_at(port: int, user: str = "") -> Address:
-    return Parameters().with_url(f"nats://{user}127.0.0.1:{port}/").address({})
 
 
 def test_a_closed_port_raises_driver_error_immediately() -> None:

@@ -137,7 +137,6 @@ def test_killing_the_server_raises_and_a_new_connection_resumes(
 def test_a_locally_expired_lease_is_not_settled(opened: Opened) -> None:
     one, other = opened(lease=0.2), opened(lease=2)
     declare(one, "q")
-    declare(other, "q")  # so NATS gives it away only when it has surely ended by the clock
     one.put([outgoing()])
     late = one.lease([("q", 9)], 1)
     [again] = other.lease([("q", 9)], 5)

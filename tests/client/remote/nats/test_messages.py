@@ -64,7 +64,8 @@ def test_sequence_and_delivery_count_come_from_the_reply_subject() -> None:
 
 
 def test_a_reply_subject_of_another_version_is_read_by_the_library() -> None:
-    metadata = SimpleNamespace(num_delivered=2, sequence=SimpleNamespace(stream=9), num_pending=4)
+    sequence = SimpleNamespace(stream=9, consumer=3)
+    metadata = SimpleNamespace(num_delivered=2, sequence=sequence, num_pending=4)
     other = found(None, reply="$JS.ACK.domain.account.x+q.minibroker.2.9.3.4.0.random")
     other.metadata = metadata
     leased = decode_message("q", other, 1.0)

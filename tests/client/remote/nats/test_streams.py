@@ -10,7 +10,7 @@ from minibroker_client.remote.nats.pulls import CONSUMER
 from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import NatsServer
-from ..drivers import declare, outgoing
+from ..drivers import declare, lease, outgoing
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -19,16 +19,16 @@ if TYPE_CHECKING:
     from .conftest import Opened, Stranger
 
 
-def test_the_consumers_ack_wait_is_the_longest_requested_lease(
+def test_the_consumers_ack_wait_is_the_lease_of_its_creator(
     opened: Opened, stranger: Stranger
 ) -> None:
     seconds = []
-    for lease in (2, 5, 3):
-        driver = opened(lease=lease)
+    for duration in (2, 5, 3):
+        driver = opened(lease=duration)
         declare(driver, "q")
         info = stranger.call(stranger.stream.consumer_info(f"{driver.prefix}+q", CONSUMER))
         seconds.append(info.config.ack_wait)
-    assert seconds == [2, 5, 5]
+    assert seconds == [2, 2, 2]
 
 
 def test_a_streams_rejection_includes_the_reason(opened: Opened, stranger: Stranger) -> None:
@@ -51,6 +51,40 @@ def test_the_size_is_exact_while_nothing_is_requeued(opened: Opened) -> None:
         assert driver.size("q") == 1
         driver.ack([*leased, *driver.lease([("q", 2)], 1)])
         assert driver.size("q") == 0
+
+
+def test_the_size_includes_messages_that_this_client_has_requeued(
+    driver: NatsDriver, opened: Opened
+) -> None:
+    driver.put([outgoing()] * 5)
+    driver.nack(lease(driver, 4)[:3])
+    assert driver.size("q") == 4
+    lease(opened(), 2)
+    assert driver.size("q") == 2
+    driver.nack(lease(driver, 1), 60_000)
+    assert driver.size("q") == 1
+
+
+def test_a_queue_is_empty_with_a_held_message_but_not_with_a_requeued_one(
+    driver: NatsDriver, opened: Opened
+) -> None:
+    other = opened()
+    driver.put([outgoing()])
+    assert not other.is_empty("q")
+    held = lease(driver)
+    assert other.is_empty("q")
+    driver.nack(held)
+    assert not other.is_empty("q")
+    assert [each.deliveries for each in lease(other)] == [1]
+
+
+def test_a_queue_is_not_empty_after_a_lease_has_expired(opened: Opened) -> None:
+    driver = opened(lease=0.05)
+    declare(driver)
+    driver.put([outgoing()])
+    lease(driver)
+    while driver.is_empty("q"):
+        pass
 
 
 def test_declare_and_delete_are_idempotent(opened: Opened) -> None:

@@ -1,0 +1,123 @@
+"""Leases of clients whose `lease` option differs from the shared consumer's `ack_wait`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker_client.remote.nats import leases, streams
+
+from ..drivers import bodies, declare, lease, put
+
+if TYPE_CHECKING:
+    from minibroker_client.remote.nats import NatsDriver
+
+    from .conftest import Opened
+
+
+def record_acks(driver: NatsDriver) -> list[bytes]:
+    """Return a list that receives the payload of each acknowledgement that the driver sends."""
+    publish, sent = driver._client.publish, []
+
+    async def record(subject: str, body: bytes, *rest: Any, **named: Any) -> None:
+        if subject.startswith("$JS.ACK."):
+            sent.append(body)
+        await publish(subject, body, *rest, **named)
+
+    driver._client.publish = record
+    return sent
+
+
+@pytest.mark.parametrize("renewed", [False, True])
+def test_a_short_lease_expires_although_the_queues_creator_has_a_long_one(
+    opened: Opened, renewed: bool
+) -> None:
+    creator, holder = opened(lease=600), opened(lease=0.5)
+    declare(creator)
+    put(creator, b"job")
+    held = lease(holder)
+    if renewed:
+        holder.renew(held)
+    assert [each.deliveries for each in creator.lease([("q", 1)], 8)] == [1]
+
+
+@pytest.mark.parametrize("renewed", [False, True])
+def test_a_long_lease_lasts_although_the_queues_creator_has_a_short_one(
+    opened: Opened, renewed: bool
+) -> None:
+    creator, holder = opened(lease=0.5), opened(lease=600)
+    declare(creator)
+    put(creator, b"job")
+    held = holder.lease([("q", 1)], 8)
+    if renewed:
+        assert holder.renew(held) == []
+    assert creator.lease([("q", 1)], 0.7) == []
+    assert (bodies(held), holder.ack(held)) == ([b"job"], [])
+
+
+def test_equal_leases_cost_no_extra_acknowledgement(driver: NatsDriver) -> None:
+    put(driver, b"job")
+    sent = record_acks(driver)
+    held = lease(driver)
+    driver.renew(held)
+    driver.ack(held)
+    assert sent == [b"+WPI", b"+ACK"]
+
+
+def test_a_queue_recreated_with_another_lease_is_detected(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(streams, "ACK_WAIT_CACHE_SECONDS", 0)
+    holder, other = opened(lease=600), opened(lease=30)
+    declare(holder)
+    other.delete("q")
+    declare(other)
+    put(other, b"job")
+    sent = record_acks(holder)
+    lease(holder)
+    assert sent == [b'-NAK {"delay": 600000000000}']
+
+
+def test_a_late_renewal_does_not_hide_a_requeued_message(
+    driver: NatsDriver, opened: Opened
+) -> None:
+    holder = opened(lease=600)
+    put(driver, b"1", b"2")
+    held = lease(holder)
+    holder.nack(held)
+    holder.renew(held)
+    assert bodies(lease(driver)) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize(("millisecond", "pauses"), [(10, [0.03]), (40, []), (999, [])])
+def test_no_lease_starts_with_a_nak_in_the_quiet_period(
+    driver: NatsDriver,
+    opened: Opened,
+    monkeypatch: pytest.MonkeyPatch,
+    millisecond: int,
+    pauses: list[float],
+) -> None:
+    holder, sleep, slept = opened(lease=600), asyncio.sleep, []
+    put(driver, b"job")
+    monkeypatch.setattr(leases, "wall_clock", lambda: 5000 + millisecond)
+    monkeypatch.setattr(asyncio, "sleep", lambda seconds: slept.append(seconds) or sleep(0))
+    lease(holder)
+    assert [each for each in slept if each] == pauses
+
+
+def test_a_message_whose_lease_expired_before_it_was_read_is_not_returned(opened: Opened) -> None:
+    driver = opened(lease=0.1)
+    declare(driver)
+    put(driver, b"job")
+    process = driver._client._process_msg
+
+    async def suspend(*parts: Any) -> None:
+        if parts[3] == b"job":
+            time.sleep(0.1)  # noqa: ASYNC251 -- imitates a suspended process
+        await process(*parts)
+
+    driver._client._process_msg = suspend
+    assert driver.lease([("q", 1)], 0.001) == []

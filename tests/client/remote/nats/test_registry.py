@@ -1,0 +1,110 @@
+"""The client registry in the topology bucket, and users whose permissions exclude it."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker_client.remote.driver import RegistryUnavailable
+from minibroker_client.remote.nats import NatsDriver
+from minibroker_client.remote.nats.streams import bucket_name
+
+from ..drivers import bodies, declare, lease, outgoing, put
+from .conftest import address_at
+
+if TYPE_CHECKING:
+    from minibroker_client.transport.base import Address
+
+    from .conftest import ConfiguredServer, Opened, Stranger
+
+ONE, OTHER = "1" * 16, "2" * 16
+
+
+def test_records_are_shared_replaced_and_removed(opened: Opened) -> None:
+    writer, reader = opened().registry, opened().registry
+    writer.register(ONE, "old", 60)
+    writer.register(ONE, "new", 60)
+    writer.register(OTHER, "", 60)
+    assert reader.load() == opened().registry.load() == {ONE: "new", OTHER: ""}
+    writer.unregister(ONE)
+    assert reader.load() == {OTHER: ""}
+
+
+def test_a_record_expires_after_its_own_lifetime(opened: Opened) -> None:
+    writer, reader = opened().registry, opened(lease=0.001).registry
+    writer.register(ONE, "", 600)
+    writer.register(OTHER, "", 0.01)
+    while OTHER in (records := reader.load()):
+        pass
+    assert records == {ONE: ""}
+
+
+@pytest.mark.parametrize("seconds", [0, 30])
+def test_a_record_has_a_ttl_and_is_not_a_topology_change(
+    driver: NatsDriver, stranger: Stranger, seconds: int
+) -> None:
+    version = driver.topology.version()
+    driver.registry.register(ONE, "", seconds)
+    assert (driver.topology.version(), driver.topology.load()) == (version, {})
+    stored = stranger.get(f"KV_{bucket_name(driver.prefix)}", 1)
+    assert stored.headers == {"Nats-TTL": str(seconds + 60)}
+    with pytest.raises(json.JSONDecodeError):  # released clients skip such values
+        json.loads(stored.data)
+
+
+def test_a_bucket_without_ttls_has_no_registry_but_stores_the_topology(
+    opened: Opened, stranger: Stranger, address: Address
+) -> None:
+    bucket = bucket_name(address.options["prefix"])
+    settings = {"max_msgs_per_subject": 1, "allow_rollup_hdrs": True}
+    subjects = [f"$KV.{bucket}.>"]
+    stranger.call(stranger.stream.add_stream(name=f"KV_{bucket}", subjects=subjects, **settings))
+    driver = opened()
+    with pytest.raises(RegistryUnavailable, match="does not allow message TTLs"):
+        driver.registry.register(ONE, "", 60)
+    driver.topology.add("k", "v")
+    driver.topology.remove(["k"])
+    assert driver.topology.load() == {}
+
+
+def test_a_full_bucket_makes_the_registry_unavailable(opened: Opened) -> None:
+    with pytest.raises(RegistryUnavailable, match="maximum bytes exceeded"):
+        opened(max_bytes=200).registry.register(ONE, "x" * 200, 60)
+
+
+def test_users_with_narrow_permissions_keep_working(server: ConfiguredServer) -> None:
+    denied = {
+        "worker": ["$KV.>", "$JS.API.STREAM.MSG.GET.>", "$JS.API.STREAM.CREATE.>"],
+        "reader": ["$KV.>"],
+        "publisher": ["$JS.API.STREAM.INFO.minibroker+q", "$JS.API.STREAM.CREATE.>"],
+    }
+    inbox = ["_INBOX.*", "_INBOX.*.*"]
+    users = [
+        {"user": name, "password": "p", "permissions": {"pub": {"deny": subjects}, "sub": inbox}}
+        for name, subjects in denied.items()
+    ]
+    server.configure(authorization={"users": [{"user": "admin", "password": "p"}, *users]})
+    server.start()
+
+    def connect(user: str) -> closing[NatsDriver]:
+        return closing(NatsDriver(address_at(server.port, f"{user}:p@")))
+
+    with connect("admin") as admin:
+        declare(admin)
+    for user in ("worker", "reader"):
+        with connect(user) as driver:
+            declare(driver)
+            with pytest.raises(RegistryUnavailable, match="permissions violation"):
+                driver.registry.register(ONE, "", 60)
+            driver.put([outgoing(b"expired")._replace(expires=1), outgoing(b"kept")])
+            expired = driver.lease_expired("q", 9, 2).leased
+            kept = driver.lease([("q", 9)], 5)
+            assert (bodies(expired), bodies(kept)) == ([b"expired"], [b"kept"])
+            driver.ack(expired + kept)
+    with connect("publisher") as driver, connect("admin") as admin:
+        declare(driver)
+        put(driver, b"job")
+        assert bodies(lease(admin)) == [b"job"]
