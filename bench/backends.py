@@ -54,7 +54,7 @@ class Backend:
 BACKENDS = [
     Backend("Redis", "redis", 500, 1, 3, 1, 3),
     Backend("Redis, synced", "redis", 200, 1, 3, 1, 3, synced=True),
-    Backend("Redis", "redis", 500, ack_window=0.5, peer="redis-py"),
+    Backend("Redis", "redis", 500, consume=0.4, ack_window=0.5, peer="redis-py"),
     Backend("Valkey", "valkey", 500, 1, 3, 1, 3),
     Backend("SQS by ministack", "ministack", 100, consume=1, window=3, ack_window=3),
     Backend("SQS by moto", "moto", 20, consume=1, window=3, ack_window=3),

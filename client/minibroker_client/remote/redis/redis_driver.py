@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cache
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
@@ -29,7 +30,7 @@ from ..kombu import KombuBinding, KombuTopology
 from ..shared import group_by_queue, import_optional, in_batches, lease_option
 from ..topology import entity_key
 from ..transport import RemoteTransport
-from .acks import AckConnection
+from .acks import AckConnection, AckTarget
 from .clients import PORT, create_client, is_in_cluster, slot_owner, with_hash_tag
 from .errors import OUT_OF_MEMORY_REASON, is_denied, is_full, is_unusable_key
 from .kombu_lists import KombuNames, ListLayout
@@ -86,7 +87,8 @@ class RedisDriver:
         self._round_robin = 0
         self.client = self._connect(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
-        self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
+        self._acks = AckConnection(self.client, self.redis.exceptions)
+        self._ack_targets: WeakKeyDictionary[Layout, AckTarget] = WeakKeyDictionary()
         self._hash = TopologyHash(self._call, self.client, self.prefix, self.redis.ResponseError)
         self.registry = RedisRegistry(self._call, self._script, self.prefix)
         self.topology: TopologyStore = self._hash
@@ -365,10 +367,16 @@ class RedisDriver:
         layout = self.layouts.get(leases[0].queue)
         if layout is None or len(leases) > 1:
             return self.ack(leases)
-        script = self._script(layout.scripts["ack"])
-        if not self._call(self._acks.write, script, layout.keys, leases):
+        target = self._ack_targets.get(layout) or self._add_ack_target(layout)
+        if not self._call(self._acks.write, target, leases[0]):
             return self.ack(leases)
         return self._acks.take_lost()
+
+    def _add_ack_target(self, layout: Layout) -> AckTarget:
+        is_stream = isinstance(layout, StreamLayout)
+        outcomes = f"{layout.keys[0]}:acks:{self.consumer}" if is_stream else None
+        target = AckTarget(self._script(layout.scripts["ack"]), layout.keys, outcomes)
+        return self._ack_targets.setdefault(layout, target)
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Requeue the messages that this client still holds, after `delay` milliseconds."""

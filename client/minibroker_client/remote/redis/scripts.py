@@ -90,6 +90,17 @@ end
 
 WAKE = _COMMON + "for _, key in ipairs(KEYS) do wake(key) end"
 
+# Acks one stream entry, and appends 1 to a key, or 0 if the lease was lost. It is sent with every
+# call, so it is short. KEYS: stream, outcomes. ARGV: the token, as "ID count owner". A lost lease
+# acks the ID 0-0, so that a full server accepts the APPEND.
+SILENT_ACK = """local r,s,g=redis.call,KEYS[1],'minibroker'
+local i,n,o=ARGV[1]:match'(%S+) (%d+) (.+)'
+local p=redis.pcall('XPENDING',s,g,i,i,'1')[1]
+local k=p and p[2]==o and p[4]==n+0
+r('XACK',s,g,k and i or '0-0')
+if k then r('XDEL',s,i) end
+if r('APPEND',KEYS[2],k and '1' or '0')==1 then r('EXPIRE',KEYS[2],86400) end"""
+
 
 def pack_tokens(leases: Iterable[Leased]) -> bytes:
     """Pack the lease tokens into one argument, as each argument costs more than an ack."""

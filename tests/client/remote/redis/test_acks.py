@@ -8,21 +8,31 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
+import redis
 
-from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.redis.acks import AckConnection
+from minibroker_client.remote.driver import DriverError, Leased
+from minibroker_client.remote.redis.acks import AckConnection, AckTarget
 
 from ....forking import FORKS, in_a_child
-from ..drivers import bodies, declare, put
-from .conftest import empty, end_leases, lease
+from ..drivers import bodies, declare, outgoing, put
+from .conftest import empty, end_leases, key, lease, limited_user
 
 if TYPE_CHECKING:
     from minibroker_client.remote.redis import RedisDriver
+    from minibroker_client.transport.base import Address
 
     from .conftest import Opened
 
 Pair = tuple["RedisDriver", "RedisDriver"]
 pytestmark = FORKS
+TARGET = AckTarget(SimpleNamespace(sha="sha", script=""), ["k"])
+INTERVAL = "minibroker_client.remote.redis.acks.REPORT_INTERVAL"
+LEASE = Leased("q", (), outgoing().message)
+
+
+@pytest.fixture(autouse=True, params=[0, 3600], ids=["with replies", "silent"])
+def _report_interval(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(INTERVAL, request.param)
 
 
 def test_a_pipelined_ack_completes_before_the_next_command(pair: Pair) -> None:
@@ -41,7 +51,7 @@ def test_pipelined_acks_work_with_redis_py_before_5_3() -> None:
     connection = SimpleNamespace(can_read=lambda _: False, send_command=lambda *a: sent.append(a))
     pool = SimpleNamespace(get_connection=lambda command_name: connection)  # noqa: ARG005 -- it is required there
     client = SimpleNamespace(connection_pool=pool, script_load=lambda _: None)
-    assert AckConnection(client, KeyError).write(SimpleNamespace(sha="sha", script=""), ["k"], [])
+    assert AckConnection(client, redis.exceptions).write(TARGET, LEASE)
     assert [command[:4] for command in sent] == [("EVALSHA", "sha", 1, "k")]
 
 
@@ -93,6 +103,58 @@ def test_a_lost_connection_is_noticed_before_an_ack_is_written(pair: Pair) -> No
         driver.write_ack([second])
 
 
+def test_exactly_the_lost_leases_of_many_acks_are_reported(pair: Pair) -> None:
+    driver, other = pair
+    put(driver, *[b"x"] * 9)
+    leased = lease(driver)
+    other.ack(leased[2::3])
+    lost = [found for each in leased for found in driver.write_ack([each])]
+    assert lost + driver.ack([]) == leased[2::3]
+    assert driver.client.keys(key(driver, ":acks:*")) == []
+    end_leases(driver)
+    assert lease(driver) == []
+
+
+def test_a_consumer_that_slows_down_learns_of_a_lost_lease_from_its_acks(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    driver, other = pair
+    put(driver, *[b"x"] * 4)
+    leased = lease(driver)
+    other.ack(leased[1:2])
+    lost = driver.write_ack(leased[:1]) + driver.write_ack(leased[1:2])
+    monkeypatch.setattr(driver._acks, "_silent_until", 0)
+    assert lost + driver.write_ack(leased[2:3]) + driver.write_ack(leased[3:]) == leased[1:2]
+
+
+@pytest.mark.parametrize("rules", ["~* -client|reply", "~* -append", "~* -eval", "~* -getdel"])
+def test_acks_work_without_the_commands_for_silent_acks(
+    opened: Opened, address: Address, rules: str
+) -> None:
+    with limited_user(opened(), address, rules) as limited:
+        driver = limited()
+        declare(driver)
+        put(driver, b"1", b"2", b"3")
+        assert [driver.write_ack([each]) for each in lease(driver)] == [[]] * 3
+        assert (driver.ack([]), driver.client.xlen(key(driver))) == ([], 0)
+
+
+def test_an_ack_that_the_server_rejects_raises_later(opened: Opened, address: Address) -> None:
+    admin = opened()
+    with limited_user(admin, address, "~*") as limited:
+        driver = limited()
+        declare(driver)
+        put(driver, b"1", b"2", b"3")
+        *first, last = lease(driver)
+        for each in first:
+            driver.write_ack([each])
+        driver.size("q")
+        admin.client.execute_command(f"ACL SETUSER {admin.prefix} -xack")
+        driver.write_ack([last])
+        with pytest.raises(DriverError):
+            driver.ack([])
+
+
 class Gone:
     """A client, its pool and its connection, which is lost before the first answer."""
 
@@ -114,8 +176,8 @@ class Gone:
 
 
 def test_an_outstanding_reply_on_a_lost_connection_is_awaited_only_once() -> None:
-    acks = AckConnection(Gone(), LookupError)
-    acks.write(SimpleNamespace(sha="", script=""), [], [SimpleNamespace(token=())])
+    acks = AckConnection(Gone(), redis.exceptions)
+    acks.write(TARGET, LEASE)
     with pytest.raises(ConnectionResetError):
         acks.finish()
     acks.finish()
