@@ -165,6 +165,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
             text = f"The messaging entity {queue.name!r} could not be found."
             link.condition = proton.Condition("amqp:not-found", text)
             link.close()
+            _flush(link.connection.transport)  # so that the detach precedes the HTTP response
         self._forget(gone)
 
     def on_timer_task(self, event: Any) -> None:
@@ -357,6 +358,13 @@ def _address(link: Any) -> str:
     """The node that a link is about."""
     node = link.remote_source if link.is_sender else link.remote_target
     return str(node.address or "")
+
+
+def _flush(transport: Any) -> None:
+    """Write a connection's pending frames now, instead of in the next event-loop iteration."""
+    if transport is not None and (size := transport.pending()) > 0:
+        with suppress(OSError):
+            transport.pop(transport._selectable.send(transport.peek(size)))
 
 
 def _is_open(link: Any) -> bool:
