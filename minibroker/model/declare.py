@@ -226,9 +226,9 @@ class Declarations:
         if queue.kind == "stream":  # streams ignore the conditions and report no count
             self.vhost.remove_queue(queue)
             return 0
-        if if_unused and queue.consumers.all:
+        if if_unused and queue.is_in_use():
             raise PreconditionFailed(f"queue '{name}' {self._in_vhost()} in use")
-        if if_empty and queue.message_count:
+        if if_empty and not queue.is_empty():
             raise PreconditionFailed(f"queue '{name}' {self._in_vhost()} not empty")
         count = queue.message_count
         self.vhost.remove_queue(queue)

@@ -237,6 +237,15 @@ class CountingTopologyStore(TopologyStore, Protocol):
         ...
 
 
+@runtime_checkable
+class PolledTopologyStore(TopologyStore, Protocol):
+    """A topology store with a cheaper version check for the periodic refresh."""
+
+    def poll_version(self) -> object:
+        """Return the version, possibly without the latest changes by clients of older releases."""
+        ...
+
+
 class ClientRegistry(Protocol):
     """Expiring records of the live clients that own exclusive queues or have consumers.
 

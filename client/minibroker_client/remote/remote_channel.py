@@ -33,7 +33,6 @@ from .driver import Features
 from .priority_levels import MAX_PRIORITY, level_names
 from .remote_connection import MIN_POLL_INTERVAL, PendingPublish, RemoteConnection
 from .remote_queue import RemoteEntry
-from .remote_vhost import OtherConnection
 
 TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
@@ -122,15 +121,37 @@ class RemoteChannel(MemoryChannel):
             self._raise_if_unsupported(
                 "transactions are not supported on this backend: use publisher confirms"
             )
+        if isinstance(method, spec.QueueDeclare | spec.QueueDelete) and not self.inner.closed:
+            self.call_model(name_of(method), self._prepare_queue, method)
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
         return answer
 
+    def _prepare_queue(self, method: spec.QueueDeclare | spec.QueueDelete) -> None:
+        """Repair what the cached topology cannot show: a dead owner, or deleted storage."""
+        name: object = method.queue
+        if isinstance(name, str):  # the model rejects other names
+            with self.remote.lock:
+                self.remote.ownership.reclaim(method)
+                if isinstance(method, spec.QueueDeclare) and not method.passive:
+                    self.remote.vhost.restore_storage(name)
+
+    def _update_registration(self, consumed: str | None = None) -> None:
+        """Show other clients that a queue has a consumer now, and which queues no longer do."""
+        remote = self.remote
+        with remote.lock:
+            if remote.closed:
+                return
+            queue = None if consumed is None else remote.vhost.queues.get(consumed)
+            if queue is not None and queue.owner is None:
+                remote.registration.add_consumer(queue.name)
+            remote.registration.remove_cancelled()
+
     def _refresh_if_unknown(self, method: str, queue: str) -> None:
         """Refresh the topology if the queue is unknown or was exclusive to another client."""
         found = self.inner.vhost.queues.get(queue)
-        if found is None or isinstance(found.owner, OtherConnection):
+        if found is None or found in self.remote.vhost.owned_by_others:
             self.refresh_topology(method)
 
     def _raise_if_unsupported(self, reason: str | None) -> None:
@@ -200,6 +221,8 @@ class RemoteChannel(MemoryChannel):
         self, exchange: str, key: str, body: bytes, properties: Properties
     ) -> None:
         """Refresh the topology if the cached copy is stale or the message is unroutable."""
+        if self.remote.ownership.is_check_due():
+            self.call_model("basic.publish", self.remote.remove_abandoned_queues)
         if self._polls_topology:
             self.call_model("basic.publish", self.remote.refresh)
         found = self.inner.exchanges.get(exchange)
@@ -251,6 +274,7 @@ class RemoteChannel(MemoryChannel):
             needs_backend = (
                 len(remote.pending_puts) >= self._batch
                 or (self._polls_topology and remote.topology_is_stale())
+                or remote.ownership.is_check_due()
                 or not remote.routes(Message(exchange, key, properties, body))
             )
         if needs_backend:
@@ -320,9 +344,11 @@ class RemoteChannel(MemoryChannel):
         """Start a consumer. Exclusive consumers and direct reply-to are not supported."""
         self._raise_if_unsupported(check_consumer(queue, exclusive))
         self._refresh_if_unknown("basic.consume", queue)
-        return super().consume(
+        tag = super().consume(
             queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
         )
+        self.call_model("basic.consume", self._update_registration, queue or self.inner.last_queue)
+        return tag
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """Fetch one message, or return `None` if the queue is empty."""
@@ -352,6 +378,7 @@ class RemoteChannel(MemoryChannel):
         finally:
             remote.defer_requeues(bool(self.inner.unacked))
         self.flush("basic.cancel")
+        self.call_model("basic.cancel", self._update_registration)
         return prefetched
 
     def requeue_unseen(self, tags: Sequence[int]) -> None:
@@ -451,6 +478,7 @@ class RemoteChannel(MemoryChannel):
             if consumed:
                 self.remote.interrupt()
             self.flush("channel.close")
+            self.call_model("channel.close", self._update_registration)
 
 
 class RemoteTransportConnection(MemoryConnection):

@@ -31,6 +31,7 @@ from minibroker.model.queues import Entry
 
 from ..transport.renamed import implemented_name
 from .batched_gets import BatchedGets
+from .dead_letters import PendingDeadLetter, handle_refusals
 from .driver import (
     AckWriter,
     CountingTopologyStore,
@@ -39,6 +40,7 @@ from .driver import (
     Interruptible,
     Leased,
     Outgoing,
+    PolledTopologyStore,
     Put,
     Refused,
     SupportsAbandon,
@@ -46,7 +48,9 @@ from .driver import (
     TopologyStore,
 )
 from .expiry import sweep
+from .ownership import Ownership
 from .priority_levels import lease_by_levels
+from .registration import Registration
 from .remote_queue import RemoteEntry, RemoteQueue
 from .remote_vhost import PROFILE, RemoteVHost
 from .renewer import BATCH_DELAY, LeaseRenewer
@@ -113,10 +117,14 @@ class RemoteConnection(Connection):
         super().__init__(RemoteVHost(vhost, model, self))
         self.vhost.connections.add(self)
         self.renewer = LeaseRenewer(self)
+        self.registration = Registration(self)
+        self.ownership = Ownership(self)
         self.held: dict[int, RemoteEntry] = {}
         """The leased and unsettled entries, keyed by the `id()` of their lease."""
         self.pending_puts: list[Outgoing] = []
         """The messages that the next `flush` stores."""
+        self.pending_dead_letters: list[PendingDeadLetter] = []
+        """The dead letters among `pending_puts`."""
         self.pending_acks: list[Leased] = []
         """The leases that the next `flush` acks."""
         self.pending_requeues: list[Leased] = []
@@ -197,6 +205,7 @@ class RemoteConnection(Connection):
             if not self.closed:
                 self.abandoned = [entry.lease for entry in self.held.values() if not entry.lost]
             self.pending_puts, self.pending_acks, self.pending_requeues = [], [], []
+            self.ownership.release()
             self.close(failure)
         return self.error or failure
 
@@ -210,7 +219,11 @@ class RemoteConnection(Connection):
         if not force and not self.topology_is_stale():
             return
         with self.lock:
-            version = self.call_driver(self.topology.version)
+            store = self.topology
+            if not force and isinstance(store, PolledTopologyStore):
+                version = self.call_driver(store.poll_version)
+            else:
+                version = self.call_driver(store.version)
             if self.pending_puts and version != self.version:
                 self.flush()  # routed with the old topology; `_flush_puts` adds the missing queues
             if version is None or version != self.version:
@@ -221,6 +234,12 @@ class RemoteConnection(Connection):
         """Load the topology from the backend. `version` must have been read before this call."""
         self.vhost.apply_topology(self.call_driver(self.topology.load))
         self.version = version
+
+    def remove_abandoned_queues(self) -> None:
+        """Delete the exclusive queues of dead clients."""
+        with self.lock:
+            if not self.closed and self._phase is Phase.OPEN:
+                self.ownership.remove_abandoned_queues()
 
     def record_own_change(self) -> None:
         """Advance the cached version after this connection's own change, to avoid a reload."""
@@ -283,14 +302,17 @@ class RemoteConnection(Connection):
         return time.monotonic() - self._put_at < BATCH_DELAY
 
     def has_work(self) -> bool:
-        """Return whether the renewer has leases to renew or pending operations to send."""
-        return bool(self.held) or self.has_pending
+        """Return whether the renewer has anything to renew or pending operations to send."""
+        return bool(self.held) or self.has_pending or self.registration.needs_renewal
 
     def flush_and_renew(self) -> None:
-        """Run one renewer cycle: send pending operations, and renew the leases that are due."""
+        """Run one renewer cycle: send pending operations, and renew leases and registry records."""
         if self.has_pending:
             self.flush_or_log()
         self.renew()
+        with self.lock:
+            if not self.closed:
+                self.registration.renew()
 
     def flush_or_log(self) -> None:
         """Flush outside an application call. On failure, log how many publishes may be lost."""
@@ -306,8 +328,8 @@ class RemoteConnection(Connection):
     def flush(self) -> None:
         """Send pending puts, acks and requeues.
 
-        If the backend rejects a message, its publisher receives a nack in confirm mode. A rejected
-        dead letter has no publisher and is logged.
+        If the backend rejects a message, its publisher receives a nack in confirm mode. For a
+        rejected dead letter, see `dead_letters`.
 
         Raises:
             PreconditionFailed: The backend rejected a message that was published without confirms.
@@ -345,13 +367,15 @@ class RemoteConnection(Connection):
         """
         puts, self.pending_puts = self.pending_puts, []
         publishes, self.pending_publishes = self.pending_publishes, []
+        letters, self.pending_dead_letters = self.pending_dead_letters, []
         try:
             answer = self.call_driver(self.driver.put, puts)
         except AMQPError:
             raise
         except BaseException:  # interrupted: it is unknown which messages were stored
-            if any(each.number for each in publishes):
+            if letters or any(each.number for each in publishes):
                 self._restore_pending_puts(puts, publishes)
+                self.pending_dead_letters[:0] = letters
             raise
         self._put_at = time.monotonic()
         self._put_into_new_queues(puts, answer)
@@ -367,10 +391,9 @@ class RemoteConnection(Connection):
                 self.send(Confirmed(each.channel, each.number, False, not rejections))
             else:
                 refused += rejections
-        for index, lost in refused_by_index.items():
-            if lost.full:
-                raise self.on_backend_lost(DriverError(lost.reason))
-            logger.warning("queue %r rejected a dead letter: %s", puts[index].queue, lost.reason)
+        if refused_by_index:
+            by_put = {id(puts[index]): each for index, each in refused_by_index.items()}
+            handle_refusals(self, letters, by_put)
         return refused
 
     def _restore_pending_puts(self, puts: list[Outgoing], publishes: list[PendingPublish]) -> None:
@@ -503,6 +526,8 @@ class RemoteConnection(Connection):
         """
         if self.has_consumers:  # a publish-only connection refreshes when it publishes
             self.refresh()
+            if self.ownership.is_check_due():
+                self.remove_abandoned_queues()
             wait = min(wait, sweep(self.vhost.expiring))
         with self.lock:
             if self._phase is Phase.CLOSING:  # another thread is closing, and notifies when done
@@ -589,7 +614,7 @@ class RemoteConnection(Connection):
         try:
             leased = self.call_driver(lease_by_levels, self.driver, wanted, wait)
             deadline = (time.monotonic() if wait else begun) + self.driver.lease_seconds
-            return self._track_leases(leased, wanted, deadline) if leased else []
+            return self.track_leases(leased, wanted, deadline) if leased else []
         except BaseException:
             self._lease_interrupted = True
             raise
@@ -601,7 +626,7 @@ class RemoteConnection(Connection):
                 with self.lock:
                     self._changed.notify_all()
 
-    def _track_leases(
+    def track_leases(
         self, leased: list[Leased], wanted: Iterable[RemoteQueue], deadline: float
     ) -> list[RemoteEntry]:
         """Create entries for new leases. Requeue messages that are not due or have no queue."""
@@ -684,9 +709,11 @@ class RemoteConnection(Connection):
                     self.driver.nack(returned)
                 if self._lease_interrupted and isinstance(self.driver, SupportsAbandon):
                     self.driver.abandon()
+                self.registration.close()
         except (ConnectionForced, DriverError):
             pass  # connection lost: held messages are redelivered when their leases expire
         finally:
+            self.ownership.release()  # no effect after a clean close
             self.closed = True
             self.held.clear()
             self._changed.notify_all()

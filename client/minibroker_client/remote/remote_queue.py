@@ -15,7 +15,8 @@ from minibroker.model.queues.consumers import Consumer, Consumers
 from minibroker.model.queues.entry import ExtendedEntry
 from minibroker.wire.typed_values import Long
 
-from .driver import MAX_PREFETCH_BYTES, Leased, Outgoing
+from .dead_letters import PendingDeadLetter
+from .driver import MAX_PREFETCH_BYTES, Leased, Outgoing, SupportsEmptyCheck
 from .priority_levels import level_names
 
 if TYPE_CHECKING:
@@ -118,6 +119,15 @@ class RemoteQueue(BaseQueue):
 
     # -- Delivering
 
+    def drop(self, entry: Entry, reason: str) -> None:
+        """Dead-letter an entry, and record its lease in case the backend rejects the letter."""
+        assert isinstance(entry, RemoteEntry)
+        remote = self.remote
+        first = len(remote.pending_puts)
+        super().drop(entry, reason)
+        if puts := remote.pending_puts[first:]:
+            remote.pending_dead_letters.append(PendingDeadLetter(entry.lease, reason, puts))
+
     def drop_if_overdue(self, entry: RemoteEntry) -> bool:
         """Dead-letter an entry that is expired or over the delivery limit; return `True` if so."""
         limit = self.settings.delivery_limit
@@ -203,6 +213,7 @@ class RemoteQueue(BaseQueue):
 
     def _release_if_unused(self) -> None:
         if not self.consumers.all:
+            self.remote.registration.remove_consumer(self.name)
             self.remote.schedule_requeue(self.ready)
             self.ready.clear()
 
@@ -215,6 +226,19 @@ class RemoteQueue(BaseQueue):
     def message_count(self) -> int:
         """The number of ready messages, as reported by the backend."""
         return self._sum_over_levels(self.remote.driver.size)
+
+    def is_empty(self) -> bool:
+        """Return whether the backend has no ready or requeued message."""
+        driver = self.remote.driver
+        if isinstance(driver, SupportsEmptyCheck):
+            return not self._sum_over_levels(lambda level: not driver.is_empty(level))
+        return not self.message_count
+
+    def is_in_use(self) -> bool:
+        """Return whether this or another connection consumes from the queue."""
+        if self.consumers.all:
+            return True
+        return self.owner is None and self.remote.ownership.has_other_consumers(self.name)
 
     def _sum_over_levels(self, count: Callable[[str], int]) -> int:
         if not self.deleted:

@@ -7,7 +7,6 @@ unsupported features.
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Hashable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
@@ -32,13 +31,14 @@ from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 
 from ..transport.renamed import implemented_name
-from .driver import QueueInfo, SupportsForget
+from .driver import DriverError, QueueInfo, SupportsForget
 from .priority_levels import level_names
 from .remote_queue import RemoteQueue
 from .topology import (
     BindingEntry,
     binding_key,
     decode_exchange,
+    decode_owner,
     decode_queue,
     encode_exchange,
     encode_queue,
@@ -80,8 +80,6 @@ class RemoteVHost(VHost):
         self.connection = connection
         self.driver = connection.driver
         self._register_queue = getattr(self.driver, implemented_name(self.driver, "register_queue"))
-        self.owner = secrets.token_hex(8)
-        """The ID that marks this connection's exclusive queues."""
         self.topology_entries: dict[str, str] = {}
         """The cached copy of the backend's topology entries."""
         self._keys_by_name: dict[Hashable, set[str]] = {}
@@ -90,6 +88,8 @@ class RemoteVHost(VHost):
         """Exchanges deleted locally whose topology entries have not been checked yet."""
         self.expiring: set[RemoteQueue] = set()
         """The queues that have both a message TTL and a dead-letter exchange."""
+        self.owned_by_others: dict[RemoteQueue, OtherConnection] = {}
+        """The exclusive queues of other connections, with their owners."""
         self.local_only = True
         """Whether changes are applied only locally, for example because they came from
         the backend.
@@ -103,6 +103,7 @@ class RemoteVHost(VHost):
 
     def apply_topology(self, entries: dict[str, str]) -> None:
         """Add and remove exchanges, queues and bindings to match the given topology entries."""
+        self._check_exclusive_queues(entries)
         before, self.topology_entries = self.topology_entries, dict(entries)
         gone = [key for key, _ in before.items() - entries.items()]
         added = {key for key, _ in entries.items() - before.items()}
@@ -125,6 +126,17 @@ class RemoteVHost(VHost):
                 self._add(key, entries[key])
         finally:
             self.local_only = False
+
+    def _check_exclusive_queues(self, entries: dict[str, str]) -> None:
+        """End the connection if it has lost an exclusive queue, so that recovery declares it."""
+        for name in self.connection.exclusive_queues:
+            key = entity_key("q", name)
+            if entries.get(key) != self.topology_entries.get(key):
+                text = (
+                    f"exclusive queue {name!r} no longer exists: the backend has lost it, or this "
+                    "client was unresponsive for so long that another client deleted it"
+                )
+                raise self.connection.on_backend_lost(DriverError(text))
 
     def _index_key(self, key: str) -> None:
         for name in names_in_key(key):
@@ -163,10 +175,14 @@ class RemoteVHost(VHost):
                 self.add_exchange(decode_exchange(parsed[1], value))
         elif parsed[1] not in self.queues:
             declaration = decode_queue(parsed[1], value, self.name)
-            owner = cast("Connection", OtherConnection()) if declaration.exclusive else None
+            owner = (
+                OtherConnection(*decode_owner(parsed[1], value)) if declaration.exclusive else None
+            )
             self._register_levels(declaration)
             settings = parse_queue(declaration, self.profile)
-            self.install_queue(declaration, settings, owner, None)
+            queue = self.install_queue(declaration, settings, cast("Connection", owner), None)
+            if owner is not None:
+                self.owned_by_others[queue] = owner
 
     def _register_levels(self, declaration: QueueDeclaration) -> list[QueueInfo]:
         """Register a queue's backend queues (one per priority level) and return them."""
@@ -175,6 +191,21 @@ class RemoteVHost(VHost):
         for level in levels:
             self._register_queue(level)
         return levels
+
+    def backend_queue_names(self) -> set[str]:
+        """Return the backend queue names of all declared queues."""
+        queues = cast("Iterable[RemoteQueue]", self.queues.values())
+        return {level for queue in queues for level in queue.levels}
+
+    def keys_of_queue(self, name: str) -> list[str]:
+        """Return the topology keys of a queue and its bindings."""
+        bindings = [
+            key
+            for key in self._keys_by_name.get(name, ())
+            if isinstance(parsed := parse_key(key), BindingEntry)
+            and (parsed.to_exchange, parsed.destination) == (False, name)
+        ]
+        return [*sorted(bindings), entity_key("q", name)]
 
     def _resolve_binding(self, parsed: BindingEntry) -> tuple[Exchange, Destination] | None:
         source = self.exchanges.get(parsed.source)
@@ -277,10 +308,11 @@ class RemoteVHost(VHost):
         owner: Connection | None = None,
     ) -> BaseQueue:
         """Create a queue, locally and in the backend."""
-        for level in self._register_levels(declaration):
-            self.connection.call_driver(self.driver.declare, level)
+        owner_id = self.connection.ownership.id
+        is_registered = declaration.exclusive and self.connection.registration.add_owner(owner_id)
+        self._create_storage(self._register_levels(declaration))
         key = entity_key("q", declaration.name)
-        value = encode_queue(declaration, self.owner)
+        value = encode_queue(declaration, owner_id, is_registered)
         stored = self._store_entry(key, value)
         if stored != value:  # another client declared it first
             self._add(key, stored)
@@ -294,13 +326,23 @@ class RemoteVHost(VHost):
             return found
         return self.install_queue(declaration, settings, owner, None)
 
+    def restore_storage(self, name: str) -> None:
+        """Recreate a declared queue in the backend, in case an operator has deleted it there."""
+        if isinstance(queue := self.queues.get(name), RemoteQueue):
+            arguments = queue.declaration.arguments
+            self._create_storage([QueueInfo(level, arguments) for level in queue.levels])
+
+    def _create_storage(self, levels: list[QueueInfo]) -> None:
+        for level in levels:
+            self.connection.call_driver(self.driver.declare, level)
+
     def install_queue(
         self,
         declaration: QueueDeclaration,
         settings: QueueSettings,
         owner: Connection | None,
         store: AbstractQueueStore | None,
-    ) -> BaseQueue:
+    ) -> RemoteQueue:
         """Create the local object that represents a backend queue."""
         queue = RemoteQueue(declaration, settings, owner, self.connection)
         self.register_queue(queue)
@@ -312,15 +354,21 @@ class RemoteVHost(VHost):
 
     def remove_queue(self, queue: BaseQueue) -> None:
         """Delete a queue, locally and in the backend."""
-        super().remove_queue(queue)
         assert isinstance(queue, RemoteQueue)
-        self.expiring.discard(queue)
-        self._remove_stale_entries(queue.name)
+        self.remove_declaration(queue)
         for level in queue.levels:
             if not self.local_only:
                 self.connection.call_driver(self.driver.delete, level)
             elif isinstance(self.driver, SupportsForget):
                 self.driver.forget(level)
+
+    def remove_declaration(self, queue: RemoteQueue) -> None:
+        """Delete a queue and its bindings from the topology, but keep its storage."""
+        super().remove_queue(queue)
+        self.expiring.discard(queue)
+        self.owned_by_others.pop(queue, None)
+        self.connection.registration.remove_consumer(queue.name)
+        self._remove_stale_entries(queue.name)
 
     def release_delayed(self, exchange: Exchange, held: Message, message: Message) -> None:
         """Route a delayed exchange's message now, passing its delay on to the queues."""
@@ -334,7 +382,10 @@ class RemoteVHost(VHost):
 class OtherConnection:
     """A placeholder for the other client's connection that owns an exclusive queue."""
 
-    def __init__(self) -> None:
+    def __init__(self, owner_id: str, is_registered: bool) -> None:
+        self.id = owner_id
+        self.is_registered = is_registered
+        """Whether the owner has a record in the client registry while it is alive."""
         self.exclusive_queues: dict[str, BaseQueue] = {}
 
 

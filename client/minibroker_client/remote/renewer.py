@@ -38,6 +38,9 @@ class LeaseRenewer:
     def ensure_running(self) -> None:
         """Start the thread unless it is running or was stopped."""
         with self._lock:
+            connection = self._connection()
+            if connection is not None and connection.driver.lease_seconds / 6 < self._interval:
+                self._wake.put(None)  # the driver has found that its leases are shorter
             if not self._running and not self._stopped:
                 self._running = True
                 run = threading.Thread(target=self._run, name="minibroker-leases", daemon=True)

@@ -93,10 +93,13 @@ def encode_exchange(exchange: Exchange | ExchangeDeclaration) -> str:
     return _encode_value({"type": exchange.type}, flags, exchange.arguments)
 
 
-def encode_queue(declaration: QueueDeclaration, owner: str) -> str:
-    """Encode a queue as the value of its topology entry. `owner` is stored if it is exclusive."""
+def encode_queue(declaration: QueueDeclaration, owner: str, is_registered: bool = False) -> str:
+    """Encode a queue as the value of its topology entry. `owner` is stored if it is exclusive.
+
+    `is_registered` means that the owner has a record in the client registry while it is alive.
+    """
     flags = {"durable": declaration.durable, "auto_delete": declaration.auto_delete,
-             "exclusive": declaration.exclusive}  # fmt: skip
+             "exclusive": declaration.exclusive, "registered": is_registered}  # fmt: skip
     fields = {"owner": owner} if declaration.exclusive else {}
     return _encode_value(fields, flags, declaration.arguments)
 
@@ -113,6 +116,12 @@ def decode_queue(name: str, value: str, vhost: str) -> QueueDeclaration:
     fields = _decode_fields(name, value)
     flags = {flag: fields.get(flag, False) for flag in ("durable", "exclusive", "auto_delete")}
     return QueueDeclaration(name, **flags, arguments=fields.get("arguments", {}), vhost=vhost)
+
+
+def decode_owner(name: str, value: str) -> tuple[str, bool]:
+    """Return `owner` and `is_registered` from the value of an exclusive queue's topology entry."""
+    fields = _decode_fields(name, value)
+    return str(fields.get("owner", "")), fields.get("registered") is True
 
 
 def _encode_value(

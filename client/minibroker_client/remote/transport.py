@@ -76,6 +76,8 @@ class RemoteTransport:
             connection = RemoteConnection(driver, address.virtual_host)
             try:
                 connection.load_topology(connection.call_driver(connection.topology.version))
+                with connection.lock:
+                    connection.ownership.remove_lost_server_named_queues()
             except AMQPError as error:
                 raise to_client_error(error, "connection.open") from error
         except BaseException:

@@ -229,7 +229,15 @@ class BaseQueue(ABC):
         """Return an entry's message as published, without the headers added for delivery."""
         return entry.message
 
+    def is_empty(self) -> bool:
+        """Return whether `queue.delete` with `if_empty` may delete the queue."""
+        return not self.message_count
+
     # -- Consumers
+
+    def is_in_use(self) -> bool:
+        """Return whether the queue has a consumer, so that `if_unused` prevents its deletion."""
+        return bool(self.consumers.all)
 
     def deliver(self, entry: Entry) -> None:
         """Deliver an entry to the next waiting consumer."""

@@ -7,7 +7,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker_client.remote import remote_channel, remote_connection, shared
+from minibroker_client.remote import (
+    expiry,
+    ownership,
+    registration,
+    remote_channel,
+    remote_connection,
+    shared,
+)
 
 from .fake import Clock, FakeBackend, FakeSide, connected
 from .places import HOWTO_KIND, KINDS, one_place
@@ -23,7 +30,7 @@ if TYPE_CHECKING:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """The time of the connections that are made after it."""
     clock = Clock()
-    for module in (remote_connection, shared, remote_channel):
+    for module in (remote_connection, shared, remote_channel, registration, ownership, expiry):
         monkeypatch.setattr(module, "time", clock)
     return clock
 

@@ -49,6 +49,7 @@ class Stored:
     count: int = 0
     token: object = None
     due: int | None = None
+    hidden_until: float = 0.0
 
 
 @dataclass(slots=True, eq=False)
@@ -166,7 +167,9 @@ class FakeDriver:
         self._called("lease", *wanted)
         leased = []
         for queue, most in wanted:
-            ready = [each for each in self.system.queues[queue] if each.token is None]
+            now = remote_connection.time.monotonic()
+            kept = self.system.queues[queue]
+            ready = [each for each in kept if each.token is None and each.hidden_until <= now]
             for each in ready[:most]:
                 each.token = object()
                 message, expires = each.outgoing.message, each.outgoing.expires
@@ -192,6 +195,7 @@ class FakeDriver:
             kept = self._kept(lease)
             if kept is not None:
                 kept.token = None
+                kept.hidden_until = remote_connection.time.monotonic() + delay / 1000
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         self._called("renew", *(each.message.body for each in leases))

@@ -205,7 +205,7 @@ def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
     assert all(side.connection.closed for side in sides)
 
 
-@pytest.mark.parametrize("step", ["_track_leases", "_deliver"])
+@pytest.mark.parametrize("step", ["track_leases", "_deliver"])
 def test_messages_being_leased_are_requeued_when_another_thread_closes(
     side: FakeSide, system: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -242,7 +242,7 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
     assert (waits, system.bodies("q")) == ([], [b"1"])
 
 
-@pytest.mark.parametrize("step", ["_demand", "_track_leases", "_deliver", "flush"])
+@pytest.mark.parametrize("step", ["_demand", "track_leases", "_deliver", "flush"])
 def test_a_signal_handlers_close_runs_after_the_current_drain_step(
     side: FakeSide, system: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:

@@ -109,6 +109,6 @@ def test_exclusive_queues_of_two_connections_have_two_owners() -> None:
     system = FakeBackend()
     remote = RemoteTransport(lambda _: FakeDriver(system), FEATURES)
     one, other = remote.connect(Address("fake")), remote.connect(Address("fake"))
-    assert one.remote.vhost.owner != other.remote.vhost.owner
+    assert one.remote.ownership.id != other.remote.ownership.id
     one.close()
     other.close()

@@ -158,8 +158,9 @@ def test_a_rejected_dead_letter_is_logged_and_does_not_fail_the_consumer(
     with caplog.at_level(logging.WARNING):
         assert side.drain_all() == [b"good"]
     assert [each.getMessage() for each in caplog.records] == [
-        "queue 'graves' rejected a dead letter: b'bad' is refused"
+        "queue 'graves' rejected a dead letter (b'bad' is refused): it stays in queue 'dying'"
     ]
+    assert side.driver.system.bodies("dying") == [b"bad"]
 
 
 def test_a_late_dead_letter_is_not_acked_in_its_queue(
