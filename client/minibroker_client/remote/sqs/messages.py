@@ -33,6 +33,10 @@ ATTRIBUTE_PROPERTIES = (
 )  # fmt: skip
 """Properties that get their own attribute. The rest share one, because SQS allows only ten."""
 SHARED_ATTRIBUTE = "properties"
+MAX_BATCH_SIZE = 10
+"""The maximum number of messages per request."""
+RETENTION = 1_209_600
+"""The retention period of new queues, in seconds: 14 days, the SQS maximum."""
 MAX_DELAY = 900
 """The longest native delay, in seconds (API reference, SendMessage)."""
 FIFO_ID = re.compile("[!-~]{1,128}")

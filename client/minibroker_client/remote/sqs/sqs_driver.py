@@ -15,6 +15,7 @@ from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..deduplication import deduplication_id, record_leased_ids
 from ..driver import (
     MIB,
+    ClientRegistry,
     DriverError,
     Features,
     Leased,
@@ -38,7 +39,9 @@ from ..topology import LocalTopology
 from ..transport import RemoteTransport
 from .messages import (
     FIFO,
+    MAX_BATCH_SIZE,
     MAX_VISIBILITY_TIMEOUT,
+    RETENTION,
     KombuFormat,
     Receipt,
     decode_message,
@@ -47,13 +50,10 @@ from .messages import (
     queue_name,
 )
 from .polls import Polls
-from .requests import Forbidden, QueueGone, Requests, failure_reason
+from .registry import TagRegistry
+from .requests import Forbidden, QueueGone, Rejected, Requests, failure_reason
 from .tags import TopologyTags
 
-MAX_BATCH_SIZE = 10
-"""The maximum number of messages per request."""
-RETENTION = 1_209_600
-"""The retention period of new queues, in seconds: 14 days, the SQS maximum."""
 MIN_RETENTION = 60
 """The shortest retention period that a queue created elsewhere can have, in seconds."""
 REQUEST_TIMEOUT = 10
@@ -67,7 +67,12 @@ FEATURES = Features(
     max_message_size=MIB,
     batch=MAX_BATCH_SIZE,
     refresh=5.0,
+    registry_lifetime=300.0,
 )
+INVALID_MESSAGE_CODES = frozenset(
+    {"BatchRequestTooLong", "InvalidMessageContents", "InvalidParameterValue"}
+)
+"""The errors with which SQS rejects a whole batch because of its messages."""
 SYSTEM_ATTRIBUTES = ["ApproximateReceiveCount", "ApproximateFirstReceiveTimestamp"]
 
 
@@ -139,8 +144,10 @@ class SQSDriver:
             raise ValueError(f"sqs:// {error}") from error
         prefix = self.prefix if self.kombu is None else self.kombu.queue_name("", self.prefix)
         self.topology: TopologyStore = TopologyTags(self._requests, self.client, prefix)
+        self.registry: ClientRegistry = TagRegistry(self._requests, self.client, prefix)
         if not self.creates:
-            self.topology = LocalTopology.for_endpoint((endpoint, address.userid, self.prefix))
+            local = LocalTopology.for_endpoint((endpoint, address.userid, self.prefix))
+            self.topology, self.registry = local, local.registry
         elif address.connect_timeout:
             self._probe(errors, prefix, address.connect_timeout)
 
@@ -166,8 +173,13 @@ class SQSDriver:
         try:
             return self._requests.call(function, QueueUrl=self._url(queue), **arguments)
         except QueueGone:
-            self.urls.pop(queue, None)
+            self._on_queue_gone(queue)
             return None
+
+    def _on_queue_gone(self, queue: str) -> None:
+        """Forget a missing queue's URL, and raise `DriverError` if the topology is gone too."""
+        self.urls.pop(queue, None)
+        self.topology.version()
 
     # -- Queues
 
@@ -181,7 +193,11 @@ class SQSDriver:
         self._requests.mark_new(self._name(queue.name))
 
     def declare(self, queue: QueueInfo) -> None:
-        """Create the queue. An existing queue is not changed."""
+        """Create the queue unless SQS has it. An existing queue is not changed.
+
+        Raises `DriverError` within a minute of the queue's deletion. Waiting here instead would
+        block the connection, including the renewal of its leases.
+        """
         if not self.creates:
             return
         name = self._name(queue.name)
@@ -193,13 +209,12 @@ class SQSDriver:
         }
         if name.endswith(FIFO):
             attributes["FifoQueue"] = "true"
+        self.urls.pop(queue.name, None)
         try:
             self._url(queue.name)
         except QueueGone:
-            create = self.client.create_queue
-            made = self._requests.call(create, QueueName=name, Attributes=attributes)
-            self.urls[queue.name] = made["QueueUrl"]
-            self._requests.mark_new(name)
+            self.urls[queue.name] = self._requests.create_queue(self.client, name, attributes)
+        self._requests.mark_new(name)
 
     def _url(self, queue: str) -> str:
         """Return a queue's URL. Raises `QueueGone` if the queue does not exist."""
@@ -284,7 +299,14 @@ class SQSDriver:
         )
 
     def _send(self, queue: str, entries: list[dict[str, Any]]) -> list[Refused]:
-        failed = self._call_batch(queue, self.client.send_message_batch, entries)
+        try:
+            failed = self._call_batch(queue, self.client.send_message_batch, entries)
+        except Rejected as error:
+            if error.code.rpartition(".")[2] not in INVALID_MESSAGE_CODES:
+                raise
+            if len(entries) == 1:
+                return [Refused(int(entries[0]["Id"]), str(error))]
+            return [each for entry in entries for each in self._send(queue, [entry])]
         if failed is None:
             reason = f"queue {queue!r} does not exist in SQS"
             return [Refused(int(entry["Id"]), reason) for entry in entries]
@@ -297,7 +319,7 @@ class SQSDriver:
         try:
             return self._requests.call_batch(function, self._url(queue), entries)
         except QueueGone:
-            self.urls.pop(queue, None)
+            self._on_queue_gone(queue)
             return None
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:

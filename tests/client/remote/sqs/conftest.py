@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from botocore.exceptions import ClientError
 
 from minibroker_client.remote.sqs import SQSDriver
 
@@ -46,3 +47,18 @@ def requests(driver: SQSDriver, operation: str) -> list[dict[str, Any]]:
             f"provide-client-params.sqs.{operation}", lambda params, **_: found.append(params)
         )
     return found
+
+
+def fail(client: Any, method: str, code: str) -> None:
+    """Make every call of a boto3 client's method fail with an error code."""
+
+    def raise_error(**_: Any) -> None:
+        raise ClientError({"Error": {"Code": code}}, method)
+
+    setattr(client, method, raise_error)
+
+
+@pytest.fixture
+def no_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Report a missing queue immediately, even if it was just created."""
+    monkeypatch.setattr("minibroker_client.remote.sqs.requests.RETRY_DELAYS", ())

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from .conftest import Opened
 
 
+pytestmark = pytest.mark.usefixtures("no_retries")
+
+
 def url_of(driver: SQSDriver, queue: str = "q") -> str:
     name = queue_name(queue, driver.prefix)
     found: str = driver.client.get_queue_url(QueueName=name)["QueueUrl"]
@@ -202,3 +205,22 @@ def test_a_failed_batch_entry_is_rejected_unless_sqs_is_at_fault(
     monkeypatch.setattr("minibroker_client.remote.sqs.requests.RETRY_DELAYS", (0.0,))
     with pytest.raises(DriverError, match="SQS: Bad: no"):
         driver.put(batch)
+
+
+@pytest.mark.parametrize(
+    "code", ["InvalidParameterValue", "AWS.SimpleQueueService.BatchRequestTooLong"]
+)
+def test_a_message_that_fails_its_whole_batch_is_rejected_alone(
+    driver: SQSDriver, code: str
+) -> None:
+    send = driver.client.send_message_batch
+
+    def send_unless_large(**asked: Any) -> Any:
+        if any(entry["MessageBody"] == "large" for entry in asked["Entries"]):
+            raise ClientError({"Error": {"Code": code}}, "SendMessageBatch")
+        return send(**asked)
+
+    driver.client.send_message_batch = send_unless_large
+    refused = driver.put([outgoing(b"a"), outgoing(b"large"), outgoing(b"b")]).refused
+    assert [each.place for each in refused] == [1]
+    assert bodies(lease(driver)) == [b"a", b"b"]

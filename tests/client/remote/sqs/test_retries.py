@@ -56,7 +56,10 @@ def failed(number: str, is_senders: bool) -> dict[str, Any]:
     return {"Id": number, "SenderFault": is_senders, "Code": "Code", "Message": f"no {number}"}
 
 
-@pytest.mark.parametrize("code", ["RequestThrottled", "OverLimit", "ThrottlingException"])
+THROTTLED = ["RequestThrottled", "OverLimit", "ThrottlingException", "KMS.ThrottlingException"]
+
+
+@pytest.mark.parametrize("code", THROTTLED)
 def test_a_throttled_request_is_retried(service: Service, code: str) -> None:
     service.fails(code, 2)
     service.answers("get_queue_url", {"QueueUrl": URL})
@@ -98,3 +101,11 @@ def test_a_persistent_sqs_fault_is_raised(service: Service) -> None:
     entries = [{"Id": "0", "ReceiptHandle": "0"}]
     with pytest.raises(DriverError, match="SQS: Code: no 0"):
         service.requests.call_batch(service.client.delete_message_batch, URL, entries)
+
+
+@pytest.mark.parametrize("code", THROTTLED)
+def test_a_throttled_entry_is_resent_even_as_the_senders_fault(service: Service, code: str) -> None:
+    service.answers(DELETE, {"Successful": [], "Failed": [failed("0", True) | {"Code": code}]}, "0")
+    service.answers(DELETE, {"Successful": [{"Id": "0"}], "Failed": []}, "0")
+    entries = [{"Id": "0", "ReceiptHandle": "0"}]
+    assert service.requests.call_batch(service.client.delete_message_batch, URL, entries) == []

@@ -3,7 +3,7 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING
 
-from minibroker_client.remote.sqs.tags import MAX_TAG_LENGTH, MAX_TAGS_PER_QUEUE
+from minibroker_client.remote.sqs.tag_queues import MAX_TAG_LENGTH, MAX_TAGS_PER_QUEUE
 
 if TYPE_CHECKING:
     from minibroker_client.remote.sqs import SQSDriver
@@ -36,8 +36,7 @@ def test_no_topology_queue_exists_before_the_first_entry(opened: Opened) -> None
     driver = opened()
     assert driver.topology.load() == {}
     driver.topology.remove(["k"])
-    assert fact_queues(driver) == []
-    assert driver.topology.version() is None
+    assert driver.client.list_queues(QueueNamePrefix=driver.prefix).get("QueueUrls", []) == []
 
 
 def test_a_long_entry_spans_several_tags(opened: Opened) -> None:
