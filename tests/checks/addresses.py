@@ -31,6 +31,7 @@ HOSTS = frozenset(
         "example.org",
         "github.com",
         "keepachangelog.com",
+        "schemas.microsoft.com",  # the XML namespace of the Service Bus management API
         "semver.org",
         "www.amqp.org",
         "www.rabbitmq.com",

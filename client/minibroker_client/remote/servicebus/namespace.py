@@ -142,6 +142,8 @@ class Namespace:
             QueueGone: The queue does not exist.
         """
         admin = self.admin
+        if admin is None:
+            return True
 
         def look_up() -> bool:
             try:
@@ -149,7 +151,7 @@ class Namespace:
             except self.azure.core.AzureError:
                 return True
 
-        return admin is None or self.sender(queue).detects_duplicates(look_up)
+        return self.sender(queue).detects_duplicates(look_up)
 
     def delete(self, queue: str) -> bool:
         """Delete a queue. Returns `False` if the management API is not available."""
