@@ -423,8 +423,8 @@ class _Socket(asyncio.BufferedProtocol):
         """
         self._lost = True
         """True before `connection_made` and after `connection_lost`."""
-        self._direct_buffer: memoryview | None = None
-        """The buffer for the next read, if it is not the server's shared buffer."""
+        self._reads_directly = False
+        """Whether the next read goes into a message body instead of the server's shared buffer."""
         self._first_bytes: bytes | None = b""
         """The bytes received while the protocol is still unknown; `None` once it is detected."""
         self._logged_in = False
@@ -464,7 +464,9 @@ class _Socket(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
-        self._direct_buffer = direct_buffer = self.protocol.direct_buffer()
+        # The view is not stored: the read may never complete (see `LargeBody.next_buffer`).
+        direct_buffer = self.protocol.direct_buffer()
+        self._reads_directly = direct_buffer is not None
         return self.server.buffer if direct_buffer is None else direct_buffer[:BULK_SIZE]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -472,8 +474,8 @@ class _Socket(asyncio.BufferedProtocol):
         peer = self.protocol.peer
         peer.received += nbytes
         peer.reads += 1
-        if self._direct_buffer is not None:
-            self._direct_buffer = None
+        if self._reads_directly:
+            self._reads_directly = False
             self._handle(self.protocol.direct_buffer_updated, nbytes)
         else:
             data = bytes(self.server.buffer[:nbytes])
