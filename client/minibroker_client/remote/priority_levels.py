@@ -7,7 +7,8 @@ are leased from the highest level first.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .driver import Driver, Features, Leased
@@ -17,6 +18,19 @@ if TYPE_CHECKING:
 
 MAX_PRIORITY = 9
 """The highest emulated `x-max-priority`. Each level costs a separate request."""
+
+
+class LeasesByLevels(ABC):
+    """Optional base class for drivers that check the priority levels themselves.
+
+    It is not a protocol, because an `isinstance` check for one is too slow for every lease.
+    """
+
+    @abstractmethod
+    def lease_levels(
+        self, wanted: Sequence[tuple[Sequence[str], int]], wait: float
+    ) -> list[Leased]:
+        """Lease as `Driver.lease` does. Each limit is shared by a list of levels, highest first."""
 
 
 def level_names(name: str, arguments: Mapping[str, Any], features: Features) -> list[str]:
@@ -41,6 +55,9 @@ def lease_by_levels(driver: Driver, wanted: Mapping[RemoteQueue, int], wait: flo
     ]
     if len(all_levels) == len(wanted):
         return driver.lease(all_levels, wait)
+    if isinstance(driver, LeasesByLevels):
+        levels = [(queue.levels[::-1], limit) for queue, limit in wanted.items()]
+        return driver.lease_levels(levels, wait)
     leased: list[Leased] = []
     for queue, limit in wanted.items():
         remaining = limit

@@ -15,6 +15,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import math
 import re
 import secrets
 import string
@@ -33,6 +34,8 @@ ATTRIBUTE_PROPERTIES = (
 )  # fmt: skip
 """Properties that get their own attribute. The rest share one, because SQS allows only ten."""
 SHARED_ATTRIBUTE = "properties"
+COPY_ATTRIBUTE = "minibroker-copy"
+"""The attribute of a message that replaces another: its delivery count and its first SQS ID."""
 MAX_BATCH_SIZE = 10
 """The maximum number of messages per request."""
 RETENTION = 1_209_600
@@ -131,7 +134,9 @@ def decode_message(queue: str, found: dict[str, Any]) -> Leased:
         for name, value in found.get("MessageAttributes", {}).items()
     }
     system_attributes = found.get("Attributes", {})
+    earlier, _, first_id = str(attributes.pop(COPY_ATTRIBUTE, "")).partition(" ")
     count = int(system_attributes.get("ApproximateReceiveCount", 1)) - 1
+    count += parse_uint(earlier) or 0
     first = parse_uint(system_attributes.get("ApproximateFirstReceiveTimestamp"))
     token, text = found["ReceiptHandle"], found["Body"]
     fields = _parse_fields(attributes.pop(SHARED_ATTRIBUTE, ""))
@@ -141,7 +146,7 @@ def decode_message(queue: str, found: dict[str, Any]) -> Leased:
             count = max(count - early_receives(envelope.due, first), envelope.deliveries)
             return envelope._replace(token=token, deliveries=count)
         kind = "application/json" if text[:1] in {"{", "["} else "text/plain"
-        values = {"headers": attributes or None, "message_id": found.get("MessageId")}
+        values = {"headers": attributes or None, "message_id": first_id or found.get("MessageId")}
         return Leased(queue, token, foreign(text.encode(), queue, kind, **values), count)
     fields |= attributes
     encoding = fields.pop("body_encoding", "")
@@ -152,6 +157,27 @@ def decode_message(queue: str, found: dict[str, Any]) -> Leased:
     expires, due = parse_uint(fields.pop("expires", None)), parse_uint(fields.pop("due", None))
     count = max(count - early_receives(due, first), 0)
     return Leased(queue, token, message_from_fields(fields, body, queue), count, expires, due)
+
+
+def encode_copy(found: dict[str, Any], deliveries: int) -> dict[str, Any]:
+    """Encode a copy of a received message, with its delivery count, as a SendMessageBatch entry."""
+    attributes = {
+        name: {
+            key: value[key] for key in ("DataType", "StringValue", "BinaryValue") if key in value
+        }
+        for name, value in found.get("MessageAttributes", {}).items()
+    }
+    first_id = attributes.get(COPY_ATTRIBUTE, {}).get("StringValue", "").partition(" ")[2]
+    text = f"{deliveries} {first_id or found['MessageId']}"
+    attributes[COPY_ATTRIBUTE] = {"DataType": "String", "StringValue": text}
+    entry = {"MessageBody": found["Body"], "MessageAttributes": attributes, "DelaySeconds": 0}
+    system_attributes = found.get("Attributes", {})
+    if group := system_attributes.get("MessageGroupId"):
+        entry["MessageGroupId"] = group
+    if trace := system_attributes.get("AWSTraceHeader"):
+        value = {"DataType": "String", "StringValue": trace}
+        entry["MessageSystemAttributes"] = {"AWSTraceHeader": value}
+    return entry
 
 
 def _parse_fields(text: str) -> dict[str, str] | None:
@@ -169,15 +195,17 @@ class Receipt(NamedTuple):
     handle: str
     deadline: float
     """The monotonic time after which the lease can no longer be renewed."""
+    source: Any = None
+    """The message as ReceiveMessage returned it."""
 
     @classmethod
-    def create(cls, handle: str, received: float) -> Receipt:
+    def create(cls, handle: str, received: float, source: Any = None) -> Receipt:
         """Create the receipt for a message requested at the monotonic time `received`."""
-        return cls(handle, received + MAX_VISIBILITY_TIMEOUT - VISIBILITY_MARGIN)
+        return cls(handle, received + MAX_VISIBILITY_TIMEOUT - VISIBILITY_MARGIN, source)
 
     def visibility_timeout(self, wanted: float, now: float) -> int:
         """Return the `wanted` visibility timeout, capped at the time that SQS still allows."""
-        return max(int(min(wanted, self.deadline - now)), 0)
+        return max(int(min(math.ceil(wanted), self.deadline - now)), 0)
 
 
 def early_receives(due: int | None, first: int | None) -> int:

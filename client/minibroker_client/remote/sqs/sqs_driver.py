@@ -5,18 +5,19 @@ from __future__ import annotations
 import secrets
 import ssl
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import cached_property, partial
 from typing import Any
 
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
-from ..deduplication import deduplication_id, record_leased_ids
+from ..deduplication import deduplication_id
 from ..driver import (
     MIB,
     ClientRegistry,
     DriverError,
+    Expired,
     Features,
     Leased,
     Outgoing,
@@ -25,6 +26,7 @@ from ..driver import (
     Refused,
     TopologyStore,
 )
+from ..priority_levels import LeasesByLevels
 from ..shared import (
     group_by,
     group_by_queue,
@@ -37,19 +39,19 @@ from ..shared import (
 )
 from ..topology import LocalTopology
 from ..transport import RemoteTransport
+from .expiry import delivery_counts, has_delivery_limit, sweep
 from .messages import (
     FIFO,
     MAX_BATCH_SIZE,
     MAX_VISIBILITY_TIMEOUT,
     RETENTION,
     KombuFormat,
-    Receipt,
-    decode_message,
+    encode_copy,
     encode_entry,
     fifo_id,
     queue_name,
 )
-from .polls import Polls
+from .receiver import LONG_POLL_SECONDS, Receiver
 from .registry import TagRegistry
 from .requests import Forbidden, QueueGone, Rejected, Requests, failure_reason
 from .tags import TopologyTags
@@ -63,7 +65,7 @@ MAX_BATCH_BYTES = MIB
 FEATURES = Features(
     fenced=False,
     wake_up=True,
-    longest_wait=20.0,
+    longest_wait=float(LONG_POLL_SECONDS),
     max_message_size=MIB,
     batch=MAX_BATCH_SIZE,
     refresh=5.0,
@@ -73,11 +75,11 @@ INVALID_MESSAGE_CODES = frozenset(
     {"BatchRequestTooLong", "InvalidMessageContents", "InvalidParameterValue"}
 )
 """The errors with which SQS rejects a whole batch because of its messages."""
-SYSTEM_ATTRIBUTES = ["ApproximateReceiveCount", "ApproximateFirstReceiveTimestamp"]
+MAX_POLL_CONNECTIONS = 100
 
 
 @with_old_names(DRIVER_NAMES)
-class SQSDriver:
+class SQSDriver(LeasesByLevels):
     """A driver for one SQS endpoint."""
 
     features = FEATURES
@@ -117,8 +119,11 @@ class SQSDriver:
         self.urls: dict[str, str] = {}
         self._retention: dict[str, int] = {}
         """The cached retention period of each queue, in seconds."""
-        self._round_robin = 0
-        self._polls = Polls(self._requeue)
+        self._arguments: dict[str, Mapping[str, Any]] = {}
+        self._receiver = Receiver(
+            self._receive_message, self._ready_count, self.lease_seconds, self.renew, self.put_back
+        )
+        self._polls = self._receiver.polls
         endpoint = _endpoint(address)
         verify, own_certificate = boto_tls_options(address)
         self._config = import_optional("botocore.config", "sqs").Config(
@@ -165,7 +170,10 @@ class SQSDriver:
     @cached_property
     def _polling(self) -> Any:
         """A second client for long polls, with a longer read timeout."""
-        waits = type(self._config)(read_timeout=FEATURES.longest_wait + REQUEST_TIMEOUT)
+        waits = type(self._config)(
+            read_timeout=FEATURES.longest_wait + REQUEST_TIMEOUT,
+            max_pool_connections=MAX_POLL_CONNECTIONS,
+        )
         return self._new_client(config=self._config.merge(waits))
 
     def _call_for_queue(self, queue: str, function: Any, **arguments: Any) -> Any:
@@ -189,7 +197,8 @@ class SQSDriver:
         return queue_name(queue, self.prefix)
 
     def register_queue(self, queue: QueueInfo) -> None:
-        """Mark the queue as possibly new, because SQS needs a moment to make it available."""
+        """Store the arguments, and mark the queue as new: SQS may not have made it available."""
+        self._arguments[queue.name] = queue.arguments
         self._requests.mark_new(self._name(queue.name))
 
     def declare(self, queue: QueueInfo) -> None:
@@ -213,6 +222,7 @@ class SQSDriver:
         try:
             self._url(queue.name)
         except QueueGone:
+            self._receiver.forget(queue.name)
             self.urls[queue.name] = self._requests.create_queue(self.client, name, attributes)
         self._requests.mark_new(name)
 
@@ -231,14 +241,27 @@ class SQSDriver:
         self.forget(queue)
 
     def forget(self, queue: str) -> None:
-        """Drop the queue's cached URL and retention period."""
+        """Drop the queue's cached state and its long poll."""
         self._requests.unmark_new(self._name(queue))
         self.urls.pop(queue, None)
         self._retention.pop(queue, None)
+        self._arguments.pop(queue, None)
+        self._receiver.forget(queue)
 
     def size(self, queue: str) -> int:
         """Return the approximate number of ready messages (ApproximateNumberOfMessages)."""
+        return self._ready_count(queue) + self._polls.held(queue)
+
+    def _ready_count(self, queue: str) -> int:
         return self._attribute(queue, "ApproximateNumberOfMessages")
+
+    def is_empty(self, queue: str) -> bool:
+        """Return whether a long poll finds no message either: `size` can lag by a minute."""
+        if self.size(queue):
+            return False
+        found = self._receiver.receive(queue, 1, 1)
+        self.put_back(found)
+        return not found and not self._polls.held(queue)
 
     def _attribute(self, queue: str, name: str) -> int:
         """Return a numeric queue attribute, or 0 if the queue does not exist."""
@@ -323,63 +346,63 @@ class SQSDriver:
             return None
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """Short-poll every queue. If all are empty, long-poll one, chosen round-robin."""
-        if wait <= 0:
-            return [
-                each
-                for queue, limit in wanted
-                for each in self._receive_with_fallback(queue, limit)
-            ]
-        single = len(wanted) == 1 and wait >= 1
-        if not single:
-            leased = [each for queue, limit in wanted for each in self._receive(queue, limit, 0)]
-            if leased:
-                return leased
-        if wait < 1:  # a long poll takes at least one second
-            time.sleep(min(wait, 0.05))
-            return []
-        self._round_robin += 1
-        queue, limit = wanted[self._round_robin % len(wanted)]
-        seconds = int(wait) if single else 1
-        return self._polls.poll(lambda: self._receive(queue, limit, seconds))
+        """Receive ready messages. If there are none, wait for a long poll on each queue."""
+        return self.lease_levels([((queue,), limit) for queue, limit in wanted], wait)
+
+    def lease_levels(
+        self, wanted: Sequence[tuple[Sequence[str], int]], wait: float
+    ) -> list[Leased]:
+        """Lease as `lease` does. Each limit is shared by a list of levels, highest first."""
+        if wait > 0:
+            _ = self._polling  # not in a poll's thread: creating boto3 clients is not thread-safe
+        return [
+            delivery_counts.correct(each, self._arguments.get(each.queue, {}))
+            for each in self._receiver.lease(wanted, wait)
+        ]
 
     def interrupt(self) -> None:
-        """Make a `lease` call that is waiting for a long poll return."""
+        """Make a waiting `lease` call return, and put back what the long polls receive."""
         self._polls.interrupt()
 
-    def _receive_with_fallback(self, queue: str, limit: int) -> list[Leased]:
-        """Receive ready messages, and use a long poll if the queue is not really empty.
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease expired messages, and put back the others that had to be received to find them."""
+        is_limited = has_delivery_limit(self._arguments.get(queue, {}))
+        return sweep(self._receiver, self.put_back, queue, limit, now, is_limited=is_limited)
 
-        A short poll only samples some of the SQS servers.
+    def _receive_message(self, queue: str, arguments: dict[str, Any]) -> Any:
+        client = self._polling if arguments["WaitTimeSeconds"] > 1 else self.client
+        return self._call_for_queue(queue, client.receive_message, **arguments)
+
+    def put_back(self, leases: list[Leased], copy: bool = True) -> None:
+        """Make messages available again that were received but not delivered.
+
+        With `copy`, a message in a standard queue is replaced by a copy, so that the receive does
+        not count as a delivery. It is deleted only after SQS has accepted the copy.
         """
-        found = self._receive(queue, limit, 0)
-        with suppress(Forbidden):
-            if not found and self.size(queue):
-                return self._receive(queue, limit, 1)
-        return found
+        now = wall_clock()
+        ready = []
+        for each in leases:
+            if each.due is not None and each.due > now:
+                self._requeue([each], each.due - now)
+            else:
+                ready.append(each)
+        for queue, group in group_by_queue(ready).items():
+            copied = self._send_copies(queue, group) if copy and not queue.endswith(FIFO) else set()
+            self.ack([each for index, each in enumerate(group) if index in copied])
+            self._requeue([each for index, each in enumerate(group) if index not in copied])
 
-    def _receive(self, queue: str, limit: int, seconds: int) -> list[Leased]:
-        leased: list[Leased] = []
-        while len(leased) < limit:
-            asked = min(MAX_BATCH_SIZE, limit - len(leased))
-            received = time.monotonic()
-            answer = self._call_for_queue(
-                queue,
-                (self._polling if seconds else self.client).receive_message,
-                MaxNumberOfMessages=asked,
-                WaitTimeSeconds=0 if leased else seconds,
-                VisibilityTimeout=int(self.lease_seconds),
-                MessageSystemAttributeNames=SYSTEM_ATTRIBUTES,
-                MessageAttributeNames=["All"],
-            )
-            found = () if answer is None else answer.get("Messages", ())
-            for each in found:
-                lease = decode_message(queue, each)
-                leased.append(lease._replace(token=Receipt.create(lease.token, received)))
-            if len(found) < asked:
-                break
-        record_leased_ids(leased)
-        return leased
+    def _send_copies(self, queue: str, leases: list[Leased]) -> set[int]:
+        """Send a copy of each message, and return the indexes of the copies that SQS accepted."""
+        entries = [
+            {"Id": str(index), **encode_copy(each.token.source, each.deliveries)}
+            for index, each in enumerate(leases)
+        ]
+        copied: set[int] = set()
+        with suppress(Rejected):  # a consumer may lack the permission to send
+            for chunk in _split_into_batches(entries):
+                refused = {each.place for each in self._send(queue, chunk)}
+                copied |= {int(entry["Id"]) for entry in chunk} - refused
+        return copied
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Delete the messages with DeleteMessageBatch. Failed entries count as lost leases."""
@@ -389,7 +412,7 @@ class SQSDriver:
         """Requeue the messages by setting their visibility timeout to zero or to the delay."""
         self._requeue(leases, delay)
         if not delay:
-            self._polls.wait_for_abandoned()
+            self._polls.wait_for_abandoned({each.queue for each in leases})
 
     def _requeue(self, leases: Sequence[Leased], delay: int = 0) -> None:
         self._settle(self.client.change_message_visibility_batch, leases, -(-delay // 1000))
@@ -422,7 +445,8 @@ class SQSDriver:
         return lost
 
     def close(self) -> None:
-        """Close the boto3 clients."""
+        """Abandon the long polls and close the boto3 clients."""
+        self._polls.interrupt()
         self.client.close()
         if "_polling" in self.__dict__:
             self._polling.close()
@@ -439,7 +463,8 @@ def boto_tls_options(address: Address) -> tuple[str | bool | None, Any]:
 def _entry_size(entry: dict[str, Any]) -> int:
     size = len(entry["MessageBody"].encode())
     for name, value in entry["MessageAttributes"].items():
-        size += len(name) + len("String") + len(value["StringValue"].encode())
+        data = value.get("BinaryValue") or value.get("StringValue", "").encode()
+        size += len(name) + len(value["DataType"]) + len(data)
     return size
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -14,7 +14,6 @@ from minibroker_client.remote.sqs.messages import (
     Receipt,
     early_receives,
 )
-from minibroker_client.remote.sqs.sqs_driver import MAX_BATCH_SIZE
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests
@@ -28,9 +27,8 @@ HOUR = 3600
 def test_a_message_missed_by_a_short_poll_is_still_received(driver: SQSDriver) -> None:
     driver.put([outgoing()])
     receive = driver.client.receive_message
-    driver.client.receive_message = lambda **asked: {} if not asked["WaitTimeSeconds"] else None
+    driver.client.receive_message = lambda **asked: asked["WaitTimeSeconds"] and receive(**asked)
     assert bodies(lease(driver)) == [b"hello"]
-    driver.client.receive_message = receive
 
 
 def test_a_delayed_message_is_not_leased_early(driver: SQSDriver) -> None:
@@ -43,38 +41,6 @@ def test_more_than_ten_are_leased_by_several_requests(driver: SQSDriver) -> None
     asked = requests(driver, "ReceiveMessage")
     assert len(lease(driver, most=23)) == 23
     assert [each["MaxNumberOfMessages"] for each in asked] == [10, 10, 3]
-
-
-def test_waiting_long_polls_one_queue_or_several_round_robin(opened: Opened) -> None:
-    driver = opened()
-    waits: list[tuple[str, int]] = []
-    for queue in ("q", "r"):
-        declare(driver, queue)
-
-    def answer(**asked: Any) -> dict[str, Any]:
-        if asked["WaitTimeSeconds"]:
-            waits.append((asked["QueueUrl"][-1], asked["WaitTimeSeconds"]))
-        return {}
-
-    driver.client.receive_message = driver._polling.receive_message = answer
-    assert driver.lease([("q", 1)], 20.0) == []
-    for _ in range(2):
-        assert driver.lease([("q", 1), ("r", 1)], 20.0) == []
-    assert waits[0] == ("q", 20)
-    assert sorted(waits[1:]) == [("q", 1), ("r", 1)]
-
-
-def test_only_the_first_of_several_requests_waits(driver: SQSDriver) -> None:
-    waits: list[int] = []
-
-    def answer(**asked: Any) -> dict[str, Any]:
-        waits.append(asked["WaitTimeSeconds"])
-        some = MAX_BATCH_SIZE if len(waits) == 1 else 0
-        return {"Messages": [{"ReceiptHandle": "h", "Body": "x"}] * some}
-
-    driver.client.receive_message = driver._polling.receive_message = answer
-    assert len(driver.lease([("q", 25)], 20.0)) == MAX_BATCH_SIZE
-    assert waits == [20, 0]
 
 
 def test_a_requeued_message_is_redelivered_immediately_and_counted(driver: SQSDriver) -> None:
@@ -155,3 +121,12 @@ def test_receives_before_the_due_time_do_not_count_as_deliveries(
 ) -> None:
     due = None if hours is None else hours * HOUR * 1000
     assert early_receives(due, None if first is None else first * HOUR * 1000) == looks
+
+
+def test_a_queue_is_not_empty_while_its_size_lags(driver: SQSDriver) -> None:
+    driver.put([outgoing()])
+    driver.client.get_queue_attributes = lambda **_: {
+        "Attributes": {"ApproximateNumberOfMessages": "0"}
+    }
+    assert not driver.is_empty("q")
+    assert [each.deliveries for each in lease(driver)] == [0]
