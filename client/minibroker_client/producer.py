@@ -16,6 +16,7 @@ from .compression import compress
 from .exceptions import NotBoundError, RecoverableConnectionError
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
 from .message import Message, copied
+from .message_groups import with_group_headers
 from .queue import Queue
 from .queue_arguments import milliseconds
 from .resilience.retry import RetryPolicy
@@ -34,7 +35,7 @@ PROPERTIES: tuple[str, ...] = (
 _DEFAULTS: dict[str, Any] = {
     **dict.fromkeys(PROPERTIES), "priority": 0, "mandatory": False, "content_type": None,
     "content_encoding": None, "serializer": None, "compression": None, "exchange": None,
-    "timeout": None,
+    "timeout": None, "MessageGroupId": None, "MessageDeduplicationId": None,
 }  # fmt: skip
 """The options that `prepare` accepts, with their defaults."""
 RAW = "application/data", "binary"
@@ -165,6 +166,8 @@ class Producer:
         message_id: str | None = None, type: str | None = None,  # noqa: A002 -- AMQP's name
         timestamp: datetime | int | None = None, user_id: str | None = None,
         app_id: str | None = None, cluster_id: str | None = None,
+        MessageGroupId: str | None = None,  # noqa: N803 -- Kombu's name
+        MessageDeduplicationId: str | None = None,  # noqa: N803 -- Kombu's name
     ) -> None:  # fmt: skip
         """Serialize and publish a message.
 
@@ -201,6 +204,10 @@ class Producer:
             user_id: The publishing user, which the broker verifies.
             app_id: The name of the publishing application.
             cluster_id: A string that AMQP 0-9-1 deprecates, but that is delivered unchanged.
+            MessageGroupId: On SQS, the message group of a FIFO queue or the tenant of a fair queue.
+                Consumers on every transport receive it as the header `x-message-group-id`.
+            MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
+                deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
 
         Raises:
             EncodeError: The body cannot be serialized or compressed.
@@ -222,7 +229,8 @@ class Producer:
             content_type, content_encoding = RAW
         elif not content_encoding:
             content_encoding = "binary"
-        if compression or self.compression:
+        if compression or self.compression or MessageGroupId or MessageDeduplicationId:
+            headers = with_group_headers(headers, MessageGroupId, MessageDeduplicationId)
             body, headers = self._compressed(body, headers, compression)
         name: Any = exchange or self._exchange.name
         if name.__class__ is not str and isinstance(name, Exchange):
@@ -299,6 +307,10 @@ class Producer:
             body, given["serializer"], given["content_type"], given["content_encoding"]
         )
         body, headers = self._compressed(body, given["headers"], given["compression"])
+        if given["MessageGroupId"] or given["MessageDeduplicationId"]:
+            headers = with_group_headers(
+                headers, given["MessageGroupId"], given["MessageDeduplicationId"]
+            )
         # Copy the headers: the caller may change the dict before the message is published.
         properties["headers"] = copied(dict(headers or ())) or None
         if given["expiration"] is not None:

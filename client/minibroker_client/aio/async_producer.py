@@ -63,6 +63,8 @@ class Producer:
         user_id: str | None = None,
         app_id: str | None = None,
         cluster_id: str | None = None,
+        MessageGroupId: str | None = None,  # noqa: N803 -- Kombu's name
+        MessageDeduplicationId: str | None = None,  # noqa: N803 -- Kombu's name
     ) -> None:
         """Serialize and publish a message. In confirm mode, wait for the broker's confirm.
 
@@ -89,6 +91,10 @@ class Producer:
             user_id: The publishing user, which the broker verifies.
             app_id: The name of the publishing application.
             cluster_id: A string that AMQP 0-9-1 deprecates, but that is delivered unchanged.
+            MessageGroupId: On SQS, the message group of a FIFO queue or the tenant of a fair queue.
+                Consumers on every transport receive it as the header `x-message-group-id`.
+            MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
+                deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
 
         Raises:
             EncodeError: The body cannot be serialized or compressed.
@@ -103,7 +109,8 @@ class Producer:
             content_encoding=content_encoding, headers=headers, delivery_mode=delivery_mode,
             priority=priority, expiration=expiration, correlation_id=correlation_id,
             reply_to=reply_to, message_id=message_id, type=type, timestamp=timestamp,
-            user_id=user_id, app_id=app_id, cluster_id=cluster_id,
+            user_id=user_id, app_id=app_id, cluster_id=cluster_id, MessageGroupId=MessageGroupId,
+            MessageDeduplicationId=MessageDeduplicationId,
         )  # fmt: skip
         target: Any = outgoing.exchange
         properties = outgoing.properties

@@ -23,6 +23,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from minibroker.model.message import Message
+
+from ...message_groups import DEDUPLICATION_HEADER, GROUP_HEADER
 from ..driver import Leased, Outgoing
 from ..fields import PARSE_ERRORS, foreign, message_from_fields, outgoing_to_fields, parse_uint
 from ..kombu import decode_envelope, encode_envelope, uses_kombu_envelope
@@ -101,21 +104,38 @@ def encode_entry(outgoing: Outgoing, now: int) -> dict[str, Any]:
     return {"MessageBody": body, "MessageAttributes": attributes, **timing}
 
 
-def _timing(outgoing: Outgoing, now: int, group: str) -> tuple[int | None, dict[str, Any]]:
-    """Return the due time that the client must enforce, and the entry's delay or FIFO group.
+def pop_deduplication_id(outgoing: Outgoing) -> tuple[Outgoing, str | None]:
+    """Separate the publisher's deduplication ID from a message.
+
+    If the header were stored, SQS would drop a dead letter or a republished copy as a duplicate.
+    """
+    message = outgoing.message
+    if DEDUPLICATION_HEADER not in message.headers:
+        return outgoing, None
+    headers = dict(message.headers)
+    given = str(headers.pop(DEDUPLICATION_HEADER))
+    properties = message.properties.replace(headers=headers or None)
+    message = Message(message.exchange, message.routing_key, properties, message.body)
+    return outgoing._replace(message=message), given
+
+
+def _timing(outgoing: Outgoing, now: int, fifo_group: str) -> tuple[int | None, dict[str, Any]]:
+    """Return the due time that the client must enforce, and the entry's delay and group.
 
     The due time is `None` if SQS can apply the whole delay. Otherwise the message is received early
     and this client hides it again.
     """
     due = now + outgoing.delay
+    group = outgoing.message.headers.get(GROUP_HEADER)
     if outgoing.queue.endswith(FIFO):  # FIFO queues have no per-message delay
         if outgoing.delay:  # use its own group, so that it does not block other messages
             return due, {"MessageGroupId": secrets.token_hex(16)}
-        return None, {"MessageGroupId": fifo_id(group)}
+        return None, {"MessageGroupId": fifo_id(str(group or fifo_group))}
+    tenant = {"MessageGroupId": fifo_id(str(group))} if group else {}
     seconds = -(-outgoing.delay // 1000)
     if seconds > MAX_DELAY:
-        return due, {"DelaySeconds": MAX_DELAY}
-    return None, {"DelaySeconds": seconds} if seconds else {}
+        return due, {"DelaySeconds": MAX_DELAY, **tenant}
+    return None, {"DelaySeconds": seconds, **tenant} if seconds else tenant
 
 
 def _encode_body(body: bytes) -> tuple[str, str]:

@@ -49,6 +49,7 @@ from .messages import (
     encode_copy,
     encode_entry,
     fifo_id,
+    pop_deduplication_id,
     queue_name,
 )
 from .receiver import LONG_POLL_SECONDS, Receiver
@@ -297,9 +298,10 @@ class SQSDriver(LeasesByLevels):
         return Put(refused=refused)
 
     def _encode_entry(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
+        outgoing, given_id = pop_deduplication_id(outgoing)
         entry = (encode_entry if self.kombu is None else self.kombu.encode_entry)(outgoing, now)
         if outgoing.queue.endswith(FIFO):  # SQS drops a repeated ID within five minutes
-            name = (
+            name = given_id or (
                 deduplication_id(outgoing.message) if self.deduplicates else secrets.token_hex(16)
             )
             entry["MessageDeduplicationId"] = fifo_id(name)
