@@ -95,7 +95,8 @@ class TopologyTags:
     def add(self, key: str, value: str) -> str:
         """Add an entry unless its key exists, and return the stored value."""
         with self._lock:
-            self._update(0.0)
+            # The client also calls this for every binding that it declares again.
+            self._update(CHECK_INTERVALS[self._checks] if key in self._entries else 0.0)
             if key in self._entries:
                 return self._entries[key]
             parts = _encode_entry(key, value)

@@ -56,6 +56,7 @@ def test_a_change_is_seen_at_once_without_tagging_calls(writer, reader):
     for _ in tags.CHECK_INTERVALS:
         before = reader.topology.version()
     reads = requests(reader, "ListQueueTags")
+    assert reader.topology.add("first", "again") == ""
     assert reader.topology.version() == before
     writer.topology.add("second", "")
     writer.topology.remove(["first"])
