@@ -109,10 +109,10 @@ class Polls:
             poll.error = None
             raise error
         taken = poll.pop(limit)
+        if taken and not poll.messages:
+            poll.release.put(None)
         if not taken or time.monotonic() >= poll.visible_at:
             return []
-        if not poll.messages:
-            poll.release.put(None)
         lost = {id(each) for each in self._renew(taken)}
         if time.monotonic() >= poll.visible_at:  # another consumer may have them by now
             return []
