@@ -65,9 +65,8 @@ class Receiver:
             leased = _collect(wanted, take, self._short_poll)
         else:
             leased = _collect(wanted, take)
-        while not leased and (left := end - time.monotonic()) > 0:
-            if not self.polls.wait(limits, left):
-                break
+        # Return after an empty poll too: the queue may have been deleted, which a refresh detects.
+        if not leased and (left := end - time.monotonic()) > 0 and self.polls.wait(limits, left):
             leased = _collect(wanted, take)
         return leased
 
