@@ -76,6 +76,19 @@ def wall_clock() -> int:
     return time.time_ns() // 1_000_000
 
 
+def requeue_delayed(
+    leases: Iterable[Leased], requeue: Callable[[list[Leased], int], object], now: int
+) -> list[Leased]:
+    """Requeue the messages that are not due yet for their remaining delay, and return the rest."""
+    ready = []
+    for each in leases:
+        if each.due is not None and each.due > now:
+            requeue([each], each.due - now)
+        else:
+            ready.append(each)
+    return ready
+
+
 def purge_by_leasing(driver: Driver, queue: str, batch_size: int) -> int:
     """Purge a queue by leasing and acking its ready messages, and return their number.
 
@@ -83,12 +96,6 @@ def purge_by_leasing(driver: Driver, queue: str, batch_size: int) -> int:
     """
     count = 0
     while leased := driver.lease([(queue, batch_size)], 0.0):
-        now = wall_clock()
-        ready = []
-        for each in leased:
-            if each.due is not None and each.due > now:
-                driver.nack([each], each.due - now)
-            else:
-                ready.append(each)
+        ready = requeue_delayed(leased, driver.nack, wall_clock())
         count += len(ready) - len(driver.ack(ready))
     return count

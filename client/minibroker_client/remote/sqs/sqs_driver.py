@@ -34,6 +34,7 @@ from ..shared import (
     in_batches,
     purge_by_leasing,
     queue_name_prefix,
+    requeue_delayed,
     tls_options,
     wall_clock,
 )
@@ -381,13 +382,7 @@ class SQSDriver(LeasesByLevels):
         With `copy`, a message in a standard queue is replaced by a copy, so that the receive does
         not count as a delivery. It is deleted only after SQS has accepted the copy.
         """
-        now = wall_clock()
-        ready = []
-        for each in leases:
-            if each.due is not None and each.due > now:
-                self._requeue([each], each.due - now)
-            else:
-                ready.append(each)
+        ready = requeue_delayed(leases, self._requeue, wall_clock())
         for queue, group in group_by_queue(ready).items():
             copied = self._send_copies(queue, group) if copy and not queue.endswith(FIFO) else set()
             self.ack([each for index, each in enumerate(group) if index in copied])
