@@ -1,4 +1,4 @@
-"""What happens to an exclusive queue when the connection that owns it ends without deleting it.
+"""Recovery and cleanup of exclusive queues whose connection ended without deleting them.
 
 The queue's topology entry has the ID of its owner. There are two cases:
 
