@@ -65,6 +65,7 @@ class ServerSettings:
             certificate.
         mqtt_vhost: The virtual host of MQTT clients whose user name does not specify one.
         web_mqtt: Whether the HTTP API's port accepts MQTT over WebSocket.
+        mqtt_exchange: The topic exchange that MQTT clients publish and subscribe to.
 
     Raises:
         ValueError: A value is invalid. The message names it.
@@ -104,6 +105,8 @@ class ServerSettings:
     """The virtual host of MQTT clients whose user name does not specify one."""
     web_mqtt: bool = True
     """Whether the HTTP API's port accepts MQTT over WebSocket."""
+    mqtt_exchange: str = "amq.topic"
+    """The topic exchange that MQTT clients publish and subscribe to."""
 
     def __post_init__(self) -> None:
         for name, (minimum, maximum) in RANGES.items():
@@ -319,6 +322,8 @@ OPTIONS = (
            "yes (the default) or no"),
     Option("mqtt-vhost", parse_name, "NAME", "virtual host of MQTT clients whose user name does "
            "not specify one", _DEFAULTS.mqtt_vhost),
+    Option("mqtt-exchange", parse_name, "NAME", "topic exchange that MQTT clients publish and "
+           "subscribe to", _DEFAULTS.mqtt_exchange),
     Option("management", _address_or_none, "[HOST:]PORT", "address of the web UI and the "
            "RabbitMQ-compatible HTTP API, or none; by default the same host, at --port plus "
            "10000"),
@@ -393,6 +398,8 @@ OPTIONS = (
            "it accepts connections; the file is removed on exit"),
     Option("parent-pid", _pid, "PID", "shut down, as on SIGTERM, when the process with this "
            "ID exits"),
+    Option("ctl-dir", _path, "DIR", "accept commands from the stand-ins for rabbitmqctl and the "
+           "other RabbitMQ tools that are installed in this directory"),
     Option("test", _boolean, "YES", "run a test broker, which records events, uses a manual clock "
            "and is controlled over HTTP", default=False, flag=True),
     Option("clock", _one_of("system", "manual"), "CLOCK", "with --test: manual, which advances "
