@@ -9,6 +9,7 @@ A request passes from `hosted_app` through `application`, `login` and `dispatch`
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
@@ -56,6 +57,7 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
     control: Control | None = None,
     prefix: str = "",
     settings: ServerSettings | None = None,
+    tls: ssl.SSLContext | None = None,
 ) -> HostedApp:
     """Serve the web UI and the HTTP API on a port, in a background thread.
 
@@ -71,7 +73,9 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
             advance the clock and inject faults.
         prefix: A path prefix for all URLs, such as `/rabbitmq`.
         settings: Timeouts and login restrictions for MQTT over WebSocket. Its `handshake_timeout`
-            is also the time that a client has to send a request head.
+            is also the time that a client has to complete the TLS handshake and send a request
+            head.
+        tls: A server-side SSL context, to require HTTPS. See `minibroker.server.tls`.
 
     Returns:
         The running server.
@@ -90,7 +94,7 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
 
     failed, sample = broker.model.on_error, node.history.sample
     hosted = HostedApp(
-        application, failed, host, port, beat=sample, broker=broker, settings=settings
+        application, failed, host, port, beat=sample, broker=broker, settings=settings, tls=tls
     )
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
     return hosted
@@ -102,6 +106,8 @@ def serve_metrics(
     port: int = 15692,
     *,
     settings: ServerSettings | None = None,
+    tls: ssl.SSLContext | None = None,
+    per_object: bool = False,
 ) -> HostedApp:
     """Serve Prometheus metrics on a port, without authentication, in a background thread.
 
@@ -112,7 +118,11 @@ def serve_metrics(
         host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
             interfaces.
         port: The port to listen on. 0 picks a free port; read it from the result's `url`.
-        settings: Its `handshake_timeout` is the time that a client has to send a request head.
+        settings: Its `handshake_timeout` is the time that a client has to complete the TLS
+            handshake and send a request head.
+        tls: A server-side SSL context, to require HTTPS. See `minibroker.server.tls`.
+        per_object: Whether `/metrics` reports each queue, channel and connection, as
+            `/metrics/per-object` does. This is RabbitMQ's `prometheus.return_per_object_metrics`.
 
     Returns:
         The running server.
@@ -125,7 +135,9 @@ def serve_metrics(
     def make() -> Starlette:
         from .routes.metrics import app  # noqa: PLC0415 -- an optional dependency
 
-        return app(broker)
+        return app(broker, per_object)
 
     failed = broker.model.on_error
-    return HostedApp(make, failed, host, port, "http/prometheus", broker=broker, settings=settings)
+    return HostedApp(
+        make, failed, host, port, "http/prometheus", broker=broker, settings=settings, tls=tls
+    )

@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import selectors
 import socket
+import ssl
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Self
 
@@ -48,11 +50,13 @@ class HostedApp:
         host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
             interfaces.
         port: The port to listen on. 0 picks a free port.
-        protocol: The protocol name that the HTTP API reports for this listener.
+        protocol: The protocol name that the HTTP API reports for this listener. With `tls`,
+            `http` in the name becomes `https`.
         beat: Called every five seconds.
         broker: A `Broker` that lists this server among its listeners, and closes it when the
             broker closes.
         settings: Its `handshake_timeout` is the time that a client has to send a request head.
+        tls: A server-side SSL context, to require HTTPS.
 
     Raises:
         OSError: The address cannot be bound.
@@ -69,16 +73,23 @@ class HostedApp:
         beat: Callable[[], None] | None = None,
         broker: ServedBroker | None = None,
         settings: ServerSettings | None = None,
+        *,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         ensure_installed()
         self._make = make
+        self._tls = tls
         self._failed = failed
         self._settings = settings or ServerSettings()
         self._beat = beat or (lambda: None)
         self._sockets = listen_on_host(host, port)
-        self.urls = [url_of(each, tls=False, protocol="http") for each in self._sockets]
+        self.urls = [url_of(each, tls is not None, "http") for each in self._sockets]
         """The URLs of all addresses that the server listens on."""
-        self.listeners = [Listener.of(each, protocol) for each in self._sockets]
+        if tls is not None:
+            protocol = protocol.replace("http", "https", 1)
+        self.listeners = [
+            replace(Listener.of(each, protocol), context=tls) for each in self._sockets
+        ]
         self._broker = broker
         if broker is not None:
             broker.listeners += self.listeners
@@ -119,7 +130,7 @@ class HostedApp:
     def _serve(self) -> None:
         from .http_server import HttpServer  # noqa: PLC0415 -- an optional dependency
 
-        self._server = HttpServer(self._make(), self._settings.handshake_timeout)
+        self._server = HttpServer(self._make(), self._settings.handshake_timeout, self._tls)
         self._server.should_exit = self.closing
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(self._serve_until_closed(self._server))

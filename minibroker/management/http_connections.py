@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
@@ -20,6 +21,7 @@ from starlette.datastructures import Headers
 from ..common.descriptors import ensure_spare_descriptors, max_open_files
 from ..common.failures import FailureLog, Outage
 from .request_body import has_body
+from .tls_session import TLSSession
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -60,6 +62,12 @@ def mark_logged_in(scope: Scope) -> None:
         connection.log_in()
 
 
+def cipher_of(scope: Scope) -> tuple[str, str, int] | None:
+    """Return the TLS cipher of a request's connection. In another ASGI server, it is `None`."""
+    connection: HttpConnection | None = scope.get("state", {}).get(STATE_KEY)
+    return None if connection is None or connection.tls is None else connection.tls.cipher()
+
+
 def supervised(app: ASGIApp) -> ASGIApp:
     """Wrap an application so that each request runs through its `HttpConnection`."""
 
@@ -75,11 +83,17 @@ class HttpConnections:
     Args:
         new_protocol: Creates uvicorn's protocol, given the `state` of its ASGI scopes.
         timeout: Seconds that a client has to send a request head, or to log in on a WebSocket.
+            For the first request, this includes the TLS handshake.
+        tls: A server-side SSL context, to require TLS.
     """
 
     def __init__(
-        self, new_protocol: Callable[[dict[str, Any]], asyncio.Protocol], timeout: float
+        self,
+        new_protocol: Callable[[dict[str, Any]], asyncio.Protocol],
+        timeout: float,
+        tls: ssl.SSLContext | None,
     ) -> None:
+        self.tls = tls
         self.new_protocol = new_protocol
         self.timeout = timeout
         self.loop = asyncio.get_running_loop()
@@ -176,6 +190,7 @@ class HttpConnection(asyncio.BufferedProtocol, asyncio.Transport):
     def __init__(self, port: HttpConnections) -> None:
         super().__init__()
         self._port = port
+        self.tls = None if port.tls is None else TLSSession(port.tls)
         self._protocol = port.new_protocol({STATE_KEY: self})
         self._detached = asyncio.Event()
         """Set once uvicorn's protocol has been notified that the connection is lost."""
@@ -220,9 +235,17 @@ class HttpConnection(asyncio.BufferedProtocol, asyncio.Transport):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Handle input. After `close`, it is discarded."""
-        if not self._closing:
-            self._held += self._port.buffer[:nbytes]
-            self._pass_on()
+        if self._closing:
+            return
+        data = self._port.buffer[:nbytes]
+        if self.tls is None:
+            self._held += data
+        else:
+            self._held += self.tls.decrypt(data)
+            self._send(self.tls.take_output())
+            if self.tls.ended:
+                self.close()
+        self._pass_on()
 
     def pause_writing(self) -> None:
         """Handle a full write buffer. Only a few anonymous clients may have one."""
@@ -314,7 +337,9 @@ class HttpConnection(asyncio.BufferedProtocol, asyncio.Transport):
     # -- The transport of uvicorn's protocol
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return information about the socket."""
+        """Return information about the socket. uvicorn derives the URL scheme from `sslcontext`."""
+        if name == "sslcontext":
+            return self._port.tls
         return self._socket.get_extra_info(name, default)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
@@ -335,8 +360,11 @@ class HttpConnection(asyncio.BufferedProtocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send data, unless the connection is closing."""
         if not self._closing:
-            self._written += len(data)
-            self._socket.write(data)
+            self._send(data if self.tls is None else self.tls.encrypt(data))
+
+    def _send(self, data: bytes | bytearray | memoryview) -> None:
+        self._written += len(data)
+        self._socket.write(data)
 
     def is_closing(self) -> bool:
         """Return whether the connection is closing or closed."""
@@ -351,6 +379,8 @@ class HttpConnection(asyncio.BufferedProtocol, asyncio.Transport):
         if self._closing:
             return
         self._closing, self._held = True, b""
+        if self.tls is not None:
+            self._send(self.tls.close())
         self._set_timeout(
             SEND_TIMEOUT if self._socket.get_write_buffer_size() else self._port.timeout
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import ssl
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -25,7 +26,7 @@ class HttpServer(uvicorn.Server):
 
     connections: HttpConnections
 
-    def __init__(self, app: ASGIApp, timeout: float) -> None:
+    def __init__(self, app: ASGIApp, timeout: float, tls: ssl.SSLContext | None) -> None:
         config = uvicorn.Config(
             supervised(app),
             lifespan="off",
@@ -43,11 +44,12 @@ class HttpServer(uvicorn.Server):
         )
         super().__init__(config)
         self._timeout = timeout
+        self._tls = tls
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Start accepting clients on the listening sockets."""
         await super().startup([])
-        self.connections = HttpConnections(self._new_protocol, self._timeout)
+        self.connections = HttpConnections(self._new_protocol, self._timeout, self._tls)
         for each in sockets or ():
             self.connections.accept_from(each)
 

@@ -58,13 +58,13 @@ class Node:
                 "node": self.name,
                 "description": "RabbitMQ Management",
                 "path": "/",
-                "protocol": "http",
+                "protocol": each.protocol,
                 "ip": each.address,
                 "port": str(each.port),
                 "ssl_opts": [],
             }
             for each in self.broker.listeners
-            if each.protocol == "http"
+            if each.protocol in {"http", "https"}
         ]
 
     def with_rates(

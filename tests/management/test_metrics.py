@@ -240,6 +240,14 @@ def test_detailed_metrics_are_filtered_by_family_and_vhost(broker: Broker) -> No
     assert len(found.samples) == 7
 
 
+def test_per_object_metrics_can_be_the_default(broker: Broker) -> None:
+    with broker.connect() as connection:
+        connection.channel().declare_queue("jobs")
+    served = serve_metrics(broker, "127.0.0.1", 0, per_object=True)
+    with served, urllib.request.urlopen(f"{served.url}/metrics") as answer:
+        assert Scrape(answer.read().decode())("queue_messages", queue="jobs", vhost="/") == 0
+
+
 def test_metrics_on_the_api_port_require_the_monitoring_tag(
     url: str, as_user: Callable[..., ApiClient]
 ) -> None:

@@ -473,7 +473,7 @@ def _render(metrics: Metrics, path: str, query: QueryParams) -> bytes:
     return PATHS[path](metrics, query).encode(errors="replace")
 
 
-def app(broker: ManagedBroker) -> Starlette:
+def app(broker: ManagedBroker, per_object: bool = False) -> Starlette:
     """Build the application for the dedicated metrics port, which requires no login."""
     metrics, rendering = Metrics(Node(broker)), anyio.Lock()
 
@@ -485,7 +485,9 @@ def app(broker: ManagedBroker) -> Starlette:
             body = await run_in_threadpool(_render, metrics, path, request.query_params)
             return Response(body, media_type=CONTENT_TYPE)
 
-    return Starlette(routes=[Route(path, partial(answer, path)) for path in PATHS])
+    aliases = {"/metrics": "/metrics/per-object"} if per_object else {}
+    routes = [Route(path, partial(answer, aliases.get(path, path))) for path in PATHS]
+    return Starlette(routes=routes)
 
 
 def resources(node: Node) -> list[Resource]:

@@ -17,7 +17,7 @@ from ...server.sasl import Peer
 from ...server.served_broker import ServedBroker
 from ...server.settings import ServerSettings
 from ..errors import bad_request
-from ..http_connections import mark_logged_in
+from ..http_connections import cipher_of, mark_logged_in
 from ..login import is_local_request
 
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
@@ -47,6 +47,7 @@ class MQTTWebSocket:
             is_local_request(socket),
             address=None if client is None else (client.host, client.port),
             own_address=None if own is None or own[1] is None else (own[0], own[1]),
+            cipher=cipher_of(socket.scope),
         )
         self._name = "unix" if client is None else f"{client.host}:{client.port}"
         self._write_pending = asyncio.Event()

@@ -20,7 +20,12 @@ from .connections import channels_of, connections_of
 from .nodes import exchange_types
 
 LISTENER_KEYS = {"amqp": "listeners.tcp", "amqp/ssl": "listeners.ssl"}
-PORT_KEYS = {"http": "management.tcp.port", "http/prometheus": "prometheus.tcp.port"}
+PORT_KEYS = {
+    "http": "management.tcp.port",
+    "https": "management.ssl.port",
+    "http/prometheus": "prometheus.tcp.port",
+    "https/prometheus": "prometheus.ssl.port",
+}
 
 
 def _overview(request: ApiRequest) -> object:
