@@ -441,9 +441,11 @@ class MQTTConnection(ServerConnection):
             sessions = self._vhost_sessions
             if sessions.get(session.client_id) is session:
                 del sessions[session.client_id]
-            with suppress(AMQPError):  # the client may no longer have the permissions
-                if will is not None and vhost_exists:
+            if will is not None and vhost_exists:
+                try:
                     session.publish_will(will)
+                except AMQPError as error:  # such as a missing permission or exchange
+                    self.owner.log("dropped", will=will.topic, reason=error.log_text)
             with suppress(AMQPError):
                 session.end()
         super().close_model()

@@ -1,8 +1,8 @@
 """An MQTT session: a client's subscriptions, publishes and deliveries on model channels.
 
-A subscription is a binding from `amq.topic` to one of the client's two queues, `…qos0` and `…qos1`.
-A persistent session is therefore a queue that survives the connection. Source: RabbitMQ's
-`rabbit_mqtt_processor`.
+A subscription is a binding from the MQTT exchange to one of the client's two queues, `…qos0` and
+`…qos1`. A persistent session is therefore a queue that survives the connection. The exchange may be
+missing at any time. Source: RabbitMQ's `rabbit_mqtt_processor`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,6 @@ from .retained import RetainedMessages
 from .sender import Sender
 from .subscriptions import Subscription, Subscriptions
 
-EXCHANGE = "amq.topic"
 MAX_SESSION_EXPIRY = 86_400
 """Maximum session expiry in seconds (RabbitMQ's default)."""
 PREFETCH = 10
@@ -74,6 +73,7 @@ class Session:
         """The queues that this connection consumes, by QoS."""
         self._model = connection.model
         self._vhost = self._model.vhost
+        self._exchange = connection.settings.mqtt_exchange
         self._retained = retained
         self._memory = memory
         self._channel = self._model.channel(1)
@@ -110,7 +110,10 @@ class Session:
             self._vhost.remove_queue(queue)
 
     def _resume(self, qos: int) -> None:
-        """Consume the stored queue of a QoS, if there is one, and restore its subscriptions."""
+        """Consume the stored queue of a QoS, if there is one, and restore its subscriptions.
+
+        As in RabbitMQ, bindings from other exchanges stay in place, but are not subscriptions.
+        """
         queue = self._vhost.queues.get(self._names[qos])
         if queue is None:
             return
@@ -120,7 +123,8 @@ class Session:
             delete_unusable(queue)
             return
         self._consume(qos, queue)
-        for binding in self._vhost.exchanges[EXCHANGE].bindings_to(queue):
+        exchange = self._vhost.exchanges.get(self._exchange)
+        for binding in () if exchange is None else exchange.bindings_to(queue):
             known = Subscription.of(qos, binding.arguments)
             self._subscriptions.add(filter_of(binding.routing_key), known)
         self._count_memory()
@@ -171,8 +175,8 @@ class Session:
 
     def _is_bound(self, key: str, known: Subscription) -> bool:
         """Return whether a subscription's binding exists. An AMQP client may have removed it."""
-        exchange = self._vhost.exchanges[EXCHANGE]
-        return exchange.find(self._queues[known.qos], key, known.arguments) is not None
+        exchange, queue = self._vhost.exchanges.get(self._exchange), self._queues[known.qos]
+        return exchange is not None and exchange.find(queue, key, known.arguments) is not None
 
     def _bind(self, key: str, subscription: Subscription, known: Subscription | None) -> None:
         qos = subscription.qos
@@ -187,7 +191,7 @@ class Session:
             self._consume(qos, self._vhost.queues[name])
         if self._is_5:
             subscription.arguments = subscription.as_arguments(key)
-        self._channel.bind_queue(name, EXCHANGE, key, subscription.arguments)
+        self._channel.bind_queue(name, self._exchange, key, subscription.arguments)
         if known is not None and (known.qos, known.arguments) != (qos, subscription.arguments):
             self._unbind(key, known)
 
@@ -206,7 +210,7 @@ class Session:
         return known is not None
 
     def _unbind(self, key: str, known: Subscription) -> None:
-        self._channel.unbind_queue(self._names[known.qos], EXCHANGE, key, known.arguments)
+        self._channel.unbind_queue(self._names[known.qos], self._exchange, key, known.arguments)
 
     # -- Input
 
@@ -231,7 +235,7 @@ class Session:
             channel = self._confirming
         count_size(self._vhost.broker.size_histogram, len(message.body))
         mandatory = self._is_5 and message.qos > 0
-        tag = channel.publish(EXCHANGE, key, message.body, values, mandatory, timeout)
+        tag = channel.publish(self._exchange, key, message.body, values, mandatory, timeout)
         if message.retain:
             tag = self._retained.store(channel, message.topic, message.body, values)
         if message.qos:
@@ -248,18 +252,19 @@ class Session:
             return
         channel, delay = self._channel, min(message.properties.get("will_delay", 0), self.expiry)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
-        published = validate_publish(channel, EXCHANGE, key_of(message.topic), values, message.body)
+        exchange, key = self._exchange, key_of(message.topic)
+        published = validate_publish(channel, exchange, key, values, message.body)
         if channel.journal is not None:
             encode_properties_cached(published.properties)
         if delay:
             due = 1000 * delay
             topic, retained = (queue_name(name, self.client_id) for name in WILL_QUEUES)
             kept = self._retained.stored_properties(message.topic, values, due)
-            self._delay_will(topic, EXCHANGE, key_of(message.topic), kept, message.body, due)
+            self._delay_will(topic, exchange, key, kept, message.body, due)
             if message.retain:
                 self._delay_will(retained, "", self._retained.queue(), kept, message.body, due)
             return
-        queues = self._vhost.router.route(self._vhost.exchanges[EXCHANGE], published)
+        queues = self._vhost.router.route(self._vhost.exchanges[exchange], published)
         channel.enqueue(published, queues, False)
         if message.retain:
             self._retained.store(channel, message.topic, message.body, values)
