@@ -1,0 +1,20 @@
+"""Detects monkey-patching by eventlet or gevent. Never imports either library."""
+
+from __future__ import annotations
+
+import sys
+
+
+def patched_by(module: str) -> str | None:
+    """Return "eventlet" or "gevent" if that library has patched `socket` or `threading`."""
+    eventlet, gevent = sys.modules.get("eventlet.patcher"), sys.modules.get("gevent.monkey")
+    if eventlet is not None and eventlet.is_monkey_patched(module.removesuffix("ing")):
+        return "eventlet"
+    if gevent is not None and gevent.is_module_patched(module):
+        return "gevent"
+    return None
+
+
+def patches_threads() -> bool:
+    """Return whether a new `threading.Thread` is a greenlet."""
+    return patched_by("threading") is not None
