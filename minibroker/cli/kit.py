@@ -71,10 +71,12 @@ class BrokerUnderTest:
     close_timeout = 0.1
     """Seconds that clients get to respond at shutdown; a test's clients are often gone or stuck."""
 
-    def __init__(self, values: Mapping[str, Any], memory_limit: int | None = None) -> None:
+    def __init__(
+        self, values: Mapping[str, Any], memory_limit: int | None = None, clock: Clock | None = None
+    ) -> None:
         self._values = values
         self._data = None if values["data"] is None else DataDirectoryMarker(values["data"])
-        clock = self._clock()
+        clock = clock or self._clock()
         self.broker = TestBroker(
             clock=clock,
             profile=profile_of(values),

@@ -14,12 +14,13 @@ import os
 import signal
 import sys
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..broker.broker import Broker
 from ..errors import LogCorrupt, LogError, LogLocked
+from ..model.users import GUEST
 from ..server import Server
 from ..server.hosting import new_event_loop, report_loop_errors
 from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
@@ -34,6 +35,7 @@ from .startup import prepare
 
 if TYPE_CHECKING:
     from .kit import BrokerUnderTest
+    from .rabbitmq_tools.managed_node import ManagedNode
 
 CLOSE_TIMEOUT = 2.5
 """Seconds that clients get to respond at shutdown, so that shutdown takes less than five in all."""
@@ -104,9 +106,17 @@ def _tune_garbage_collector() -> None:
     connections are still collected, only later. The young generations stay small, because every
     client waits while they are scanned.
     """
+    gc.unfreeze()  # the broker that `rabbitmqctl stop_app` has replaced
     gc.collect()
     gc.freeze()
     gc.set_threshold(10_000, 2, 25)
+
+
+def _one_per_port(urls: list[str]) -> list[str]:
+    first: dict[str, str] = {}
+    for url in urls:
+        first.setdefault(url.rpartition(":")[2], url)
+    return list(first.values())
 
 
 class BrokerProcess:
@@ -120,16 +130,32 @@ class BrokerProcess:
                     f"--{name} requires --test; use it only for tests, because any client "
                     "that can reach a test broker has full control over it"
                 )
-        self._given = given
-        self._values = values
-        self._listeners = Listeners(values)
+        self.given = given
+        self.values = self._configured = values
+        """The options in effect. With `--ctl-dir`, they follow the bound ports and the plugins."""
+        self.listeners = Listeners(values)
+        self.broker: Broker
+        self.server: Server | None = None
+        """The server, or `None` while the broker does not accept clients."""
+        self.kit: BrokerUnderTest | None = None
+        """The test broker, with `--test`."""
+        self.urls: dict[str, str | None] = {}
+        """The URLs of the HTTP endpoints, by option name."""
         self._memory = MemoryLimit(values["memory-limit"])
         self._parent = Parent(values["parent-pid"]) if values["parent-pid"] else None
         self._ready = ReadyFile(values["ready-file"]) if values["ready-file"] else None
-        self._kit: BrokerUnderTest | None = None
-        """The test broker, with `--test`."""
+        self._ready_content: dict[str, object] | None = None
+        self._prints_management = values["management"] is not None
+        """A script that did not pass `--management` expects no such line on standard output."""
+        self._node: ManagedNode | None = None
+        """The target of the RabbitMQ tools, with `--ctl-dir`."""
         self._serving_lock: ServingLock | None = None
+        self._while_open = ExitStack()
+        """Exited after the broker has closed."""
+        self._while_listening = ExitStack()
+        """Exited before the server closes."""
         self._stopping = asyncio.Event()
+        self._status = 0
         self._reload_pending = False
         """Whether SIGHUP arrived during startup, before a reload was possible."""
 
@@ -140,34 +166,50 @@ class BrokerProcess:
             signal.signal(number, lambda *_: os._exit(0))
         if SIGHUP is not None:
             signal.signal(SIGHUP, self._defer_reload)
-        status = 0
-        with asyncio.Runner(loop_factory=lambda: loop) as runner, ExitStack() as locks:
-            broker = self._open_broker(locks)
+        with asyncio.Runner(loop_factory=lambda: loop) as runner, ExitStack() as stack:
+            if self.values["ctl-dir"] is not None:
+                from .rabbitmq_tools.managed_node import ManagedNode  # noqa: PLC0415 -- optional
+
+                self._node = stack.enter_context(closing(ManagedNode(self)))
+            self.open_broker()
             try:
-                prepare(broker, self._values)
-                with self._memory.enforce(broker.model):
-                    runner.run(self._serve(broker))
+                prepare(self.broker, self.values)
+                runner.run(self._serve())
             finally:
                 try:
-                    broker.close()
+                    self.close_broker()
                 except LogError as error:
                     logger.error("could not write durable data: %s", error)  # noqa: TRY400 -- no traceback
-                    status = 1
-        return status
+                    self._status = 1
+        return self._status
+
+    # -- The broker
+
+    def open_broker(self) -> None:
+        """Open the broker, at the start or after `close_broker`. Raises `OptionError`."""
+        with ExitStack() as locks:
+            self.broker = self._open_broker(locks)
+            self._while_open = locks.pop_all()
+
+    def close_broker(self) -> None:
+        """Close the broker with its HTTP endpoints. Raises `LogError` if data was not written."""
+        with self._while_open:
+            self.broker.close()
 
     def _open_broker(self, locks: ExitStack) -> Broker:
         """Open the broker, converting a failure to an `OptionError` that suggests a remedy.
 
         `locks` must be exited after the broker has closed.
         """
-        values, data = self._values, self._values["data"]
+        values, data = self.values, self.values["data"]
         try:
             if values["test"]:
                 # Importing the test kit takes 50 ms, so it is done only when needed.
                 from .kit import BrokerUnderTest  # noqa: PLC0415 -- see above
 
-                self._kit = BrokerUnderTest(values, self._memory.counted)
-                return self._kit.broker
+                clock = None if self.kit is None else self.kit.broker.clock
+                self.kit = BrokerUnderTest(values, self._memory.counted, clock)
+                return self.kit.broker
             if data is not None:
                 with suppress(OSError):  # reported by `Broker` or `_share`
                     self._serving_lock = locks.enter_context(take_over(data))
@@ -188,38 +230,55 @@ class BrokerProcess:
         except OSError as error:
             raise OptionError(f"{data} cannot be used: {error.strerror or error}") from None
 
-    async def _serve(self, broker: Broker) -> None:
+    # -- The listeners
+
+    async def _serve(self) -> None:
         """Open the listeners, announce readiness and wait for a stop signal."""
-        loop, kit = asyncio.get_running_loop(), self._kit
-        report_loop_errors(loop, broker.model.on_error)
-        server = Server(broker, server_settings_of(self._values), own_loop=True)
-        await self._listeners.open(server)
-        for number in STOP_SIGNALS:
-            on_signal(loop, number, partial(self._signalled, number))
-        if SIGHUP is not None:
-            on_signal(loop, SIGHUP, partial(self._reload, broker))
-        if self._reload_pending:
-            self._reload(broker)
-        if self._parent is not None:
-            self._parent.watch(loop, self._parent_ended)
-        control = None if kit is None else kit.open_control(server)
-        urls = {
-            "control": None if control is None else control.url,
-            **open_http(broker, self._values, None if kit is None else kit.control),
-        }
+        loop = asyncio.get_running_loop()
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self.stop_listening)
+            if self._node is None:
+                await self.listen()
+            else:
+                await stack.enter_async_context(self._node.running())
+            for number in STOP_SIGNALS:
+                on_signal(loop, number, partial(self._signalled, number))
+            if SIGHUP is not None:
+                on_signal(loop, SIGHUP, self._reload)
+            if self._reload_pending:
+                self._reload()
+            if self._parent is not None:
+                self._parent.watch(loop, self._parent_ended)
+            sys.setswitchinterval(SWITCH_INTERVAL)
+            self.write_ready_file()
+            self._announce()
+            await self._stopping.wait()
+
+    async def listen(self) -> None:
+        """Open all ports. Raises `OptionError`, after which `stop_listening` must be called."""
+        broker, kit = self.broker, self.kit
+        report_loop_errors(asyncio.get_running_loop(), broker.model.on_error)
+        self._while_open.enter_context(self._memory.enforce(broker.model))
+        self.server = server = Server(broker, server_settings_of(self.values), own_loop=True)
+        await self.listeners.open(server)
+        self.urls = {"control": None}
+        if kit is not None:
+            control = kit.open_control(server)
+            self._while_listening.callback(control.close)
+            self.urls["control"] = control.url
+        self.urls |= open_http(broker, self.values, None if kit is None else kit.control)
         if broker.directory is not None:
             self._share(broker, server)
         _tune_garbage_collector()
-        sys.setswitchinterval(SWITCH_INTERVAL)
-        try:
-            self._announce(server, broker, urls)
-            await self._stopping.wait()
-        finally:
-            if self._ready is not None:
-                self._ready.remove()
-            if control is not None:
-                control.close()
-        await server.close(CLOSE_TIMEOUT if kit is None else kit.close_timeout)
+
+    async def stop_listening(self) -> None:
+        """Close the messaging ports and their connections, if they are open."""
+        server, self.server = self.server, None
+        if self._ready is not None:
+            self._ready.remove()
+        self._while_listening.close()
+        if server is not None:
+            await server.close(CLOSE_TIMEOUT if self.kit is None else self.kit.close_timeout)
 
     def _share(self, broker: Broker, server: Server) -> None:
         """Accept the clients of the data directory. A failure does not affect the other clients."""
@@ -230,50 +289,67 @@ class BrokerProcess:
         else:
             logger.info("sharing %s with processes that may write it", broker.directory)
 
-    def _announce(self, server: Server, broker: Broker, urls: Mapping[str, str | None]) -> None:
-        control, management = urls["control"], urls["management"]
-        if self._ready is not None:
-            content: dict[str, object] = {
-                "pid": os.getpid(),
-                "url": server.url,
-                "native_url": server.native_url,
-                "urls": server.urls,
-                "native_urls": server.native_urls,
-                "mqtt": next(iter(server.mqtt_urls), None),
-                **urls,
-                "blocked": broker.blocked,
-            }
-            self._ready.write(content)
-            self._refresh_ready_file(self._ready, broker, content)
+    # -- Announcements
+
+    def _announce(self) -> None:
+        server, control, management = self.server, self.urls["control"], self.urls["management"]
+        assert server is not None
         if control is not None:
             logger.info(
                 "test control endpoint on %s", control, extra={"fields": {"control": control}}
             )
         print(f"ready {server.url}", flush=True)
-        for url in server.mqtt_urls[:1]:
+        for url in _one_per_port(server.mqtt_urls):
             print(f"mqtt {url}", flush=True)
-        if management is not None and self._values["management"] is not None:
+        if management is not None and self._prints_management:
             print(f"management {management}", flush=True)
-        elif management is not None:  # a script that did not pass --management expects one line
-            logger.info("management %s", management)
+        self._log_web_ui(management)
         self._memory.log()
         logger.info("Server startup complete")  # RabbitMQ's log line, which some tools wait for.
         logger.info("ready on %s", ", ".join(server.urls), extra={"fields": {"urls": server.urls}})
 
-    def _refresh_ready_file(
-        self, ready: ReadyFile, broker: Broker, content: dict[str, object]
-    ) -> None:
+    def _log_web_ui(self, url: str | None) -> None:
+        """Log the web UI's address, and the login if it is the well-known default."""
+        if url is not None:
+            logger.info("management %s (web UI and HTTP API)", url)
+        users = self.broker.users
+        is_configured = any(account.name == GUEST for account in accounts_of(self.values))
+        if not is_configured and users.exists(GUEST) and users.verify(GUEST, GUEST.encode()):
+            scope = " (from this machine only)" if GUEST in users.loopback else ""
+            logger.info("default login: guest/guest%s", scope)
+
+    def write_ready_file(self) -> None:
+        """Write the current addresses to the ready file, if there is one. Raises `OptionError`."""
+        server = self.server
+        if self._ready is None or server is None:
+            return
+        is_watched = self._ready_content is not None
+        self._ready_content = {
+            "pid": os.getpid(),
+            "url": server.url,
+            "native_url": server.native_url,
+            "urls": server.urls,
+            "native_urls": server.native_urls,
+            "mqtt": next(iter(server.mqtt_urls), None),
+            "mqtt_urls": server.mqtt_urls,
+            **self.urls,
+            "blocked": self.broker.blocked,
+        }
+        self._ready.write(self._ready_content)
+        if not is_watched:
+            self._refresh_ready_file()
+
+    def _refresh_ready_file(self) -> None:
         """Keep the `blocked` field of the ready file up to date. Reschedules itself."""
         if self._stopping.is_set():
             return
-        blocked = broker.blocked
-        if blocked != content["blocked"]:
+        ready, content = self._ready, self._ready_content
+        if ready and content and self.server and self.broker.blocked != content["blocked"]:
             with suppress(OptionError):  # the disk may be full; the next check retries
-                ready.write({**content, "blocked": blocked})
-                content["blocked"] = blocked
-        asyncio.get_running_loop().call_later(
-            READY_INTERVAL, self._refresh_ready_file, ready, broker, content
-        )
+                changed = {**content, "blocked": self.broker.blocked}
+                ready.write(changed)
+                self._ready_content = changed
+        asyncio.get_running_loop().call_later(READY_INTERVAL, self._refresh_ready_file)
 
     # -- Signals
 
@@ -283,14 +359,16 @@ class BrokerProcess:
     def _signalled(self, number: signal.Signals) -> None:
         if self._stopping.is_set():
             os._exit(1)  # both signals arrived in the same event-loop iteration
-        self._stop(number.name, {"signal": number.name})
+        self.stop(number.name, {"signal": number.name})
 
     def _parent_ended(self) -> None:
         if not self._stopping.is_set():
-            pid = self._values["parent-pid"]
-            self._stop(f"process {pid} has exited", {"parent": pid})
+            pid = self.values["parent-pid"]
+            self.stop(f"process {pid} has exited", {"parent": pid})
 
-    def _stop(self, reason: str, fields: Mapping[str, object]) -> None:
+    def stop(self, reason: str, fields: Mapping[str, object], status: int = 0) -> None:
+        """Begin an orderly shutdown with an exit status, and log the reason with these fields."""
+        self._status = status
         loop = asyncio.get_running_loop()
         for each in STOP_SIGNALS:
             # The event loop cannot handle a second signal while durable data is being flushed.
@@ -299,20 +377,19 @@ class BrokerProcess:
         logger.info("%s: stopping", reason, extra={"fields": fields})
         self._stopping.set()
 
-    def _reload(self, broker: Broker) -> None:
+    def _reload(self) -> None:
         """Reload the certificates and users. On an error, log it and keep the previous ones."""
-        self._listeners.reload()
-        before = [account.name for account in accounts_of(self._values)]
+        self.listeners.reload()
+        before = [account.name for account in accounts_of(self.values)]
         try:
-            values = collect(self._given, os.environ)
-            apply_accounts(broker, accounts_of(values), before)
+            values = collect(self.given, os.environ)
+            apply_accounts(self.broker, accounts_of(values), before)
         except OptionError as error:
             logger.error("could not reload users, keeping the current ones: %s", error)  # noqa: TRY400 -- no traceback
             return
         users = {name: values[name] for name in ("user", "users")}
-        self._values = self._values | users
-        if changed := [
-            name for name in values if name != "notes" and values[name] != self._values[name]
-        ]:
+        self.values = self.values | users
+        configured = self._configured | users | {"notes": values["notes"]}
+        if changed := [name for name in values if values[name] != configured[name]]:
             logger.warning("changes that need a restart are not in effect: %s", ", ".join(changed))
         logger.info("reloaded users")

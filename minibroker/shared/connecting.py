@@ -63,7 +63,7 @@ def connect(
     launch: Launch | None = None
     while True:
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
-        sock = _request(path, {"service": service, "fsync": fsync}, left)
+        sock = try_request(path, {"service": service, "fsync": fsync}, left)
         if sock is not None:
             sock.settimeout(timeout)
             return sock
@@ -151,7 +151,7 @@ def _lock_after_stop(directory: Path, service: str) -> ServingLock:
             if is_served_here(directory) or monotonic() >= end:
                 raise
             try:
-                sock = _request(directory, {"service": service}, REQUEST_TIMEOUT)
+                sock = try_request(directory, {"service": service}, REQUEST_TIMEOUT)
             except (LogError, OSError):
                 raise locked from None
         if sock is not None:
@@ -159,7 +159,7 @@ def _lock_after_stop(directory: Path, service: str) -> ServingLock:
         time.sleep(POLL_INTERVAL / 5)  # more often than the clients, which would start a new broker
 
 
-def _request(
+def try_request(
     directory: Path, request: dict[str, Any], timeout: float | None
 ) -> socket.socket | None:
     """Connect and perform the handshake. Returns `None` if no broker accepts clients right now."""

@@ -14,7 +14,8 @@ from typing import Any, Protocol
 from ..common.descriptors import ensure_spare_descriptors
 from ..errors import LogError
 from ..server.accepting import RETRY_DELAY, new_accept_outage
-from ..server.listener import Server
+from ..server.listener import Accepting
+from ..server.settings import ServerSettings
 from ..server.sockets import listen_on_host, listen_on_unix_socket
 from . import handshake
 from .files import PORT_FILE, SOCKET_FILE, create_file, remove_endpoints
@@ -33,6 +34,19 @@ class HttpApi(Protocol):
 
     async def close(self) -> None:
         """Close all sockets."""
+
+
+class Host(Protocol):
+    """The server whose clients a `DirectoryListener` accepts. `Server` implements it."""
+
+    loop: asyncio.AbstractEventLoop
+    settings: ServerSettings
+
+    def add_acceptor(self, acceptor: Accepting) -> None:
+        """Close an acceptor when the server closes."""
+
+    async def serve_directory_client(self, sock: socket.socket) -> None:
+        """Serve a client that has requested the "broker" service."""
 
 
 class DirectoryListener:
@@ -63,7 +77,7 @@ class DirectoryListener:
         self.accepted = 0
         """The number of clients that have completed the handshake."""
 
-    async def listen(self, server: Server) -> None:
+    async def listen(self, server: Host) -> None:
         """Publish the address in the directory, and accept clients for `server`."""
         self._server = server
         self._identity = self._directory.stat()

@@ -1,0 +1,224 @@
+"""The operations of the tools that the HTTP API lacks, in the process of `minibroker serve`.
+
+RabbitMQ can stop its application while the node keeps running. Here, `stop_app` closes the broker
+and opens a new one from the durable state, without any listeners. `start_app` then repeats the
+startup, including the import of definitions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from ...broker.broker import Broker
+from ...errors import LogError, LogLocked, MiniBrokerError
+from ...server.settings import OPTIONS, OptionError
+from ...shared import take_over
+from ...shared.files import create_file
+from ...storage.journal.checkpoint import is_checkpoint
+from ...storage.segments.lock import DirectoryLock
+from ...storage.segments.segment import is_segment
+from ..listeners import Listeners
+from ..startup import prepare
+from .endpoint import Endpoint, Request
+from .node_plugins import NodePlugins
+from .nodes import NodeDirectory
+from .ports import with_bound_ports
+
+if TYPE_CHECKING:
+    from ..serve import BrokerProcess
+
+logger = logging.getLogger("minibroker.serve")
+
+
+class ManagedNode:
+    """Holds a node's name in the `--ctl-dir` until it is closed, and performs operations on it.
+
+    Raises:
+        OptionError: The directory cannot be used, or a node with this name is running.
+    """
+
+    def __init__(self, process: BrokerProcess) -> None:
+        self._process = process
+        ctl_dir = process.values["ctl-dir"]
+        self._directory = NodeDirectory(ctl_dir)
+        try:
+            self._directory.create()
+            self._name_lock = take_over(self._directory.path)
+        except LogLocked:
+            raise OptionError(
+                f"--ctl-dir {ctl_dir}: node {self._directory.name} is already running; set "
+                "RABBITMQ_NODENAME to another name"
+            ) from None
+        except OSError as error:
+            raise self._unusable(error) from None
+        self._plugins = NodePlugins(process, self._directory)
+        self._busy = asyncio.Lock()
+        self._has_implicit_guest = True
+        self._operations: dict[str, Callable[[Request], Awaitable[object]]] = {
+            "authenticate": self._authenticate,
+            "change_plugins": self._change_plugins,
+            "describe": self._describe,
+            "materialize_guest": self._materialize_guest,
+            "reset": self._reset,
+            "start_app": self._start_app,
+            "stop": self._stop,
+            "stop_app": self._stop_app,
+        }
+
+    def close(self) -> None:
+        """Release the node's name."""
+        self._name_lock.release()
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Open the broker's ports, and accept the tools until the context exits."""
+        self._endpoint = Endpoint(self._directory.path, self._perform, self._running_broker)
+        try:
+            # A tool may be called as soon as the AMQP port is open. It then waits for this lock.
+            async with self._busy:
+                try:
+                    await self._endpoint.open()
+                except OSError as error:
+                    raise self._unusable(error) from None
+                await self._process.listen()
+                self._plugins.detect()
+                self._remember_ports()
+            yield
+        finally:
+            self._endpoint.close()
+            await self._busy.acquire()  # finish the current operation, and begin no other
+
+    def _unusable(self, error: OSError) -> OptionError:
+        ctl_dir = self._process.values["ctl-dir"]
+        return OptionError(f"--ctl-dir {ctl_dir} cannot be used: {error.strerror or error}")
+
+    def _running_broker(self) -> Broker | None:
+        return None if self._process.server is None else self._process.broker
+
+    async def _perform(self, request: Request) -> Request:
+        async with self._busy:
+            try:
+                return {"result": await self._operations[request["operation"]](request)}
+            except (MiniBrokerError, OSError, OptionError) as error:
+                logger.error("%s failed: %s", request["operation"], error)  # noqa: TRY400 -- no traceback
+                return {"error": str(error)}
+
+    def _remember_ports(self) -> None:
+        process = self._process
+        process.values = values = with_bound_ports(process.values, process.broker.listeners)
+        if control := process.urls["control"]:
+            values["control"] = values["control"][0], urlsplit(control).port
+        if values["parent-pid"] is None:
+            return
+        # After `rabbitmqctl stop`, the parent expects `rabbitmq-server` to start the same broker.
+        options = {each.name: process.given.get(each.key) for each in OPTIONS}
+        options |= {"config": process.given.get("config"), "port": str(values["port"])}
+        options["mqtt"] = ["[{}]:{}".format(*each) for each in values["mqtt"]]
+        for name in ("management", "metrics", "control"):
+            if values[name]:
+                options[name] = "[{}]:{}".format(*values[name])
+        with suppress(OSError):
+            content = json.dumps({"directory": str(Path.cwd()), "options": options})
+            self._directory.options.unlink(missing_ok=True)
+            create_file(self._directory.options, 0o600, content.encode())
+
+    # -- Operations
+
+    async def _describe(self, _: Request) -> object:
+        server = self._process.server
+        return {
+            "name": self._directory.name,
+            "pid": os.getpid(),
+            "running": server is not None,
+            "version": self._process.broker.profile.version,
+            "port": self._process.values["port"],
+            "plugins": sorted(self._plugins.enabled),
+        }
+
+    async def _authenticate(self, request: Request) -> bool:
+        password = request["password"].encode(errors="replace")
+        return self._process.broker.users.verify(request["user"], password)
+
+    async def _materialize_guest(self, _: Request) -> None:
+        """Make `guest` a regular user, which has no access to new vhosts and can be deleted."""
+        self._process.broker.users.guest_returns = False
+        self._process.broker.materialize_guest()
+
+    async def _change_plugins(self, request: Request) -> bool:
+        needs_restart = await self._plugins.change(set(request["enabled"]))
+        if self._process.server is not None:
+            self._remember_ports()
+        self._process.write_ready_file()
+        return needs_restart
+
+    async def _stop(self, _: Request) -> None:
+        self._process.stop("rabbitmqctl", {})
+
+    async def _stop_app(self, _: Request) -> None:
+        if self._process.server is not None:
+            logger.info("rabbitmqctl: stopping the application")
+            self._has_implicit_guest = self._process.broker.users.implicit_guest
+            await self._replace_broker(keep=True)
+
+    async def _start_app(self, _: Request) -> None:
+        process = self._process
+        if process.server is not None:
+            return
+        try:
+            prepare(process.broker, process.values)
+            process.broker.users.implicit_guest &= self._has_implicit_guest
+            process.listeners = Listeners(process.values)
+            await process.listen()
+            process.write_ready_file()
+        except OptionError:
+            await self._replace_broker(keep=True)
+            raise
+        self._remember_ports()
+        logger.info("Server startup complete")
+
+    async def _reset(self, _: Request) -> None:
+        if self._process.server is not None:
+            raise OptionError("the application must be stopped first")
+        logger.info("rabbitmqctl: deleting all data")
+        self._has_implicit_guest = True
+        await self._replace_broker(keep=False)
+
+    async def _replace_broker(self, keep: bool) -> None:
+        """Close the broker and open a new one. If that fails, the process shuts down."""
+        await self._process.stop_listening()
+        await self._endpoint.disconnect_http_clients()
+        try:
+            await asyncio.to_thread(self._reopen, keep)
+        except (LogError, OSError, OptionError) as error:
+            self._process.stop(f"cannot reopen the broker ({error})", {}, status=1)
+            raise
+
+    def _reopen(self, keep: bool) -> None:
+        process, old = self._process, self._process.broker
+        durable = None
+        if keep and old.directory is None:
+            from ...testing import snapshots  # noqa: PLC0415 -- takes 50 ms
+
+            durable = snapshots.after_restart(snapshots.take(old))
+        process.close_broker()
+        if not keep and old.directory is not None:
+            _delete_log(Path(old.directory))
+        process.open_broker()
+        if durable is not None:
+            snapshots.apply(process.broker, durable)
+
+
+def _delete_log(directory: Path) -> None:
+    """Delete the append-only log of a data directory, and leave all other files."""
+    with take_over(directory), DirectoryLock(directory):
+        for file in list(directory.iterdir()):
+            if is_segment(file.name) or is_checkpoint(file.name):
+                file.unlink()

@@ -1,0 +1,51 @@
+"""Node names, and the private directory that each node has in the `--ctl-dir`."""
+
+from __future__ import annotations
+
+import os
+import socket
+from pathlib import Path
+from urllib.parse import quote
+
+from ...storage.segments.ownership import adopt_folder
+
+DEFAULT_NAME = "rabbit"
+
+
+class NodeDirectory:
+    """The directory of one node. Write access to it is the permission to manage the node.
+
+    Args:
+        ctl_dir: The directory that contains the directories of all nodes.
+        name: The node's name, with or without a host. Defaults to `RABBITMQ_NODENAME`.
+    """
+
+    def __init__(self, ctl_dir: str, name: str | None = None) -> None:
+        name = name or os.environ.get("RABBITMQ_NODENAME") or DEFAULT_NAME
+        prefix, _, host = name.partition("@")
+        full_host = socket.gethostname()
+        short_host = full_host.partition(".")[0]
+        self.name = f"{prefix}@{host or short_host}"
+        is_local = host in {"", "localhost", "127.0.0.1", full_host, short_host}
+        self.path = Path(ctl_dir).absolute() / f"node-{quote(prefix if is_local else name, '@')}"
+        self.config = self.path / "etc"
+        """The configuration directory of a node that has no other."""
+        self.options = self.path / "options.json"
+        """The options of the node's last run, with which `rabbitmq-server` starts it again."""
+
+    @property
+    def plugins_file(self) -> Path:
+        """The file that lists the enabled plugins."""
+        given = os.environ.get("RABBITMQ_ENABLED_PLUGINS_FILE")
+        return Path(given) if given else self.config / "enabled_plugins"
+
+    def create(self) -> None:
+        """Create the directory, and make it private to its owner. Raises `OSError`."""
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        for folder in (self.path, self.config):
+            try:
+                folder.mkdir(0o700)
+            except FileExistsError:
+                continue
+            adopt_folder(folder, folder.parent)
+        self.path.chmod(0o700)
