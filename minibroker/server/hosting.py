@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol, Self, TypeVar
 
-from ..common import real_time
+from ..common import green, real_time
 from .listener import Server
 from .served_broker import ServedBroker
 from .settings import ServerSettings
@@ -34,7 +34,8 @@ def new_event_loop(uvloop: bool | None = None) -> asyncio.AbstractEventLoop:
 
     Raises `ImportError`, with installation instructions, if uvloop is required but missing.
     """
-    if uvloop is False:
+    # uvloop would block all greenlets.
+    if uvloop is False or (uvloop is None and green.patches_threads()):
         return real_time.new_event_loop()
     try:
         import uvloop as installed  # noqa: PLC0415 -- an optional dependency
@@ -193,6 +194,22 @@ class HostedServer:
     def url(self) -> str:
         """The first AMQP URL, such as `amqp://127.0.0.1:5672`."""
         return self.urls[0]
+
+    @property
+    def host(self) -> str:
+        """The IP address in `url`. Raises `ValueError` for a Unix socket."""
+        return self._tcp_address()[0]
+
+    @property
+    def port(self) -> int:
+        """The TCP port in `url`. Raises `ValueError` for a Unix socket."""
+        return self._tcp_address()[1]
+
+    def _tcp_address(self) -> tuple[str, int]:
+        if "+unix://" in self.url:
+            raise ValueError("a server on a Unix socket has no host or port")
+        host, _, port = self.url.partition("://")[2].rpartition(":")
+        return host.strip("[]"), int(port)
 
     @property
     def native_urls(self) -> list[str]:

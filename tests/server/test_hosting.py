@@ -286,3 +286,9 @@ def test_a_server_closes_even_if_closing_a_connection_fails(
             patch.setattr(AMQPConnection, "fail", fail)
             server.close()
     assert "ZeroDivisionError: on purpose" in caplog.text
+
+
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
+def test_a_server_has_the_host_and_port_of_its_url(running: Broker, host: str) -> None:
+    with running.listen(host) as server:
+        assert server.url == f"amqp://{server.host}:{server.port}"
