@@ -190,7 +190,7 @@ def bound(kind: int, vhost: str, binding: Binding) -> JournalRecord:
 
 def user_added(user: User) -> JournalRecord:
     """Build the record that adds or updates a user, with its tags and connection limit."""
-    return make_record(kinds.USER_ADDED, user.name, sorted(user.tags), user.max_connections)
+    return make_record(kinds.USER_ADDED, user.name, list(user.tags), user.max_connections)
 
 
 def permissions_set(
