@@ -135,6 +135,19 @@ def options(stage):
     yield late.next()
 
 
+def topic_aliases(stage):
+    sender = stage.client()
+    sender.publish("alias/kept", retain=True)
+    for maximum in (0, 2, 100):
+        reader = stage.client("reader", topic_alias_maximum=maximum)
+        yield reader.subscribe("alias/kept", qos=0), reader.next()
+        reader.subscribe("+", "alias/kept", qos=0, options=0x20)
+        for topic in ("a", "alias/kept", *map(str, range(10, 30)), "10", "29"):
+            sender.publish(topic)
+            yield reader.next()
+    sender.publish("alias/kept", b"", retain=True)
+
+
 def sessions(stage):
     sender = stage.client()
     for version in (4, 5):
@@ -190,4 +203,15 @@ def from_amqp(stage):
         yield reader.next()
 
 
-STORIES = [connecting, endings, topics, properties, options, sessions, wills, to_amqp, from_amqp]
+STORIES = [
+    connecting,
+    endings,
+    topics,
+    properties,
+    options,
+    topic_aliases,
+    sessions,
+    wills,
+    to_amqp,
+    from_amqp,
+]

@@ -27,5 +27,6 @@ def clients_of(broker: ServedBroker, vhost: VHost) -> VHostClients:
     clients = broker.mqtt_clients.get(vhost.name)
     # The test kit replaces virtual hosts when it restarts a broker or restores a snapshot.
     if clients is None or clients.vhost is not vhost:
-        clients = broker.mqtt_clients[vhost.name] = VHostClients(vhost, RetainedMessages(vhost))
+        retained = RetainedMessages(broker, vhost)
+        clients = broker.mqtt_clients[vhost.name] = VHostClients(vhost, retained)
     return clients

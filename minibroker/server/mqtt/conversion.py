@@ -40,11 +40,13 @@ subscription.
 """
 TOPIC, DUE = "x-mqtt-topic", "x-mqtt-due"
 """Headers of a stored message: its topic, and its expiry time in milliseconds since the epoch."""
+QOS = "x-mqtt-qos"
+"""The header that marks a retained QoS 0 message that was made persistent at shutdown."""
 EXACT = "x-mqtt-properties"
 """The header that holds, in MQTT encoding, the properties that conversion to AMQP would alter."""
 _ROUTING = {"CC", "BCC"}
 """Headers that AMQP treats as additional routing keys."""
-_HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE, EXACT, *_ROUTING}
+_HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE, QOS, EXACT, *_ROUTING}
 DEATH_HEADER_PREFIXES = ("x-first-death-", "x-last-death-")
 """Name prefixes of the dead-letter headers, which a delayed will acquires."""
 _DISALLOWED = re.compile(

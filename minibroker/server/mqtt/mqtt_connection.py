@@ -26,6 +26,7 @@ from .conversion import MAX_TOPIC_SIZE, is_valid_filter, key_of, to_amqp
 from .login import log_in
 from .memory import has_headroom
 from .queues import SESSION_QUEUES, queue_name
+from .sender import MAX_TOPIC_ALIASES
 from .session import MAX_SESSION_EXPIRY, Session
 from .subscriptions import Subscription
 
@@ -33,8 +34,6 @@ VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """The supported protocol levels, and RabbitMQ's display name for each."""
 MAX_CONNECT_SIZE = 65_536
 """Maximum packet size in bytes before login, and the lower bound of the limit after login."""
-MAX_TOPIC_ALIASES = 16
-"""Maximum number of topic aliases that a client may define."""
 FILTER_BATCH = 100
 """The number of topic filters to subscribe or unsubscribe before other clients are served."""
 LEVELS_PER_FILTER = 10

@@ -3,6 +3,9 @@
 Retained messages are stored in a durable queue of the virtual host, and therefore in the
 append-only log if the broker has one. An internal consumer holds them unacked, and acks a message
 when a newer one replaces it.
+
+QoS 0 messages are transient, so that a sensor's readings cost no writes. The last one of each topic
+is replaced with a persistent copy when the broker closes.
 """
 
 from __future__ import annotations
@@ -21,8 +24,9 @@ from ...model.message import Message
 from ...model.queues import BaseQueue, Entry
 from ...model.timers import Timer
 from ...model.vhost import VHost
-from ...wire.properties import Properties
-from .conversion import DUE, TOPIC, expiry_of, filters_for, is_valid_topic, shape_of, topic_of
+from ...wire.properties import PERSISTENT, Properties
+from ..served_broker import ServedBroker
+from .conversion import DUE, QOS, TOPIC, expiry_of, filters_for, is_valid_topic, shape_of, topic_of
 from .queues import RETAINED_QUEUE, consume_alone, delete_unusable, enqueue
 
 SEARCH_BATCH = 1000
@@ -36,15 +40,21 @@ class _RetainingConnection(Connection):
         while step():
             pass
 
+    def stop_deliveries(self) -> None:
+        """Keep receiving while the broker closes, because wills may still replace messages."""
+
 
 class RetainedMessages:
     """The retained messages of one virtual host. Call it under the broker's lock."""
 
-    def __init__(self, vhost: VHost) -> None:
+    def __init__(self, broker: ServedBroker, vhost: VHost) -> None:
+        self._broker = broker
         self._vhost = vhost
         self._entries: SortedDict[str, Entry] = SortedDict()
         self._expiry_timers: dict[str, Timer] = {}
         self._channel: Channel | None = None
+        self._persists_on_close = False
+        """Whether `_persist_transient` is registered as a close callback of the broker."""
 
     def _open(self) -> None:
         vhost, queue = self._vhost, self._declare()
@@ -79,6 +89,8 @@ class RetainedMessages:
             timer.clear()
         self._expiry_timers.clear()
         self._entries.clear()
+        self._broker.remove_close_callback(self._persist_transient)
+        self._persists_on_close = False
         if channel is not None:
             channel.connection.close()
 
@@ -90,7 +102,25 @@ class RetainedMessages:
         """
         tag = enqueue(publisher, self.queue(), self.stored_properties(topic, properties), body)
         self._catch_up()  # remove the old message from storage now: the new one may be transient
+        if not self._persists_on_close and self._vhost.journal is not None:
+            self._persists_on_close = True
+            self._broker.on_close(self._persist_transient)
         return tag
+
+    def _persist_transient(self) -> None:
+        """Replace each QoS 0 message with a persistent copy. Acquires the lock."""
+        with self._vhost.lock:
+            self._persists_on_close = False  # a server that closes later may still store wills
+            channel = self._channel
+            if channel is None or channel.closed:
+                return
+            self._catch_up()
+            for entry in sorted(self._entries.values(), key=lambda each: each.seq):
+                message = entry.message
+                if not message.persistent:
+                    headers = {**message.headers, QOS: 0}
+                    stored = message.properties.replace(headers=headers, delivery_mode=PERSISTENT)
+                    enqueue(channel, RETAINED_QUEUE, stored, message.body)
 
     def queue(self) -> str:
         """Return the name of the retained-message queue, creating the queue if necessary."""

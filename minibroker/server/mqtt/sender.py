@@ -17,15 +17,17 @@ from ...model.channel import Channel
 from ...model.message import Message
 from ...model.queues import Entry
 from ...wire import mqtt
-from ...wire.mqtt import MAX_PACKET_SIZE, MQTT5, Connect
+from ...wire.mqtt import MAX_PACKET_SIZE, MQTT5, Connect, PropertyValues
 from ..protocol import DELIVERY_WINDOW, ServerConnection
-from .conversion import CLIENT, RETAIN, expiry_of, is_valid_topic, printable, to_mqtt, topic_of
+from .conversion import CLIENT, QOS, RETAIN, expiry_of, is_valid_topic, printable, to_mqtt, topic_of
 from .retained import RetainedMessages
 from .subscriptions import Subscription, Subscriptions
 
 MAX_UNACKED = 1000
 """Maximum number of unacked QoS 1 messages per client, including retained messages."""
 LAST_IDENTIFIER = 0xFFFF
+MAX_TOPIC_ALIASES = 16
+"""Maximum number of topic aliases per connection, in each direction."""
 TOPIC_CACHE_SIZE = 1000
 """Maximum number of cached conversions from routing key to topic."""
 SEARCH_COST, SHAPE_COST = 100, 50
@@ -66,6 +68,11 @@ class Sender:
         self._max_packet_size = min(
             packet.properties.get("maximum_packet_size", MAX_PACKET_SIZE), MAX_PACKET_SIZE
         )
+        self._max_aliases: int = min(
+            packet.properties.get("topic_alias_maximum", 0), MAX_TOPIC_ALIASES
+        )
+        self._aliases: dict[bytes, int] = {}
+        """The topic aliases that the client has received. As in RabbitMQ, none is reassigned."""
         self.budget = DELIVERY_WINDOW
         """Bytes that may still be encoded before the output is written. Searching counts too."""
         self.paused = False
@@ -194,7 +201,7 @@ class Sender:
         if message is None or topic is None:
             return True
         subscription = replay.subscription
-        qos = subscription.qos and int(message.persistent)
+        qos = subscription.qos and int(message.persistent and QOS not in message.headers)
         if qos and len(self._unacked) >= self.window:
             return False
         expiry = expiry_of(message, self._channel.vhost.now())
@@ -238,16 +245,19 @@ class Sender:
         retain: bool = False,
     ) -> bool:
         """Send a PUBLISH, or return `False` if it exceeds the client's maximum packet size."""
-        more = b""
+        more = packet = b""
+        identifier, dup = (self._next_identifier(), dup) if qos else (0, False)
         if self._is_5:
             values = to_mqtt(message.properties)
             if expiry is not None:
                 values["message_expiry"] = expiry
             if ids:
                 values["subscription_id"] = list(ids)
-            more = mqtt.properties(values)
-        identifier = self._next_identifier() if qos else 0
-        packet = mqtt.publish(topic, message.body, identifier, more, dup and qos > 0, retain)
+            if self._max_aliases:
+                packet = self._encode_with_alias(topic, message, identifier, values, dup, retain)
+            if not packet:
+                more = mqtt.properties(values)
+        packet = packet or mqtt.publish(topic, message.body, identifier, more, dup, retain)
         size = len(packet)
         self.budget -= size
         if size > self._max_packet_size:
@@ -256,6 +266,31 @@ class Sender:
             self._unacked[identifier] = tag
         self._connection.out.append(packet)
         return True
+
+    def _encode_with_alias(
+        self,
+        topic: bytes,
+        message: Message,
+        identifier: int,
+        values: PropertyValues,
+        dup: bool,
+        retain: bool,
+    ) -> bytes:
+        """Encode a PUBLISH that uses or assigns a topic alias (MQTT 5, 3.3.2.3.4).
+
+        Returns `b""` if no alias is left, if the topic has only one byte (as in RabbitMQ), or if
+        the packet would exceed the client's maximum size.
+        """
+        known = self._aliases.get(topic)
+        alias = known or len(self._aliases) + 1
+        if alias > self._max_aliases or len(topic) == 1:
+            return b""
+        more = mqtt.properties({**values, "topic_alias": alias})
+        packet = mqtt.publish(b"" if known else topic, message.body, identifier, more, dup, retain)
+        if len(packet) > self._max_packet_size:
+            return b""
+        self._aliases[topic] = alias
+        return packet
 
     def _next_identifier(self) -> int:
         while True:

@@ -436,3 +436,37 @@ def test_a_truncated_mqtt_properties_header_is_ignored():
     whole = mqtt.properties(SENT)
     for size in range(len(whole)):
         assert to_mqtt(Properties(headers={"x-mqtt-properties": whole[:size]})) == {}
+
+
+def test_topic_aliases_are_assigned_up_to_the_clients_maximum(make_broker):
+    device = Device(make_broker(), MQTT5)
+    device.connect(topic_alias_maximum=2)
+    device.subscribe("#", qos=0)
+    topics = ["a", "t/1", "t/2", "t/3", "t/1", "t/3"]
+    received = [device.publish(topic, qos=0)[0] for topic in topics]
+    assert [(each.topic, each.values.get("topic_alias")) for each in received] == [
+        ("a", None), ("t/1", 1), ("t/2", 2), ("t/3", None), ("", 1), ("t/3", None),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(("size", "delivered"), [(32, True), (33, False)])
+def test_a_packet_at_the_size_limit_does_not_assign_a_topic_alias(make_broker, size, delivered):
+    device = Device(make_broker(), MQTT5)
+    device.connect(topic_alias_maximum=2, maximum_packet_size=40)
+    device.subscribe("#", qos=0)
+    received = device.publish("t/1", bytes(size), qos=0)
+    assert [(each.topic, each.values) for each in received] == [("t/1", {})] * delivered
+    (small,) = device.publish("t/1", qos=0)
+    assert (small.topic, small.values) == ("t/1", {"topic_alias": 1})
+
+
+def test_a_resumed_session_starts_without_topic_aliases(make_broker):
+    broker, options = make_broker(), {"session_expiry": 100, "topic_alias_maximum": 1}
+    first, second = Device(broker, MQTT5), Device(broker, MQTT5)
+    first.connect(**options)
+    first.subscribe("t/1")
+    first.publish("t/1")
+    first.publish("t/1")
+    first.vanish()
+    second.connect(clean=False, **options)
+    assert [each.topic for each in second.early + second.hear()] == ["t/1", ""]

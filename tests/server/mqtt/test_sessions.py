@@ -346,6 +346,58 @@ def test_a_removed_retained_message_does_not_reappear_after_a_restart(make_broke
     assert b"old" not in [each.body for each in device.subscribe("a")]
 
 
+def retained_after_restart(make_broker, directory):
+    """Open a data directory, and return its retained messages as a subscriber receives them."""
+    with make_broker(data=directory) as broker:
+        device = Device(broker, MQTT5)
+        device.connect()
+        return [(each.body, each.qos, each.values) for each in device.subscribe("#")[1:]]
+
+
+def test_retained_qos_0_messages_survive_orderly_restarts(make_broker, clock, tmp_path):
+    with make_broker(data=tmp_path) as broker:
+        device = Device(broker, MQTT5)
+        device.connect()
+        for topic, body, qos in (
+            ("upgraded", b"old", 0), ("upgraded", b"one", 1), ("z", b"old", 1), ("z", b"zero", 0),
+            ("cleared", b"old", 0), ("cleared", b"", 0),
+        ):  # fmt: skip
+            device.publish(topic, body, qos, retain=True)
+        device.publish("a", b"brief", 0, retain=True, user=[("unit", "C")], message_expiry=60)
+    lasting = [(b"one", 1, {}), (b"zero", 0, {})]
+    brief = (b"brief", 0, {"user": [("unit", "C")], "message_expiry": 60})
+    assert retained_after_restart(make_broker, tmp_path) == [*lasting, brief]
+    clock.advance(60)
+    assert retained_after_restart(make_broker, tmp_path) == lasting
+
+
+def test_retained_qos_0_messages_are_not_written_while_the_broker_runs(make_broker, tmp_path):
+    broker = make_broker(data=tmp_path)
+    device = Device(broker)
+    device.connect()
+    for number in range(100):
+        device.publish("a", b"reading %d;" % number, 0, retain=True)
+        broker.write_out()
+    broker.close()
+    stored = b"".join(each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())
+    assert (stored.count(b"reading "), stored.count(b"reading 99;")) == (1, 1)
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+@pytest.mark.parametrize("server_closes_first", [False, True])
+def test_a_will_that_is_retained_during_shutdown_survives(
+    make_broker, tmp_path, qos, server_closes_first
+):
+    with make_broker(data=tmp_path) as broker:
+        device = Device(broker)
+        device.connect(will=("state", b"offline", qos, True))
+        broker.on_close(device.vanish)
+        device.publish("state", b"online", 0, retain=True)
+        if server_closes_first:  # the most recent callback runs first
+            broker.on_close(device.vanish)
+    assert retained_after_restart(make_broker, tmp_path) == [(b"offline", qos, {})]
+
+
 @pytest.mark.parametrize("delay", [0, 20])
 @pytest.mark.parametrize("end", ["virtual host", "broker"])
 def test_a_will_leaves_no_queues_in_a_closed_broker_or_deleted_vhost(
@@ -382,12 +434,13 @@ def test_a_client_of_a_deleted_vhost_does_not_affect_its_successor(make_broker):
     assert new.server.ending
 
 
-def test_mqtt_state_does_not_keep_a_deleted_vhost_in_memory(make_broker):
-    broker = make_broker()
+@pytest.mark.parametrize("durable", [False, True])
+def test_mqtt_state_does_not_keep_a_deleted_vhost_in_memory(make_broker, tmp_path, durable):
+    broker = make_broker(data=tmp_path if durable else None)
     broker.add_vhost("v")
     device, vhost = Device(broker), weakref.ref(broker.vhosts["v"])
     device.connect(user="v:guest", password="guest")
-    device.publish("a", retain=True)
+    device.publish("a", qos=0, retain=True)
     broker.delete_vhost("v")
     device.vanish()
     del device
