@@ -137,8 +137,17 @@ class FaultyTransport(asyncio.Transport):
     def close(self) -> None:
         """Close the transport once all data is written. A frozen transport stays open."""
         self._closing = True
-        if not self._pieces and not self.frozen:
+        if not self._pieces and not self.frozen and not self._inner.is_closing():
             self._inner.close()
+
+    def can_write_eof(self) -> bool:
+        """Return whether the transport supports `write_eof`."""
+        return self._inner.can_write_eof()
+
+    def write_eof(self) -> None:
+        """Close the write end, unless the transport is frozen or pieces are still being sent."""
+        if not self._pieces and not self.frozen:
+            self._inner.write_eof()
 
     def abort(self) -> None:
         """Close the transport immediately, discarding buffered data."""
