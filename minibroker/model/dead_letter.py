@@ -6,8 +6,8 @@ Source: RabbitMQ documentation, "Dead Letter Exchanges"; RabbitMQ's `mc:record_d
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Hashable
+from collections import Counter, deque
+from collections.abc import Hashable, Iterable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -177,7 +177,7 @@ class DeadLetters:
             if (death.queue, death.reason) == (queue, reason):
                 rest = tuple(other for other in before if other is not death)
                 return (death.incremented(), *rest)
-        keys, now = _visible_routing_keys(message), self.vhost.wall_clock() // 1000 * 1000
+        keys, now = _keys_without_bcc(message), self.vhost.wall_clock() // 1000 * 1000
         expiration = message.properties.expiration
         cache_key = queue, reason, message.exchange, keys, now, expiration
         if before or cache_key != self._first_death_key:
@@ -207,7 +207,8 @@ class DeadLetters:
 
         Source: `update_x_death_header` in RabbitMQ 3.10's `rabbit_dead_letter`.
         """
-        keys, now = _visible_routing_keys(message), self.vhost.wall_clock() // 1000 * 1000
+        keys = message.routing_key, *_split_extra_keys(message)[0]
+        now = self.vhost.wall_clock() // 1000 * 1000
         death = Death(queue, reason, message.exchange, keys, now, message.properties.expiration)
         headers = dict(message.headers)
         if "x-death" not in headers:
@@ -334,13 +335,30 @@ def _set_death_headers(
     headers[f"x-{which}-death-exchange"] = exchange
 
 
-def _visible_routing_keys(message: Message) -> tuple[str, ...]:
-    """Return the message's routing key and CC keys, omitting keys that only BCC contained."""
-    cc = message.headers.get("CC") if message.extra_keys else None
-    if not isinstance(cc, list | tuple):
+def _split_extra_keys(message: Message) -> tuple[list[str], list[str]]:
+    """Return the message's extra routing keys that are in its CC header, and those from BCC."""
+    header = message.headers.get("CC")
+    cc = header if isinstance(header, list | tuple) else ()
+    return _partition(message.extra_keys, (key for key in cc if isinstance(key, str)))
+
+
+def _keys_without_bcc(message: Message) -> tuple[str, ...]:
+    """Return all routing keys, minus the first occurrence of each BCC key, as RabbitMQ does."""
+    if not message.extra_keys:
         return (message.routing_key,)
-    keys = {key for key in cc if isinstance(key, str)}
-    return message.routing_key, *(key for key in message.extra_keys if key in keys)
+    bcc = _split_extra_keys(message)[1]
+    return tuple(_partition((message.routing_key, *message.extra_keys), bcc)[1])
+
+
+def _partition(keys: Iterable[str], selection: Iterable[str]) -> tuple[list[str], list[str]]:
+    """Split `keys` into the earliest match for each item of `selection`, and the rest."""
+    remaining = Counter(selection)
+    selected: list[str] = []
+    rest: list[str] = []
+    for key in keys:
+        (selected if remaining[key] > 0 else rest).append(key)
+        remaining[key] -= 1
+    return selected, rest
 
 
 def _read_deaths(header: FieldValue) -> tuple[Death, ...]:

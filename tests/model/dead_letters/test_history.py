@@ -87,6 +87,31 @@ def test_a_death_has_count_reason_queue_time_exchange_and_routing_keys(
 
 
 @pytest.mark.semantics(105)
+@EACH_PROFILE
+@pytest.mark.parametrize(
+    ("cc", "bcc", "in_3_10", "later"),
+    [
+        ("a", "a", "qa", "qa"),
+        ("ab", "ca", "qab", "qba"),
+        ("aa", "", "qaa", "qaa"),
+        ("aba", "a", "qaba", "qbaa"),
+        ("", "q", "q", "q"),
+        ("qa", "q", "qqa", "qaq"),
+        ("a", "qb", "qa", "aq"),
+    ],
+)  # each letter is a key; recorded with RabbitMQ 3.10, 3.13 and 4.2
+def test_bcc_keys_add_nothing_to_the_routing_keys_of_a_death(
+    make_channel, profile, cc, bcc, in_3_10, later
+):
+    channel = make_channel(profile)
+    declare(channel, "q", "dead")
+    channel.publish("", "q", b"m", Properties(headers={"CC": list(cc), "BCC": list(bcc)}))
+    rejected(channel, "q")
+    (death,) = deaths(next_message(channel, "dead"))
+    assert death["routing-keys"] == list(in_3_10 if profile == "rabbitmq-3.10" else later)
+
+
+@pytest.mark.semantics(105)
 def test_deaths_are_newest_first_one_for_each_queue_and_reason(
     clock: ManualClock, make_channel: Callable[[str], Channel]
 ) -> None:
