@@ -29,7 +29,7 @@ from ..model.message_size import properties_size
 from ..model.method_table import METHODS, call
 from ..model.queues import Entry
 from ..wire.amqp import spec
-from ..wire.amqp.frames import method_frame
+from ..wire.amqp.frames import Piece, method_frame
 from ..wire.amqp.spec import MethodRecord
 from ..wire.fields import short
 from ..wire.properties import Properties
@@ -101,6 +101,8 @@ class MethodConnection(ServerConnection):
         """The protocol's `ServerChannel` instances, by channel number."""
         self.method_frame = method_frame
         """The method encoder, which is replaced for AMQP 0-8 clients."""
+        self._close_replies: dict[int, Piece] = {}
+        """The last `channel.close-ok` frame of each channel number that has not been reopened."""
 
     # -- Protocol hooks
 
@@ -174,6 +176,7 @@ class MethodConnection(ServerConnection):
 
     def _connection_method(self, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionClose):
+            self._withdraw_close_replies()
             self.close_model()
             self.send(0, spec.ConnectionCloseOk())
             self.linger("closed by the client")
@@ -185,6 +188,15 @@ class MethodConnection(ServerConnection):
             self.send(0, spec.ConnectionUpdateSecretOk())
         elif not self.handshake_method(method):
             raise ChannelInvalid(f"unexpected method in connection state {self.state.value}")
+
+    def _withdraw_close_replies(self) -> None:
+        """Remove `channel.close-ok` frames from the pending output, on `connection.close`.
+
+        RabbitMQ sends none at this point, and a client may have discarded its channels already.
+        """
+        # Compare by identity, because a message body could contain the same bytes.
+        replies = set(map(id, self._close_replies.values()))
+        self.out[:] = [piece for piece in self.out if id(piece) not in replies]
 
     def _open_channel(self, number: int, method: MethodRecord) -> None:
         if self.model is None or self.state is not OPEN:
@@ -200,13 +212,14 @@ class MethodConnection(ServerConnection):
             )
             return
         self.channels[number] = self.new_channel(number, self.model.channel(number))
+        self._close_replies.pop(number, None)
         self.send(number, spec.ChannelOpenOk())
 
     def _close_method(self, channel: ServerChannel, ids: tuple[int, int]) -> None:
         if ids == CLOSE_OK:
             del self.channels[channel.number]
         elif ids == CLOSE:  # simultaneous close: the reply to the server's is still due
-            self.send(channel.number, spec.ChannelCloseOk())
+            self.send_channel_close_ok(channel.number)
         elif ids == OPEN_CHANNEL:
             self.fail(ChannelInvalid("second 'channel.open' seen"), *ids)
 
@@ -234,6 +247,11 @@ class MethodConnection(ServerConnection):
         frame = self.method_frame(number, method)
         self.reply_bytes += len(frame)
         self.out.append(frame)
+
+    def send_channel_close_ok(self, number: int) -> None:
+        """Queue `channel.close-ok`, which a `connection.close` in the same input withdraws."""
+        self.send(number, spec.ChannelCloseOk())
+        self._close_replies[number] = self.out[-1]
 
     def send_content(self, number: int, method: MethodRecord, message: Message) -> None:
         """Queue a method and its message for sending."""
@@ -462,11 +480,11 @@ def _get(channel: ServerChannel, method: spec.BasicGet) -> MethodRecord | None:
     return None
 
 
-def _close(channel: ServerChannel, _: spec.ChannelClose) -> MethodRecord:
+def _close(channel: ServerChannel, _: spec.ChannelClose) -> None:
     del channel.connection.channels[channel.number]
     channel.model.close()
     channel.connection.deliveries.clear_cache()
-    return spec.ChannelCloseOk()
+    channel.connection.send_channel_close_ok(channel.number)
 
 
 def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:

@@ -26,7 +26,7 @@ class Heartbeats:
         self.received = False
         """Whether any bytes arrived since the last check. Set by the reading code."""
         self.sent = False
-        """Whether any bytes were sent since the last check. Set by the writing code."""
+        """Whether more than a heartbeat was sent since the last check. Set by the writing code."""
         self.paused = False
         """Whether the timeout is suspended because the server has stopped reading from
         the client.

@@ -81,6 +81,11 @@ OWN_CLIENT = "MiniBroker client"
 """The `product` property of `minibroker_client`."""
 IDLE_INTERVAL = 0.1
 """Seconds without input after which a closing server stops waiting for `minibroker_client`."""
+HALF_CLOSE_DELAY = 0.5
+"""Seconds between `connection.close-ok` and the end of the server's output.
+
+RabbitMQ lets the client close first, so a client may report an immediate end as an error.
+"""
 Received = TypeVar("Received")
 
 
@@ -428,6 +433,8 @@ class _Socket(asyncio.BufferedProtocol):
         self._first_bytes: bytes | None = b""
         """The bytes received while the protocol is still unknown; `None` once it is detected."""
         self._logged_in = False
+        self._linger_timer: asyncio.TimerHandle | None = None
+        """Ends the output if the client keeps its socket open after `connection.close-ok`."""
 
     # -- Callbacks from asyncio
 
@@ -532,6 +539,8 @@ class _Socket(asyncio.BufferedProtocol):
         if self._lost:
             return
         self._lost = True
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
         try:
             if isinstance(exc, ConnectionError) and self._first_bytes is None:
                 self._read_rest()
@@ -574,12 +583,11 @@ class _Socket(asyncio.BufferedProtocol):
     def flush(self) -> None:
         """Write pending output, then close the socket, or pause or resume reading as needed."""
         protocol = self.protocol
-        transport = self.transport
         self._reads = 0
         if self._lost:
             return
         if protocol.aborted:
-            transport.abort()
+            self.transport.abort()
             return
         self._write()
         if (self._writing_paused or self._unwritten) and not (
@@ -601,11 +609,33 @@ class _Socket(asyncio.BufferedProtocol):
             if protocol.ending:
                 self._close()
                 return
-        if not protocol.reading:
+            if protocol.discarding and self._linger_timer is None:
+                self._linger()
+        self._update_reading()
+
+    def _update_reading(self) -> None:
+        if not self.protocol.reading:
             self._pause_reading()
         elif self._reading_paused:
             self._reading_paused = False
-            transport.resume_reading()
+            self.transport.resume_reading()
+
+    def _linger(self) -> None:
+        """Schedule the end of the output, for a client that waits for it after `close-ok`.
+
+        A half-close cannot cause a TCP reset, because the server keeps reading. TLS transports have
+        none, so they are closed when RabbitMQ closes them: after one heartbeat interval.
+        """
+        call_later, interval = self.server.loop.call_later, self.protocol.heartbeats.interval
+        if self.transport.can_write_eof():
+            self._linger_timer = call_later(HALF_CLOSE_DELAY, self._half_close)
+        elif interval:
+            self._linger_timer = call_later(interval, self._close)
+
+    def _half_close(self) -> None:
+        if not self.transport.is_closing():
+            with suppress(OSError):  # the client has just reset the connection
+                self.transport.write_eof()
 
     def _close(self) -> None:
         transport = self.transport

@@ -308,7 +308,8 @@ class ServerConnection(AbstractServerConnection):
             if self.full:
                 self.owner.wake()  # reading can resume
             self.reply_bytes = self._bytes_since_drain = 0
-            if out:
+            # A heartbeat that counted as traffic would suppress the next one.
+            if out and (len(out) > 1 or out[0] is not self.heartbeat_frame):
                 self.heartbeats.sent = True
             return out
 
@@ -406,7 +407,7 @@ class ServerConnection(AbstractServerConnection):
         self.set_deadline(self.settings.handshake_timeout, self._timeout_reason)
 
     def _send_heartbeat(self) -> None:
-        if self.heartbeat_frame:
+        if self.heartbeat_frame and self.state is not CLOSED:
             self.out.append(self.heartbeat_frame)
         self.owner.wake()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,6 +15,7 @@ from ..broker.conftest import clock, make_broker
 from .pair import Client
 
 if TYPE_CHECKING:
+    import ssl
     from collections.abc import Callable, Iterator
 
 __all__ = ["broker", "client", "clock", "make_broker", "running", "serve", "stopped"]
@@ -41,8 +43,10 @@ def serve(request: pytest.FixtureRequest) -> Iterator[Callable[..., HostedServer
         pytest.importorskip("uvloop")
     servers: list[HostedServer] = []
 
-    def begin(broker: Broker, settings: ServerSettings | None = None) -> HostedServer:
-        servers.append(HostedServer(broker, LOOPBACK, settings, uvloop=uvloop))
+    def begin(
+        broker: Broker, settings: ServerSettings | None = None, tls: ssl.SSLContext | None = None
+    ) -> HostedServer:
+        servers.append(HostedServer(broker, replace(LOOPBACK, tls=tls), settings, uvloop=uvloop))
         return servers[-1]
 
     yield begin

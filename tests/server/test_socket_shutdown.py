@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import socket
+import ssl
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from minibroker.server import ServerSettings
+import pytest
+
+from minibroker.server import ServerSettings, listener
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.native import LOGIN, MAGIC, frame
@@ -74,9 +78,60 @@ def test_input_before_the_reply_to_the_brokers_close_is_discarded(
     assert running.vhosts["/"].queues["q"].message_count == 0
 
 
-def test_a_client_that_never_closes_its_socket_is_dropped_after_a_timeout(
-    stopped: Broker, clock: ManualClock, serve: Callable[..., HostedServer]
+def test_a_client_that_waits_after_close_ok_gets_the_end_of_the_output_without_a_reset(
+    stopped: Broker, serve: Callable[..., HostedServer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(listener, "HALF_CLOSE_DELAY", 0)
+    with Caller(serve(stopped).url) as caller:
+        caller.open()
+        caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
+        assert caller.socket.recv(1) == b""
+        caller.send(LATE)
+
+
+@pytest.fixture(scope="module")
+def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """The TLS contexts of a server, and of a client that trusts it."""
+    authority = pytest.importorskip("trustme").CA()
+    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
+    authority.issue_cert("localhost").configure_cert(server)
+    authority.configure_trust(client)
+    return server, client
+
+
+def test_a_tls_socket_is_closed_one_heartbeat_interval_after_close_ok(stopped, serve, contexts):
+    with Caller(serve(stopped, tls=contexts[0]).url) as caller:
+        caller.socket = contexts[1].wrap_socket(caller.socket, server_hostname="localhost")
+        caller.open(heartbeat=1)
+        caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
+        assert caller.receive() == b""
+
+
+def test_close_ok_together_with_the_end_of_tls_logs_no_error(stopped, serve, contexts, caplog):
+    server = serve(stopped, tls=contexts[0])
+    with Caller(server.url) as caller:
+        caller.socket = contexts[1].wrap_socket(caller.socket, server_hostname="localhost")
+        caller.open()
+        caller.ask(0, spec.ConnectionOpen(), spec.ConnectionClose)  # a second one is an error
+
+        def reply_and_end(_):  # in the server's loop, so that it reads both at once
+            caller.send(method_frame(0, spec.ConnectionCloseOk()))
+            caller.socket.setblocking(False)
+            with suppress(ssl.SSLWantReadError):
+                caller.socket.unwrap()
+
+        server.call_in_loop(reply_and_end)
+        server.close()
+    assert not [each for each in caplog.records if each.levelname == "ERROR"]
+
+
+def test_a_client_that_never_closes_its_socket_is_dropped_after_a_timeout(
+    stopped: Broker,
+    clock: ManualClock,
+    serve: Callable[..., HostedServer],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(listener, "HALF_CLOSE_DELAY", 3600)
     server = serve(stopped, ServerSettings(close_timeout=5))
     with Caller(server.url) as caller:
         caller.open()

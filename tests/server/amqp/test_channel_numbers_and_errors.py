@@ -71,6 +71,20 @@ def test_earlier_deliveries_precede_close_ok(client: Client) -> None:
     assert [type(each.method) for each in said] == [spec.BasicDeliver, spec.ConnectionCloseOk]
 
 
+def test_connection_close_withdraws_unsent_channel_close_oks(broker: Broker) -> None:
+    client, close = Client(broker).open(1, 2, 3), spec.ChannelClose()
+    methods = [
+        (1, close), (2, spec.BasicQos()), (2, close), (3, close), (3, spec.ChannelOpen()),
+        (0, spec.ConnectionClose()),
+    ]  # fmt: skip
+    assert client.feed(b"".join(method_frame(*each) for each in methods)) == [
+        Said(2, spec.BasicQosOk()),
+        Said(3, spec.ChannelCloseOk()),  # without it, the next reply would make no sense
+        Said(3, spec.ChannelOpenOk()),
+        Said(0, spec.ConnectionCloseOk()),
+    ]
+
+
 def test_both_sides_may_close_at_the_same_time(client: Client) -> None:
     client.server.fail(ConnectionForced("shutdown"))
     said = client.send(0, spec.ConnectionClose())

@@ -116,8 +116,9 @@ def test_an_idle_connection_sends_heartbeats(broker: Broker, clock: ManualClock)
     clock.advance(5)
     assert client.outlet.woken_times > woken
     assert client.raw() == HEARTBEAT_FRAME
-    clock.advance(5)
-    assert client.raw() == b""  # a heartbeat went out
+    for _ in range(3):
+        clock.advance(5)
+        assert client.raw() == HEARTBEAT_FRAME
 
 
 @pytest.mark.semantics(9)
