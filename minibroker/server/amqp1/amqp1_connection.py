@@ -32,6 +32,7 @@ from ...wire.amqp1.records import (
 )
 from ...wire.amqp1.values import Array, Budget, Symbol
 from ..amqp.handshake import server_properties
+from ..node_name import node_name
 from ..protocol import (
     CLOSED,
     CLOSING,
@@ -45,7 +46,6 @@ from ..sasl import LoginRefused
 from .attaching import attach
 from .conditions import NOT_ALLOWED, ConditionError, error_record
 from .conversion import to_field
-from .management import NODE
 from .publisher import PrefixCache
 from .session import Session
 
@@ -256,9 +256,10 @@ class AMQP1Connection(ServerConnection):
         self._send_open(highest, interval * 1000)
 
     def _send_open(self, highest_channel: int, idle: int) -> None:
-        properties = {**server_properties(self.broker.profile), "node": NODE}.items()
+        node = node_name()
+        properties = {**server_properties(self.broker.profile), "node": node}.items()
         answer = Open(
-            container_id=NODE,
+            container_id=node,
             max_frame_size=self._max_incoming_frame,
             channel_max=highest_channel,
             idle_time_out=idle or None,
@@ -348,13 +349,15 @@ class AMQP1Connection(ServerConnection):
         self.hang_up("closed by the client" if self.state is not CLOSING else "")
 
     def send_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """Send `close` with the error. An unauthenticated client is disconnected without it."""
-        if not self.user:
+        """Send `close` with the error or, like RabbitMQ, just disconnect during the handshake.
+
+        `close` must follow an `open`. RabbitMQ's Python client would treat that pair as a lost
+        connection, and reconnect indefinitely.
+        """
+        if self._open_sent:
+            self._send_record(Close(error_record(error)))
+        else:
             self.hang_up("")
-            return
-        if not self._open_sent:  # the protocol requires `open` before `close`
-            self._send_open(0, 0)
-        self._send_record(Close(error_record(error)))
 
     def close_model(self) -> None:
         """Close the model connection and all sessions."""

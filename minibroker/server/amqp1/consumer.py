@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...errors import SyntaxInvalid
+from ...errors import AccessRefused, SyntaxInvalid
 from ...model import credit
 from ...model.queues import Consumer, Entry
 from ...wire.amqp.table import ENCODING_ERRORS
@@ -177,6 +177,15 @@ class ConsumerLink(OutgoingLink):
             self._sections = delivery_sections(entry)
             self._last = None if depends_on_body(message.properties) else entry
         return self._sections
+
+    def cancelled(self) -> None:
+        """Detach the link, because it has lost its read permission or its queue."""
+        try:
+            self.session.model.connection.access.check("read", "queue", self.consumer.queue.name)
+        except AccessRefused as error:
+            self.session.detach(self, error)
+        else:
+            self.session.queue_deleted(self)
 
     def close(self) -> None:
         """Cancel the consumer and requeue its unsettled deliveries."""

@@ -435,7 +435,11 @@ def _ascii(text: str | None) -> str | None:
 
 
 def from_field(value: Any) -> Any:
-    """Convert a field table value to an AMQP 1.0 value."""
+    """Convert a field table value to an AMQP 1.0 value that is ready for `encode`."""
+    if isinstance(value, bool):
+        # RabbitMQ uses the two-byte encoding, which rhea decodes as 0 or 1. RabbitMQ's JavaScript
+        # client relies on that.
+        return Encoded(bytes((0x56, value)))
     if isinstance(value, FarTimestamp):
         return Timestamp(min(value * 1000, (1 << 63) - 1))
     if isinstance(value, datetime):

@@ -1,4 +1,4 @@
-"""The `/management` node: HTTP-style requests that declare, bind, purge and delete.
+"""The `/management` node: requests that declare, bind, purge, delete and refresh a token.
 
 A client attaches two links with the same name, one for requests and one for responses. Source:
 OASIS "AMQP Link Pairing 1.0" and "HTTP over AMQP 1.0"; RabbitMQ's `rabbit_amqp_management`.
@@ -13,7 +13,14 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote
 from zlib import crc32
 
-from ...errors import AMQPError, CommandInvalid, NotFound, PreconditionFailed
+from ...errors import (
+    AccessRefused,
+    AMQPError,
+    CommandInvalid,
+    NotAllowed,
+    NotFound,
+    PreconditionFailed,
+)
 from ...model.channel import Channel
 from ...model.exchanges import Binding, check_type
 from ...wire.amqp import encode_table
@@ -21,6 +28,8 @@ from ...wire.amqp1.records import Attach, Flow, MessageProperties
 from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
 from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
 from ...wire.typed_values import UnsignedInt
+from ..node_name import node_name
+from ..served_broker import ServedBroker
 from .addresses import MAX_ADDRESS, find_queue
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError
 from .consumer import OutgoingLink
@@ -29,8 +38,6 @@ from .publisher import IncomingLink
 from .session import SETTLED, Session
 from .unsettled import SERIAL_MODULUS
 
-NODE = "rabbit@localhost"
-"""The node name that this broker reports wherever RabbitMQ names a cluster node."""
 _BINDING = re.compile(
     r"src=([0-9A-Za-z\-._~%]+);dst([eq])=([0-9A-Za-z\-._~%]+);"
     r"key=([0-9A-Za-z\-._~%]*);args=([0-9A-Za-z\-_]*)"
@@ -97,7 +104,7 @@ class RequestLink(IncomingLink):
         value = body.value if isinstance(body, Described) else request.body or None
         pair.spend_credit()
         status, answer = _execute(
-            self.session.model, request_properties.subject or "", request_properties.to or "", value
+            self.session, request_properties.subject or "", request_properties.to or "", value
         )
         response_properties = MessageProperties(
             subject=str(status), correlation_id=request_properties.message_id
@@ -111,6 +118,7 @@ class RequestLink(IncomingLink):
 class Request(NamedTuple):
     """The argument of a route handler. An `AMQPError` from the handler becomes the status code."""
 
+    broker: ServedBroker
     channel: Channel
     name: str
     """The path segment after the resource type, such as the queue name."""
@@ -118,7 +126,7 @@ class Request(NamedTuple):
     body: Any
 
 
-def _execute(channel: Channel, method: str, target: str, body: Any) -> tuple[int, Any]:
+def _execute(session: Session, method: str, target: str, body: Any) -> tuple[int, Any]:
     """Run a request and return the status code and body of its response."""
     if len(target) > MAX_ADDRESS:
         return 400, f"the request's address is longer than {MAX_ADDRESS} characters"
@@ -126,12 +134,13 @@ def _execute(channel: Channel, method: str, target: str, body: Any) -> tuple[int
     kind, _, rest = path.lstrip("/").partition("/")
     name, *further = rest.split("/")
     shape = "/".join([kind, *(["NAME"] if name else []), *further])
-    handle = _ROUTES.get(f"{method} /{shape}")
+    handle = _ROUTES.get(f"{method} /{shape}") or _ROUTES.get(f"{method} {path}")
     if handle is None:
         return 400, f"unsupported management request: {method} {target}"
     name = name if kind == "bindings" else unquote(name)
+    parameters = dict(parse_qsl(query, keep_blank_values=True))
     try:
-        return handle(Request(channel, name, dict(parse_qsl(query, keep_blank_values=True)), body))
+        return handle(Request(session.connection.broker, session.model, name, parameters, body))
     except NotFound as error:
         return 404, str(error)
     except PreconditionFailed as error:
@@ -167,13 +176,13 @@ def _get_queue(request: Request) -> tuple[int, Any]:
         "consumer_count": UnsignedInt(len(queue.consumers)),
         "name": queue.name,
         "vhost": vhost.name,
-        "durable": declared.durable,
-        "auto_delete": declared.auto_delete,
-        "exclusive": declared.exclusive,
+        "durable": from_field(declared.durable),
+        "auto_delete": from_field(declared.auto_delete),
+        "exclusive": from_field(declared.exclusive),
         "type": kind,
         "arguments": {name: from_field(value) for name, value in arguments.items()},
-        "leader": NODE,
-        "replicas": Array([NODE]),
+        "leader": node_name(),
+        "replicas": Array([node_name()]),
     }
 
 
@@ -305,6 +314,21 @@ def _describe(binding: Binding, kind: str) -> dict[str, Any]:
     }
 
 
+# -- Authentication
+
+
+def _put_token(request: Request) -> tuple[int, Any]:
+    """Reload the user's permissions. As with RabbitMQ's internal users, any token is accepted."""
+    if not isinstance(request.body, bytes):
+        raise CommandInvalid("bad token: the request body must be binary")
+    connection = request.channel.connection
+    try:
+        request.broker.refresh_access(connection)
+    except NotAllowed as error:  # the user has lost access to the virtual host
+        connection.close(AccessRefused(str(error)))
+    return 204, None
+
+
 _ROUTES: dict[str, Callable[[Request], tuple[int, Any]]] = {
     "GET /queues/NAME": _get_queue,
     "PUT /queues/NAME": _put_queue,
@@ -315,5 +339,6 @@ _ROUTES: dict[str, Callable[[Request], tuple[int, Any]]] = {
     "POST /bindings": _post_binding,
     "GET /bindings": _get_bindings,
     "DELETE /bindings/NAME": _delete_binding,
+    "PUT /auth/tokens": _put_token,
 }
 """Request handlers by HTTP method and path pattern."""

@@ -92,6 +92,9 @@ class Link:
             self.session.connection.incomplete.remove(len(self.incomplete))
             self.incomplete = None
 
+    def cancelled(self) -> None:
+        """Handle the broker's cancellation of the link's consumer."""
+
     def close(self) -> None:
         """Release the link's resources after it is detached."""
 
@@ -283,7 +286,7 @@ class Session:
         """Detach the link of a consumer that the broker has cancelled."""
         link = self.links.get(int(event.consumer_tag))
         if link is not None:
-            self.queue_deleted(link)
+            link.cancelled()
 
     def queue_deleted(self, link: Link) -> None:
         """Detach a link whose queue was deleted."""

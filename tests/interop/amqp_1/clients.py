@@ -153,6 +153,16 @@ answering.close()
 print(json.dumps(said))
 """
 
+MISSING_VHOST = """
+import json, sys
+from rabbitmq_amqp_python_client import Environment
+
+try:
+    Environment(uri=sys.argv[1] + "/missing").connection().dial()
+except Exception as error:
+    print(json.dumps(type(error).__name__))
+"""
+
 
 def python(venv, program, url, directory):
     return json.loads(run([in_venv(venv, "bin/python"), "-c", program, url], directory))
@@ -180,6 +190,10 @@ def rabbitmqs_own_filters_a_stream_and_gets_a_reply(url, directory):
     }
 
 
+def rabbitmqs_own_raises_for_a_missing_virtual_host(url, directory):
+    assert python("rabbitmq-amqp", MISSING_VHOST, url, directory) == "ConnectionException"
+
+
 def rhea_publishes_and_consumes(url, directory):
     node = next(each for each in LANGUAGES if each.name == "node")
     command = node.build(directory)[0]
@@ -195,5 +209,6 @@ CLIENTS = (
     proton_publishes_and_consumes,
     rabbitmqs_own_declares_publishes_and_consumes,
     rabbitmqs_own_filters_a_stream_and_gets_a_reply,
+    rabbitmqs_own_raises_for_a_missing_virtual_host,
     rhea_publishes_and_consumes,
 )

@@ -3,6 +3,7 @@
 Each waits for the specific frames that it expects, so none depends on timing.
 """
 
+import re
 import socket
 from contextlib import closing
 from datetime import UTC, datetime
@@ -364,6 +365,21 @@ def management(peer):
         ("GET", f"/bindings?src={name}&dstq={name}&key=k+%2B"), ("DELETE", "/bindings/odd"),
         ("DELETE", f"/bindings/src={name};dstq={name};key=k%20%2B;args="),
         ("DELETE", f"{queue}/messages"), ("DELETE", queue), ("DELETE", exchange),
+        ("PUT", "/auth/tokens", b"any token"),
     ]  # fmt: skip
     peer.manage()
     return [peer.request(*each) for each in requests]
+
+
+@program(())
+def boolean_encodings(peer):
+    peer.manage()
+    peer.request("PUT", f"/queues/{peer.name}", {"arguments": {"x-flag": False}})
+    response = peer.payload
+    peer.receiver(f"/queues/{peer.name}")
+    headers = {"flag": True, "x-flag": False}
+    peer.channel.basic_publish("", peer.name, b"", pika.BasicProperties(headers=headers))
+    peer.heard(Transfer)
+    return sorted(
+        re.findall(rb"(durable|exclusive|auto_delete|flag)(V.|.)", response + peer.payload)
+    )

@@ -80,18 +80,25 @@ def test_the_host_name_selects_the_virtual_host(broker: Broker) -> None:
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
-        ({"hostname": "vhost:none"}, "amqp:not-allowed"),
-        ({"max_frame_size": 100}, "amqp:frame-size-too-small"),
-        ({"idle_time_out": 10}, "amqp:not-allowed"),
+        ({"hostname": "vhost:none"}, "vhost none not found"),
+        ({"hostname": "vhost:forbidden"}, "refused for user 'guest'"),
+        ({"max_frame_size": 100}, "max_frame_size (100)"),
+        ({"idle_time_out": 10}, "idle-time-out (10 ms)"),
     ],
 )
-def test_a_rejected_open_gets_a_close_with_the_reason(
+def test_a_rejected_open_closes_the_socket_and_logs_the_reason(
     broker: Broker, fields: dict[str, Any], expected: str
 ) -> None:
+    broker.add_vhost("forbidden")
+    broker.add_user("guest", password="guest")
+    broker.set_permissions("guest")
     client = Client(broker)
     client.send(SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + AMQP1_HEADER)
+    client.said.clear()
     client.ask(Open("test", **fields))
-    assert condition(client.heard(Close).error) == expected
+    assert not client.said
+    assert client.server.ending
+    assert expected in str(dict(client.outlet.events)["closing"]["reason"])
 
 
 def test_closing_is_answered(client: Client) -> None:

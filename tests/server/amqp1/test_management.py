@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.server.node_name import node_name
 from minibroker.wire.amqp1.frames import frame
-from minibroker.wire.amqp1.records import Detach, MessageProperties, Transfer
+from minibroker.wire.amqp1.records import Close, Detach, MessageProperties, Transfer
 from minibroker.wire.amqp1.sections import VALUE, read, section
 from minibroker.wire.amqp1.values import Described, Symbol, decode
 
@@ -27,8 +28,9 @@ class Manager(Client):
         asked = MessageProperties(message_id=1, to=path, subject=method, reply_to="$me")
         message = asked.encoded() + section(VALUE, body)
         self.send(frame(0, Transfer(0, 0, b"", 0, settled=True).encoded() + message))
-        (answer,) = self.bodies()
-        found = read(answer)
+        self.others = [each.record for each in self.said if not isinstance(each.record, Transfer)]
+        (self.answer,) = self.bodies()
+        found = read(self.answer)
         assert found.properties.correlation_id == 1
         assert found.application == {"http:response": "1.1"}
         value = decode(found.body)[0]
@@ -155,3 +157,37 @@ def test_a_binding_applies_only_to_the_queue_that_it_names(manager, name):
     manager.request("PUT", "/queues/q", {})
     binding = {"source": "amq.direct", "destination_queue": name, "binding_key": "k"}
     assert manager.request("POST", "/bindings", binding)[0] == 400
+
+
+def test_a_queue_is_described_with_two_byte_booleans_and_the_node_name(manager: Manager) -> None:
+    _, queue = manager.request("PUT", "/queues/q", {"arguments": {"x-flags": [True]}})
+    for encoded in (b"durable\x56\1", b"auto_delete\x56\0", b"exclusive\x56\0", b"\1\x56\1"):
+        assert encoded in manager.answer
+    assert (queue["leader"], list(queue["replicas"])) == (node_name(), [node_name()])
+
+
+def test_any_binary_token_is_accepted(manager: Manager) -> None:
+    assert manager.request("PUT", "/auth/tokens", b"anything") == (204, None)
+    status, text = manager.request("PUT", "/auth/tokens", "secret")
+    assert status == 400
+    assert "secret" not in text
+    assert manager.request("PUT", "/auth/other", b"anything")[0] == 400
+
+
+def test_a_token_refresh_applies_changed_permissions(broker: Broker) -> None:
+    broker.add_user("eve", password="secret")
+    broker.set_permissions("eve")
+    eve = paired(Manager(broker), response=b"\0eve\0secret")
+    eve.request("PUT", "/queues/q", {})
+    eve.receiver("/queues/q", 2)
+    eve.sender("/queues/q", 3)
+    broker.set_permissions("eve", write="", read="")
+    assert eve.request("PUT", "/auth/tokens", b"secret") == (204, None)
+    (consumer,) = (each for each in eve.others if isinstance(each, Detach))
+    eve.publish(b"m", 3)
+    for handle, detach in ((2, consumer), (3, eve.heard(Detach))):
+        assert (detach.handle, condition(detach.error)) == (handle, "amqp:unauthorized-access")
+    broker.clear_permissions("eve")
+    assert eve.request("PUT", "/auth/tokens", b"secret") == (204, None)
+    assert isinstance(eve.others[-1], Close)
+    assert condition(eve.others[-1].error) == "amqp:unauthorized-access"
