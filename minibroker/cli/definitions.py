@@ -45,31 +45,33 @@ rejected, 2 for a usage error or an unreachable broker."""
 logger = logging.getLogger("minibroker.serve")
 
 
-def import_files(broker: Broker, path: str) -> set[str]:
+def import_files(broker: Broker, path: str) -> tuple[set[str], set[str]]:
     """Import a definitions file, or every `*.json` file of a directory in name order, for `serve`.
 
     Returns:
-        The names of the users that the files define.
+        The names of the users and the names of the virtual hosts that the files define.
 
     Raises:
         OptionError: A file cannot be read or imported.
     """
     location = Path(path)
     users: set[str] = set()
+    vhosts: set[str] = set()
     for file in sorted(location.glob("*.json")) if location.is_dir() else [location]:
         definitions = _read(str(file))
         try:
             changes = import_definitions(broker, definitions)
         except DefinitionsError as error:
             raise OptionError(f"{file}: {error}") from None
-        if definitions.get("original_vhost_name") is None:  # otherwise users are not imported
+        if definitions.get("original_vhost_name") is None:  # otherwise neither is imported
             users |= {user["name"] for user in definitions.get("users") or ()}
+            vhosts |= {vhost["name"] for vhost in definitions.get("vhosts") or ()}
         logger.info("imported definitions from %s: %s", file, changes)
         for text in changes.left_out:
             logger.warning("%s: %s", file, text)
     if not broker.users.by_name and broker.users.implicit_guest:
         logger.info("the definitions contain no users, so guest can log in with the password guest")
-    return users
+    return users, vhosts
 
 
 def _read(path: str) -> dict[str, Any]:

@@ -168,6 +168,10 @@ class Profile:
     """
     passive_declare_needs_permission: bool
     """Whether a passive declare requires at least one of the three permissions (120)."""
+    import_skips_dangling_bindings: bool = False
+    """Whether a definitions import skips a binding to a missing queue or exchange, instead of
+    failing.
+    """
 
 
 _V3_10 = Profile(
@@ -220,6 +224,7 @@ _V3_10 = Profile(
     texts_of_4=False,
     untyped_is_classic=False,
     passive_declare_needs_permission=False,
+    import_skips_dangling_bindings=True,
 )
 _V3_13 = replace(
     _V3_10,
@@ -236,6 +241,7 @@ _V3_13 = replace(
     last_death_headers=True,
     keeps_cc_with_dlrk=True,
     access_texts_with_verb=True,
+    import_skips_dangling_bindings=False,
 )
 _V4_2 = replace(
     _V3_13,

@@ -6,8 +6,9 @@ Source: RabbitMQ documentation, "Access Control".
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from typing import Self
 
 from ..errors import NotAllowed
 from .access import UNRESTRICTED, Access, Permissions, TopicPermissions
@@ -25,6 +26,23 @@ DUMMY_HASH = "AAAAAPEoQ8a3jY6DABRiJzkoKooQbXiBp2iGLke7d+FVKzJx"
 
 It is checked for an unknown user, so that the login takes as long as for a known one.
 """
+
+
+class Tags(frozenset[str]):
+    """A set of user tags that iterates in the order in which they were given, as in RabbitMQ."""
+
+    __slots__ = ("_order",)
+    _order: tuple[str, ...]
+
+    def __new__(cls, tags: Iterable[str] = ()) -> Self:
+        """Create the set. A repeated tag keeps its first position."""
+        order = tuple(dict.fromkeys(tags))
+        created = super().__new__(cls, order)
+        created._order = order
+        return created
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._order)
 
 
 @dataclass(slots=True)
@@ -61,13 +79,17 @@ class Users:
         """Whether `guest` can log in while there are no users."""
         self.guest_returns = True
         """Whether removing the last user restores the implicit `guest`, unlike on RabbitMQ."""
+        self.hashing: str | None = None
+        """The algorithm of imported hashes that do not name one (RabbitMQ's
+        `password_hashing_module`), such as "sha256". None accepts any algorithm.
+        """
         self.attempts: Counter[tuple[str, bool]] = Counter()
         """Login attempts, counted by protocol and success."""
 
     def add(self, name: str, tags: Iterable[str] = (), connections: int | None = None) -> None:
         """Add a user, or update an existing user's tags and connection limit."""
         user = self.by_name.setdefault(name, User(name))
-        user.tags = frozenset(tags)
+        user.tags = Tags(tags)
         user.max_connections = connections
 
     def get(self, name: str) -> User:
@@ -88,7 +110,12 @@ class Users:
         return name in self.by_name if self.by_name else self.implicit_guest and name == GUEST
 
     def verify(self, name: str, password: bytes) -> bool:
-        """Return whether a password is correct. Takes equally long for an unknown user."""
+        """Return whether a password is correct. Takes equally long for an unknown user.
+
+        As in RabbitMQ, an empty password is never correct, even if the stored hash matches it.
+        """
+        if not password:
+            return False
         if not self.by_name:
             return self.exists(name) and password == GUEST.encode()
         user = self.by_name.get(name)

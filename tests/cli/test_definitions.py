@@ -81,7 +81,7 @@ def test_errors_give_the_reason(
 def test_a_directory_is_imported_file_by_file(broker: Broker, tmp_path: Path) -> None:
     (tmp_path / "2.json").write_text('{"queues": [{"name": "jobs", "vhost": "shop"}]}')
     (tmp_path / "1.json").write_text('{"vhosts": [{"name": "shop"}], "users": [{"name": "ann"}]}')
-    assert import_files(broker, str(tmp_path)) == {"ann"}
+    assert import_files(broker, str(tmp_path)) == ({"ann"}, {"shop"})
     assert "jobs" in broker.vhosts["shop"].queues
     (tmp_path / "3.json").write_text("{")
     with pytest.raises(OptionError, match=r"3\.json: invalid JSON: line 1"):
@@ -111,7 +111,7 @@ def test_the_default_queue_type_applies_to_virtual_hosts_without_their_own(
     broker: Broker, url: str, tmp_path: Path
 ) -> None:
     file = tmp_path / "definitions.json"
-    vhosts = [{"name": "early"}, {"name": "own", "default_queue_type": "classic"}]
+    vhosts = [{"name": "early"}, {"name": "own", "metadata": {"default_queue_type": "classic"}}]
     queues = [{"name": "q", "vhost": name} for name in ("/", "early", "own")]
     file.write_text(json.dumps({"vhosts": vhosts, "queues": queues}))
     prepare(broker, collect({"default_queue_type": "quorum", "definitions": str(file)}, {}))

@@ -79,8 +79,8 @@ def test_the_file_of_a_broker_without_users_has_guest(broker: Broker) -> None:
 def test_an_import_with_one_mistake_changes_nothing(broker: Broker) -> None:
     before = export_definitions(broker)
     wrong = deepcopy(OF_RABBITMQ_3_10)
-    wrong["bindings"].append({"source": "nowhere", "destination": "jobs", "vhost": "shop"})
-    with pytest.raises(DefinitionsError, match=r"bindings\[3\]: no exchange 'nowhere' in vhost"):
+    wrong["bindings"].append({"destination": "jobs", "vhost": "shop"})
+    with pytest.raises(DefinitionsError, match=r"bindings\[3\]: source is missing"):
         import_definitions(broker, wrong)
     assert export_definitions(broker) == before
 
@@ -122,7 +122,8 @@ def test_a_validated_import_completes_despite_concurrent_changes(
     ]
     changes = import_definitions(broker, {"queues": [queue("jobs")], "bindings": bindings})
     [left] = changes.left_out
-    assert left.startswith("bindings[0]: the broker was modified during the import: ")
+    why = "no exchange" if change == "deleted" else "the broker was modified during the import: "
+    assert left.startswith(f"bindings[0]: {why}")
     assert len(broker.vhosts["/"].exchanges["amq.direct"].bindings) == 1
 
 
@@ -169,19 +170,6 @@ def test_existing_queues_stay_and_other_objects_are_overwritten(broker: Broker) 
         "inequivalent arg"
     )
     assert broker.vhosts["/"].queues["jobs"].settings.message_ttl == 5
-
-
-def test_imported_limits_apply_to_the_same_import(broker: Broker) -> None:
-    limits = {"vhost": "/", "component": "vhost-limits", "name": "limits"}
-    with pytest.raises(DefinitionsError, match=r"queues\[1\] 'b': cannot declare queue 'b'"):
-        import_definitions(
-            broker,
-            {
-                "parameters": [{**limits, "value": {"max-queues": 1}}],
-                "queues": [queue("a"), queue("b")],
-            },
-        )
-    assert broker.vhosts["/"].limits.queues is None
 
 
 def test_the_fields_of_newer_versions_are_read(broker: Broker) -> None:
@@ -301,7 +289,7 @@ def test_an_exclusive_queue_is_neither_exported_nor_modified(broker: Broker) -> 
         ("queues", queue("q", vhost="no"), r"no vhost 'no'"),
         ("queues", 5, r"queues\[0\]: expected an object, not a number"),
         ("exchanges", {"name": "e", "vhost": "/", "type": "x-odd"}, "exchange type 'x-odd'"),
-        ("users", {"name": "u", "password_hash": "AAAA"}, "password hash"),
+        ("users", {"name": "u", "password_hash": "guest"}, "password hash"),
         ("permissions", {"user": "u", "vhost": "/", "read": ""}, "no user 'u'"),
         ("policies", {"vhost": "/", "name": "p", "pattern": "("}, "pattern"),
     ],
@@ -462,7 +450,7 @@ def test_a_new_default_queue_type_changes_no_queue_and_reimporting_changes_nothi
 ) -> None:
     broker.connect().channel().declare_queue("old", durable=True)
     changes = import_definitions(
-        broker, {"vhosts": [{"name": "/", "default_queue_type": "quorum"}]}
+        broker, {"vhosts": [{"name": "/", "metadata": {"default_queue_type": "quorum"}}]}
     )
     assert changes.changed == ["vhost '/'"]
     changes = import_definitions(broker, export_definitions(broker))

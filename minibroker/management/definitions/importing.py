@@ -10,26 +10,30 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from ...common.json_values import kind_of
 from ...common.safe_text import safe_message
 from ...common.time_slices import run_in_slices
-from ...errors import AMQPError, PreconditionFailed
+from ...errors import AMQPError, NotFound, PreconditionFailed
 from ...model.access import TopicPermissions
 from ...model.arguments import QueueDeclaration, check_equivalent_exchange, check_equivalent_queue
 from ...model.commits import AtomicJob
 from ...model.connection import Connection
+from ...model.declare import RESERVED_PREFIX
 from ...model.exchanges import Binding, Destination, Exchange, ExchangeDeclaration
 from ...model.parameters import INTERNAL_COMPONENTS, PROTECTED
 from ...model.policy import Policy
+from ...model.queues import BaseQueue
 from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
 from ..managed_broker import ManagedBroker
 from ..to_json import VERBS
 from .changes import SECTIONS, Changes, difference
+from .credentials import credentials_of, has_md5_hashes, tags_of, user_tags
 from .exporting import export_definitions
 from .reading import DefinitionsError, checked, items, misspelled
 
@@ -37,6 +41,8 @@ PLUGIN_KEYS = frozenset({"federation-upstream", "federation-upstream-set", "shar
 """Policy keys that only RabbitMQ plugins use."""
 OBSOLETE_ARGUMENTS = frozenset({"x-queue-mode", "x-queue-version"})
 """Queue arguments that older RabbitMQ versions accept and newer ones reject."""
+UNDEFINED = "undefined"
+"""The queue type that RabbitMQ exports where none is set."""
 BINDINGS_PER_STEP = 5000
 """The number of bindings that an exchange gets at once, before clients are served again."""
 
@@ -79,6 +85,7 @@ def import_definitions(
         raise DefinitionsError(safe_message(f"no vhost {vhost!r}"))
     guest_stays = guest_stays and vhost is None and bool(definitions.get("users"))
     with broker.dry_run_copy() as copy:
+        copy.users.hashing = broker.users.hashing
         before = export_definitions(copy, transient=True)
         if guest_stays:
             copy.materialize_guest()
@@ -120,6 +127,12 @@ class _Importer:
         self.vhost = vhost
         self.left_out: list[str] = []
         self._connections: dict[str, Connection] = {}
+        self._hashing: str | None = None
+        """The algorithm of password hashes that do not name one. `None` accepts any."""
+        self._skipped_queues: set[tuple[str, str]] = set()
+        """The virtual host and name of each skipped queue, whose bindings are skipped too."""
+        self._limited: set[str] = set()
+        """The virtual hosts whose limits this import sets."""
         # These changes are collected and applied together, which one by one would be quadratic or
         # visible to clients in a half-finished state.
         self._topics: dict[tuple[str, str], tuple[JsonObject, list[TopicPermissions]]] = {}
@@ -130,6 +143,7 @@ class _Importer:
     def steps(self, definitions: Mapping[str, Any]) -> Iterator[None]:
         """Import one item per step, and apply the collected changes after their section."""
         self.left_out += map(safe_message, misspelled(definitions, SECTIONS))
+        self._hashing = "md5" if has_md5_hashes(definitions) else self.broker.users.hashing
         afterwards = {
             "topic_permissions": self._set_topics,
             "parameters": self._apply_policies,  # operator policies are parameters
@@ -203,12 +217,14 @@ class _Importer:
         name = item.text("name")
         self.broker.add_vhost(name)
         metadata = JsonObject({**item.fields, **item.table("metadata")}, item.location)
-        kind = metadata.text("default_queue_type", None)
+        kind = _defined(item.inner("metadata").text("default_queue_type", None))
+        if _defined(item.text("default_queue_type", None)) not in {None, kind}:
+            self._skip(item, "default_queue_type has an effect only inside metadata")
         self.broker.describe_vhost(
             name,
             description=metadata.text("description", None),
-            tags=_tags(metadata),
-            default_queue_type=None if kind in {"", "undefined"} else kind,
+            tags=tags_of(metadata),
+            default_queue_type=kind,
             protected=metadata.flag(PROTECTED) if PROTECTED in metadata.fields else None,
         )
         self._limit(name, item.inner("limits"))
@@ -216,6 +232,7 @@ class _Importer:
     def _limit(self, vhost: str, limits: JsonObject) -> None:
         if limits.fields:
             before = self.broker.vhosts[vhost].limits
+            self._limited.add(vhost)
             self.broker.set_limits(
                 vhost,
                 queues=limits.number("max-queues", None),
@@ -224,18 +241,19 @@ class _Importer:
             )
 
     def _user(self, item: JsonObject) -> None:
-        name, password = item.text("name"), item.text("password", None)
-        password_hash = item.text("password_hash", None) or None
-        limits = item.inner("limits")
+        name, limits = item.text("name"), item.inner("limits")
+        secret = credentials_of(item, self._hashing)
+        if secret.problem:
+            self._skip(item, f"the user cannot log in with a password: {secret.problem}")
         self.broker.add_user(
             name,
-            _tags(item) or (),
+            user_tags(item),
             limits.number("max-connections", None),
             channels=limits.number("max-channels", None),
-            password=password,
-            password_hash=password_hash,
+            password=secret.password,
+            password_hash=secret.password_hash,
         )
-        if password is None and password_hash is None:
+        if secret.password is None and secret.password_hash is None:
             self.broker.change_password(name, None)
 
     def _permissions(self, item: JsonObject) -> None:
@@ -249,9 +267,6 @@ class _Importer:
 
     def _topic_permissions(self, item: JsonObject) -> None:
         name, vhost = item.text("user"), item.text("vhost")
-        if vhost not in self.broker.users.get(name).permissions:
-            self._skip(item, f"{name!r} has no permissions in vhost {vhost!r}")
-            return
         topic = TopicPermissions(item.text("exchange"), item.text("write"), item.text("read"))
         self._topics.setdefault((name, vhost), (item, []))[1].append(topic)
 
@@ -260,8 +275,12 @@ class _Importer:
     ) -> None:
         user = self.broker.users.get(name)
         merged = {each.exchange: each for each in (*user.topics.get(vhost, ()), *topics)}
-        verbs = {verb: getattr(user.permissions[vhost], verb) for verb in VERBS}
-        self.broker.set_permissions(name, vhost, **verbs, topics=merged.values())
+        self.broker.model.vhost(vhost)  # raises if it does not exist
+        # Setting the last one stores all of them, in one journal record.
+        *user.topics[vhost], last = merged.values()
+        self.broker.set_topic_permissions(
+            name, vhost, last.exchange, write=last.write, read=last.read
+        )
 
     def _global_parameter(self, item: JsonObject) -> None:
         self.broker.set_parameter("", item.text("name"), item.fields.get("value"), vhost=None)
@@ -325,39 +344,61 @@ class _Importer:
             item.table("arguments"),
         )
         current = vhost.exchanges.get(declaration.name)
-        if current is None:
-            vhost.declarations.declare_exchange(declaration, self._connection(vhost), False)
-        else:
+        if current is not None:
             self._compare(item, check_equivalent_exchange, current, declaration, vhost.name)
+        elif declaration.name.startswith(RESERVED_PREFIX):
+            self._skip(item, f"names that start with {RESERVED_PREFIX!r} are reserved")
+        else:
+            vhost.declarations.declare_exchange(declaration, self._connection(vhost), False)
 
     def _queue(self, item: JsonObject) -> None:
         vhost = self._vhost_of(item)
-        name, kind = item.text("name"), item.text("type", None)
-        arguments = item.table("arguments")
-        server_named = name.startswith("amq.")  # another broker generated this name
-        current = vhost.queues.get(name)
-        if current is not None and current.kind == vhost.default_queue_type:
-            # The broker added this argument when the queue was declared.
-            kind = kind or current.declaration.arguments.get("x-queue-type")
-        if kind is not None or server_named:
-            arguments = {"x-queue-type": kind or "classic", **arguments}
-        if vhost.profile.queue_mode_refused:
-            for key in sorted(OBSOLETE_ARGUMENTS & arguments.keys()):
-                self._skip(item, f"{key} is not supported by RabbitMQ {vhost.profile.version}")
-                arguments = {each: arguments[each] for each in arguments if each != key}
+        name, kind = item.text("name"), _defined(item.text("type", None))
         declaration = QueueDeclaration(
             name,
             durable=item.flag("durable", True),
             auto_delete=item.flag("auto_delete"),
-            arguments=arguments,
+            arguments=self._queue_arguments(item, vhost, name),
             vhost=vhost.name,
-            server_named=server_named,
+            server_named=name.startswith(RESERVED_PREFIX),  # another broker generated this name
         )
-        if current is None:
-            vhost.declarations.declare_queue(declaration, self._connection(vhost), False)
-        else:
+        current = vhost.queues.get(name)
+        if current is not None:
             compare = check_equivalent_queue
             self._compare(item, compare, current.declaration, declaration, vhost.profile)
+        elif reason := _reason_to_skip(declaration):
+            self._skipped_queues.add((vhost.name, name))
+            self._skip(item, reason)
+        else:
+            created = self._declare_queue(vhost, declaration)
+            if created is not None and kind not in {None, created.kind}:
+                self._skip(item, "type has no effect; set the argument x-queue-type instead")
+
+    def _queue_arguments(self, item: JsonObject, vhost: VHost, name: str) -> dict[str, Any]:
+        arguments, current = dict(item.table("arguments")), vhost.queues.get(name)
+        if arguments.get("x-queue-type") == UNDEFINED:
+            del arguments["x-queue-type"]
+        added = None if current is None else current.declaration.arguments.get("x-queue-type")
+        if added is not None and added == vhost.default_queue_type:
+            # The broker added this argument when the queue was declared.
+            arguments = {"x-queue-type": added, **arguments}
+        if name.startswith(RESERVED_PREFIX):
+            arguments = {"x-queue-type": "classic", **arguments}
+        if vhost.profile.queue_mode_refused:
+            for key in sorted(OBSOLETE_ARGUMENTS & arguments.keys()):
+                self._skip(item, f"{key} is not supported by RabbitMQ {vhost.profile.version}")
+                del arguments[key]
+        return arguments
+
+    def _declare_queue(self, vhost: VHost, declaration: QueueDeclaration) -> BaseQueue | None:
+        """Declare a queue. An export can have more queues than its own limit allows."""
+        limits = vhost.limits
+        if vhost.name in self._limited:
+            vhost.limits = replace(limits, queues=None)
+        try:
+            return vhost.declarations.declare_queue(declaration, self._connection(vhost), False)
+        finally:
+            vhost.limits = limits
 
     def _compare(self, item: JsonObject, compare: Callable[..., None], *args: object) -> None:
         """Report an existing queue or exchange whose settings differ from those in the file."""
@@ -368,34 +409,51 @@ class _Importer:
 
     def _binding(self, item: JsonObject) -> None:
         vhost = self._vhost_of(item)
-        source = item.text("source")
-        if source.startswith("amq.rabbitmq.") and source not in vhost.exchanges:
-            self._skip(item, f"exchange {source!r} is internal to RabbitMQ")
-            return
-        destination_type = item.text("destination_type", "queue")
-        if destination_type not in {"queue", "exchange"}:
+        source, destination = item.text("source"), item.text("destination")
+        kind = item.text("destination_type", "queue")
+        key, arguments = item.text("routing_key", ""), item.table("arguments")
+        if kind not in {"queue", "exchange"}:
             raise ValueError("destination_type: expected queue or exchange")
-        binding = vhost.declarations.validate_binding(
-            destination_type,
-            item.text("destination"),
-            source,
-            item.text("routing_key", ""),
-            item.table("arguments"),
-            self._connection(vhost),
-        )
+        if not source and kind == "queue" and key == destination and key in vhost.queues:
+            return  # every queue has this binding
+        if reason := self._reason_not_to_bind(vhost, source, kind, destination):
+            self._skip(item, reason)
+            return
+        try:
+            binding = vhost.declarations.validate_binding(
+                kind, destination, source, key, arguments, self._connection(vhost)
+            )
+        except NotFound as error:
+            if not vhost.profile.import_skips_dangling_bindings:
+                raise
+            self._skip(item, str(error))
+            return
         if binding.source.find(binding.destination, binding.routing_key, binding.arguments) is None:
             self._bindings.setdefault((vhost, binding.source), []).append(binding)
 
+    def _reason_not_to_bind(self, vhost: VHost, source: str, kind: str, destination: str) -> str:
+        for name in (source, destination) if kind == "exchange" else (source,):
+            if not name:
+                return "bindings of the default exchange have no effect"
+            if name.startswith("amq.rabbitmq.") and name not in vhost.exchanges:
+                return f"exchange {name!r} is internal to RabbitMQ"
+        if kind == "queue" and (vhost.name, destination) in self._skipped_queues:
+            return f"queue {destination!r} was not imported"
+        return ""
 
-def _tags(item: JsonObject) -> str | list[str] | None:
-    """Return an item's tags: a list, or one comma-separated string as in older versions."""
-    tags = item.fields.get("tags")
-    if tags and not isinstance(tags, str | list | tuple | set | frozenset):
-        raise ValueError(f"tags: expected a list or a string, not {kind_of(tags)}")
-    for tag in tags or ():
-        if not isinstance(tag, str):
-            raise ValueError(f"tags: expected only strings, not {kind_of(tag)}")
-    return tags if tags is None or isinstance(tags, str) else list(tags or ())
+
+def _defined(queue_type: str | None) -> Any:
+    return None if queue_type in {"", UNDEFINED} else queue_type
+
+
+def _reason_to_skip(queue: QueueDeclaration) -> str:
+    """Return why RabbitMQ imports a file without this queue, or an empty string."""
+    kind = queue.arguments.get("x-queue-type")
+    if kind in ("quorum", "stream") and (queue.auto_delete or not queue.durable):
+        return f"a {kind} queue must be durable and must not be auto-delete"
+    if queue.server_named and not queue.durable:
+        return "a transient server-named queue belongs to the client that declared it"
+    return ""
 
 
 def _still_exists(vhost: VHost, end: Destination) -> bool:
