@@ -62,7 +62,7 @@ def make(
     if control is not None:
         resources += _test_control_resources(control)
     endpoint = partial(Endpoint, node, origins, BodyReader())
-    api = [Route(f"/api{each.path}", endpoint(each)) for each in resources]
+    api = [_route("/api", endpoint(each)) for each in resources]
     # Flower omits `/api` from its list requests if `--broker_api` has no trailing slash.
     root_resources = [*queues.LISTS, *metrics.resources(node)]
 
@@ -89,7 +89,7 @@ def make(
         Route("/api/live", live),
         WebSocketRoute("/ws", mqtt),
         *api,
-        *(Route(each.path, endpoint(each)) for each in root_resources),
+        *(_route("", endpoint(each)) for each in root_resources),
     ]
     app = Starlette(
         routes=routes,
@@ -108,6 +108,12 @@ def make(
         )
     app.router.redirect_slashes = False
     return app
+
+
+def _route(prefix: str, endpoint: Endpoint) -> Route:
+    route = Route(prefix + endpoint.resource.path, endpoint)
+    route.path_regex = endpoint.resource.pattern(prefix)  # Starlette's rejects empty segments
+    return route
 
 
 def _test_control_resources(control: Control) -> list[Resource]:

@@ -8,7 +8,6 @@ a `Content-Length`.
 from __future__ import annotations
 
 import asyncio
-import re
 import socket
 from http import HTTPStatus
 from urllib.parse import unquote
@@ -22,10 +21,7 @@ from .node import Node
 from .request import ApiRequest, ApiResponse, Resource
 
 LOGIN = Login(DIRECTORY_USER, frozenset({"administrator"}))
-PATTERNS = [
-    (re.compile("/api" + re.sub(r"{(\w+)}", r"(?P<\1>[^/]+)", each.path) + "/?"), each)
-    for each in RESOURCES
-]
+PATTERNS = [(each.pattern("/api"), each) for each in RESOURCES]
 
 
 class DirectoryApi:
@@ -80,7 +76,7 @@ class DirectoryApi:
 def _match(path: str) -> tuple[Resource, dict[str, str]]:
     """Return the resource for a raw path, and the decoded path parameters. Raises `ApiError`."""
     for pattern, resource in PATTERNS:
-        if found := pattern.fullmatch(path):
+        if found := pattern.match(path.removesuffix("/")):
             return resource, {name: unquote(value) for name, value in found.groupdict().items()}
     raise not_found()
 

@@ -52,7 +52,7 @@ class HostedApp:
         port: The port to listen on. 0 picks a free port.
         protocol: The protocol name that the HTTP API reports for this listener. With `tls`,
             `http` in the name becomes `https`.
-        beat: Called every five seconds.
+        beat: Called at the start, and then every five seconds.
         broker: A `Broker` that lists this server among its listeners, and closes it when the
             broker closes.
         settings: Its `handshake_timeout` is the time that a client has to send a request head.
@@ -110,6 +110,7 @@ class HostedApp:
 
     def _run(self) -> None:
         try:
+            self._beat()
             with selectors.DefaultSelector() as waiting:
                 for each in (*self._sockets, self._woken):
                     waiting.register(each, selectors.EVENT_READ)

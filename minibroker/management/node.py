@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import platform
-import socket
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 from typing import TypeVar
 from uuid import NAMESPACE_DNS, uuid5
 
 from ..model.statistics import Counts
+from ..server.node_name import node_name
 from ..server.settings import ServerSettings
+from .history import History
 from .managed_broker import ManagedBroker
-from .rates import History, Rates
+from .rates import Rates
 from .to_json import OMITTED, Fields, Row
 
 T = TypeVar("T")
@@ -26,8 +27,7 @@ class Node:
         self.settings = settings or ServerSettings()
         self.history = History(broker)
         self.rates = Rates()
-        self.name = f"rabbit@{socket.gethostname().partition('.')[0]}"
-        """The node name. Health checks derive the same name from the host name."""
+        self.name = node_name()
         self.python = f"{platform.python_implementation()} {platform.python_version()}"
         """The Python version, reported in place of RabbitMQ's Erlang version."""
 

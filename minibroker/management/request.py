@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -25,6 +26,8 @@ from .to_json import encode_json
 
 DEFAULT_EXCHANGE = "amq.default"
 """The name of the default exchange in URL paths."""
+EXCHANGE_PARTS = frozenset({"exchange", "destination"})
+"""The path parameters that contain an exchange name."""
 MAX_JSON_BODY = 2_000_000
 """The maximum size in bytes of a JSON body that contains neither a message nor definitions."""
 MAX_VALUES = 100_000
@@ -161,6 +164,17 @@ class Resource:
     """The handlers by HTTP method. The GET handler also serves HEAD."""
     required_tag: Tag | None = "management"
     """The user tag that is required; `None` if no login is required."""
+
+    def pattern(self, prefix: str) -> re.Pattern[str]:
+        """Return the regular expression for the raw path after `prefix`, without a trailing slash.
+
+        An exchange name may be empty, which means the default exchange.
+        """
+
+        def group(name: re.Match[str]) -> str:
+            return f"(?P<{name[1]}>[^/]{'*' if name[1] in EXCHANGE_PARTS else '+'})"
+
+        return re.compile(prefix + re.sub(r"{(\w+)}", group, self.path) + r"\Z")
 
 
 def json_response(status: int, found: object) -> ApiResponse:

@@ -93,7 +93,7 @@ def user_row(broker: ManagedBroker, user: User) -> Row:
         "name": user.name,
         "password_hash": user.password or "",
         "hashing_algorithm": f"rabbit_password_hashing_{algorithm}",
-        "tags": sorted(user.tags),
+        "tags": list(user.tags),
         "limits": broker.user_limits(user.name),
     }
 

@@ -114,3 +114,12 @@ def test_the_check_of_the_connection_limit_fails_when_that_is_reached(ask, broke
     assert ask("GET", path).status == 200
     with broker.connect():
         assert ask("GET", path).status == 503
+
+
+def test_deprecated_features_are_listed_and_their_use_is_detected(ask):
+    states = {each["name"]: each["state"] for each in ask.get("/deprecated-features")}
+    assert states["global_qos"] == states["transient_nonexcl_queues"] == "permitted"
+    assert ask.get("/deprecated-features/used") == []
+    ask("PUT", "/queues/%2F/q", {"durable": False})
+    (used,) = ask.get("/deprecated-features/used")
+    assert used["name"] == "transient_nonexcl_queues"

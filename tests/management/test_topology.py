@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from urllib.parse import quote
+
 import pytest
 
 from minibroker.common.time_slices import run_in_slices
@@ -208,3 +210,54 @@ def test_a_queue_is_shown_with_its_current_expiry(ask, broker):
     with vhost.lock:
         vhost.set_expiry(vhost.queues["q"], 7000)
     assert ask.get("/queues/%2F/q")["arguments"] == {"x-expires": 7000}
+
+
+BINDINGS = "/bindings/%2F/e/amq.topic/q/jobs"
+
+
+@pytest.mark.parametrize(
+    ("key", "forms"),
+    [
+        ("a.#", "a.%23 a.%2523 a.%23~"),
+        ("*.b", "*.b %2A.b %2a.b %252A.b"),
+        ("a:b", "a:b a%3Ab a%253Ab"),
+        ("a/b", "a%2Fb a%252Fb"),
+        ("50%", "50%25 50%2525"),
+        ("a%23", "a%252523"),
+        ("a~b", "a%257Eb"),
+        ("a b", "a+b a%2Bb a%20b a%2520b"),
+        ("a+b", "a%252Bb"),
+        ("é", "%C3%A9 %25C3%25A9"),
+        ("", "~ %7E"),
+    ],
+)
+def test_a_binding_is_found_by_every_form_of_its_properties_key(ask, key, forms):
+    ask("PUT", "/queues/%2F/jobs")
+    ask("POST", BINDINGS, {"routing_key": key, "arguments": {"other": 1}})
+    for form in forms.split():
+        ask("POST", BINDINGS, {"routing_key": key})
+        found = ask.get(f"{BINDINGS}/{form}")
+        assert (found["routing_key"], found["arguments"]) == (key, {})
+        assert ask("DELETE", f"{BINDINGS}/{form}").status == 204
+        assert ask("GET", f"{BINDINGS}/{form}").status == 404
+    (with_arguments,) = ask.get(BINDINGS)
+    assert ask("DELETE", f"{BINDINGS}/{quote(with_arguments['properties_key'], '')}").status == 204
+
+
+@pytest.mark.parametrize(
+    "path", ["/exchanges/%2F/{}/", "/exchanges/%2F/{}/bindings/source", "/bindings/%2F/e/{}/q/jobs"]
+)
+def test_an_empty_exchange_name_is_the_default_exchange(ask, path):
+    ask("PUT", "/queues/%2F/jobs")
+    assert ask.get(path.format("")) == ask.get(path.format("amq.default")) != []
+
+
+def test_the_export_has_transient_objects_and_restores_them(ask):
+    ask("PUT", "/queues/%2F/jobs")
+    ask("PUT", "/exchanges/%2F/events")
+    ask("POST", "/bindings/%2F/e/events/q/jobs")
+    exported = ask.get("/definitions/%2F")
+    assert [len(exported[kind]) for kind in ("queues", "exchanges", "bindings")] == [1, 1, 1]
+    ask("PUT", "/vhosts/copy")
+    assert ask("POST", "/definitions/copy", exported).status == 204
+    assert ask.get("/definitions/copy") == exported

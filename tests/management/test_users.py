@@ -150,3 +150,11 @@ def test_a_user_can_be_created_with_limits_and_permissions(ask):
 def test_a_rejected_user_is_not_created(ask, wrong):
     assert ask("PUT", "/users/ann", {"tags": "", **wrong}).status == 400
     assert ask("GET", "/users/ann").status == 404
+
+
+def test_tags_keep_their_order(broker, ask, as_user):
+    broker.materialize_guest()
+    tags = ["policymaker", "z", "management", "a"]
+    user = as_user("ann", ",".join(tags))
+    ask("PUT", "/user-limits/ann/max-channels", {"value": 1})
+    assert ask.get("/users/ann")["tags"] == user.get("/whoami")["tags"] == tags

@@ -7,6 +7,7 @@ from __future__ import annotations
 from ...model.queues import KINDS
 from ..errors import ApiError, bad_request, or_not_found
 from ..request import ApiRequest, ApiResponse, Resource
+from ..to_json import Row
 
 PLUGIN_LISTS = (
     "/shovels",
@@ -20,6 +21,7 @@ REPLICAS = "/queues/quorum/{vhost}/{queue}/replicas"
 REPLICAS_ON = "/queues/quorum/replicas/on"
 ETS = ("ets", "ets/relative", "ets/{filter}", "ets/{filter}/relative")
 """The paths for Erlang's in-memory (ETS) tables."""
+DEPRECATIONS_URL = "https://www.rabbitmq.com/release-information/deprecated-features-list"
 
 
 def _empty(request: ApiRequest) -> object:
@@ -49,6 +51,43 @@ def _feature_flags(_: ApiRequest) -> object:
 def _enable_feature(request: ApiRequest) -> None:
     if request.names["name"] not in {f"{kind}_queue" for kind in KINDS}:
         raise bad_request("unknown feature flag")
+
+
+def _deprecated(name: str, phase: str, provider: str = "rabbit") -> Row:
+    return {
+        "name": name,
+        "desc": "",
+        "doc_url": DEPRECATIONS_URL,
+        "deprecation_phase": phase,
+        "state": "permitted" if phase == "permitted_by_default" else "denied",
+        "provided_by": provider,
+    }
+
+
+def _phase(is_permitted: bool) -> str:
+    return "permitted_by_default" if is_permitted else "denied_by_default"
+
+
+def _deprecated_features(request: ApiRequest) -> object:
+    """List the features that RabbitMQ 4.2 deprecates, and whether the profile permits them."""
+    profile = request.broker.profile
+    return [
+        _deprecated("amqp_address_v1", _phase(True)),
+        _deprecated("amqp_filter_set_bug", _phase(True)),
+        _deprecated("classic_queue_mirroring", "removed"),
+        _deprecated("global_qos", _phase(profile.global_qos)),
+        _deprecated("management_metrics_collection", _phase(True), "rabbitmq_management_agent"),
+        _deprecated("queue_master_locator", _phase(not profile.master_locator_refused)),
+        _deprecated("ram_node_type", _phase(True)) | {"state": "denied"},
+        _deprecated("transient_nonexcl_queues", _phase(profile.transient_nonexclusive_queues)),
+    ]
+
+
+def _used_deprecated_features(request: ApiRequest) -> object:
+    """Report transient non-exclusive queues. RabbitMQ 4.2 does not detect global QoS either."""
+    queues = [queue for vhost in request.vhosts() for queue in list(vhost.queues.values())]
+    is_used = any(not each.declaration.durable and each.owner is None for each in queues)
+    return [_deprecated("transient_nonexcl_queues", _phase(True))] if is_used else []
 
 
 def _quorum_status(request: ApiRequest) -> object:
@@ -101,8 +140,8 @@ def _ets(_: ApiRequest) -> object:
 RESOURCES = (
     Resource("/feature-flags", {"GET": _feature_flags}, "administrator"),
     Resource("/feature-flags/{name}/enable", {"PUT": _enable_feature}, "administrator"),
-    Resource("/deprecated-features", {"GET": _empty}, "administrator"),
-    Resource("/deprecated-features/used", {"GET": _empty}, "administrator"),
+    Resource("/deprecated-features", {"GET": _deprecated_features}, "administrator"),
+    Resource("/deprecated-features/used", {"GET": _used_deprecated_features}, "administrator"),
     # With a single node, queues are always balanced and have all possible replicas.
     Resource("/rebalance/queues", {"POST": lambda _: None}, "administrator"),
     Resource("/extensions", {"GET": _empty}),

@@ -26,7 +26,7 @@ def _vhost(request: ApiRequest) -> str | None:
 
 
 def _export(request: ApiRequest) -> object:
-    found = export_definitions(request.broker, _vhost(request))
+    found = export_definitions(request.broker, _vhost(request), transient=True)
     name = request.query.get("download")
     if name is None:
         return found

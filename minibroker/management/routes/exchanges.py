@@ -8,15 +8,15 @@ import json
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
-from urllib.parse import quote, quote_plus
+from urllib.parse import quote, quote_plus, unquote_plus
 
 from ...model.exchanges import Binding, Exchange
 from ...model.statistics import exchange_counts
 from ...model.vhost import VHost
 from ...wire.fields import Table
 from ..errors import not_found
+from ..history import exchange_identity
 from ..lists import detailed, listed, paged
-from ..node import Node
 from ..request import ApiRequest, ApiResponse, Resource, put_response
 from ..to_json import OMITTED, Fields, Row, as_json, binding_row
 
@@ -28,8 +28,9 @@ class ExchangeInVHost(NamedTuple):
     exchange: Exchange
 
 
-def _fields(node: Node) -> Fields[ExchangeInVHost]:
-    return {
+def _fields(request: ApiRequest) -> Fields[ExchangeInVHost]:
+    node = request.node
+    fields: Fields[ExchangeInVHost] = {
         "name": lambda it: it.exchange.name,
         "vhost": lambda it: it.vhost.name,
         "type": lambda it: it.exchange.type,
@@ -39,9 +40,10 @@ def _fields(node: Node) -> Fields[ExchangeInVHost]:
         "arguments": lambda it: as_json(it.exchange.arguments),
         "policy": _policy_name,
         "message_stats": lambda it: node.message_stats(
-            ("exchange", it.vhost.name, it.exchange.name), exchange_counts(it.exchange)
+            exchange_identity(*it), exchange_counts(it.exchange)
         ),
     }
+    return node.history.with_samples(request.query, lambda it: exchange_identity(*it), fields)
 
 
 def _policy_name(found: ExchangeInVHost) -> object:
@@ -55,12 +57,12 @@ def _exchanges(request: ApiRequest) -> object:
         for vhost in request.vhosts()
         for _, exchange in sorted(vhost.exchanges.items())
     ]
-    return paged(request, found, _fields(request.node))
+    return paged(request, found, _fields(request))
 
 
 def _exchange(request: ApiRequest) -> object:
     found = ExchangeInVHost(request.vhost(), request.exchange())
-    row = detailed(request, found, _fields(request.node))
+    row = detailed(request, found, _fields(request))
     return row if "columns" in request.query else {**row, "incoming": [], "outgoing": []}
 
 
@@ -91,10 +93,14 @@ def _delete(request: ApiRequest) -> None:
 def _properties_key(routing_key: str, arguments: Table) -> str:
     """Return a binding's ID among those with the same ends: its routing key and argument hash."""
     key = quote_plus(routing_key).replace("~", "%7E")
+    return f"{key}~{_hash_of(arguments)}" if arguments else key or "~"
+
+
+def _hash_of(arguments: Table) -> str:
     if not arguments:
-        return key or "~"
+        return ""
     text = json.dumps(as_json(arguments), sort_keys=True).encode()
-    return f"{key}~{base64.urlsafe_b64encode(hashlib.sha256(text).digest()[:9]).decode()}"
+    return base64.urlsafe_b64encode(hashlib.sha256(text).digest()[:9]).decode()
 
 
 def _binding_row(vhost: VHost, binding: Binding) -> Row:
@@ -153,11 +159,17 @@ def _between(request: ApiRequest) -> object:
 
 
 def _find_binding(request: ApiRequest) -> Binding:
-    vhost = request.vhost()
+    """Return the binding that the path's `properties_key` identifies.
+
+    The key is decoded a second time, as in RabbitMQ. Clients therefore find `a.#` whether they
+    quote the listed key (`a.%2523`) or not (`a.%23`).
+    """
+    quoted, _, argument_hash = request.names["key"].partition("~")
+    vhost, routing_key = request.vhost(), unquote_plus(quoted)
     with vhost.lock:
         candidates = list(_with_ends(request, vhost))
     for each in candidates:
-        if _properties_key(each.routing_key, each.arguments) == request.names["key"]:
+        if each.routing_key == routing_key and _hash_of(each.arguments) == argument_hash:
             return each
     raise not_found()
 

@@ -6,11 +6,13 @@ import ssl
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
+from operator import itemgetter
 from urllib.parse import parse_qs
 
 from ...model.statistics import sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
+from ..history import OVERVIEW
 from ..lists import detailed
 from ..login import log_in
 from ..rates import message_totals
@@ -51,7 +53,7 @@ def _overview(request: ApiRequest) -> object:
         "statistics_db_event_queue": 0,
     }
     with request.broker.model.lock:
-        identity, counts = ("overview", len(vhosts)), sum_counts(map(vhost_counts, vhosts))
+        identity, counts = (OVERVIEW, len(vhosts)), sum_counts(map(vhost_counts, vhosts))
         row["message_stats"] = node.message_stats(identity, counts, none={})
         row["churn_rates"] = node.rates.of("churn", asdict(request.broker.model.churn))
         row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
@@ -69,10 +71,12 @@ def _overview(request: ApiRequest) -> object:
         for it in request.broker.listeners
     ]
     row |= {"node": node.name, "listeners": listeners, "contexts": node.contexts()}
-    row = detailed(request, row)
-    with request.broker.model.lock:
-        node.history.add_samples(row, request.query)
-    return row
+    fields = {name: itemgetter(name) for name in row}
+    return detailed(request, row, node.history.with_samples(request.query, _identity, fields))
+
+
+def _identity(_: Row) -> str:
+    return OVERVIEW
 
 
 def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
@@ -90,7 +94,7 @@ def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
 
 def _whoami(request: ApiRequest) -> object:
     login = request.login
-    return {"name": login.name, "tags": sorted(login.tags), "is_internal_user": True}
+    return {"name": login.name, "tags": list(login.tags), "is_internal_user": True}
 
 
 def _version(request: ApiRequest) -> object:

@@ -12,6 +12,7 @@ from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
 from ...model.statistics import queue_counts
 from ..body_sizes import body_sizes, unacked_by_queue
+from ..history import queue_identity
 from ..lists import detailed, paged
 from ..node import Node
 from ..rates import unacked
@@ -66,7 +67,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         "single_active_consumer_tag": lambda queue: (
             _tag_of(queue, attrgetter("active")) if queue.settings.single_active_consumer else None
         ),
-        **node.with_rates(_identity, TOTALS),
+        **node.with_rates(queue_identity, TOTALS),
         "messages_ram": lambda queue: _messages(queue) - sizes(queue).paged_out_count,
         "messages_ready_ram": lambda queue: queue.message_count - sizes(queue).paged_out_count,
         "messages_unacknowledged_ram": unacked,
@@ -84,7 +85,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         "head_message_timestamp": _head_timestamp,
         "idle_since": lambda queue: _idle_since(node, queue),
         "message_stats": lambda queue: node.message_stats(
-            _identity(queue), {"publish": queue.enqueued, **queue_counts((queue,))}
+            queue_identity(queue), {"publish": queue.enqueued, **queue_counts((queue,))}
         ),
     }
 
@@ -101,10 +102,6 @@ def _arguments(queue: BaseQueue) -> object:
 def _policy_name(queue: BaseQueue, operator: bool = False) -> str | None:
     policy = queue.vhost.policies.match_queue(queue.name, queue.kind, operator)
     return None if policy is None else policy.name
-
-
-def _identity(queue: BaseQueue) -> tuple[str, str, str]:
-    return "queue", queue.vhost.name, queue.name
 
 
 def _messages(queue: BaseQueue) -> int:
@@ -155,11 +152,16 @@ def _idle_since(node: Node, queue: BaseQueue) -> str:
         + queue.gets
         + queue.discarded
     )
-    since = timedelta(milliseconds=node.rates.unchanged_since(_identity(queue), events))
+    since = timedelta(milliseconds=node.rates.unchanged_since(queue_identity(queue), events))
     return (datetime.fromtimestamp(0, UTC) + since).isoformat(timespec="milliseconds")
 
 
 # -- Handlers
+
+
+def _sampled_fields(request: ApiRequest) -> Fields[BaseQueue]:
+    node = request.node
+    return node.history.with_samples(request.query, queue_identity, queue_fields(node))
 
 
 def _queues(request: ApiRequest) -> object:
@@ -167,7 +169,7 @@ def _queues(request: ApiRequest) -> object:
     for vhost in request.vhosts():
         with vhost.lock:  # sorting names is four times as fast as sorting queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
-    fields = queue_fields(request.node)
+    fields = _sampled_fields(request)
     if request.query_flag("disable_stats"):
         totals = TOTALS if request.query_flag("enable_queue_totals") else ()
         fields = {name: fields[name] for name in (*WITHOUT_STATS, *totals)}
@@ -182,7 +184,7 @@ def _queue(request: ApiRequest) -> object:
         "incoming": lambda _: [],
         "deliveries": lambda _: [],
     }
-    return detailed(request, request.queue(), {**queue_fields(request.node), **more})
+    return detailed(request, request.queue(), {**_sampled_fields(request), **more})
 
 
 def _put(request: ApiRequest) -> object:

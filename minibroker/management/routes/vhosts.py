@@ -13,14 +13,15 @@ from ...model.vhost import VHost
 from ...server.protocol import server_connection_of
 from ...server.sasl import Peer
 from ..errors import ApiError, bad_request
+from ..history import vhost_identity
 from ..lists import detailed, paged
-from ..node import Node
 from ..rates import message_totals
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VHOST_LIMITS, Fields, vhost_limits, vhost_metadata
 
 
-def _fields(node: Node) -> Fields[VHost]:
+def _fields(request: ApiRequest) -> Fields[VHost]:
+    node = request.node
     # Cached, because six fields need the totals.
     totals = lru_cache(maxsize=1)(lambda vhost: message_totals([vhost]))
     numbers: dict[str, Callable[[VHost], int]] = {
@@ -30,7 +31,7 @@ def _fields(node: Node) -> Fields[VHost]:
         "recv_oct": lambda vhost: sum(peer.received for peer in _peers(vhost)),
         "send_oct": lambda vhost: sum(peer.sent for peer in _peers(vhost)),
     }
-    return {
+    fields: Fields[VHost] = {
         "name": lambda vhost: vhost.name,
         "description": lambda vhost: vhost_metadata(vhost)["description"],
         "tags": lambda vhost: vhost_metadata(vhost)["tags"],
@@ -41,11 +42,12 @@ def _fields(node: Node) -> Fields[VHost]:
         "protected_from_deletion": lambda vhost: vhost.metadata.get(PROTECTED, False),
         "tracing": lambda _: False,
         "cluster_state": lambda _: {node.name: "running"},
-        **node.with_rates(lambda vhost: ("vhost", vhost.name), numbers),
+        **node.with_rates(vhost_identity, numbers),
         "message_stats": lambda vhost: node.message_stats(
-            ("vhost", vhost.name), vhost_counts(vhost)
+            vhost_identity(vhost), vhost_counts(vhost)
         ),
     }
+    return node.history.with_samples(request.query, vhost_identity, fields)
 
 
 def _peers(vhost: VHost) -> list[Peer]:
@@ -53,11 +55,11 @@ def _peers(vhost: VHost) -> list[Peer]:
 
 
 def _vhosts(request: ApiRequest) -> object:
-    return paged(request, request.vhosts("monitoring"), _fields(request.node))
+    return paged(request, request.vhosts("monitoring"), _fields(request))
 
 
 def _vhost(request: ApiRequest) -> object:
-    return detailed(request, request.vhost(), _fields(request.node))
+    return detailed(request, request.vhost(), _fields(request))
 
 
 def _put(request: ApiRequest) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from typing import Any
+from urllib.parse import quote, quote_plus
 
 from ..servers import VERSION
 
@@ -35,6 +36,17 @@ def as_user(tags: str, may_enter: bool = False) -> tuple[tuple[Any, ...], ...]:
         # An administrator would see those of other tests, too.
         *([] if tags == "administrator" else [("GET", "/queues?columns=name", None, login)]),
         ("DELETE", "/users/some"),
+    )
+
+
+def by_properties_key(key: str) -> tuple[tuple[Any, ...], ...]:
+    """Create a binding, and then read and delete it by each form of its key that clients send."""
+    listed, path = quote_plus(key).replace("~", "%7E") or "~", "/bindings/v/e/amq.topic/q/q"
+    return (
+        ("POST", path, {"routing_key": key}),
+        *(("GET", f"{path}/{form}") for form in (quote(key) or "~", listed, f"{listed}~")),
+        ("DELETE", f"{path}/{listed}"),
+        ("DELETE", f"{path}/{quote(listed, '')}"),
     )
 
 
@@ -125,6 +137,15 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("DELETE", "/bindings/v/e/e/q/q/none"),
     ("DELETE", "/bindings/v/e/e/q/q/~"),
     ("DELETE", "/exchanges/v/e?if-unused=true"),
+    *(step for key in ("a.#", "*", "a:b", "a/b", "5%", "%23", "a~b", "a b", "a+b", "")
+      for step in by_properties_key(key)),
+    # -- the default exchange by its empty name
+    ("GET", "/exchanges/v//?columns=name,type"),
+    ("GET", "/exchanges/v//bindings/source"),
+    ("GET", "/bindings/v/e//q/q/q"),
+    ("POST", "/bindings/v/e//q/q", {}),
+    ("POST", "/exchanges/v//publish", message("nowhere", "x")),
+    ("DELETE", "/exchanges/v//"),
     # -- messages
     ("POST", "/exchanges/v/amq.default/publish", message("q", "é", message_id="1", priority=3)),
     ("POST", "/exchanges/v/amq.default/publish",
@@ -154,6 +175,8 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     # -- users
     ("PUT", "/users/u", {"password": "secret", "tags": "management"}),
     ("PUT", "/users/u", {"password": "secret", "tags": ["management", "monitoring"]}),
+    ("PUT", "/users/u", {"password": "secret", "tags": "policymaker, z,management"}),
+    ("GET", "/users/u?columns=tags"),
     ("PUT", "/users/u", {"password": "secret"}),
     ("PUT", "/users/u", {"password": "secret", "password_hash": "", "tags": ""}),
     ("PUT", "/users/u", {"password": "secret", "tags": "", "limits": {"max-channels": 2}}),

@@ -50,6 +50,14 @@ def test_it_declares_binds_publishes_and_gets(client: Any) -> None:
     assert "q" not in [each["name"] for each in client.get_queues("py")]
 
 
+def test_it_deletes_a_binding_with_special_characters(client: Any) -> None:
+    client.create_queue("py", "q", durable=True)
+    client.create_binding("py", "amq.topic", "q", "a:b/c.*.#")
+    _, binding = client.get_queue_bindings("py", "q")
+    client.delete_binding("py", "amq.topic", "q", binding["properties_key"])
+    assert len(client.get_queue_bindings("py", "q")) == 1
+
+
 def test_it_manages_users_and_policies(client: Any) -> None:
     client.create_user("ann", "secret", tags="monitoring")
     client.set_vhost_permissions("py", "ann", "^a", "", ".*")

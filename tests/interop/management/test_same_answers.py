@@ -4,6 +4,7 @@ field by field.
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,9 @@ import pytest
 from minibroker import Broker
 from minibroker.management.definitions import export_definitions, import_definitions
 
+from ...management.api_client import ApiClient
 from ...management.test_definitions import in_order
+from ...management.test_definitions_as_rabbitmq import LOGINS, WITHOUT_EFFECT, exchange, queue
 from ...management.test_metrics import Scrape
 from ..servers import VERSION
 from ..test_definitions import shop
@@ -201,3 +204,57 @@ def test_definitions_round_trip_through_rabbitmq(real: Managed) -> None:
             real.ask("DELETE", "/users/ann")
         assert changes.left_out == []
         assert of_shop(export_definitions(back)) == of_shop(sent)
+
+
+@pytest.fixture
+def vhost(managed: Managed, name: Callable[[str], str]) -> Iterator[str]:
+    created = name("v")
+    managed.ask("PUT", f"/vhosts/{created}")
+    yield created
+    managed.ask("DELETE", f"/vhosts/{created}")
+
+
+def load(managed: Managed, definitions: dict[str, Any], vhost: str = "/") -> None:
+    text = json.dumps(definitions).replace('"vhost": "/"', f'"vhost": "{vhost}"')
+    answer = managed.ask("POST", "/definitions", text, content_type="application/json")
+    assert answer.status == 204, (definitions, answer.content)
+
+
+def test_transient_objects_are_exported_and_ignored_items_are_not(
+    managed: Managed, vhost: str
+) -> None:
+    transient = {"durable": False, "arguments": {}}
+    objects = {"queues": [queue() | transient], "exchanges": [exchange("e") | transient]}
+    load(managed, objects, vhost)
+    for definitions, _ in WITHOUT_EFFECT:
+        load(managed, definitions, vhost)
+    exported = managed.ask.get(f"/definitions/{vhost}")
+    names = {kind: [each["name"] for each in exported[kind]] for kind in objects}
+    assert (names, exported["bindings"]) == ({"queues": ["jobs"], "exchanges": ["e"]}, [])
+
+
+def test_the_same_imported_passwords_work(managed: Managed) -> None:
+    for definitions, works in LOGINS:
+        load(managed, definitions)
+        answers = [ApiClient(managed.url, "ann", it)("GET", "/whoami") for it in ("secret", "")]
+        managed.ask("DELETE", "/users/ann")
+        assert [each.status == 200 for each in answers] == [works, False], definitions
+
+
+@pytest.mark.usefixtures("busy")
+def test_samples_have_the_shape_of_rabbitmqs(real: Managed, ours: Managed) -> None:
+    def details(server: Managed, path: str, counter: str) -> Any:
+        path += "?msg_rates_age=20&msg_rates_incr=5"
+        return until(lambda: server.ask.get(path)["message_stats"][f"{counter}_details"])
+
+    for sampled in (("/queues/%2F/busy", "publish"), ("/exchanges/%2F/amq.default", "publish_in")):
+        assert shape(details(real, *sampled)) == shape(details(ours, *sampled))
+
+
+@pytest.mark.skipif(VERSION != "4.2", reason="MiniBroker lists the features of RabbitMQ 4.2")
+def test_the_same_features_are_deprecated(real: Managed, ours: Managed) -> None:
+    there, here = (
+        {it["name"]: it | {"doc_url": ""} for it in each.ask.get("/deprecated-features")}
+        for each in (real, ours)
+    )
+    assert there == here
