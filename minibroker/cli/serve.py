@@ -13,7 +13,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -61,7 +61,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "certificates and users. Exit status: 0 after a signal, 1 after a second signal, 2 "
         "if the broker cannot start."
     )
+    add_options(parser)
+    parser.set_defaults(run=_run)
+
+
+def add_options(parser: argparse.ArgumentParser, without: Collection[str] = ()) -> None:
+    """Add `--config` and the options in `OPTIONS`, except those named in `without`."""
     for option in OPTIONS:
+        if option.name in without:
+            continue
         name = f"--{option.name}"
         if option.flag:
             parser.add_argument(name, action="store_const", const="yes", help=option.help)
@@ -80,7 +88,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="a TOML file with these options, or a rabbitmq.conf file or its directory",
     )
-    parser.set_defaults(run=_run)
 
 
 def _run(options: argparse.Namespace) -> int:
@@ -266,7 +273,8 @@ class BrokerProcess:
             control = kit.open_control(server)
             self._while_listening.callback(control.close)
             self.urls["control"] = control.url
-        self.urls |= open_http(broker, self.values, None if kit is None else kit.control)
+        handler = None if kit is None else kit.control
+        self.urls |= open_http(broker, self.values, handler, self.listeners)
         if broker.directory is not None:
             self._share(broker, server)
         _tune_garbage_collector()
@@ -389,7 +397,8 @@ class BrokerProcess:
             return
         users = {name: values[name] for name in ("user", "users")}
         self.values = self.values | users
-        configured = self._configured | users | {"notes": values["notes"]}
+        ignored = {name: values[name] for name in ("notes", "from-rabbitmq")}
+        configured = self._configured | users | ignored
         if changed := [name for name in values if values[name] != configured[name]]:
             logger.warning("changes that need a restart are not in effect: %s", ", ".join(changed))
         logger.info("reloaded users")

@@ -35,6 +35,7 @@ class Container:
             # The pip of these tests, which finds what is installed here: no network.
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
             "PIP_TARGET": str(root / "packages"),
+            "PYTHONPATH": str(root / "packages"),
             "PIP_NO_DEPS": "1",
             "PIP_NO_BUILD_ISOLATION": "0",
             "PIP_NO_INDEX": "1",
@@ -87,7 +88,6 @@ def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
         **said,
         "MINIBROKER_HOST": "127.0.0.1",
         "MINIBROKER_PORT": str(port),
-        "PYTHONPATH": str(tmp_path / "packages"),
         "PATH": f"{tmp_path}/packages/bin:{tmp_path}/usr/local/bin:{os.environ['PATH']}",
     }
     log = tmp_path / "log"
@@ -100,9 +100,12 @@ def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
         with pika.BlockingConnection(where) as connection:
             connection.channel().queue_declare("jobs", durable=True)
         container.run(*service["rabbitmq"]["healthcheck"]["test"][1:])
+        container.run("rabbitmqctl", "purge_queue", "-p", vhost, "jobs")
+        container.run("rabbitmq-plugins", "enable", "rabbitmq_consistent_hash_exchange")
     finally:
         server.stop()
     assert (tmp_path / "var/lib/rabbitmq/minibroker").is_dir()
+    assert "consistent_hash" in (tmp_path / "etc/rabbitmq/enabled_plugins").read_text()
     assert "Server startup complete" in log.read_text()
     assert (
         "rabbitmq.conf, line 1: cluster_name is not supported and has no effect" in log.read_text()

@@ -25,7 +25,7 @@ from ...shared.files import create_file
 from ...storage.journal.checkpoint import is_checkpoint
 from ...storage.segments.lock import DirectoryLock
 from ...storage.segments.segment import is_segment
-from ..listeners import Listeners
+from ..listeners import HTTP_PORT_OFFSETS, Listeners
 from ..startup import prepare
 from .endpoint import Endpoint, Request
 from .node_plugins import NodePlugins
@@ -89,7 +89,7 @@ class ManagedNode:
                 except OSError as error:
                     raise self._unusable(error) from None
                 await self._process.listen()
-                self._plugins.detect()
+                await self._plugins.start()
                 self._remember_ports()
             yield
         finally:
@@ -116,19 +116,27 @@ class ManagedNode:
         process.values = values = with_bound_ports(process.values, process.broker.listeners)
         if control := process.urls["control"]:
             values["control"] = values["control"][0], urlsplit(control).port
-        if values["parent-pid"] is None:
-            return
-        # After `rabbitmqctl stop`, the parent expects `rabbitmq-server` to start the same broker.
-        options = {each.name: process.given.get(each.key) for each in OPTIONS}
-        options |= {"config": process.given.get("config"), "port": str(values["port"])}
-        options["mqtt"] = ["[{}]:{}".format(*each) for each in values["mqtt"]]
-        for name in ("management", "metrics", "control"):
-            if values[name]:
+        # After `rabbitmqctl stop`, `rabbitmq-server` must start the same broker again.
+        if values["parent-pid"] is not None:
+            with suppress(OSError):
+                self._save_options()
+
+    def _save_options(self) -> None:
+        given, values = self._process.given, self._process.values
+        options = {
+            each.name: True if each.flag else given[each.key]
+            for each in OPTIONS
+            if given.get(each.key) is not None
+        }
+        options |= {"config": given.get("config"), "port": str(values["port"])}
+        if "mqtt" not in values["from-rabbitmq"]:
+            options["mqtt"] = [f"[{host}]:{port}" for host, port in values["mqtt"]]
+        for name, offset in (HTTP_PORT_OFFSETS | {"control": 0}).items():
+            if values[name] and values[name][1] != values["port"] + offset:
                 options[name] = "[{}]:{}".format(*values[name])
-        with suppress(OSError):
-            content = json.dumps({"directory": str(Path.cwd()), "options": options})
-            self._directory.options.unlink(missing_ok=True)
-            create_file(self._directory.options, 0o600, content.encode())
+        content = {"parent": values["parent-pid"], "directory": str(Path.cwd()), "options": options}
+        self._directory.options.unlink(missing_ok=True)
+        create_file(self._directory.options, 0o600, json.dumps(content).encode())
 
     # -- Operations
 
@@ -202,18 +210,16 @@ class ManagedNode:
             raise
 
     def _reopen(self, keep: bool) -> None:
-        process, old = self._process, self._process.broker
-        durable = None
-        if keep and old.directory is None:
-            from ...testing import snapshots  # noqa: PLC0415 -- takes 50 ms
+        from ...testing.snapshots import after_restart, apply, take  # noqa: PLC0415 -- takes 50 ms
 
-            durable = snapshots.after_restart(snapshots.take(old))
+        process, old = self._process, self._process.broker
+        durable = after_restart(take(old)) if keep and old.directory is None else None
         process.close_broker()
         if not keep and old.directory is not None:
             _delete_log(Path(old.directory))
         process.open_broker()
         if durable is not None:
-            snapshots.apply(process.broker, durable)
+            apply(process.broker, durable)
 
 
 def _delete_log(directory: Path) -> None:

@@ -15,10 +15,9 @@ from .plugin_table import MANAGEMENT, MQTT, PROMETHEUS, WEB_MQTT, read_plugins, 
 if TYPE_CHECKING:
     from ..serve import BrokerProcess
 
-MQTT_PORT = 1883
 TURNED_OFF: dict[str, dict[str, Any]] = {
-    MANAGEMENT: {"management": False},
-    PROMETHEUS: {"metrics": False},
+    MANAGEMENT: {"management": False, "management-tls": None},
+    PROMETHEUS: {"metrics": False, "metrics-tls": None},
     MQTT: {"mqtt": [], "mqtt-listen": []},
     WEB_MQTT: {"web-mqtt": False},
 }
@@ -42,11 +41,15 @@ class NodePlugins:
         self._before_disabling: dict[str, dict[str, Any]] = {}
         """The option values of each disabled service, so that it returns on the same port."""
 
-    def detect(self) -> None:
-        """Determine the plugins of a broker that has just opened its ports."""
+    async def start(self) -> None:
+        """Determine the plugins once the broker has opened its ports. Raises `OptionError`."""
+        listed: set[str] = set()
         with suppress(OSError, ValueError):
-            self.enabled = read_plugins(self._directory.plugins_file) - PROTOCOLS.keys()
-        self.enabled |= set(filter(self._is_listening, PROTOCOLS))
+            listed = read_plugins(self._directory.plugins_file)
+        self.enabled = (listed - PROTOCOLS.keys()) | set(filter(self._is_listening, PROTOCOLS))
+        # A broker with another configuration directory, or none, has not read the node's own file.
+        if MQTT in listed and self._directory.plugins_file.parent == self._directory.config:
+            await self.change(self.enabled | {MQTT})
 
     async def change(self, enabled: set[str]) -> bool:
         """Replace the set of plugins, and return whether a part of that needs a restart.
@@ -72,25 +75,18 @@ class NodePlugins:
 
     async def _enable(self, plugin: str, plugins: set[str]) -> bool:
         process = self._process
-        values = self._configured(plugin, plugins) | self._before_disabling.get(plugin, {})
+        # Collecting the options again also checks the restrictions that apply to the new service.
+        environment = {**os.environ, "RABBITMQ_ENABLED_PLUGINS": ",".join(plugins)}
+        values = collect(process.given, environment) | self._before_disabling.get(plugin, {})
         own = {name: values[name] for name in TURNED_OFF[plugin]}
         if own == TURNED_OFF[plugin] or (values["no-management"] and plugin != MQTT):
             raise OptionError(f"the broker's options turn {plugin} off")
         needs_restart = plugin == WEB_MQTT and process.values["web-mqtt"] is False
         if plugin in PROTOCOLS and process.server is not None and not self._is_listening(plugin):
             await self._open(plugin, values)
-        process.values = process.values | own
+        origins = values["from-rabbitmq"] & own.keys() | process.values["from-rabbitmq"]
+        process.values = process.values | own | {"from-rabbitmq": origins}
         return needs_restart
-
-    def _configured(self, plugin: str, plugins: set[str]) -> dict[str, Any]:
-        """Return the options for these plugins. This checks the restrictions that now apply."""
-        given = self._process.given
-        environment = {**os.environ, "RABBITMQ_ENABLED_PLUGINS": ",".join(plugins)}
-        values = collect(given, environment)
-        if plugin == MQTT and not values["mqtt"] and not values["mqtt-listen"]:
-            address = f"[{values['host']}]:{MQTT_PORT if values['port'] else 0}"
-            values = collect({**given, "mqtt": [address]}, environment)
-        return values
 
     async def _open(self, plugin: str, values: dict[str, Any]) -> None:
         process = self._process
@@ -98,8 +94,11 @@ class NodePlugins:
         if plugin == MQTT:
             await Listeners(values).open_mqtt(process.server)
             return
-        name, other = ("management", PROMETHEUS) if plugin == MANAGEMENT else ("metrics", MANAGEMENT)
+        name, other = (
+            ("management", PROMETHEUS) if plugin == MANAGEMENT else ("metrics", MANAGEMENT)
+        )
         control = None if process.kit is None else process.kit.control
-        process.urls[name] = open_http(process.broker, values | TURNED_OFF[other], control)[name]
+        only = values | TURNED_OFF[other]
+        process.urls[name] = open_http(process.broker, only, control, process.listeners)[name]
         if process.urls[name] is None:
             raise OptionError(f"{plugin} cannot be started; the broker's log has the reason")

@@ -7,7 +7,10 @@ from typing import Any
 
 from ...server.sockets import Listener
 
-HTTP_PROTOCOLS = {"management": "http", "metrics": "http/prometheus"}
+HTTP_PROTOCOLS = {
+    "management": ("http", "https"),
+    "metrics": ("http/prometheus", "https/prometheus"),
+}
 
 
 def with_bound_ports(values: Mapping[str, Any], listeners: list[Listener]) -> dict[str, Any]:
@@ -16,15 +19,17 @@ def with_bound_ports(values: Mapping[str, Any], listeners: list[Listener]) -> di
     ports = [values["port"], *(each.get("port") for each in values["listen"])]
     result["port"], *others = _fill(ports, listeners, "amqp")
     result["listen"] = _with_ports(values["listen"], others)
-    addresses, tables = values["mqtt"] or [], values["mqtt-listen"]
+    addresses, tables = values["mqtt"], values["mqtt-listen"]
     ports = [*(port for _, port in addresses), *(each.get("port") for each in tables)]
     ports = _fill(ports, listeners, "mqtt")
     result["mqtt"] = [(host, port) for (host, _), port in zip(addresses, ports, strict=False)]
     result["mqtt-listen"] = _with_ports(tables, ports[len(addresses) :])
-    for name, protocol in HTTP_PROTOCOLS.items():
-        bound = next((each.port for each in listeners if each.protocol == protocol), None)
-        is_on = bound is not None and values[name] is not False
-        result[name] = is_on and ((values[name] or [values["host"]])[0], bound)
+    bound = {each.protocol: each.port for each in listeners}
+    for name, (plain, secure) in HTTP_PROTOCOLS.items():
+        is_on = plain in bound and values[name] is not False
+        result[name] = is_on and ((values[name] or [values["host"]])[0], bound[plain])
+        if secure in bound and (table := values[f"{name}-tls"]) is not None:
+            result[f"{name}-tls"] = {**table, "port": bound[secure]}
     return result
 
 
