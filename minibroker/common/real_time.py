@@ -10,6 +10,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from .green import patches_threads
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -48,7 +50,9 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     """
     import asyncio  # noqa: PLC0415 -- most users of this module need no event loop
 
+    from .green_loop import GreenLoop  # noqa: PLC0415 -- imports asyncio
+
     with _signal_wakeup_preserved():
-        loop = asyncio.new_event_loop()
+        loop = GreenLoop() if patches_threads() else asyncio.new_event_loop()
     loop.time = monotonic  # type: ignore[method-assign]  # the clock of the loop's timers
     return loop

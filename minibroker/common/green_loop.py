@@ -1,0 +1,71 @@
+"""An asyncio event loop that runs in a greenlet of eventlet or gevent.
+
+All greenlets share one operating-system thread, but asyncio stores the running loop per thread. A
+trace function therefore swaps that value whenever the loop's greenlet is suspended or resumed, so
+that other greenlets can run loops of their own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import selectors
+import sys
+from functools import cache
+from importlib import import_module
+from typing import Any
+
+TASK_IS_PER_THREAD = sys.version_info >= (3, 14)
+_swapped_out: dict[object, tuple[asyncio.AbstractEventLoop | None, object]] = {}
+"""By greenlet: its loop and task while it is suspended, and the thread's others while it runs."""
+
+
+class GreenLoop(asyncio.SelectorEventLoop):
+    """An event loop that lets other greenlets run while it waits for I/O."""
+
+    def __init__(self) -> None:
+        super().__init__(_GreenSelector())
+
+    def run_until_complete(self, future: Any) -> Any:
+        """Run the loop in the calling greenlet until `future` is done, and return its result."""
+        own = _traced_greenlet_module().getcurrent()
+        _swapped_out[own] = None, None
+        _swap(own)
+        try:
+            return super().run_until_complete(future)
+        finally:
+            _swap(own)
+            del _swapped_out[own]
+
+
+class _GreenSelector(selectors.SelectSelector):
+    def _select(self, read: Any, write: Any, errors: Any, timeout: float | None) -> Any:
+        return select.select(read, write, errors, timeout)  # the base class has the unpatched one
+
+
+def _swap(greenlet: object) -> None:
+    if greenlet in _swapped_out:
+        running, (loop, task) = asyncio._get_running_loop(), _swapped_out[greenlet]
+        _swapped_out[greenlet] = running, _swap_task(running, None)
+        asyncio._set_running_loop(loop)
+        _swap_task(loop, task)
+
+
+def _swap_task(loop: asyncio.AbstractEventLoop | None, task: object) -> object:
+    """Replace the running loop's current task, which Python 3.14 also stores per thread."""
+    if loop is None or not TASK_IS_PER_THREAD:
+        return None
+    return vars(asyncio.tasks)["_swap_current_task"](loop, task)
+
+
+@cache
+def _traced_greenlet_module() -> Any:
+    def trace(event: str, origin_and_target: tuple[object, object]) -> None:
+        for each in origin_and_target:
+            _swap(each)
+        if earlier is not None:
+            earlier(event, origin_and_target)
+
+    module = import_module("greenlet")
+    earlier = module.settrace(trace)
+    return module
