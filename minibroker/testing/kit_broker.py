@@ -39,6 +39,7 @@ from .matching import require_list
 from .patches.addresses import redirected
 from .snapshots import Snapshot, apply, take
 from .waiting.clock_waits import ClockWaits
+from .waiting.greenlets import greenlets
 from .waiting.heartbeats import mark_clients_alive, send_heartbeats
 from .waiting.pika_connections import close_loops, track_connections
 from .waiting.settling import Settler
@@ -139,6 +140,7 @@ class TestBroker(Broker, VHostInspector):
             data=data,
             fsync="never",
         )
+        greenlets()  # starts tracing before any consumer runs
         self.settler = Settler(self)
         if isinstance(clock, ManualClock):
             self._clock_waits = ClockWaits(self)
@@ -149,7 +151,7 @@ class TestBroker(Broker, VHostInspector):
         self.recorder = Recorder(self.clock.now, self._lock)
         self.model.observer = RecordingObserver(self.recorder)
         self.lifecycle_lock = threading.RLock()
-        """Held while the broker is being killed or restarted."""
+        """Held while the broker is being killed or restarted, or its server is starting."""
         self.reserved_ports: list[socket.socket] = []
         """The sockets that reserve the servers' ports while the broker is killed."""
         self.faults = Faults(self)
@@ -283,10 +285,11 @@ class TestBroker(Broker, VHostInspector):
     def server(self) -> HostedServer:
         """The server that `url` points to, started on first access on a free port of 127.0.0.1."""
         track_connections()
-        with self._lock:
-            if not self.hosted:
-                self.listen()
-            return self.hosted[0]
+        if not self.hosted:
+            with self.lifecycle_lock:  # a server that fails to start needs the broker's lock
+                if not self.hosted:
+                    self.listen()
+        return self.hosted[0]
 
     @contextmanager
     def instead_of(self, url: str = "amqp://localhost") -> Iterator[None]:
@@ -315,9 +318,7 @@ class TestBroker(Broker, VHostInspector):
                 self.set_permissions(user, vhost)
         if parts.user is not None and not self.users.exists(parts.user):
             self._add_url_user(parts.user, parts.password or "", vhost)
-        port = read_url(self.server.url).port
-        assert port is not None
-        with redirected(parts.host or "localhost", parts.port or AMQP_PORT, port):
+        with redirected(parts.host or "localhost", parts.port or AMQP_PORT, self.port):
             yield
 
     def _add_url_user(self, user: str, password: str, vhost: str) -> None:
@@ -438,12 +439,16 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
+        with self._lock:
+            self.faults.deferred.finish_all()
         if self.killed:
             self.restart()
         unused = self.faults.take_unused()
         with self._lock, self.recorder.paused():
             self.faults.clear()
             self.faults.forget()
+            self.faults.lost_consumers.clear()
+            self.settler.ignored_queues.clear()
             self.faults.clients.abort_half_open()
             close_all(self.model, ConnectionForced("the broker was reset by the test"))
             for vhost in list(self.vhosts):
@@ -472,6 +477,7 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
+        self.faults.deferred.discard_all()
         if self._clock_waits is not None:
             self._clock_waits.close()
         for server in self.hosted:

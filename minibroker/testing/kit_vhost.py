@@ -20,6 +20,7 @@ from .faults import Faults
 from .lint import Finding, lint
 from .matching import ANYTHING, matches, require_list
 from .reports import Journey, journeys, summary
+from .waiting.settling import SettleRequest, checked_patterns, matches_any
 from .watching import SentError
 from .watching.messages import (
     DeadMessage,
@@ -122,6 +123,16 @@ class VHostInspector(Assertions):
         return self._vhost_url(self._broker.server.url)
 
     @property
+    def host(self) -> str:
+        """The IP address in `url`. First access starts the server."""
+        return self._broker.server.host
+
+    @property
+    def port(self) -> int:
+        """The TCP port in `url`. First access starts the server."""
+        return self._broker.server.port
+
+    @property
     def native_url(self) -> str:
         """The URL of the virtual host for MiniBroker's native protocol."""
         return self._vhost_url(self._broker.server.native_url)
@@ -138,6 +149,7 @@ class VHostInspector(Assertions):
         *,
         drive: Callable[[], object] | None = None,
         consumed: Collection[str] = (),
+        wait_for_reconnect: bool = True,
     ) -> None:
         """Block until no messages are in flight.
 
@@ -150,34 +162,59 @@ class VHostInspector(Assertions):
             drive: A function to call repeatedly while waiting, for a consumer that runs in the
                 calling thread: `lambda: connection.drain_events(timeout=0)`.
             consumed: Queues that must also have a consumer. Use this for a worker that is still
-                connecting or reconnecting.
+                connecting.
+            wait_for_reconnect: Also wait until each consumer that a fault disconnected has been
+                replaced. If only such a consumer is missing at the timeout, the result is a
+                warning, or `NotSettled` in strict mode.
 
         Raises:
             NotSettled: The timeout expired first. The message lists the deliveries in flight and
                 their consumers.
         """
         __tracebackhide__ = True
-        self._broker.settler.settle(
-            self._vhosts_to_settle, timeout, drive, require_list("consumed", consumed)
-        )
+        request = self._settle_request(consumed, wait_for_reconnect)
+        self._broker.settler.settle(request, timeout, drive)
 
     async def settle_async(
         self,
         timeout: float | None = None,  # noqa: ASYNC109 -- same parameter as `settle`
         *,
         consumed: Collection[str] = (),
+        wait_for_reconnect: bool = True,
     ) -> None:
         """Wait until no messages are in flight, like `settle`, without blocking the event loop.
 
         Args:
             timeout: Maximum time to wait, in seconds. `None` uses the default timeout.
             consumed: Queues that must also have a consumer.
+            wait_for_reconnect: Also wait for the consumers that a fault disconnected.
 
         Raises:
             NotSettled: The timeout expired first.
         """
+        request = self._settle_request(consumed, wait_for_reconnect)
+        await self._broker.settler.settle_async(request, timeout)
+
+    def ignore_unacked(self, *queues: str) -> None:
+        """Declare that consumers hold the messages of these queues unacked on purpose.
+
+        `settle`, `empty` and the clock no longer wait for those messages, and `lint` does not
+        report them. Use this for a worker that implements delays by postponing its ack. The
+        declaration lasts until `reset` is called or the virtual host is closed.
+
+        Args:
+            *queues: Queue names, or glob patterns such as `"*.DQ"`. The queues need not exist yet.
+
+        Raises:
+            TypeError: There is no argument, or one is not a string.
+        """
+        ignored, name = self._broker.settler.ignored_queues, self._vhost_name
+        with self._broker.model.lock:
+            ignored[name] = tuple({*ignored.get(name, ()), *checked_patterns(queues)})
+
+    def _settle_request(self, consumed: Collection[str], wait_for_reconnect: bool) -> SettleRequest:
         consumed = require_list("consumed", consumed)
-        await self._broker.settler.settle_async(self._vhosts_to_settle, timeout, consumed)
+        return SettleRequest(self._vhosts_to_settle, consumed, wait_for_reconnect)
 
     def _vhosts_to_settle(self) -> list[VHost]:
         vhost = self._broker.vhosts.get(self._vhost_name)
@@ -221,7 +258,7 @@ class VHostInspector(Assertions):
         unused = broker.faults.take_unused(self._vhost_name)
         broker.faults.clear(self._vhost_name)
         self._purge()
-        self.settle(timeout)
+        self.settle(timeout, wait_for_reconnect=False)
         self._purge()  # consumers may have published while they finished
         broker.faults.forget(self._vhost_name)
         with broker.model.lock:
@@ -297,7 +334,12 @@ class VHostInspector(Assertions):
             TypeError: An argument is a single string instead of a list.
         """
         with self._current() as vhost:
-            return lint(vhost, self._broker.recorder, ignore, also, self._broker.plugins)
+            held = self._broker.settler.ignored_queues.get(vhost.name, ())
+            return [
+                each
+                for each in lint(vhost, self._broker.recorder, ignore, also, self._broker.plugins)
+                if not (each.code == "leaked-unacked" and matches_any(each.subject, held))
+            ]
 
     def journey(self, message_id: object, **properties: object) -> Journey:
         """Return the step-by-step history of the messages with a given `message_id`.
@@ -363,6 +405,9 @@ class TestVHost(VHostInspector):
     def close(self) -> None:
         """Delete the virtual host and its contents, and close its connections."""
         self.faults.clear(self.name)
+        with self.broker.model.lock:
+            self.faults.lost_consumers.clear(self.name)
+            self.broker.settler.ignored_queues.pop(self.name, None)
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)
             with self.broker.model.lock:

@@ -261,3 +261,9 @@ def test_fork_keeps_strict_and_plugins() -> None:
     plugins = {"rabbitmq_delayed_message_exchange"}
     with TestBroker(strict=True, plugins=plugins) as broker, broker.fork() as fork:
         assert (fork.strict, fork.plugins) == (True, plugins)
+
+
+def test_host_and_port_are_those_of_the_url(broker: TestBroker) -> None:
+    for each in (broker, broker.at("shop"), broker.server):
+        assert isinstance(each.port, int)
+        assert f"{each.host}:{each.port}" in each.url

@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from datetime import UTC, datetime
 
 from ...clock import parse_duration
+from ...common.urls import read_url
 from ...errors import AMQPError, NotFound, PublisherBlocked
 from ...wire.amqp import encode_properties
 from ...wire.properties import FIELDS, Properties
@@ -151,8 +152,15 @@ def _vhosts(target: Target, _: Request) -> dict[str, object]:
     return {"vhosts": [_vhost_view(target, name) for name in list(target.broker.vhosts)]}
 
 
-def _vhost_view(target: Target, name: str) -> dict[str, str]:
-    return {"name": name, "url": target.url(name), "native_url": target.url(name, native=True)}
+def _vhost_view(target: Target, name: str) -> dict[str, object]:
+    address = read_url(target.server.url)
+    return {
+        "name": name,
+        "url": target.url(name),
+        "native_url": target.url(name, native=True),
+        "host": address.host,
+        "port": address.port,
+    }
 
 
 def _add_vhost(target: Target, request: Request) -> object:
@@ -242,7 +250,8 @@ BROKER_ROUTES = (
         "POST",
         "/vhosts",
         _add_vhost,
-        "create a virtual host and return its `url`; without a `name`, an unused one is generated",
+        "create a virtual host and return its `url`, `host` and `port`; without a `name`, an "
+        "unused one is generated",
         ("name",),
     ),
     Route(

@@ -85,6 +85,7 @@ class Endpoint(ThreadingHTTPServer):
         """The connections without a complete request, in the order in which they began to wait."""
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _Handler)
+        self.host, self.port = host, self.server_port
         url_host = f"[{host}]" if ":" in host else host
         self.url = f"http://{url_host}:{self.server_port}"
         """The base URL, without a trailing slash."""

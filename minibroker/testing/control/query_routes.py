@@ -7,6 +7,7 @@ from typing import Any
 from ...common.text_values import split_commas
 from ..assertions import PROPERTIES
 from ..matching import ANYTHING
+from ..waiting.settling import SettleRequest
 from . import views
 from .endpoint import HttpError
 from .routing import BODY_FIELDS, Request, Route
@@ -103,15 +104,27 @@ def _assert_queue(target: Target, request: Request) -> object:
 
 
 def _settle(target: Target, request: Request) -> object:
-    test_vhost = target.at(request.vhost)
-    consumed = split_commas(request.string("consumed", ""))
-    timeout = request.number("timeout", 5.0)
-    if request.has("vhost"):
-        test_vhost.settle(timeout, consumed=consumed)
-    else:
-        broker = target.broker
-        broker.settler.settle(lambda: list(broker.vhosts.values()), timeout, None, consumed)
+    broker, name = target.broker, target.at(request.vhost).name
+    chosen = name if request.has("vhost") else None
+    warnings: list[str] = []
+    conditions = SettleRequest(
+        lambda: [each for each in list(broker.vhosts.values()) if chosen in {None, each.name}],
+        split_commas(request.string("consumed", "")),
+        request.boolean("wait_for_reconnect", default=True),
+        warnings.append,
+    )
+    broker.settler.settle(conditions, request.number("timeout", 5.0), None)
+    if warnings:
+        return {"settled": False, "next_deadline": target.deadline, "warning": warnings[0]}
     return {"settled": True, "next_deadline": target.deadline}
+
+
+def _ignore_unacked(target: Target, request: Request) -> object:
+    queues = split_commas(request.string("queues"))
+    if not queues:
+        raise ValueError("field 'queues' must contain at least one queue name or pattern")
+    target.at(request.vhost).ignore_unacked(*queues)
+    return {"vhost": request.vhost, "queues": queues}
 
 
 def _empty(target: Target, request: Request) -> object:
@@ -211,8 +224,18 @@ QUERY_ROUTES = (
         _settle,
         "wait until nothing is in flight, in `vhost` or else in all virtual hosts. After "
         "`timeout` seconds (default 5), 409 with the reasons in `holds`. `consumed` is a "
-        "comma-separated list of queues that must have a consumer",
-        ("vhost", "timeout", "consumed"),
+        "comma-separated list of queues that must have a consumer. If only a consumer that a "
+        "fault disconnected is missing, the reply has `settled: false` and a `warning`; "
+        "`wait_for_reconnect: false` does not wait for such a consumer",
+        ("vhost", "timeout", "consumed", "wait_for_reconnect"),
+    ),
+    Route(
+        "POST",
+        "/ignore_unacked",
+        _ignore_unacked,
+        "stop waiting for the unacked messages of `queues`, a comma-separated list of names or "
+        "glob patterns, because consumers hold them on purpose",
+        ("vhost", "queues"),
     ),
     Route(
         "POST",

@@ -57,6 +57,8 @@ class Action:
     """Returns whether the action has any effect on a given event."""
     precondition: str = ""
     """A description of the condition that `applies` checks, for use in warnings."""
+    closes: bool = False
+    """Whether the action closes the client's channel or connection."""
 
     @property
     def name(self) -> str:
@@ -103,11 +105,11 @@ class Case:
                 action.before(self)
         return self
 
-    def finish(self) -> None:
+    def finish(self, in_client_call: bool = False) -> None:
         """Run the `after` hooks of the actions, then raise any error that they set.
 
-        A delivery has no client call to raise the error from, so in that case the channel or
-        connection is closed directly.
+        A delivery has no client call to raise the error from, unless `in_client_call` is set, so in
+        that case the channel or connection is closed directly.
         """
         for action in self.actions:
             if action.after is not None:
@@ -118,7 +120,7 @@ class Case:
         cast("RecordingObserver", self.connection.vhost.observer).recorder.errors.injected.add(
             error
         )
-        if self.kind != "delivery":
+        if self.kind != "delivery" or in_client_call:
             raise error
         if self.channel is not None and isinstance(error, ChannelException):
             if not self.channel.closed:

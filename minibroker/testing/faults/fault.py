@@ -55,6 +55,11 @@ def _drop(case: Case) -> None:
     case.dropped = True
 
 
+def _closing_action(text: str, after_event: Callable[[Case], None]) -> Action:
+    """Return an action that closes a channel or connection before a confirm can be sent."""
+    return Action(text, _lose_confirm, after_event, closes=True)
+
+
 def _confirm_action(text: str, before_event: Callable[[Case], None]) -> Action:
     """Return an action that only applies to channels in confirm mode."""
     return Action(
@@ -78,7 +83,8 @@ class Fault:
     does not apply to the trigger's kind of event, its method raises `ValueError` and adds nothing.
 
     When a fault closes a connection or channel at a publish, it does so before the confirm is sent.
-    The message is in its queues, but the publisher does not learn that.
+    The message is in its queues, but the publisher does not learn that. At a delivery, the
+    consumer's handler receives the message first, and its ack is lost.
 
     Args:
         trigger: Selects the events at which the fault fires.
@@ -145,10 +151,11 @@ class Fault:
         error_for_code("connection", code, text)
 
         def after_event(case: Case) -> None:
+            self._faults.lost_consumers.add(case.connection.channels)
             case.error = error_for_code("connection", code, text)
 
         return self._add_action(
-            Action(f"close_connection({code})", _lose_confirm, after_event), CONNECTION_KINDS
+            _closing_action(f"close_connection({code})", after_event), CONNECTION_KINDS
         )
 
     def close_channel(self, code: int, text: str = "") -> Fault:
@@ -167,10 +174,11 @@ class Fault:
         error_for_code("channel", code, text)
 
         def after_event(case: Case) -> None:
+            self._faults.lost_consumers.add(filter(None, [case.channel]))
             case.error = case.error or error_for_code("channel", code, text)
 
         return self._add_action(
-            Action(f"close_channel({code})", _lose_confirm, after_event), CHANNEL_KINDS
+            _closing_action(f"close_channel({code})", after_event), CHANNEL_KINDS
         )
 
     def abort(self) -> Fault:
@@ -186,10 +194,11 @@ class Fault:
         """
 
         def after_event(case: Case) -> None:
+            self._faults.lost_consumers.add(case.connection.channels)
             abort_connection(case.connection)
             case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
-        return self._add_action(Action("abort()", _lose_confirm, after_event), CONNECTION_KINDS)
+        return self._add_action(_closing_action("abort()", after_event), CONNECTION_KINDS)
 
     def half_open(self) -> Fault:
         """Stop reading from and writing to the client's socket, but leave it open.
@@ -204,10 +213,12 @@ class Fault:
             ValueError: The trigger is a requeue. Also raised when the fault fires on an in-process
                 connection, which has no socket.
         """
-        freeze = self._faults.clients.freeze
-        return self._add_action(
-            Action("half_open()", after=lambda case: freeze(case.connection)), CONNECTION_KINDS
-        )
+
+        def after_event(case: Case) -> None:
+            self._faults.clients.freeze(case.connection)
+            self._faults.lost_consumers.add(case.connection.channels)
+
+        return self._add_action(Action("half_open()", after=after_event), CONNECTION_KINDS)
 
     def kill(self, keep: bool = True) -> Fault:
         """Kill the broker, like `TestBroker.kill`. Call `TestBroker.restart` to start it again.
@@ -231,7 +242,7 @@ class Fault:
             case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
         text = "kill()" if keep else "kill(keep=False)"
-        return self._add_action(Action(text, _lose_confirm, after_event), CONNECTION_KINDS)
+        return self._add_action(_closing_action(text, after_event), CONNECTION_KINDS)
 
     def block(self, duration: Duration) -> Fault:
         """Block all publishers for a time; see `Faults.block`.

@@ -20,9 +20,11 @@ from ..formatting import format_time
 from ..matching import ANYTHING, matches
 from ..watching.messages import original_of
 from .case import KINDS, Case, Kind
+from .deferred import DeferredFaults
 from .delays import DelayedConfirms, PublisherBlock
 from .fault import Fault, error_for_code
 from .faulty_socket import ClientSockets, Split, abort_connection
+from .lost_consumers import LostConsumers
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, connection_matches, explain_unused
 
 if TYPE_CHECKING:
@@ -83,6 +85,8 @@ class Faults:
         """The faults that can still fire, by kind of event."""
         self.clients = ClientSockets()
         self.delayed_confirms = DelayedConfirms(broker.model)
+        self.deferred = DeferredFaults(broker)
+        self.lost_consumers = LostConsumers()
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """The duplicates that `deliver_twice()` created, with their queues."""
         self.caller: int | None = None
@@ -320,6 +324,7 @@ class Faults:
         """
         with self._synced_lock():
             others = self._other_vhosts(vhost)
+            self.deferred.finish_all(except_vhosts=others)
             for faults in self.at.values():
                 faults[:] = [each for each in faults if _vhost_of(each) in others]
             self._refusals.clear()
@@ -428,6 +433,7 @@ class Faults:
     def on_kill(self, keep: bool) -> None:
         """Discard duplicates and delays after a kill, and record it. Call with the lock held."""
         self.copies.clear()
+        self.deferred.discard_all()
         self.release()
         data = "keeping" if keep else "discarding"
         self.record("kill", f"killed the broker, {data} its data")
@@ -496,6 +502,7 @@ class ChosenConnections:
             )
         action = text.partition("(")[0]
         for each in found:
+            self._faults.lost_consumers.add(each.channels)
             self._faults.record(action, f"{text} of {describe_connection(each)}", each.vhost.name)
         return found
 

@@ -22,6 +22,7 @@ from ...model.transaction import Destinations, Transaction
 from ..watching import RecordingObserver, records_errors
 from ..watching.messages import original_of
 from .case import Case, ConfirmOutcome
+from .deferred import must_defer
 from .faults import Faults
 from .faulty_socket import socket_of
 
@@ -182,6 +183,10 @@ class FaultyChannel(Channel):
                 self.faults.hit(self._case_for("get", got.entry)).finish()
             return got
 
+    def _subscribe(self, consumer: Consumer) -> None:
+        super()._subscribe(consumer)
+        self.faults.lost_consumers.on_consume(consumer.queue)
+
     def _cancel_overdue(self, consumer: Consumer) -> None:
         self.recorder.errors.cancelled(self, consumer.tag)
         super()._cancel_overdue(consumer)
@@ -189,6 +194,7 @@ class FaultyChannel(Channel):
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Ack one or several deliveries, and apply `ack` faults."""
         with self.lock:
+            self._finish_deferred_fault(tag, multiple)
             last = max(self.unacked, default=0) if multiple and not tag else tag
             self._ack_unless_lost(self.unacked.get(last), lambda: self._ack(tag, multiple))
 
@@ -196,6 +202,7 @@ class FaultyChannel(Channel):
         """Accept deliveries for an AMQP 1.0 client, and apply `ack` faults."""
         with self.lock:
             known = [tag for tag in tags if tag in self.unacked]
+            self.faults.deferred.on_settle(self, known)
             again = self.duplicate_tags.intersection(known)
 
             def settle() -> None:
@@ -204,6 +211,15 @@ class FaultyChannel(Channel):
                 super(FaultyChannel, self).accept([tag for tag in known if tag not in again])
 
             self._ack_unless_lost(self.unacked[known[-1]] if known else None, settle)
+
+    def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
+        self._finish_deferred_fault(tag, multiple)
+        super()._settle(tag, multiple, cause, requeue)
+
+    def _finish_deferred_fault(self, tag: int, multiple: bool) -> None:
+        """Raise the error of a delivery fault that was waiting for this ack, nack or reject."""
+        if self.faults.deferred.by_consumer:
+            self.faults.deferred.on_settle(self, self._resolve_tags(tag, multiple))
 
     def _ack_unless_lost(self, entry: Entry | None, settle: Callable[[], None]) -> None:
         """Trigger `ack` faults for `entry`, and call `settle` unless a fault drops the ack."""
@@ -302,7 +318,8 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
 
     Items are appended with the broker's lock held; `popleft` acquires the lock when necessary. A
     delivery fault takes effect when the delivery is popped rather than appended, because a queue
-    must not be modified while it is delivering.
+    must not be modified while it is delivering. A fault that closes the client can take effect
+    later still; see `deferred`.
     """
 
     def __init__(self, faults: Faults, connection: Connection) -> None:
@@ -320,10 +337,10 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
             self._recorder.sent_to_clients += 1
             if isinstance(each, Entry):
                 self._observer.on_consumer_delivery(each)
-                if self.faults.at["delivery"]:
-                    self._match_delivery_faults(
-                        each
-                    )  # before appending: items are popped without the lock
+                if self._is_withheld(each):
+                    continue
+                if self.faults.at["delivery"]:  # before appending: pops do not take the lock
+                    self._match_delivery_faults(each)
             elif type(each) is Returned:
                 self._observer.on_return(each)
             else:
@@ -332,15 +349,24 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
                 self._recorder.changed()
             super().append(each)
 
+    def _is_withheld(self, entry: Entry) -> bool:
+        """Return whether a deferred fault is going to requeue a delivery, so it is not sent."""
+        consumer = entry.consumer
+        return consumer in self.faults.deferred.by_consumer and not consumer.no_ack
+
     def _match_delivery_faults(self, entry: Entry) -> None:
         consumer = entry.consumer
         assert consumer is not None
         channel = cast("FaultyChannel", consumer.channel)
         case = channel._case_for("delivery", entry)
         case.is_duplicate = (entry.queue, original_of(entry)) in self.faults.copies
-        if self.faults.hit(case).actions:
-            if case.duplicate and not consumer.no_ack:
-                channel.duplicate_tags.add(entry.tag)
+        if not self.faults.hit(case).actions:
+            return
+        if case.duplicate and not consumer.no_ack:
+            channel.duplicate_tags.add(entry.tag)
+        if must_defer(case):
+            self.faults.deferred.add(case)
+        else:
             self._pending_cases[entry] = case
 
     def popleft(self) -> Entry | Event:

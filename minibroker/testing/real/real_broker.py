@@ -21,7 +21,7 @@ from ..kit_broker import TestBroker
 from ..matching import require_list
 from ..waiting.deadline import Deadline
 from ..waiting.pika_connections import close_loops, track_connections
-from ..waiting.settling import blocked_loop_hint, not_settled
+from ..waiting.settling import blocked_loop_hint, checked_patterns, matches_any, not_settled
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 from .dead_letters import reconstruct_deaths
 from .peeking import Peeker
@@ -63,12 +63,24 @@ class RealBroker(Assertions):
         self._proxy = RealProxy(server)
         self._traffic = self._proxy.traffic
         self._peeker = Peeker(self._control, self._traffic)
+        self._ignored_queues: tuple[str, ...] = ()
 
     @property
     def url(self) -> str:
         """The AMQP URL of the proxy, on a free port of 127.0.0.1, with the guest login."""
         track_connections()
         return self._proxy.guest_url
+
+    @property
+    def host(self) -> str:
+        """The IP address in `url`."""
+        return self._proxy.host
+
+    @property
+    def port(self) -> int:
+        """The TCP port in `url`."""
+        track_connections()
+        return self._proxy.port
 
     def apply_topology(self, topology: Callable[[RealBroker], object]) -> None:
         """Call a function that declares the initial topology, and exclude its traffic."""
@@ -154,12 +166,13 @@ class RealBroker(Assertions):
         *,
         drive: Callable[[], object] | None = None,
         consumed: Collection[str] = (),
+        wait_for_reconnect: bool = True,
     ) -> None:
         """Block until this test's clients and the broker are idle.
 
         Idle means that no delivery is unacked, no publish is unconfirmed, every queue with
         consumers is empty, and no event has occurred for 50 ms. Arguments and errors are those of
-        `TestBroker.settle`.
+        `TestBroker.settle`. `wait_for_reconnect` has no effect, because there are no faults.
         """
         __tracebackhide__ = True
         deadline = Deadline(timeout)
@@ -176,6 +189,7 @@ class RealBroker(Assertions):
         timeout: float | None = None,  # noqa: ASYNC109 -- same signature as `settle`
         *,
         consumed: Collection[str] = (),
+        wait_for_reconnect: bool = True,
     ) -> None:
         """Wait until the clients and the broker are idle, like `settle`, without blocking."""
         __tracebackhide__ = True
@@ -185,14 +199,20 @@ class RealBroker(Assertions):
                 raise not_settled(deadline, reasons)
             await asyncio.sleep(POLL_INTERVAL)
 
+    def ignore_unacked(self, *queues: str) -> None:
+        """Stop waiting for the unacked messages of these queues, as in `TestBroker`."""
+        self._ignored_queues += checked_patterns(queues)
+
     def _in_flight(self, consumed: Collection[str]) -> list[str]:
         """Return the reasons why the broker is not settled, one sentence each."""
         self._proxy.catch_up()
-        reasons = self._traffic.in_flight()
+        reasons = self._traffic.in_flight(self._ignored_queues)
         reasons += [
             f"queue {name!r} has {state.message_count} ready and {state.consumer_count} consumers"
             for name, state in self._control.states(self._traffic.without_streams()).items()
-            if state.message_count and state.consumer_count
+            if state.message_count
+            and state.consumer_count
+            and not (matches_any(name, self._ignored_queues) and self._traffic.unacked(name))
         ]
         unconsumed = self._proxy.unconsumed(require_list("consumed", consumed))
         reasons += [f"queue {name!r} has no consumer" for name in unconsumed]

@@ -55,7 +55,8 @@ class RealProxy(RecordingProxy):
         self._declare_lock = asyncio.Lock()
         """Held while a declaration is delayed for the existence check."""
         server.run(self.start())
-        where = f"{GUEST}:{GUEST}@{settings.host}:{self.port}"
+        self.host = settings.host
+        where = f"{GUEST}:{GUEST}@{self.host}:{self.port}"
         self.guest_url = f"amqp://{where}/{quote(server.vhost, safe='')}"
         """The URL for clients, with the guest login."""
 

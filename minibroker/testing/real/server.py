@@ -30,7 +30,9 @@ class RealServer:
             ValueError: The URL is not an `amqp://` or `amqps://` URL.
             OSError: The broker is unreachable or rejected the login.
         """
-        self.url = Upstream.parse(url).url
+        upstream = Upstream.parse(url)
+        self.host, self.port = upstream.host, upstream.port
+        self.url = upstream.url
         """The broker's URL without user and password."""
         parts = read_url(url)
         self.vhost = parts.vhost or "/"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any, TypeVar
@@ -31,6 +31,7 @@ from ...recording.events import (
 from ...wire.fields import Table
 from ...wire.properties import PLAIN
 from ..formatting import samples
+from ..waiting.settling import matches_any
 from ..watching.messages import PublishedMessage, QueuedMessage
 from .dead_letters import DeadLetterTracker
 from .skips import FetchedMessage, skip
@@ -202,10 +203,14 @@ class Traffic:
                 if each.queue == queue
             ]
 
-    def in_flight(self) -> list[str]:
-        """Describe the unacked, unconfirmed and uncommitted work, one sentence each."""
+    def in_flight(self, ignored: Collection[str] = ()) -> list[str]:
+        """Describe the unacked, unconfirmed and uncommitted work, one sentence each.
+
+        Deliveries from queues that match a pattern in `ignored` are omitted.
+        """
         with self._changed:
-            return [text for each in self._channels.values() for text in _describe_in_flight(each)]
+            channels = self._channels.values()
+            return [text for each in channels for text in _describe_in_flight(each, ignored)]
 
 
 def _connection_of(key: tuple[int, int], _: _Channel) -> int:
@@ -232,10 +237,11 @@ def _message_of(event: Delivered | Published) -> Message:
     return Message(event.exchange, event.routing_key, properties, event.body or b"")
 
 
-def _describe_in_flight(channel: _Channel) -> Iterator[str]:
+def _describe_in_flight(channel: _Channel, ignored: Collection[str]) -> Iterator[str]:
     groups: dict[tuple[str, str], list[Delivered]] = {}
     for each in channel.unacked.values():
-        groups.setdefault((each.consumer_tag, each.queue), []).append(each)
+        if not matches_any(each.queue, ignored):
+            groups.setdefault((each.consumer_tag, each.queue), []).append(each)
     for (tag, queue), held in groups.items():
         holder = f"consumer {tag!r} on {channel.name}" if tag else channel.name
         bodies = samples([each.body for each in held])

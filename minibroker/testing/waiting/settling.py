@@ -11,18 +11,22 @@ import asyncio
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from ...clock import ManualClock
+from ...common.advice import caller_location, warn_at
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.naming import describe_channel, describe_connection, describe_consumer
-from ...model.queues import Entry
+from ...model.queues import Consumer, Entry
 from ...model.vhost import VHost
 from ..formatting import MAX_RECENT, format_time, requeued_text, samples, section
 from ..watching.messages import MessageView
 from .deadline import Deadline
+from .greenlets import greenlets
 from .threads import has_no_other_threads, wait_until_idle
 from .unread_bytes import (
     QUIET_ITERATIONS,
@@ -41,6 +45,10 @@ SHORT_POLL_INTERVAL = 0.001
 """Seconds until the next check when only socket data is pending."""
 BUSY_THREAD_TIMEOUT = 0.05
 """Seconds that a query waits for busy threads. The wait is halved each time that it expires."""
+RECONNECT_HINT = (
+    "if the consumer is not expected to reconnect, pass wait_for_reconnect=False; if it waits "
+    "before it reconnects, pass a longer timeout"
+)
 
 
 class NotSettled(AssertionError, TimeoutError):
@@ -57,6 +65,32 @@ def not_settled(deadline: Deadline, reasons: Iterable[str], *more: str) -> NotSe
     return NotSettled("\n".join([*lines, *filter(None, more)]))
 
 
+@dataclass(slots=True)
+class SettleRequest:
+    """The conditions that one `settle` call waits for; see `VHostInspector.settle`."""
+
+    vhosts: Callable[[], list[VHost]]
+    consumed: Collection[str] = ()
+    wait_for_reconnect: bool = True
+    warn: Callable[[str], object] = lambda text: warn_at(text, caller_location())
+    """Receives the report about consumers that did not reconnect."""
+
+
+def matches_any(queue: str, patterns: Collection[str]) -> bool:
+    """Return whether a queue name is among `patterns` or matches one of them as a glob."""
+    return queue in patterns or any(fnmatchcase(queue, each) for each in patterns)
+
+
+def checked_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the arguments of `ignore_unacked`. Raises TypeError unless they are strings."""
+    if not patterns or not all(isinstance(each, str) for each in patterns):
+        raise TypeError(
+            "ignore_unacked() requires queue names or patterns as separate arguments, such as "
+            f"ignore_unacked('jobs.DQ', 'mail.*'), not {patterns!r}"
+        )
+    return patterns
+
+
 class Settler:
     """Waits for the clients of one broker. Thread-safe."""
 
@@ -64,6 +98,8 @@ class Settler:
         self.broker = broker
         self._extra_reasons: list[Callable[[], list[str]]] = []
         self._parked: list[Callable[[Entry], bool]] = []
+        self.ignored_queues: dict[str, tuple[str, ...]] = {}
+        """The patterns from `ignore_unacked`, by virtual host."""
         self._busy_timeout = BUSY_THREAD_TIMEOUT
         self._changed = broker.recorder.activity
 
@@ -127,47 +163,66 @@ class Settler:
         return True
 
     def settle(
-        self,
-        vhosts: Callable[[], list[VHost]],
-        timeout: float | None,
-        drive: Callable[[], object] | None,
-        consumed: Collection[str],
+        self, request: SettleRequest, timeout: float | None, drive: Callable[[], object] | None
     ) -> None:
-        """Block until nothing is in flight in these virtual hosts; see `VHostInspector.settle`."""
+        """Block until nothing is in flight; see `VHostInspector.settle`."""
         __tracebackhide__ = True
         self.catch_up()
         deadline = Deadline(timeout)
-        while not self._is_settled(vhosts(), consumed):
+        while not self._is_settled(request):
             left = deadline.remaining
             if not left:
-                raise self._not_settled(vhosts(), deadline, consumed, blocked_loop_hint())
+                self._on_timeout(request, deadline, blocked_loop_hint())
+                return
             if drive is not None:
                 drive()
             else:
-                self._wait(min(left, POLL_INTERVAL), vhosts())
+                self._wait(min(left, POLL_INTERVAL), request.vhosts())
 
     async def settle_async(
         self,
-        vhosts: Callable[[], list[VHost]],
+        request: SettleRequest,
         timeout: float | None,  # noqa: ASYNC109 -- same parameter as `settle`
-        consumed: Collection[str],
     ) -> None:
-        """Wait until nothing is in flight in these virtual hosts, without blocking the
-        event loop.
-        """
+        """Wait until nothing is in flight, without blocking the event loop."""
         deadline = Deadline(timeout)
         self.catch_up()
-        while not self._is_settled(vhosts(), consumed):
+        while not self._is_settled(request):
             if not deadline.remaining:
-                raise self._not_settled(vhosts(), deadline, consumed)
+                self._on_timeout(request, deadline)
+                return
             await asyncio.sleep(SHORT_POLL_INTERVAL)
+
+    def _on_timeout(self, request: SettleRequest, deadline: Deadline, hint: str = "") -> None:
+        """Raise `NotSettled`, or only warn if nothing but a disconnected consumer is missing."""
+        __tracebackhide__ = True
+        missing = self._missing_consumers(request)
+        hint = "\n".join(filter(None, [hint, RECONNECT_HINT if missing else ""]))
+        error = self._not_settled(request, deadline, hint)
+        if (
+            not missing
+            or self.broker.strict
+            or not self._is_settled(replace(request, wait_for_reconnect=False))
+        ):
+            raise error
+        with self._changed:
+            self.broker.faults.lost_consumers.forget(missing)
+        request.warn(str(error))
+
+    def _missing_consumers(self, request: SettleRequest) -> dict[Consumer, str]:
+        if not request.wait_for_reconnect or self.broker.killed:
+            return {}
+        with self._changed:
+            return self.broker.faults.lost_consumers.missing(request.vhosts())
 
     def wait_for_change(self) -> None:
         """Block until the broker's state changes, but for at most a millisecond."""
-        with self._changed:
-            self._changed.wait(SHORT_POLL_INTERVAL)
+        self._wait(SHORT_POLL_INTERVAL, [])
 
     def _wait(self, seconds: float, vhosts: list[VHost]) -> None:
+        if (green := greenlets()) is not None:  # with unpatched threads, a lock would block them
+            green.sleep(min(seconds, SHORT_POLL_INTERVAL))
+            return
         with self._changed:
             self._changed.wait(
                 seconds
@@ -186,22 +241,23 @@ class Settler:
             held = (entry for channel in channels for entry in channel.unacked_entries())
             return not all(map(self._is_parked, held)) or any(map(any, map(_undrained, clients)))
 
-    def _is_settled(self, vhosts: list[VHost], consumed: Collection[str]) -> bool:
+    def _is_settled(self, request: SettleRequest) -> bool:
         if isinstance(self.broker.clock, ManualClock):
             self.broker.clock.run_due_now()
         before = self.broker.recorder.changes
-        is_busy = self._has_deliveries_in_flight(vhosts) or self._reasons(vhosts, consumed)
+        is_busy = self._has_deliveries_in_flight(request.vhosts()) or self._reasons(request)
         if is_busy or unread_by(self.broker.hosted):
             return False
-        return not self._reasons(vhosts, consumed) and self.broker.recorder.changes == before
+        return not self._reasons(request) and self.broker.recorder.changes == before
 
-    def _reasons(self, vhosts: list[VHost], consumed: Collection[str]) -> list[str]:
-        """Describe everything in flight in the model, and each `consumed` queue without
-        a consumer.
-        """
+    def _reasons(self, request: SettleRequest) -> list[str]:
+        """Describe everything in flight in the model, and each consumer that is missing."""
+        vhosts, consumed = request.vhosts(), request.consumed
         with self._changed:
             held = [reason for vhost in vhosts for reason in in_flight(vhost, self._is_parked)]
             held += self.broker.faults.delayed_confirms.reasons(vhosts)
+            held += self.broker.faults.deferred.reasons(vhosts)
+            held += self._missing_consumers(request).values()
             queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
             busy = {queue.name for queue in queues if queue.consumers} if consumed else ()
         held += [f"queue {name!r} has no consumer" for name in consumed if name not in busy]
@@ -248,12 +304,14 @@ class Settler:
         return [hint]
 
     def _is_parked(self, entry: Entry) -> bool:
+        ignored = self.ignored_queues.get(entry.queue.vhost.name)
+        if ignored and matches_any(entry.queue.name, ignored):
+            return True
         return any(parks(entry) for parks in self._parked)
 
-    def _not_settled(
-        self, vhosts: list[VHost], deadline: Deadline, consumed: Collection[str], hint: str = ""
-    ) -> NotSettled:
-        reasons = [*self._reasons(vhosts, consumed), *unread_by(self.broker.hosted)]
+    def _not_settled(self, request: SettleRequest, deadline: Deadline, hint: str) -> NotSettled:
+        vhosts = request.vhosts()
+        reasons = [*self._reasons(request), *unread_by(self.broker.hosted)]
         if not reasons:
             reasons.append("messages are circulating endlessly, or new activity keeps occurring")
         lines: list[str] = []

@@ -20,7 +20,9 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, TypeAlias
 
+from ...common.green import patches_threads
 from ...common.real_time import monotonic
+from .greenlets import greenlets
 
 TASKS = "/proc/self/task"
 IDLE_IS_EXACT = sys.platform == "linux" and Path(TASKS).exists()
@@ -63,6 +65,14 @@ _gc_lock = threading.Lock()
 
 
 def current_frames() -> dict[int, FrameType]:
+    """Return the current frame of each thread and suspended greenlet, by thread ID."""
+    green = greenlets()
+    if green is None:
+        return _thread_frames()
+    return green.frames() if patches_threads() else green.frames() | _thread_frames()
+
+
+def _thread_frames() -> dict[int, FrameType]:
     """Return the current frame of each thread, by thread ID.
 
     Garbage collection is disabled during the call. Python 3.11 holds a lock here that a finalizer
@@ -84,6 +94,8 @@ def current_frames() -> dict[int, FrameType]:
 
 def has_no_other_threads() -> bool:
     """Return whether the only threads are the calling thread and broker threads."""
+    if greenlets() is not None:
+        return False
     this = threading.current_thread()
     return all(each.name in BROKER_THREADS or each is this for each in threading.enumerate())
 
@@ -144,14 +156,23 @@ def _positions() -> set[tuple[FrameType, int]]:
     return {(frame, frame.f_lasti) for frame in frames.values()}
 
 
-_all_idle = _all_sleeping if IDLE_IS_EXACT else _no_progress
+def _all_idle(pause: float) -> bool:
+    green = greenlets()
+    if green is not None and not green.stay_idle(pause):
+        return False
+    return patches_threads() or (_all_sleeping if IDLE_IS_EXACT else _no_progress)(pause)
 
 
 StackPosition: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]
 """The ID of a thread or task, and the code position of each frame on its stack."""
 
-WAITING_MODULES = frozenset({"threading", "queue", "asyncio.locks", "asyncio.queues"})
+WAITING_MODULES = frozenset({
+    "threading", "queue", "asyncio.locks", "asyncio.queues", "eventlet.event", "eventlet.queue",
+    "eventlet.semaphore",
+})  # fmt: skip
 """Modules in which a thread or task waits for another one."""
+SYSTEM_PACKAGES = sys.stdlib_module_names | {"eventlet", "gevent"}
+"""The standard library and its cooperative replacements."""
 CLIENT_PACKAGES = frozenset({
     "aio_pika", "aiormq", "amqp", "amqpstorm", "anyio", "billiard", "celery", "dramatiq", "execnet",
     "faststream", "kombu", "minibroker", "minibroker_client", "pika", "rabbitpy", "taskiq",
@@ -202,11 +223,11 @@ def module_of(frame: FrameType) -> str:
 
 def _is_in_user_code(frames: Iterable[FrameType]) -> bool:
     """Return whether a stack (innermost frame first) is in user code, not in a client or a wait."""
-    modules = [module_of(frame) for frame in frames]
+    modules = [each for each in map(module_of, frames) if not each.startswith("eventlet.hubs")]
     if not modules or modules[0] in WAITING_MODULES:
         return False
     packages = (module.partition(".")[0] for module in modules)
-    first = next((each for each in packages if each not in sys.stdlib_module_names), None)
+    first = next((each for each in packages if each not in SYSTEM_PACKAGES), None)
     return first is not None and first not in CLIENT_PACKAGES
 
 

@@ -205,3 +205,22 @@ def test_a_list_may_have_blanks_and_empty_entries(
 )
 def test_assert_not_published_rejects_a_field_of_the_wrong_type(ask: Caller, field) -> None:
     assert repr(*field) in ask.refused("POST", "/assert/not_published", 400, **field)
+
+
+def test_settle_reports_a_consumer_that_a_fault_disconnected(
+    ask: Caller, connection: LocalConnection
+) -> None:
+    connection.channel().consume("orders")
+    ask.post("/faults/now", do="abort")
+    assert ask.post("/settle", timeout=0, wait_for_reconnect=False)["settled"]
+    answer = ask.post("/settle", timeout=0)
+    assert not answer["settled"]
+    assert "disconnected from queue 'orders'" in answer["warning"]
+
+
+def test_settle_skips_ignored_queues(ask: Caller, connection: LocalConnection) -> None:
+    publish(connection, b"held")
+    connection.channel().get("orders")
+    assert "'queues'" in ask.refused("POST", "/ignore_unacked", 400, queues="")
+    assert ask.post("/ignore_unacked", queues="mail, ord*")["queues"] == ["mail", "ord*"]
+    assert ask.post("/settle", timeout=0)["settled"]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from minibroker.testing import NotSettled
-from minibroker.testing.real import RealBroker
+from minibroker.testing.real import RealBroker, RealServer
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare
 
 from .conftest import Connect
@@ -122,3 +122,20 @@ def test_a_stream_that_is_read_to_its_end_is_settled(broker: RealBroker, connect
     raw.call(BasicQos(0, 1))
     raw.consume("s", lambda _: None)
     broker.settle(30)
+
+
+def test_settle_skips_ignored_queues(broker: RealBroker, connect: Connect) -> None:
+    raw = connect().channel().raw
+    raw.call(QueueDeclare("jobs.DQ"))
+    raw.call(BasicQos(prefetch_count=1))
+    raw.consume("jobs.DQ", lambda _: None)
+    for body in (b"1", b"2"):
+        raw.publish("", "jobs.DQ", body, raw.properties({}))
+    broker.assert_queue("jobs.DQ", ready=1, unacked=1, within=30)
+    broker.ignore_unacked("*.DQ")
+    broker.settle(30, wait_for_reconnect=False)
+
+
+def test_host_and_port_are_those_of_the_url(broker: RealBroker, server: RealServer) -> None:
+    for each in (broker, server):
+        assert f"{each.host}:{each.port}" in each.url

@@ -50,8 +50,9 @@ class Blocking:
 
     def consume_until_the_end(self) -> None:
         """Raise what ends the connection or the channel."""
-        self.consume(ack=False)
+        self.consume()
         while True:
+            self.handle()
             self.ask()
 
     def handle(self) -> None:

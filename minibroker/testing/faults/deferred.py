@@ -1,0 +1,163 @@
+"""Postpones a delivery fault that closes a client until the consumer's handler has the message.
+
+If the delivery and the close arrive together, clients such as pika discard the delivery. The fault
+therefore takes effect when the client acks or rejects the message, in place of that settlement. A
+consumer that does not settle the message is closed once it has had time to pass it to its handler.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Container
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from ...broker.local import LocalConnection
+from ...common.real_time import monotonic
+from ...model.channel import Channel
+from ...model.queues import Consumer, Entry
+from ..waiting.deadline import Deadline, is_debugged
+from ..waiting.threads import busy_positions, wait_until_idle
+from ..waiting.unread_bytes import unread_by_clients
+from .case import Case
+from .faulty_socket import socket_of
+
+if TYPE_CHECKING:
+    from ...model.vhost import VHost
+    from ..kit_broker import TestBroker
+
+GRACE = 0.5
+"""Seconds of real time in which a client that settles nothing can start its handler."""
+POLL_INTERVAL = 0.02
+"""Seconds between checks of a consumer that has not settled the message."""
+
+
+@dataclass(slots=True, eq=False)
+class DeferredFault:
+    """A fault whose delivery is on the way to the consumer's handler."""
+
+    case: Case
+    entry: Entry
+    channel: Channel
+    earlier: int = -1
+    """The number of unacked deliveries that the client may have to process first."""
+    progress_at: float = 0.0
+    """The real time at which `earlier` last changed."""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the consumer can no longer settle the delivery."""
+        entry, channel = self.entry, self.channel
+        auto_ack = entry.consumer is not None and entry.consumer.no_ack
+        return channel.closed or not (auto_ack or channel.unacked.get(entry.tag) is entry)
+
+    def note_progress(self) -> None:
+        """Restart the grace period if the client has settled an earlier delivery."""
+        others = (each for each in self.case.connection.channels if each is not self.channel)
+        earlier = sum(len(each.unacked) for each in others)
+        earlier += sum(tag < self.entry.tag for tag in self.channel.unacked)
+        if self.earlier < 0 or earlier < self.earlier:
+            self.earlier, self.progress_at = earlier, monotonic()
+
+
+def must_defer(case: Case) -> bool:
+    """Return whether a delivery fault closes a client that buffers deliveries before handling them.
+
+    All network clients do, and so do in-process clients that run in an event loop.
+    """
+    connection = case.connection
+    is_unbuffered = isinstance(connection, LocalConnection) and not connection._wake_callbacks
+    return not is_unbuffered and any(action.closes for action in case.actions)
+
+
+class DeferredFaults:
+    """The postponed delivery faults of one broker. Call with the broker's lock held."""
+
+    def __init__(self, broker: TestBroker) -> None:
+        self._broker = broker
+        self.by_consumer: dict[Consumer, DeferredFault] = {}
+        """At most one per consumer, because its later deliveries are not sent."""
+
+    def add(self, case: Case) -> None:
+        """Postpone the actions of a delivery fault."""
+        entry, channel = case.entry, case.channel
+        assert entry is not None
+        assert entry.consumer is not None
+        assert channel is not None
+        fault = DeferredFault(case, entry, channel)
+        if self.by_consumer.setdefault(entry.consumer, fault) is fault:
+            threading.Thread(
+                target=self._watch, args=(fault,), name="minibroker-fault", daemon=True
+            ).start()
+
+    def on_settle(self, channel: Channel, tags: Container[int]) -> None:
+        """Raise the error of a fault whose delivery is among `tags`, if there is one."""
+        for fault in self.by_consumer.values():
+            if fault.channel is channel and fault.entry.tag in tags:
+                self._finish(fault, in_client_call=True)
+                return
+
+    def finish_all(self, except_vhosts: Container[str] = ()) -> None:
+        """Run the postponed actions now, except for those in `except_vhosts`."""
+        for fault in list(self.by_consumer.values()):
+            if fault.channel.vhost.name not in except_vhosts:
+                self._finish(fault)
+
+    def discard_all(self) -> None:
+        """Drop the postponed actions, because all connections are being closed."""
+        self.by_consumer = {}
+
+    def reasons(self, vhosts: Container[VHost]) -> list[str]:
+        """Describe each postponed fault in these virtual hosts."""
+        return [
+            f"a fault is waiting until the client has processed the {fault.case}"
+            for fault in self.by_consumer.values()
+            if fault.channel.vhost in vhosts
+        ]
+
+    def _is_pending(self, fault: DeferredFault) -> bool:
+        return fault in self.by_consumer.values()
+
+    def _finish(self, fault: DeferredFault, in_client_call: bool = False) -> None:
+        if self._is_pending(fault):
+            self.by_consumer = {
+                c: each for c, each in self.by_consumer.items() if each is not fault
+            }
+            self._broker.recorder.changed()
+            fault.case.finish(in_client_call)
+
+    def _watch(self, fault: DeferredFault) -> None:
+        """Finish a fault whose consumer does not settle the message. Runs in its own thread."""
+        model, is_due = self._broker.model, False
+        while True:
+            with model.lock:
+                if is_due or fault.is_abandoned:
+                    self._finish_in_background(fault)
+                if not self._is_pending(fault):
+                    return
+                fault.note_progress()
+            time.sleep(POLL_INTERVAL)
+            is_due = self._has_reached_handler(fault)  # without the lock, so that clients can run
+
+    def _finish_in_background(self, fault: DeferredFault) -> None:
+        try:
+            self._finish(fault)
+        except Exception as error:  # noqa: BLE001 -- from a `Fault.call` callback; logged
+            self._broker.model.on_error(f"applying a fault at the {fault.case}", error)
+
+    def _has_reached_handler(self, fault: DeferredFault) -> bool:
+        waited = monotonic() - fault.progress_at
+        if waited < GRACE or is_debugged():
+            return False
+        if waited > Deadline(None).seconds / 2:  # early enough for a `settle` call to succeed
+            return True
+        connection = fault.case.connection
+        socket = socket_of(connection)
+        return (
+            not connection.delivery_queue
+            and (socket is None or socket.is_flushed)
+            and connection not in unread_by_clients(self._broker.hosted)
+            and wait_until_idle(0)
+            and not (fault.earlier and busy_positions())
+        )
