@@ -1,6 +1,8 @@
 """MiniBroker: an embeddable message broker with RabbitMQ's behaviour.
 
 Applications embed a `Broker`, and usually connect to it with the `minibroker_client` package.
+
+PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported before pytest started.
 """
 
 from __future__ import annotations

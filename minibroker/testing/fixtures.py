@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -14,11 +14,13 @@ from ..common.advice import warn_at
 from ..common.text_values import split_commas
 from ..model.profile import DEFAULT, get_profile
 from .faults.trigger import describe_unused
-from .kit_broker import TestBroker
+from .kit_broker import AMQP_PORT, TestBroker
 from .kit_vhost import TestVHost, VHostInspector
 from .lint import describe
 from .matching import require_list
+from .patches.addresses import patch_sockets, redirected
 from .patches.program_time import share_clock
+from .plugin_fixtures import SHARED
 from .snapshots import Snapshot
 
 Topology: TypeAlias = "Callable[[TestBroker], object]"
@@ -27,8 +29,10 @@ SETTINGS = ("profile", "clock", "memory_limit", "blocked_timeout", "data", "stri
 CLOCKS = ("manual", "shared", "system")
 
 
-def fresh_clock() -> ManualClock:
-    """Create the clock for one test."""
+def clock_for(request: pytest.FixtureRequest) -> ManualClock:
+    """Create the clock for one test, or return that of the shared broker if it uses no other."""
+    if "broker_server" in request.fixturenames and "broker" not in request.fixturenames:
+        return _shared(request.config).clock
     return ManualClock()
 
 
@@ -37,8 +41,8 @@ def fresh_broker(
     request: pytest.FixtureRequest, clock: ManualClock, topology: Topology | None
 ) -> Iterator[TestBroker]:
     """Create the broker for one test, configured by its markers and the pytest options."""
-    settings = {**_settings(request.config), **marker_settings(request)}
-    kind = settings.pop("clock", "manual")
+    settings = {**_settings(request.config), **marker_settings(request.node)}
+    kind = settings.pop("clock")
     if kind not in CLOCKS:
         raise pytest.UsageError(f"@pytest.mark.broker(clock={kind!r}): expected one of {CLOCKS}")
     if settings.get("data") is False:
@@ -85,15 +89,22 @@ def _topology_snapshot(
     return states[key]
 
 
-def marker_settings(request: pytest.FixtureRequest) -> dict[str, Any]:
+def _marker_arguments(item: pytest.Item) -> dict[str, Any]:
+    markers = reversed(list(item.iter_markers("broker")))  # the closest marker wins
+    return {name: value for marker in markers for name, value in marker.kwargs.items()}
+
+
+def _location_of(item: pytest.Item) -> tuple[str, int]:
+    return str(item.path), (item.location[1] or 0) + 1
+
+
+def marker_settings(item: pytest.Item) -> dict[str, Any]:
     """Return the settings from a test's `broker` markers. Raises UsageError for unknown ones."""
-    settings: dict[str, Any] = {}
-    for marker in reversed(list(request.node.iter_markers("broker"))):  # the closest marker wins
-        if marker.args:
-            raise pytest.UsageError(
-                "@pytest.mark.broker only accepts keyword arguments: broker(profile='...')"
-            )
-        settings.update(marker.kwargs)
+    if any(marker.args for marker in item.iter_markers("broker")):
+        raise pytest.UsageError(
+            "@pytest.mark.broker only accepts keyword arguments: broker(profile='...')"
+        )
+    settings = _marker_arguments(item)
     for name in settings:
         if name not in SETTINGS:
             known = ", ".join(SETTINGS)
@@ -110,8 +121,12 @@ def _settings(config: pytest.Config) -> dict[str, Any]:
         get_profile(profile)
     except ValueError as error:
         raise pytest.UsageError(f"--minibroker-profile: {error}") from None
+    clock = config.getoption("--minibroker-clock") or config.getini("minibroker_clock") or "manual"
+    if clock not in CLOCKS:
+        raise pytest.UsageError(f"minibroker_clock = {clock}: expected one of {CLOCKS}")
     return {
         "profile": profile,
+        "clock": clock,
         "strict": config.getoption("--minibroker-strict") or config.getini("minibroker_strict"),
         "plugins": _ini_list(config, "minibroker_plugins"),
     }
@@ -121,9 +136,91 @@ def _ini_list(config: pytest.Config, name: str) -> list[str]:
     return split_commas(",".join(config.getini(name)))
 
 
-def shared_broker(request: pytest.FixtureRequest) -> TestBroker:
-    """Create the session-wide broker. Each pytest-xdist worker has its own."""
-    return TestBroker(**_settings(request.config))
+class SharedBroker:
+    """The session-wide broker. Each pytest-xdist worker has its own.
+
+    The broker starts on first use, so that eventlet or gevent can patch the process before then.
+    """
+
+    def __init__(self, config: pytest.Config) -> None:
+        self.settings = _settings(config)
+        self.clock = ManualClock()
+        if self.settings["clock"] == "system":
+            self.clock.before_advance.append(_reject_advance)
+        self.serves_localhost = False
+        self._brokers: list[TestBroker] = []
+        """The first one is used. Threads may race to create it, and a lock could be unpatched."""
+
+    @property
+    def broker(self) -> TestBroker:
+        """The broker, which is created on first access."""
+        if not self._brokers:
+            clock = SystemClock() if self.settings["clock"] == "system" else self.clock
+            self._brokers.append(TestBroker(**{**self.settings, "clock": clock}))
+        return self._brokers[0]
+
+    def close(self) -> None:
+        """Close the broker, if it exists."""
+        while self._brokers:
+            self._brokers.pop().close()
+
+    def check_markers(self, item: pytest.Item) -> None:
+        """Report the settings of a `broker` marker that the test's broker does not have."""
+        used = getattr(item, "funcargs", {})
+        if isinstance(used.get("broker"), TestBroker) or not (
+            self.serves_localhost or any(used.get("broker_server") is b for b in self._brokers)
+        ):
+            return
+        given = _marker_arguments(item)
+        ignored = [n for n in SETTINGS if n in given and given[n] != self.settings.get(n, False)]
+        if "clock" in ignored:
+            pytest.fail(
+                f"@pytest.mark.broker(clock={given['clock']!r}) cannot change the clock of "
+                f"broker_server, which is {self.settings['clock']!r} for the whole run: set "
+                f"minibroker_clock = {given['clock']} in the pytest configuration, or use the "
+                "broker fixture",
+                pytrace=False,
+            )
+        if ignored:
+            text = f"@pytest.mark.broker({ignored[0]}=...) does not apply to broker_server"
+            warn_at(text, _location_of(item))
+
+
+class RedirectKeeper:
+    """A plugin that restores the redirect after a test module has applied eventlet or gevent."""
+
+    def pytest_collectreport(self) -> None:
+        """Patch the sockets again after a package or module has been imported."""
+        patch_sockets()
+
+
+def _shared(config: pytest.Config) -> SharedBroker:
+    if SHARED not in config.stash:
+        shared = config.stash[SHARED] = SharedBroker(config)
+        config.add_cleanup(shared.close)
+    return config.stash[SHARED]
+
+
+@contextmanager
+def shared_broker(request: pytest.FixtureRequest) -> Iterator[TestBroker]:
+    """Provide the session-wide broker."""
+    shared = _shared(request.config)
+    broker = shared.broker
+    with share_clock(shared.clock) if shared.settings["clock"] == "shared" else nullcontext():
+        yield broker
+    if shared.serves_localhost:  # fixtures that are torn down later may still connect
+        broker.report_unused(broker.faults.take_unused())
+    else:
+        shared.close()
+
+
+def redirect_localhost(config: pytest.Config) -> None:
+    """Redirect connections for `amqp://localhost` to the session-wide broker until pytest exits."""
+    shared, stack = _shared(config), ExitStack()
+    shared.serves_localhost = True
+    stack.enter_context(redirected("localhost", AMQP_PORT, lambda: shared.broker.port))
+    config.add_cleanup(stack.close)
+    config.pluginmanager.register(RedirectKeeper())
 
 
 def fresh_vhost(_: pytest.FixtureRequest, broker: TestBroker) -> AbstractContextManager[TestVHost]:
@@ -161,7 +258,7 @@ def _lint(request: pytest.FixtureRequest, target: VHostInspector) -> str:
     given = {} if marker is None else marker.kwargs
     if marker is not None and (marker.args or given.keys() - {"ignore", "also"}):
         text = "@pytest.mark.broker_lint only accepts the keyword arguments ignore and also"
-        warn_at(text, (str(request.node.path), request.node.location[1] + 1))
+        warn_at(text, _location_of(request.node))
     findings = target.lint(
         [
             *require_list("ignore", given.get("ignore", ())),

@@ -1,33 +1,31 @@
-"""The pytest plugin: fixtures, options and markers.
+"""The pytest plugin: options, markers and hooks.
 
-Every pytest run loads this module if MiniBroker is installed. The rest of MiniBroker is therefore
-imported only when a test requests a fixture, and the plugin adds just 2 ms to `--collect-only`.
+Every pytest run loads this module if MiniBroker is installed, and a run that does not use the test
+kit must not be affected. The module therefore loads on old versions of pytest and pluggy, defines
+no autouse fixture, and imports the rest of MiniBroker only when a fixture or an option needs it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+import sys
+from collections.abc import Generator
+from inspect import getattr_static
+from types import ModuleType
+from typing import Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from minibroker_client import Connection
+from . import plugin_fixtures
+from .plugin_fixtures import HAS_PASSED, IS_SUPPORTED, REAL, SHARED
 
-    from ..clock import ManualClock
-    from .consumers import Consumers
-    from .kit_broker import TestBroker
-    from .kit_vhost import TestVHost
-    from .real import RealBroker, RealClock
-
-REAL = "--minibroker-real"
 FIXTURES = ("broker", "broker_vhost")
 """The fixtures whose activity is added to the report of a failed test."""
-HAS_PASSED = pytest.StashKey[bool]()
-"""Stores whether a test passed, for the checks that run during teardown."""
+FIXTURE_NAMES = frozenset(name for name in vars(plugin_fixtures) if name.startswith("broker"))
+FIXTURE_MARKERS = ("_fixture_function_marker", "_pytestfixturefunction")
+"""The attribute that stores the arguments of `pytest.fixture`: since pytest 8.4, and before."""
 MARKERS = (
     (
-        "broker(profile=..., clock='system' or 'shared', memory_limit=..., "
+        "broker(profile=..., clock='manual', 'system' or 'shared', memory_limit=..., "
         "blocked_timeout=..., data=True, strict=..., plugins=[...]): configure the `broker` "
         "fixture for this test; see minibroker.testing.TestBroker"
     ),
@@ -38,8 +36,43 @@ MARKERS = (
 )
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the command-line and ini options."""
+def __getattr__(name: str) -> Any:
+    """Make the fixtures importable from this module without pytest discovering them here."""
+    if name in FIXTURE_NAMES:
+        return getattr(plugin_fixtures, name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    """Register the options, and the fixtures whose names no earlier plugin has taken.
+
+    Among plugins, the last definition of a fixture wins. Without the check, installing MiniBroker
+    would replace the `broker` fixture of a plugin that a project loads with `-p`.
+    """
+    _add_options(parser)
+    names = set(FIXTURE_NAMES)
+    for name, plugin in pluginmanager.list_name_plugin():
+        if not name.endswith("conftest.py"):  # a conftest overrides all plugins anyway
+            names -= _fixtures_defined_by(plugin)
+    fixtures = ModuleType(plugin_fixtures.__name__)
+    vars(fixtures).update({name: getattr(plugin_fixtures, name) for name in names})
+    pluginmanager.register(fixtures)
+
+
+def _fixtures_defined_by(plugin: object) -> set[str]:
+    """Return the names of a third-party plugin's fixtures, without running any of its code."""
+    home = plugin.__name__ if isinstance(plugin, ModuleType) else type(plugin).__module__
+    if home.startswith(("_pytest.", "minibroker.")):
+        return set()
+    return {
+        marker.name or name
+        for name in dir(plugin)
+        for attribute in FIXTURE_MARKERS
+        if (marker := getattr_static(getattr_static(plugin, name, None), attribute, None))
+    }
+
+
+def _add_options(parser: pytest.Parser) -> None:
     group = parser.getgroup("minibroker", "MiniBroker test kit")
     group.addoption(
         "--minibroker-profile",
@@ -58,6 +91,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "RabbitMQ plugin (recommended for new test suites)",
     )
     group.addoption(
+        "--minibroker-clock",
+        metavar="KIND",
+        help="the clock of all test brokers: manual (the default), system or shared",
+    )
+    group.addoption(
+        "--minibroker-localhost",
+        action="store_true",
+        help="redirect this process's connections for amqp://localhost to the broker_server "
+        "fixture during the whole run",
+    )
+    group.addoption(
         REAL,
         metavar="URL",
         help="run the tests against a real broker, such as amqp://guest:guest@localhost/tests; "
@@ -65,6 +109,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
     parser.addini("minibroker_strict", "same as --minibroker-strict", "bool")
+    parser.addini("minibroker_clock", "same as --minibroker-clock")
+    parser.addini("minibroker_localhost", "same as --minibroker-localhost", "bool")
     parser.addini(
         "minibroker_plugins",
         "the plugins enabled on your RabbitMQ, such as rabbitmq_delayed_message_exchange",
@@ -102,11 +148,38 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Check the real broker up front, so that a failure is reported once and not by every test."""
-    if _uses_real_broker(session.config) and not hasattr(session.config, "workerinput"):
+    """Check the real broker, or start the run-wide redirect, before any test module is imported."""
+    config = session.config
+    if _redirects_localhost(config):
+        from .fixtures import redirect_localhost  # noqa: PLC0415 -- lazy import
+
+        redirect_localhost(config)
+    elif _uses_real_broker(config) and not hasattr(config, "workerinput"):
         from .real.pytest_option import connect_server  # noqa: PLC0415 -- lazy import
 
-        connect_server(session.config)
+        connect_server(config)
+
+
+def _redirects_localhost(config: pytest.Config) -> bool:
+    is_requested = config.getoption("--minibroker-localhost") or config.getini(
+        "minibroker_localhost"
+    )
+    if is_requested and not IS_SUPPORTED:  # the tests would silently use a real broker
+        raise pytest.UsageError("minibroker_localhost requires pytest 7.0 or later")
+    if is_requested and config.getoption(REAL):
+        raise pytest.UsageError(
+            f"minibroker_localhost cannot be combined with {REAL}: to let the tests reach a real "
+            "broker on localhost, omit both, or pass -o minibroker_localhost=false"
+        )
+    return bool(is_requested) or (
+        "broker_localhost" in config.getini("usefixtures")
+        and IS_SUPPORTED
+        and not config.getoption(REAL)
+        and not any(
+            "broker_localhost" in _fixtures_defined_by(plugin)
+            for plugin in config.pluginmanager.get_plugins()
+        )
+    )
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
@@ -119,130 +192,27 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 
 def _uses_real_broker(config: pytest.Config) -> bool:
-    return bool(config.getoption(REAL)) and not config.getoption("collectonly")
+    return IS_SUPPORTED and bool(config.getoption(REAL)) and not config.getoption("collectonly")
 
 
-def _fixture_module(config: pytest.Config) -> Any:
-    """Return the module that implements the fixtures, for MiniBroker or for a real broker."""
-    if config.getoption(REAL):
-        from .real import pytest_option  # noqa: PLC0415 -- lazy import
-
-        return pytest_option
-    from . import fixtures  # noqa: PLC0415 -- lazy import
-
-    return fixtures
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Check a test's `broker` markers against the shared broker, once its fixtures are set up."""
+    if IS_SUPPORTED and SHARED in item.config.stash:
+        item.config.stash[SHARED].check_markers(item)
 
 
-def _check_after_test(request: pytest.FixtureRequest, used: Any) -> None:
-    """Run the end-of-test checks, except on a real broker, which exposes too little for them."""
-    if not request.config.getoption(REAL):
-        _fixture_module(request.config).check_after_test(
-            request, used, request.node.stash.get(HAS_PASSED, False)
-        )
-
-
-@pytest.fixture
-def broker_clock(request: pytest.FixtureRequest) -> ManualClock | RealClock:
-    """The clock of `broker`. It only moves when the test calls `advance`, as in
-    `advance("30m")`.
-    """
-    value: ManualClock | RealClock = _fixture_module(request.config).fresh_clock()
-    return value
-
-
-@pytest.fixture(scope="session")
-def broker_topology() -> Callable[[Any], object] | None:
-    """Override this fixture to return a function that declares every `broker`'s initial topology.
-
-    The function is called once per session with a `TestBroker`, and each test's broker starts from
-    a copy of the result. On a real broker it is called before each test.
-    """
-    return None
-
-
-@pytest.fixture
-def broker(
-    request: pytest.FixtureRequest,
-    broker_clock: ManualClock | RealClock,
-    broker_topology: Callable[[Any], object] | None,
-) -> Iterator[TestBroker | RealBroker]:
-    """An in-memory broker for this test only; see `minibroker.testing.TestBroker`."""
-    with _fixture_module(request.config).fresh_broker(
-        request, broker_clock, broker_topology
-    ) as value:
-        yield value
-        _check_after_test(request, value)
-
-
-@pytest.fixture
-def broker_url(broker: TestBroker | RealBroker) -> str:
-    """The AMQP URL of `broker`, which listens on a free port of 127.0.0.1 in a
-    background thread.
-    """
-    return broker.url
-
-
-@pytest.fixture
-def broker_connection(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Connection]:
-    """A `minibroker_client` connection to `broker`: in-process, or by URL for a real broker."""
-    from minibroker_client import Connection  # noqa: PLC0415 -- lazy import
-
-    with Connection(broker.url if request.config.getoption(REAL) else broker) as connection:
-        yield connection
-
-
-@pytest.fixture(scope="session")
-def broker_server(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
-    """A broker shared by the whole test session. Use `broker_vhost` to isolate each test."""
-    with _fixture_module(request.config).shared_broker(request) as value:
-        yield value
-
-
-@pytest.fixture
-def broker_vhost(
-    request: pytest.FixtureRequest, broker_server: TestBroker | RealBroker
-) -> Iterator[TestVHost | RealBroker]:
-    """A virtual host on `broker_server` for this test only. Connect to `broker_vhost.url`."""
-    with _fixture_module(request.config).fresh_vhost(request, broker_server) as value:
-        yield value
-        _check_after_test(request, value)
-
-
-@pytest.fixture
-def broker_localhost(broker: TestBroker | RealBroker) -> Iterator[None]:
-    """Redirect this process's connections for `amqp://localhost` to `broker` during the test.
-
-    For another address, use `with broker.instead_of("amqp://rabbitmq"):`.
-    """
-    with broker.instead_of("amqp://localhost"):
-        yield
-
-
-@pytest.fixture
-def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
-    """Run a consumer in a thread until the test ends: `broker_consumer(work, broker_url)`.
-
-    The call returns once `work` is consuming. An exception from `work` is re-raised at the end of
-    the test, or by the `stop()` method of the returned handle. See `minibroker.testing.Consumers`.
-    """
-    used = request.fixturenames
-    name = "broker_vhost" if "broker_vhost" in used and "broker" not in used else "broker"
-    with request.getfixturevalue(name).consumers() as run:
-        yield run
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Any:
+@pytest.hookimpl(hookwrapper=True)  # `wrapper` requires pluggy 1.2
+def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Generator[None, Any, None]:
     """Add a summary of the broker's activity to the report of a failed test."""
-    report = yield
-    if call.when == "call":
-        item.stash[HAS_PASSED] = report.passed
-    used: dict[str, Any] = getattr(item, "funcargs", {})
-    if report.failed and call.when == "call" and any(name in used for name in FIXTURES):
-        from .assertions import Assertions  # noqa: PLC0415 -- lazy import
-
-        for name in FIXTURES:
-            # A project may define its own fixture with the same name.
-            if isinstance(fixture := used.get(name), Assertions) and (text := fixture._summary()):
-                report.sections.append((f"{name} activity", text))
-    return report
+    outcome = yield
+    # Without this module there is no test broker, only a project's own fixture of the same name.
+    assertions = sys.modules.get("minibroker.testing.assertions")
+    if call.when != "call" or assertions is None or outcome.excinfo or not IS_SUPPORTED:
+        return
+    report = outcome.get_result()
+    item.stash[HAS_PASSED] = report.passed
+    for name in FIXTURES if report.failed else ():
+        fixture = getattr(item, "funcargs", {}).get(name)
+        if isinstance(fixture, assertions.Assertions) and (text := fixture._summary()):
+            report.sections.append((f"{name} activity", text))

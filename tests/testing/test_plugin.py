@@ -523,7 +523,8 @@ def test_collection_does_not_import_the_broker(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--collect-only", "-q"]
     done = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
     lazily = ["minibroker.common", "minibroker.common.lazy_imports"]
-    loaded = ["minibroker", *lazily, "minibroker.testing", "minibroker.testing.plugin"]
+    plugin = ["minibroker.testing.plugin", "minibroker.testing.plugin_fixtures"]
+    loaded = ["minibroker", *lazily, "minibroker.testing", *plugin]
     assert str(loaded) in done.stdout.decode()
 
 

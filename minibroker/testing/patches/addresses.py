@@ -26,7 +26,7 @@ LOCAL_HOSTS = ("localhost", LOOPBACK, "::1")
 
 # There are no locks, because a signal, garbage collection or fork can interrupt a thread in this
 # module. Each update to the following variables is a single atomic operation.
-_redirects: list[tuple[Address, int]] = []
+_redirects: list[tuple[Address, int | Callable[[], int]]] = []
 """The active redirects, each from an address to a local port. The last matching one wins."""
 _sequence = count()
 _ended: dict[Address, int] = {}
@@ -40,14 +40,17 @@ to which the operating system may assign a formerly redirected port.
 
 
 @contextmanager
-def redirected(host: str, port: int, target: int) -> Iterator[None]:
+def redirected(host: str, port: int, target: int | Callable[[], int]) -> Iterator[None]:
     """Redirect this process's connections for `host` and `port` to 127.0.0.1, port `target`.
 
     "localhost" includes 127.0.0.1 and ::1. A thread that starts during the redirect and is still
     running afterward has its connections to that address refused, unless the address is redirected
     again. This keeps a test's leftover threads away from a real server at that address.
+
+    `target` can be a function that returns the port. It is called for each connection.
     """
-    _install()
+    _patch_event_loops()
+    patch_sockets()
     names = LOCAL_HOSTS if host.lower() in LOCAL_HOSTS else (host.lower(),)
     redirects = [((name, port), target) for name in names]
     _redirects.extend(redirects)
@@ -72,7 +75,7 @@ def _target(host: object, port: object) -> int | None:
     address = host.lower().removesuffix("."), int(str(port))
     for source, target in _redirects[::-1]:
         if source == address:
-            return target
+            return target() if callable(target) else target
     if _threads.get(threading.current_thread(), inf) < _ended.get(address, -1):
         raise ConnectionRefusedError(
             f"{host}:{port} was redirected to the broker of a test that has finished, but a "
@@ -81,14 +84,26 @@ def _target(host: object, port: object) -> int | None:
     return None
 
 
+def patch_sockets() -> None:
+    """Patch sockets, name resolution and thread start, unless they are patched already.
+
+    eventlet and gevent replace these objects, which removes the patches of an earlier call.
+    """
+    for owner, name, wrap in (
+        (socket.socket, "connect", _wrap_connect),
+        (socket.socket, "connect_ex", _wrap_connect),
+        (socket, "getaddrinfo", _wrap_getaddrinfo),
+        (threading.Thread, "start", _wrap_thread_start),
+    ):
+        real = getattr(owner, name)
+        if not hasattr(real, "redirects_to_test_broker"):
+            patched: Any = wrap(real)
+            patched.redirects_to_test_broker = True
+            setattr(owner, name, patched)
+
+
 @cache
-def _install() -> None:
-    """Patch sockets, name resolution and thread start for this process. Runs only once."""
-    kind: Any = socket.socket
-    thread: Any = threading.Thread
-    kind.connect, kind.connect_ex = _wrap_connect(kind.connect), _wrap_connect(kind.connect_ex)
-    socket.getaddrinfo = _wrap_getaddrinfo(socket.getaddrinfo)
-    thread.start = _wrap_thread_start(thread.start)
+def _patch_event_loops() -> None:
     if sys.platform == "win32":  # pragma: no cover -- the proactor loop bypasses `socket.connect`
         proactor: Any = import_module("asyncio.windows_events").IocpProactor
         proactor.connect = _wrap_proactor_connect(proactor.connect)

@@ -55,7 +55,7 @@ def _url(config: pytest.Config) -> str:
 # -- Fixture factories
 
 
-def fresh_clock() -> RealClock:
+def clock_for(_: pytest.FixtureRequest) -> RealClock:
     """Create the clock for one test."""
     return RealClock()
 
@@ -65,7 +65,7 @@ def fresh_broker(
     request: pytest.FixtureRequest, _: RealClock, topology: Callable[[RealBroker], object] | None
 ) -> Iterator[RealBroker]:
     """Create the broker for one test, or skip the test if its markers need MiniBroker."""
-    settings = marker_settings(request)
+    settings = marker_settings(request.node)
     for name in settings.keys() - ALLOWED_MARKER_SETTINGS:
         skip(
             f"@pytest.mark.broker({name}={settings[name]!r})",

@@ -1,0 +1,147 @@
+"""The definitions of the pytest fixtures. `plugin` registers them, and `fixtures` implements them.
+
+Every pytest run imports this module, so the rules in `plugin` apply here, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from minibroker_client import Connection
+
+    from ..clock import ManualClock
+    from .consumers import Consumers
+    from .fixtures import SharedBroker
+    from .kit_broker import TestBroker
+    from .kit_vhost import TestVHost
+    from .real import RealBroker, RealClock
+
+REAL = "--minibroker-real"
+IS_SUPPORTED = hasattr(pytest, "StashKey")
+"""Whether this is pytest 7.0 or later."""
+_new_key: Any = getattr(pytest, "StashKey", object)
+HAS_PASSED: pytest.StashKey[bool] = _new_key()
+"""Stores whether a test passed, for the checks that run during teardown."""
+SHARED: pytest.StashKey[SharedBroker] = _new_key()
+"""Stores the session-wide broker, once a fixture or an option has required it."""
+
+
+def _fixture_module(config: pytest.Config) -> Any:
+    """Return the module that implements the fixtures, for MiniBroker or for a real broker."""
+    if not IS_SUPPORTED:
+        pytest.fail(
+            f"MiniBroker's fixtures require pytest 7.0 or later, but this is {pytest.__version__}. "
+            "Upgrade pytest, or use minibroker.testing.TestBroker in a fixture of your own.",
+            pytrace=False,
+        )
+    if config.getoption(REAL):
+        from .real import pytest_option  # noqa: PLC0415 -- lazy import
+
+        return pytest_option
+    from . import fixtures  # noqa: PLC0415 -- lazy import
+
+    return fixtures
+
+
+def _check_after_test(request: pytest.FixtureRequest, used: Any) -> None:
+    """Run the end-of-test checks, except on a real broker, which exposes too little for them."""
+    if not request.config.getoption(REAL):
+        _fixture_module(request.config).check_after_test(
+            request, used, request.node.stash.get(HAS_PASSED, False)
+        )
+
+
+@pytest.fixture
+def broker_clock(request: pytest.FixtureRequest) -> ManualClock | RealClock:
+    """The clock of `broker`, or of `broker_server` in a test that uses only that broker.
+
+    It only moves when the test calls `advance`, as in `advance("30m")`.
+    """
+    value: ManualClock | RealClock = _fixture_module(request.config).clock_for(request)
+    return value
+
+
+@pytest.fixture(scope="session")
+def broker_topology() -> Callable[[Any], object] | None:
+    """Override this fixture to return a function that declares every `broker`'s initial topology.
+
+    The function is called once per session with a `TestBroker`, and each test's broker starts from
+    a copy of the result. On a real broker it is called before each test.
+    """
+    return None
+
+
+@pytest.fixture
+def broker(
+    request: pytest.FixtureRequest,
+    broker_clock: ManualClock | RealClock,
+    broker_topology: Callable[[Any], object] | None,
+) -> Iterator[TestBroker | RealBroker]:
+    """An in-memory broker for this test only; see `minibroker.testing.TestBroker`."""
+    with _fixture_module(request.config).fresh_broker(
+        request, broker_clock, broker_topology
+    ) as value:
+        yield value
+        _check_after_test(request, value)
+
+
+@pytest.fixture
+def broker_url(broker: TestBroker | RealBroker) -> str:
+    """The AMQP URL of `broker`, which listens on a free port of 127.0.0.1 in a
+    background thread.
+    """
+    return broker.url
+
+
+@pytest.fixture
+def broker_connection(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Connection]:
+    """A `minibroker_client` connection to `broker`: in-process, or by URL for a real broker."""
+    from minibroker_client import Connection  # noqa: PLC0415 -- lazy import
+
+    with Connection(broker.url if request.config.getoption(REAL) else broker) as connection:
+        yield connection
+
+
+@pytest.fixture(scope="session")
+def broker_server(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
+    """A broker shared by the whole test session. Use `broker_vhost` to isolate each test."""
+    with _fixture_module(request.config).shared_broker(request) as value:
+        yield value
+
+
+@pytest.fixture
+def broker_vhost(
+    request: pytest.FixtureRequest, broker_server: TestBroker | RealBroker
+) -> Iterator[TestVHost | RealBroker]:
+    """A virtual host on `broker_server` for this test only. Connect to `broker_vhost.url`."""
+    with _fixture_module(request.config).fresh_vhost(request, broker_server) as value:
+        yield value
+        _check_after_test(request, value)
+
+
+@pytest.fixture
+def broker_localhost(broker: TestBroker | RealBroker) -> Iterator[None]:
+    """Redirect this process's connections for `amqp://localhost` to `broker` during the test.
+
+    To include fixtures with a wider scope, set `minibroker_localhost` in the pytest configuration.
+    For another address, use `with broker.instead_of("amqp://rabbitmq"):`.
+    """
+    with broker.instead_of("amqp://localhost"):
+        yield
+
+
+@pytest.fixture
+def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
+    """Run a consumer in a thread until the test ends: `broker_consumer(work, broker_url)`.
+
+    The call returns once `work` is consuming. An exception from `work` is re-raised at the end of
+    the test, or by the `stop()` method of the returned handle. See `minibroker.testing.Consumers`.
+    """
+    brokers = ("broker", "broker_vhost", "broker_server")
+    name = next((each for each in brokers if each in request.fixturenames), "broker")
+    with request.getfixturevalue(name).consumers() as run:
+        yield run

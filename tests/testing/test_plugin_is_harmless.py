@@ -1,0 +1,127 @@
+"""Installing MiniBroker does not affect a suite that does not use the test kit."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ..external.servers import in_venv
+
+pytest_plugins = ["pytester"]
+
+ROOT = Path(__file__).parents[2]
+OWN_PLUGIN = """
+import pytest
+
+def pytest_addoption(parser):
+    parser.addoption("--broker", default="redis")
+    parser.addini("broker_url", "", default="redis://")
+
+@pytest.fixture
+def broker(request):
+    return request.config.getoption("--broker")
+
+@pytest.fixture(name="broker_url")
+def url(request):
+    return request.config.getini("broker_url")
+"""
+OWN_TESTS = """
+import sys
+import pytest
+
+def test_own_fixtures(broker, broker_url, request):
+    assert (broker, broker_url) == ("redis", "redis://")
+    assert sorted(request.fixturenames) == ["broker", "broker_url", "request"]
+
+def test_failure(broker):
+    assert broker is None
+
+def test_nothing_is_imported():
+    assert "minibroker.broker" not in sys.modules
+"""
+
+
+def run_pytest(python, directory, *arguments, before="pass"):
+    command = f"{before}; import pytest; raise SystemExit(pytest.main())"
+    done = subprocess.run(
+        [python, "-c", command, "-q", "-p", "no:cacheprovider", "--strict-markers", *arguments],
+        cwd=directory,
+        env={
+            **os.environ,
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            "PYTHONPATH": os.pathsep.join(map(str, [directory, ROOT, ROOT / "client"])),
+        },
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    return done.stdout + done.stderr
+
+
+def pytest_6():
+    return in_venv("pytest-6", "bin/python")
+
+
+@pytest.mark.parametrize(
+    "python",
+    [
+        pytest.param(lambda: sys.executable, id="current"),
+        pytest.param(pytest_6, id="pytest 6", marks=pytest.mark.integration),
+    ],
+)
+def test_fixtures_of_an_earlier_plugin_are_not_replaced(tmp_path, python):
+    (tmp_path / "own.py").write_text(OWN_PLUGIN)
+    (tmp_path / "test_it.py").write_text(OWN_TESTS)
+    plugins = "-p", "own", "-p", "minibroker.testing.plugin"
+    said = run_pytest(python(), tmp_path, *plugins, "-W", "error")
+    assert "\n1 failed, 2 passed in " in said, said
+    assert "AssertionError: assert 'redis' is None" in said
+
+
+@pytest.mark.integration
+def test_pytest_6_explains_itself_only_when_a_fixture_is_requested(tmp_path):
+    (tmp_path / "test_it.py").write_text(
+        "def test_plain(): pass\n"
+        "def test_url(broker_url): pass\n"
+        "def test_shared(broker_vhost): pass\n"
+    )
+    said = run_pytest(pytest_6(), tmp_path, "-p", "minibroker.testing.plugin", "-W", "error")
+    assert "\n1 passed, 2 errors in " in said, said
+    assert said.count("\nMiniBroker's fixtures require pytest 7.0 or later, but this is 6.2") == 2
+
+
+def test_packages_that_were_imported_before_pytest_cause_no_warning(tmp_path):
+    (tmp_path / "conftest.py").write_text(
+        "import pytest\n"
+        "pytest.register_assert_rewrite('minibroker', 'minibroker_client')  # as for a wheel\n"
+    )
+    (tmp_path / "test_it.py").write_text("def test_it(): pass\n")
+    said = run_pytest(sys.executable, tmp_path, "-W", "error", before="import minibroker_client")
+    assert "\n1 passed in " in said, said
+
+
+def test_project_can_extend_and_import_the_fixtures(project):
+    project.add_conftest(
+        "import pytest\n"
+        "from minibroker.testing.plugin import broker_url as imported\n"
+        "@pytest.fixture\n"
+        "def broker_url(broker_url): return broker_url + '?heartbeat=0'\n"
+    )
+    tests = "def test_it(broker_url, imported): assert broker_url == imported + '?heartbeat=0'"
+    project.run(tests).assert_outcomes(passed=1)
+
+
+def test_own_broker_localhost_fixture_starts_no_redirect(project):
+    project.configure("usefixtures = broker_localhost")
+    project.add_conftest("import pytest\n@pytest.fixture\ndef broker_localhost(): pass")
+    tests = """
+        import socket
+
+        def test_it():
+            assert socket.getaddrinfo("localhost", 5672)[0][4][1] == 5672
+        """
+    project.run(tests).assert_outcomes(passed=1)
