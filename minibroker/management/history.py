@@ -6,14 +6,15 @@ queue lengths, and `msg_rates_age` and `msg_rates_incr` for `message_stats`, all
 
 from __future__ import annotations
 
+import threading
 from array import array
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
 from typing import Any, TypeVar
 
+from ..common.time_slices import run_in_slices
 from ..model.exchanges import Exchange
 from ..model.queues import BaseQueue
 from ..model.statistics import Counts, exchange_counts, queue_counts, sum_counts, vhost_counts
@@ -69,24 +70,34 @@ class History:
 
     def __init__(self, broker: ServedBroker) -> None:
         self._broker = broker
+        self._lock = threading.Lock()
         self._snapshots: deque[Snapshot] = deque(maxlen=RETENTION // INTERVAL + 1)
 
     def sample(self) -> None:
-        """Record a snapshot, unless the previous one is too recent."""
-        with self._broker.model.lock:
+        """Record a snapshot, unless the last one is too recent. Do not hold the broker's lock."""
+        with self._lock:
             now, last = rates.now(), self._snapshots[-1] if self._snapshots else None
             if last is not None and now - last.timestamp < INTERVAL * 0.9:
                 return
-            objects, values = _used_objects(list(self._broker.vhosts.values())), {}
-            for identity, counts in islice(objects, MAX_SAMPLED + 1):
+            snapshot, objects = Snapshot(now, {}, is_complete=True), _used_objects(self._broker)
+
+            def read_next() -> bool:
+                found = next(objects, None)
+                if found is None or len(snapshot.values) > MAX_SAMPLED:
+                    snapshot.is_complete = found is None
+                    return False
+                identity, counts = found
                 row = array("q", [counts.get(name, 0) for name in COUNTERS])
-                before = None if last is None else last.values.get(identity)
-                values[identity] = before if before is not None and before == row else row
-            self._snapshots.append(Snapshot(now, values, next(objects, None) is None))
+                before = row if last is None else last.values.get(identity, row)
+                snapshot.values[identity] = before if before == row else row  # saves memory
+                return True
+
+            run_in_slices(self._broker.model.lock, read_next)
+            self._snapshots.append(snapshot)
 
     def clear(self) -> None:
-        """Discard all snapshots."""
-        with self._broker.model.lock:
+        """Discard all snapshots. Do not hold the broker's lock."""
+        with self._lock:
             self._snapshots.clear()
 
     def with_samples(
@@ -119,8 +130,8 @@ class History:
         age, step = query.get(f"{prefix}_age", ""), query.get(f"{prefix}_incr", "")
         if not (is_number(age) and is_number(step) and int(step)):
             return []
-        with self._broker.model.lock:
-            self.sample()
+        self.sample()
+        with self._lock:
             snapshots = list(self._snapshots)
         window = [Snapshot(rates.now(), {}, is_complete=False)]
         start = window[0].timestamp - min(int(age) * 1000, RETENTION)
@@ -134,18 +145,19 @@ class History:
         return window + [replace(oldest, timestamp=at) for at in times if at < oldest.timestamp]
 
 
-def _used_objects(vhosts: list[VHost]) -> Iterator[tuple[Hashable, Counts]]:
+def _used_objects(broker: ServedBroker) -> Iterator[tuple[Hashable, Counts]]:
     """Yield the counters of the broker, its virtual hosts, and the queues and exchanges in use."""
+    vhosts = list(broker.vhosts.values())
     totals = [{**vhost_counts(each), **message_totals([each])} for each in vhosts]
     yield OVERVIEW, sum_counts(totals)
     for vhost, counts in zip(vhosts, totals, strict=True):
         if any(counts.values()):
             yield vhost_identity(vhost), counts
     for vhost in vhosts:
-        for exchange in vhost.exchanges.values():
+        for exchange in list(vhost.exchanges.values()):
             if exchange.published:
                 yield exchange_identity(vhost, exchange), exchange_counts(exchange)
-        for queue in vhost.queues.values():
+        for queue in list(vhost.queues.values()):
             if queue.seq or queue.get_empty or queue.kind == "stream":
                 counts = {"publish": queue.enqueued, **queue_counts([queue])}
                 yield queue_identity(queue), counts | queue_totals([queue])

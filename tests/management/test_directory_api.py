@@ -137,3 +137,9 @@ def test_the_management_extra_is_not_imported():
         "import minibroker.management.directory_api, minibroker.cli.remote.arguments"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize("path", ["users", "permissions", "topic-permissions", "user-limits"])
+def test_the_lists_of_a_broker_without_any_user_are_empty(broker, client, path):
+    broker.users.implicit_guest = False
+    assert ask(client, "GET", f"/api/{path}") == (200, [])

@@ -136,7 +136,7 @@ def _reset(request: ApiRequest) -> None:
     """Discard the readings from which rates and chart samples are computed."""
     with request.broker.model.lock:
         request.node.rates.clear()
-        request.node.history.clear()
+    request.node.history.clear()
 
 
 RESOURCES = (

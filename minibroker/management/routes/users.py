@@ -25,7 +25,7 @@ def _users_of(request: ApiRequest) -> list[User]:
     """Return the user named in the path, or all users if it names none. Raises `ApiError`."""
     name = request.names.get("user")
     found = [user for user in request.broker.accounts() if name in {None, user.name}]
-    if not found:
+    if not found and name is not None:
         raise not_found()
     return found
 
